@@ -25,7 +25,7 @@ pub enum Outcome {
 
 /// How a key is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum WriteKind {
     /// SET: the last write replaces all others. Reveals lost and late writes.
     Register,
     /// APPEND: all writes remain. Reveals each write that is lost, doubled or out of order.
@@ -36,7 +36,7 @@ pub enum Kind {
 #[derive(Clone, Debug)]
 pub struct Record {
     pub key: String,
-    pub kind: Kind,
+    pub kind: WriteKind,
     /// Each token with its outcome.
     pub writes: Vec<(String, Outcome)>,
 }
@@ -48,7 +48,7 @@ pub struct Ledger {
 }
 
 impl Record {
-    pub fn new(key: String, kind: Kind) -> Record {
+    pub fn new(key: String, kind: WriteKind) -> Record {
         let writes = Vec::new();
         Record { key, kind, writes }
     }
@@ -57,8 +57,8 @@ impl Record {
     pub fn write(&mut self, door: &mut Door) -> Outcome {
         let token = format!("{}:{};", self.key, self.writes.len());
         let command: &[u8] = match self.kind {
-            Kind::Register => b"SET",
-            Kind::Journal => b"APPEND",
+            WriteKind::Register => b"SET",
+            WriteKind::Journal => b"APPEND",
         };
         assert!(self.is_open(), "{} after an unknown outcome", self.key);
         let reply = door.call(&[command, self.key.as_bytes(), token.as_bytes()]);
@@ -77,8 +77,8 @@ impl Record {
 
     fn classify(&self, reply: &Result<Reply, CallError>) -> Outcome {
         match (self.kind, reply) {
-            (Kind::Register, Ok(Reply::Simple(ok))) if ok == "OK" => Outcome::Acknowledged,
-            (Kind::Journal, Ok(Reply::Integer(_))) => Outcome::Acknowledged,
+            (WriteKind::Register, Ok(Reply::Simple(ok))) if ok == "OK" => Outcome::Acknowledged,
+            (WriteKind::Journal, Ok(Reply::Integer(_))) => Outcome::Acknowledged,
             (_, Ok(Reply::Error(e))) if e.starts_with("UNKNOWN") => Outcome::Unknown,
             (_, Ok(Reply::Error(e)))
                 if e.starts_with("CLUSTERDOWN") || e.starts_with("TRYAGAIN") =>
@@ -117,8 +117,8 @@ impl Record {
         for (token, outcome) in &self.writes {
             let last = allowed.last().expect("never empty");
             let next = match self.kind {
-                Kind::Register => token.clone(),
-                Kind::Journal => format!("{last}{token}"),
+                WriteKind::Register => token.clone(),
+                WriteKind::Journal => format!("{last}{token}"),
             };
             match outcome {
                 Outcome::Acknowledged => allowed = vec![next],
@@ -205,20 +205,25 @@ mod tests {
     #[test]
     fn knows_what_may_be_read() {
         for (kind, outcomes, right, wrong) in [
-            (Kind::Register, "", &[""][..], &["0"][..]),
-            (Kind::Register, "a", &["0"], &["", "1"]),
-            (Kind::Register, "aa", &["1"], &["", "0"]),
-            (Kind::Register, "aar", &["1"], &["", "0", "2"]),
-            (Kind::Register, "au", &["0", "1"], &["", "2"]),
-            (Kind::Register, "ru", &["", "1"], &["0"]),
+            (WriteKind::Register, "", &[""][..], &["0"][..]),
+            (WriteKind::Register, "a", &["0"], &["", "1"]),
+            (WriteKind::Register, "aa", &["1"], &["", "0"]),
+            (WriteKind::Register, "aar", &["1"], &["", "0", "2"]),
+            (WriteKind::Register, "au", &["0", "1"], &["", "2"]),
+            (WriteKind::Register, "ru", &["", "1"], &["0"]),
             (
-                Kind::Journal,
+                WriteKind::Journal,
                 "aaa",
                 &["012"],
                 &["", "2", "02", "0122", "021"],
             ),
-            (Kind::Journal, "ara", &["02"], &["012", "0", "2", ""]),
-            (Kind::Journal, "aau", &["01", "012"], &["0122", "02", "12"]),
+            (WriteKind::Journal, "ara", &["02"], &["012", "0", "2", ""]),
+            (
+                WriteKind::Journal,
+                "aau",
+                &["01", "012"],
+                &["0122", "02", "12"],
+            ),
         ] {
             let token = |n: usize| format!("{n};");
             let mut record = Record::new("k".into(), kind);

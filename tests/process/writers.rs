@@ -1,7 +1,7 @@
 //! Threads that write through random nodes until a test stops them.
 
 use crate::doors::Doors;
-use crate::ledger::{Kind, Ledger, Outcome, Record};
+use crate::ledger::{Ledger, Outcome, Record, WriteKind};
 use rand::Rng;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -97,7 +97,7 @@ fn run(prefix: &str, seed: u64, doors: &[SocketAddr], shared: &Shared) -> Ledger
     let mut keys = 0;
     let mut new_record = || {
         keys += 1;
-        let kind = [Kind::Register, Kind::Journal][keys % 2];
+        let kind = [WriteKind::Register, WriteKind::Journal][keys % 2];
         Record::new(format!("{prefix}-{keys}"), kind)
     };
     let mut open: Vec<Record> = (0..OPEN_KEYS).map(|_| new_record()).collect();

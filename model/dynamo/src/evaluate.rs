@@ -14,7 +14,7 @@ use super::encoded::measure;
 use super::expr::ast::{Condition, Update};
 use super::expr::path::{project, Path};
 use super::expr::{condition, parse_condition, parse_projection, parse_update, update};
-use super::expr::{Kind, Placeholders};
+use super::expr::{ExpressionKind, Placeholders};
 use super::keys;
 use super::plain;
 use super::plan;
@@ -338,7 +338,8 @@ fn operate(
         return Ok(Ended::Invalid(why));
     }
     if let Some(text) = &e.condition {
-        let wanted = parse_condition(Kind::Condition, text, &placeholders).map_err(Stop::Failed)?;
+        let wanted = parse_condition(ExpressionKind::Condition, text, &placeholders)
+            .map_err(Stop::Failed)?;
         let empty = Item::new();
         if !condition::holds(&wanted, old.as_ref().unwrap_or(&empty)) {
             return Ok(Ended::ConditionFailed(old.filter(|_| one.want_failed)));
@@ -500,9 +501,9 @@ fn scan_page(context: &Context<'_>, page: &Page, txn: &Txn<'_>) -> Result<Reply,
     let e = &page.expressions;
     let placeholders = Placeholders::new(e.names.clone(), e.values.clone());
     let filter: Option<Condition> = match &e.condition {
-        Some(text) => {
-            Some(parse_condition(Kind::Filter, text, &placeholders).map_err(Stop::Failed)?)
-        }
+        Some(text) => Some(
+            parse_condition(ExpressionKind::Filter, text, &placeholders).map_err(Stop::Failed)?,
+        ),
         None => None,
     };
     let paths: Option<Vec<Path>> = match &e.projection {

@@ -12,7 +12,7 @@ use super::number::parse_int;
 use super::reply::{self, Reply};
 use crate::internal::Internal;
 use crate::layout::position::End;
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::table::key_specs::Movable;
 use crate::table::spec;
 use crate::types::list;
@@ -24,12 +24,12 @@ use rangekv_model::eval::{Line, Parking, WOKEN};
 /// The name of a wait for a value of this type. No other wait has this `id`.
 ///
 /// The type is a part of the name, so that leaders of version 0.1 can read the command. They wait for any type.
-pub fn wait_name(kind: Kind, id: &[u8]) -> Bytes {
+pub fn wait_name(kind: ValueKind, id: &[u8]) -> Bytes {
     [kind.name().as_bytes(), id].concat().into()
 }
 
 /// As [`wait_name`], for a client that has not tried its command yet. A key of another type ends this wait at once.
-pub fn first_wait_name(kind: Kind, id: &[u8]) -> Bytes {
+pub fn first_wait_name(kind: ValueKind, id: &[u8]) -> Bytes {
     [kind.name().as_bytes(), FIRST, id].concat().into()
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn pop(call: &mut Call<'_, '_>, end: End) -> Outcome {
     timeout_ms(call.args)?;
     for index in 1..call.args.len() - 1 {
         let key = call.key(index);
-        let Some(mut list) = call.open(&key, Kind::List)? else {
+        let Some(mut list) = call.open(&key, ValueKind::List)? else {
             continue;
         };
         let popped = crate::layout::position::pop(call, &mut list, end, 1);
@@ -124,7 +124,7 @@ pub(crate) fn zpop(call: &mut Call<'_, '_>, highest: bool) -> Outcome {
     timeout_ms(call.args)?;
     for index in 1..call.args.len() - 1 {
         let key = call.key(index);
-        let Some(set) = call.open(&key, Kind::SortedSet)? else {
+        let Some(set) = call.open(&key, ValueKind::SortedSet)? else {
             continue;
         };
         let popped = zset_pop::pop(call, set, highest, 1);
@@ -148,8 +148,10 @@ pub(crate) fn wait(call: &mut Call<'_, '_>) -> Outcome {
         call.txn.park(Parking::Leave(name.clone()));
         return Ok(reply::int(0));
     }
-    let is_named = |kind: &Kind| name.starts_with(kind.name().as_bytes());
-    let wanted = [Kind::List, Kind::SortedSet].into_iter().find(is_named);
+    let is_named = |kind: &ValueKind| name.starts_with(kind.name().as_bytes());
+    let wanted = [ValueKind::List, ValueKind::SortedSet]
+        .into_iter()
+        .find(is_named);
     let is_first = wanted.is_none_or(|kind| name[kind.name().len()..].starts_with(FIRST));
     let mut found = Vec::new();
     for key in keys {
@@ -165,7 +167,7 @@ pub(crate) fn wait(call: &mut Call<'_, '_>) -> Outcome {
     // A client that waits for a sorted set must not use up the turn of one that waits for a list.
     park(
         call,
-        Line::One((wanted == Some(Kind::SortedSet)).into()),
+        Line::One((wanted == Some(ValueKind::SortedSet)).into()),
         found,
     )
 }

@@ -21,7 +21,7 @@
 
 use crate::call::Call;
 use crate::layout::keys;
-use crate::layout::value::{Kind, Value};
+use crate::layout::value::{Value, ValueKind};
 use bytes::{Buf, Bytes};
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::varint;
@@ -194,7 +194,7 @@ impl Call<'_, '_> {
 
     /// The type of a key whose whole value is about to be replaced, for [`notify_overwritten`](Self::notify_overwritten).
     /// `None` if the key does not exist, or nobody wants these events.
-    pub fn kind_before_overwrite(&mut self, key: &[u8]) -> Option<Kind> {
+    pub fn kind_before_overwrite(&mut self, key: &[u8]) -> Option<ValueKind> {
         let classes = Classes(Classes::OVERWRITTEN.0 | Classes::TYPE_CHANGED.0);
         if !self.is_subscribed(classes) || !self.contains(key) {
             return None;
@@ -204,7 +204,7 @@ impl Call<'_, '_> {
     }
 
     /// Emits `overwritten` for a key that had a value of the type `before`, and `type_changed` if its type is another one now.
-    pub fn notify_overwritten(&mut self, key: &[u8], before: Option<Kind>) {
+    pub fn notify_overwritten(&mut self, key: &[u8], before: Option<ValueKind>) {
         let Some(before) = before else {
             return;
         };

@@ -9,7 +9,7 @@ use super::codec::Protocol;
 use super::reply;
 use crate::internal::Internal;
 use crate::layout::keys::{self, DATABASES};
-use crate::layout::value::{Kind, Value};
+use crate::layout::value::{Value, ValueKind};
 use bytes::{Bytes, BytesMut};
 use rangekv_model::eval::{Context, Lookups, Txn, View, BYTES_PER_STEP};
 
@@ -93,7 +93,7 @@ pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> 
         txn.peek(key, &mut |record| {
             bytes = record.len();
             let value = Value::parse(record);
-            let is_plain = value.kind == Kind::String
+            let is_plain = value.kind == ValueKind::String
                 && value.payload().len() as u64 <= whole_max.into()
                 && !value.is_expired(context.now_ms);
             found = Some(is_plain.then(|| reply::bulk(value.payload())));

@@ -2,7 +2,7 @@
 
 use crate::aggregate::expression::KEY;
 use crate::args::{float, quoted, Result};
-use crate::schema::{Field, Kind, Schema};
+use crate::schema::{Field, FieldKind, Schema};
 use crate::source::{Form, Found, Source};
 use crate::text::{self, Words, GAP};
 use crate::value::{Row, Value};
@@ -82,7 +82,7 @@ impl Document {
         let fields: Result<Box<[Values]>, Box<str>> = schema.fields.iter().map(values).collect();
         let fields = source.check().map_err(Box::from).and(fields);
         let length = |(field, values): (&Field, &Values)| match (&field.kind, values) {
-            (Kind::Text { weight }, Values::Text(text)) => {
+            (FieldKind::Text { weight }, Values::Text(text)) => {
                 weight * text.words.iter().count() as f64
             }
             _ => 0.0,
@@ -152,7 +152,7 @@ impl Values {
     fn new(schema: &Schema, field: &Field, found: Found<'_>) -> Result<Values> {
         let matches = match (found, &field.kind) {
             (Found::Field(None), _) => return Ok(Values::Missing),
-            (Found::Field(Some(blob)), Kind::Vector(vector)) => {
+            (Found::Field(Some(blob)), FieldKind::Vector(vector)) => {
                 return Ok(Values::Vectors(vector.read(&blob)?.into()))
             }
             (Found::Field(Some(text)), _) => return Values::of_texts(schema, field, &[&text]),
@@ -162,12 +162,12 @@ impl Values {
         let number = |value: &Json| value.as_f64().ok_or_else(|| wrong_type(value));
         match &field.kind {
             _ if values.is_empty() => Ok(Values::Missing),
-            Kind::Numeric => values
+            FieldKind::Numeric => values
                 .into_iter()
                 .map(number)
                 .collect::<Result<_>>()
                 .map(Values::Numbers),
-            Kind::Vector(vector) => {
+            FieldKind::Vector(vector) => {
                 let one = |value: &&Json| {
                     let elements = value.as_array().ok_or_else(|| wrong_type(value))?;
                     vector.prepare(
@@ -185,8 +185,8 @@ impl Values {
             kind => {
                 let texts = values.into_iter().map(|value| match (value, kind) {
                     (Json::String(text), _) => Ok(text.as_bytes()),
-                    (Json::Bool(true), Kind::Tag { .. }) => Ok(&b"true"[..]),
-                    (Json::Bool(false), Kind::Tag { .. }) => Ok(&b"false"[..]),
+                    (Json::Bool(true), FieldKind::Tag { .. }) => Ok(&b"true"[..]),
+                    (Json::Bool(false), FieldKind::Tag { .. }) => Ok(&b"false"[..]),
                     _ => Err(wrong_type(value)),
                 });
                 Values::of_texts(schema, field, &texts.collect::<Result<Vec<_>>>()?)
@@ -201,7 +201,7 @@ impl Values {
         let invalid = |text: &[u8]| format!("it can't take {}", quoted(text));
         let takes_empty = field.has("INDEXEMPTY");
         Ok(match &field.kind {
-            Kind::Tag { separator } => {
+            FieldKind::Tag { separator } => {
                 let parts = texts
                     .iter()
                     .flat_map(|text| text.split(|byte| Some(*byte) == *separator));
@@ -218,7 +218,7 @@ impl Values {
                     first: first(),
                 }
             }
-            Kind::Text { .. } => {
+            FieldKind::Text { .. } => {
                 let mut words = Vec::new();
                 for text in texts {
                     words.extend((!words.is_empty()).then(|| GAP.to_vec()));
@@ -237,13 +237,13 @@ impl Values {
                     first: first(),
                 }))
             }
-            Kind::Geo => {
+            FieldKind::Geo => {
                 let places = texts
                     .iter()
                     .map(|text| place(text).ok_or_else(|| invalid(text)));
                 Values::Numbers(places.collect::<Result<Vec<_>>>()?.concat().into())
             }
-            Kind::Numeric | Kind::Vector(_) => {
+            FieldKind::Numeric | FieldKind::Vector(_) => {
                 Values::Numbers([float(texts[0]).ok_or_else(|| invalid(texts[0]))?].into())
             }
         })
@@ -258,7 +258,7 @@ impl Values {
         };
         match (self, &field.kind) {
             (Values::Missing, _) => Some(Value::Null),
-            (Values::Numbers(numbers), Kind::Numeric) => Some(Value::Number(numbers[0])),
+            (Values::Numbers(numbers), FieldKind::Numeric) => Some(Value::Number(numbers[0])),
             (Values::Tags { first, .. }, _) => text(first),
             (Values::Text(it), _) => text(&it.first),
             (Values::Numbers(_) | Values::Vectors(_), _) => None,

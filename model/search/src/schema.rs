@@ -48,13 +48,13 @@ pub(crate) struct Field {
     /// As queries call it.
     pub name: Bytes,
     pub location: Location,
-    pub kind: Kind,
+    pub kind: FieldKind,
     /// Its options without a value, such as `SORTABLE`.
     pub flags: Vec<&'static str>,
 }
 
 #[derive(Debug)]
-pub(crate) enum Kind {
+pub(crate) enum FieldKind {
     Tag { separator: Option<u8> },
     Text { weight: f64 },
     Numeric,
@@ -62,20 +62,20 @@ pub(crate) enum Kind {
     Vector(VectorField),
 }
 
-impl Kind {
+impl FieldKind {
     pub fn name(&self) -> &'static str {
         match self {
-            Kind::Tag { .. } => "TAG",
-            Kind::Text { .. } => "TEXT",
-            Kind::Numeric => "NUMERIC",
-            Kind::Geo => "GEO",
-            Kind::Vector(_) => "VECTOR",
+            FieldKind::Tag { .. } => "TAG",
+            FieldKind::Text { .. } => "TEXT",
+            FieldKind::Numeric => "NUMERIC",
+            FieldKind::Geo => "GEO",
+            FieldKind::Vector(_) => "VECTOR",
         }
     }
 
     fn flags(&self) -> &'static [&'static str] {
         match self {
-            Kind::Tag { .. } => &[
+            FieldKind::Tag { .. } => &[
                 "CASESENSITIVE",
                 "SORTABLE",
                 "UNF",
@@ -84,7 +84,7 @@ impl Kind {
                 "INDEXEMPTY",
                 "INDEXMISSING",
             ],
-            Kind::Text { .. } => &[
+            FieldKind::Text { .. } => &[
                 "SORTABLE",
                 "UNF",
                 "NOSTEM",
@@ -93,8 +93,8 @@ impl Kind {
                 "INDEXEMPTY",
                 "INDEXMISSING",
             ],
-            Kind::Numeric | Kind::Geo => &["SORTABLE", "UNF", "NOINDEX", "INDEXMISSING"],
-            Kind::Vector(_) => &["INDEXMISSING"],
+            FieldKind::Numeric | FieldKind::Geo => &["SORTABLE", "UNF", "NOINDEX", "INDEXMISSING"],
+            FieldKind::Vector(_) => &["INDEXMISSING"],
         }
     }
 }
@@ -126,13 +126,13 @@ impl Field {
             .next()
             .ok_or_else(|| format!("ERR Field {} does not have a type", quoted(name)))?;
         let mut kind = match &upper(typed)[..] {
-            "TAG" => Kind::Tag {
+            "TAG" => FieldKind::Tag {
                 separator: (!is_json).then_some(b','),
             },
-            "TEXT" => Kind::Text { weight: 1.0 },
-            "NUMERIC" => Kind::Numeric,
-            "GEO" => Kind::Geo,
-            "VECTOR" => Kind::Vector(VectorField::parse(
+            "TEXT" => FieldKind::Text { weight: 1.0 },
+            "NUMERIC" => FieldKind::Numeric,
+            "GEO" => FieldKind::Geo,
+            "VECTOR" => FieldKind::Vector(VectorField::parse(
                 args.value("VECTOR")?,
                 args.list("VECTOR")?,
             )?),
@@ -148,7 +148,7 @@ impl Field {
         let (known, mut flags) = (kind.flags(), Vec::new());
         loop {
             match &mut kind {
-                Kind::Tag { separator } if args.take("SEPARATOR") => {
+                FieldKind::Tag { separator } if args.take("SEPARATOR") => {
                     match &args.value("SEPARATOR")?[..] {
                         [one] => *separator = Some(*one),
                         other => {
@@ -159,10 +159,12 @@ impl Field {
                         }
                     }
                 }
-                Kind::Text { weight } if args.take("WEIGHT") => {
+                FieldKind::Text { weight } if args.take("WEIGHT") => {
                     *weight = crate::args::weight(args.value("WEIGHT")?, "WEIGHT")?
                 }
-                Kind::Text { .. } if args.take("PHONETIC") => return Err(unsupported("PHONETIC")),
+                FieldKind::Text { .. } if args.take("PHONETIC") => {
+                    return Err(unsupported("PHONETIC"))
+                }
                 _ => match known.iter().find(|flag| args.take(flag)) {
                     Some(flag) => flags.push(*flag),
                     None => break,
@@ -283,7 +285,7 @@ impl Schema {
             .iter()
             .enumerate()
             .filter_map(|(number, field)| match &field.kind {
-                Kind::Vector(vector) if vector.hnsw.is_some() => Some((number, vector)),
+                FieldKind::Vector(vector) if vector.hnsw.is_some() => Some((number, vector)),
                 _ => None,
             })
     }

@@ -6,7 +6,7 @@ use crate::value::{Row, Value};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rangekv_model_redis::documents::{self, Hash};
-use rangekv_model_redis::layout::value::{Kind, Value as Record};
+use rangekv_model_redis::layout::value::{Value as Record, ValueKind};
 use rangekv_model_redis::types::json::{self, Json};
 use std::cell::{Cell, OnceCell};
 
@@ -77,7 +77,9 @@ impl<'a> Reader<'a> {
         let (expires_at_ms, next_expiry_ms) =
             (record.expires_at_ms, documents::next_expiry_ms(&record));
         let body = match record.kind {
-            Kind::Json if self.schema.is_json => Body::Json(record.into_payload(), OnceCell::new()),
+            ValueKind::Json if self.schema.is_json => {
+                Body::Json(record.into_payload(), OnceCell::new())
+            }
             _ if self.schema.is_json => return None,
             _ => Body::Hash(
                 Hash::new(self.view, key, &record, self.now_ms).filter(|it| !it.is_gone())?,

@@ -4,7 +4,7 @@ use crate::Node;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::layout::value::{Kind, Value};
+use rangekv_model_redis::layout::value::{Value, ValueKind};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +106,8 @@ fn read(node: &Node, unit: &mut Unit, start: &[u8], end: &[u8]) -> Option<Bytes>
                 it == key && !Value::parse(record).is_expired(now_ms)
             });
             let own = prefix.filter(|it| *it == key).map(|_| Value::parse(record));
-            unit.is_one_record = own.is_some_and(|it| it.kind == Kind::String || it.is_packed());
+            unit.is_one_record =
+                own.is_some_and(|it| it.kind == ValueKind::String || it.is_packed());
             unit.bytes = if unit.is_one_record { bytes } else { 0 };
             prefix.unwrap_or(key).clone_into(&mut unit.key);
         }

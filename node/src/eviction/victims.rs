@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rangekv_model::eval::View;
 use rangekv_model_redis::cache::Policy;
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::layout::value::{Kind, Value};
+use rangekv_model_redis::layout::value::{Value, ValueKind};
 use std::ops::ControlFlow;
 
 /// One key in so many of a sample may go. Redis takes one in five.
@@ -112,12 +112,13 @@ impl Sample {
             Some(value) => search
                 .policy
                 .worth(key, &value, search.seed)
-                .filter(|_| value.kind != Kind::Unknown),
+                .filter(|_| value.kind != ValueKind::Unknown),
             // A value that is being uploaded has no own record yet, and stays.
             None => Some(0).filter(|_| !keys::is_upload(key)),
         };
         let Some(worth) = worth else {
-            let is_one_record = value.is_some_and(|it| it.kind == Kind::String || it.is_packed());
+            let is_one_record =
+                value.is_some_and(|it| it.kind == ValueKind::String || it.is_packed());
             return (!is_one_record).then(|| keys::after_user_key(prefix));
         };
         self.candidate_bytes += bytes;

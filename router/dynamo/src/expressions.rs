@@ -7,7 +7,7 @@ use rangekv_model_dynamo::command::Expressions;
 use rangekv_model_dynamo::expr::ast::{Condition, Update};
 use rangekv_model_dynamo::expr::path::Path;
 use rangekv_model_dynamo::expr::{
-    check_size, parse_condition, parse_projection, parse_update, Kind, Placeholders,
+    check_size, parse_condition, parse_projection, parse_update, ExpressionKind, Placeholders,
 };
 use rangekv_model_dynamo::schema::KeySchema;
 use std::collections::BTreeMap;
@@ -33,9 +33,9 @@ pub struct Parsed {
 }
 
 /// Reads the expressions of the kinds that an operation allows.
-pub fn read(request: &Parameters<'_>, kinds: &[Kind]) -> Result<Parsed> {
+pub fn read(request: &Parameters<'_>, kinds: &[ExpressionKind]) -> Result<Parsed> {
     check_dialect(request, kinds)?;
-    let texts: Vec<(Kind, Option<&str>)> = kinds
+    let texts: Vec<(ExpressionKind, Option<&str>)> = kinds
         .iter()
         .map(|kind| Ok((*kind, request.text(kind.name())?)))
         .collect::<Result<_>>()?;
@@ -48,27 +48,28 @@ pub fn read(request: &Parameters<'_>, kinds: &[Kind]) -> Result<Parsed> {
     check_placeholders(&texts, names.as_ref(), values.as_ref())?;
     let given = Placeholders::new(names.unwrap_or_default(), values.unwrap_or_default());
     let (translated, made) = legacy::translate(request, kinds)?;
-    let find = |kind: Kind| match texts.iter().find(|(other, _)| *other == kind)? {
+    let find = |kind: ExpressionKind| match texts.iter().find(|(other, _)| *other == kind)? {
         (_, Some(text)) => Some((*text, &given)),
         (_, None) => Some((translated.get(kind.name())?.as_str(), &made)),
     };
     let mut parsed = Parsed::default();
     let wrong = DynamoError::validation;
-    if let Some((text, placeholders)) = find(Kind::KeyCondition) {
-        let condition = parse_condition(Kind::KeyCondition, text, placeholders).map_err(wrong)?;
+    if let Some((text, placeholders)) = find(ExpressionKind::KeyCondition) {
+        let condition =
+            parse_condition(ExpressionKind::KeyCondition, text, placeholders).map_err(wrong)?;
         parsed.key_condition = Some(condition);
     }
-    for kind in [Kind::Condition, Kind::Filter] {
+    for kind in [ExpressionKind::Condition, ExpressionKind::Filter] {
         if let Some((text, placeholders)) = find(kind) {
             parsed.condition = Some(parse_condition(kind, text, placeholders).map_err(wrong)?);
             parsed.expressions.condition = Some(text.to_owned());
         }
     }
-    if let Some((text, placeholders)) = find(Kind::Update) {
+    if let Some((text, placeholders)) = find(ExpressionKind::Update) {
         parsed.update = Some(parse_update(text, placeholders).map_err(wrong)?);
         parsed.expressions.update = Some(text.to_owned());
     }
-    if let Some((text, placeholders)) = find(Kind::Projection) {
+    if let Some((text, placeholders)) = find(ExpressionKind::Projection) {
         parsed.projection = Some(parse_projection(text, placeholders).map_err(wrong)?);
         parsed.expressions.projection = Some(text.to_owned());
     }
@@ -83,11 +84,11 @@ pub fn read(request: &Parameters<'_>, kinds: &[Kind]) -> Result<Parsed> {
 
 /// Refuses a request that has both expressions and older parameters. But `KeyConditions` goes with every expression
 /// except the one that has replaced it.
-fn check_dialect(request: &Parameters<'_>, kinds: &[Kind]) -> Result<()> {
+fn check_dialect(request: &Parameters<'_>, kinds: &[ExpressionKind]) -> Result<()> {
     let older: Vec<&str> = legacy::parameters(kinds)
         .into_iter()
         .filter(|name| request.has(name))
-        .filter(|name| *name != "KeyConditions" || request.has(Kind::KeyCondition.name()))
+        .filter(|name| *name != "KeyConditions" || request.has(ExpressionKind::KeyCondition.name()))
         .collect();
     let newer: Vec<&str> = kinds
         .iter()
@@ -105,7 +106,7 @@ fn check_dialect(request: &Parameters<'_>, kinds: &[Kind]) -> Result<()> {
 }
 
 fn check_placeholders(
-    texts: &[(Kind, Option<&str>)],
+    texts: &[(ExpressionKind, Option<&str>)],
     names: Option<&BTreeMap<String, String>>,
     values: Option<&rangekv_model_dynamo::value::Item>,
 ) -> Result<()> {
@@ -132,9 +133,9 @@ fn check_placeholders(
     let Some(values) = values else {
         return Ok(());
     };
-    let with_values: Vec<(Kind, Option<&str>)> = texts
+    let with_values: Vec<(ExpressionKind, Option<&str>)> = texts
         .iter()
-        .filter(|(kind, _)| *kind != Kind::Projection)
+        .filter(|(kind, _)| *kind != ExpressionKind::Projection)
         .copied()
         .collect();
     if with_values.iter().all(|(_, text)| text.is_none()) {

@@ -7,7 +7,7 @@
 use super::error::DynamoError;
 use super::json;
 use super::request::{constraint, Parameters};
-use rangekv_model_dynamo::expr::{Kind, Placeholders};
+use rangekv_model_dynamo::expr::{ExpressionKind, Placeholders};
 use rangekv_model_dynamo::value::Value;
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,27 +20,27 @@ const INVALID: &str = "One or more parameter values were invalid: ";
 const CONDITIONS_MAX: usize = 300;
 
 /// Names of the older parameters that stand for expressions of these kinds.
-pub fn parameters(kinds: &[Kind]) -> Vec<&'static str> {
+pub fn parameters(kinds: &[ExpressionKind]) -> Vec<&'static str> {
     let mut names = Vec::new();
-    let query = kinds.contains(&Kind::KeyCondition);
+    let query = kinds.contains(&ExpressionKind::KeyCondition);
     for kind in kinds {
         match kind {
-            Kind::Condition => names.extend(["Expected", "ConditionalOperator"]),
-            Kind::Filter if query => names.extend(["QueryFilter", "ConditionalOperator"]),
-            Kind::Filter => names.extend(["ScanFilter", "ConditionalOperator"]),
-            Kind::KeyCondition => names.push("KeyConditions"),
-            Kind::Projection => names.push("AttributesToGet"),
-            Kind::Update => names.push("AttributeUpdates"),
+            ExpressionKind::Condition => names.extend(["Expected", "ConditionalOperator"]),
+            ExpressionKind::Filter if query => names.extend(["QueryFilter", "ConditionalOperator"]),
+            ExpressionKind::Filter => names.extend(["ScanFilter", "ConditionalOperator"]),
+            ExpressionKind::KeyCondition => names.push("KeyConditions"),
+            ExpressionKind::Projection => names.push("AttributesToGet"),
+            ExpressionKind::Update => names.push("AttributeUpdates"),
         }
     }
     names
 }
 
-/// The expressions that stand for the older parameters of `request`, by [`Kind::name`], and their placeholders. The
+/// The expressions that stand for the older parameters of `request`, by [`ExpressionKind::name`], and their placeholders. The
 /// client's own placeholders may have the same names, so the two sets must be kept apart.
 pub fn translate(
     request: &Parameters<'_>,
-    kinds: &[Kind],
+    kinds: &[ExpressionKind],
 ) -> Result<(BTreeMap<&'static str, String>, Placeholders)> {
     let (mut texts, mut writer) = (BTreeMap::new(), Writer::default());
     let joined = request.choice("ConditionalOperator", &["AND", "OR"])?;
@@ -48,11 +48,13 @@ pub fn translate(
     for kind in kinds {
         let parameter = parameters(&[*kind])[0];
         let parameter = match kind {
-            Kind::Filter if kinds.contains(&Kind::KeyCondition) => "QueryFilter",
+            ExpressionKind::Filter if kinds.contains(&ExpressionKind::KeyCondition) => {
+                "QueryFilter"
+            }
             _ => parameter,
         };
         let text = match kind {
-            Kind::Projection => match request.texts(parameter)? {
+            ExpressionKind::Projection => match request.texts(parameter)? {
                 None => continue,
                 Some(names) if names.is_empty() => {
                     let rule = "Member must have length greater than or equal to 1";
@@ -70,7 +72,7 @@ pub fn translate(
                     names.join(", ")
                 }
             },
-            Kind::Update => match request.object(parameter)? {
+            ExpressionKind::Update => match request.object(parameter)? {
                 None => continue,
                 Some(updates) if updates.is_empty() => continue,
                 Some(updates) => {
@@ -82,7 +84,7 @@ pub fn translate(
                     sections.text()
                 }
             },
-            Kind::Condition | Kind::Filter | Kind::KeyCondition => {
+            ExpressionKind::Condition | ExpressionKind::Filter | ExpressionKind::KeyCondition => {
                 let Some(conditions) = request.object(parameter)?.filter(|c| !c.is_empty()) else {
                     continue;
                 };
@@ -92,22 +94,22 @@ pub fn translate(
                         conditions.len()
                     )));
                 }
-                if *kind != Kind::KeyCondition {
+                if *kind != ExpressionKind::KeyCondition {
                     joins = Some(conditions.len());
                 }
                 let mut parts = Vec::new();
                 for (name, condition) in conditions {
                     // DynamoDB takes the empty name in a filter, and nowhere else.
-                    if !(name.is_empty() && *kind == Kind::Filter) {
+                    if !(name.is_empty() && *kind == ExpressionKind::Filter) {
                         json::check_name(name)?;
                     }
                     let condition = Parameters::of(condition)?;
                     parts.push(match kind {
-                        Kind::Condition => writer.expected(name, condition)?,
+                        ExpressionKind::Condition => writer.expected(name, condition)?,
                         _ => writer.comparison(name, condition)?,
                     });
                 }
-                if parts.len() > 1 && *kind != Kind::KeyCondition {
+                if parts.len() > 1 && *kind != ExpressionKind::KeyCondition {
                     parts.join(&format!(" {joined} "))
                 } else {
                     parts.join(" AND ")
@@ -118,7 +120,7 @@ pub fn translate(
     }
     let conditional = kinds
         .iter()
-        .any(|k| matches!(k, Kind::Condition | Kind::Filter));
+        .any(|k| matches!(k, ExpressionKind::Condition | ExpressionKind::Filter));
     let has_operator = conditional && request.has("ConditionalOperator");
     let why = match joins {
         None if has_operator => "cannot be used without Filter or Expected",

@@ -41,7 +41,7 @@ use api::transact;
 use backend::Backend;
 use error::DynamoError;
 use rangekv_model_dynamo::command::Verb;
-pub(crate) use rangekv_model_dynamo::expr::Kind;
+pub(crate) use rangekv_model_dynamo::expr::ExpressionKind;
 use request::Parameters;
 use serde_json::Value as Json;
 

@@ -16,7 +16,7 @@
 
 use super::{Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
 use crate::bugs::{self, Bug};
-use crate::metrics::{Family, Kind, Unit};
+use crate::metrics::{Family, MetricKind, Unit};
 use crate::sync::{AtomicU64, Mutex};
 use bytes::Bytes;
 use foldhash::fast::FixedState;
@@ -409,21 +409,21 @@ impl<E: StateEngine> StateEngine for Cached<E> {
         let mut families = self.engine.families();
         families.extend([
             number(
-                Kind::Counter,
+                MetricKind::Counter,
                 Unit::Count,
                 "rangekv_record_cache_hits_total",
                 "Records that were found in the cache in front of the state engine.",
                 records.hits(),
             ),
             number(
-                Kind::Counter,
+                MetricKind::Counter,
                 Unit::Count,
                 "rangekv_record_cache_misses_total",
                 "Records that were looked for in the state engine.",
                 records.misses(),
             ),
             number(
-                Kind::Gauge,
+                MetricKind::Gauge,
                 Unit::Bytes,
                 "rangekv_record_cache_bytes",
                 "Memory of the record cache, overhead included.",

@@ -16,7 +16,7 @@ pub struct Family {
     /// One sentence that explains the metric.
     pub help: &'static str,
     /// The type of the metric.
-    pub kind: Kind,
+    pub kind: MetricKind,
     /// The unit of its numbers.
     pub unit: Unit,
     /// If there can be more than one, each has labels.
@@ -25,7 +25,7 @@ pub struct Family {
 
 /// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum MetricKind {
     /// A number that only grows while the process runs.
     Counter,
     /// A current value.
@@ -96,7 +96,7 @@ impl Value {
 
 impl Family {
     /// A metric without series.
-    pub fn new(name: &'static str, kind: Kind, unit: Unit, help: &'static str) -> Self {
+    pub fn new(name: &'static str, kind: MetricKind, unit: Unit, help: &'static str) -> Self {
         Family {
             name,
             help,
@@ -133,7 +133,7 @@ impl Family {
 
     /// A metric with a single number.
     pub fn number(
-        kind: Kind,
+        kind: MetricKind,
         unit: Unit,
         name: &'static str,
         help: &'static str,
@@ -144,12 +144,12 @@ impl Family {
 
     /// A counter of things.
     pub fn counter(name: &'static str, help: &'static str, number: u64) -> Self {
-        Family::number(Kind::Counter, Unit::Count, name, help, number)
+        Family::number(MetricKind::Counter, Unit::Count, name, help, number)
     }
 
     /// A gauge of things.
     pub fn gauge(name: &'static str, help: &'static str, number: u64) -> Self {
-        Family::number(Kind::Gauge, Unit::Count, name, help, number)
+        Family::number(MetricKind::Gauge, Unit::Count, name, help, number)
     }
 
     /// A counter of things, with a series for each value of `label`.
@@ -159,7 +159,7 @@ impl Family {
         label: &'static str,
         counters: &Counters<L>,
     ) -> Self {
-        let mut family = Family::new(name, Kind::Counter, Unit::Count, help);
+        let mut family = Family::new(name, MetricKind::Counter, Unit::Count, help);
         for value in L::ALL {
             let number = counters.of(*value).get();
             family.add([(label, value.text().into())], Value::Whole(number));
@@ -174,6 +174,6 @@ impl Family {
         unit: Unit,
         histogram: &Histogram,
     ) -> Self {
-        Family::new(name, Kind::Histogram, unit, help).with(Value::of(histogram, unit))
+        Family::new(name, MetricKind::Histogram, unit, help).with(Value::of(histogram, unit))
     }
 }

@@ -10,7 +10,7 @@
 mod family;
 mod instruments;
 
-pub use family::{Family, Kind, Sample, Unit, Value};
+pub use family::{Family, MetricKind, Sample, Unit, Value};
 pub use instruments::{
     Counter, Counters, Distribution, Gauge, Histogram, Label, COUNTS, DURATIONS_NS,
 };
@@ -382,7 +382,7 @@ impl Metrics {
         let w = &self.write;
         let mut stages = Family::new(
             "rangekv_write_stage_seconds",
-            Kind::Histogram,
+            MetricKind::Histogram,
             Unit::Seconds,
             "Time per stage of a write, per round (commit: per entry). queue: a round's oldest request waits; \
              evaluate: on the leader; log: from staged to durable here; commit: from durable here to durable on a \
@@ -513,7 +513,7 @@ impl Metrics {
                 self.log_entries.get(),
             ),
             Family::number(
-                Kind::Counter,
+                MetricKind::Counter,
                 Unit::Bytes,
                 "rangekv_log_bytes_total",
                 "Bytes written to the raft log.",
@@ -645,7 +645,7 @@ mod tests {
             assert!(seen.insert(name), "{name} twice");
             assert_eq!(
                 name.ends_with("_total"),
-                family.kind == Kind::Counter,
+                family.kind == MetricKind::Counter,
                 "{name}"
             );
             assert_eq!(

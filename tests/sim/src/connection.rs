@@ -15,7 +15,7 @@ use crate::history::{Op, OpId, Outcome, Reply};
 use crate::workloads::cross_range::Asked;
 use crate::workloads::keyspace_scans::{KeyspaceScan, KeyspaceScans};
 use crate::workloads::transactions::{Swap, Transaction};
-use crate::workloads::workload::Kind;
+use crate::workloads::workload::KeyKind;
 use crate::workloads::{groups, queues};
 use crate::world::random::exponential;
 use crate::world::schedule::{Time, MS, SEC};
@@ -350,12 +350,14 @@ impl Cluster {
             }
             9..=16 => {
                 let number = connection.rng.random_range(2..5);
-                let keys = self.some_keys(c, number, |kind| kind != Kind::Pair);
+                let keys = self.some_keys(c, number, |kind| kind != KeyKind::Pair);
                 self.many(c, "MGET", &keys, Op::Get);
             }
             n @ 17..=22 => {
                 // Only on keys whose checker can handle replies that say no more than whether there is a value.
-                let keys = self.some_keys(c, 3, |kind| matches!(kind, Kind::Cas | Kind::Expiring));
+                let keys = self.some_keys(c, 3, |kind| {
+                    matches!(kind, KeyKind::Cas | KeyKind::Expiring)
+                });
                 match n {
                     17..=19 => self.many(c, "EXISTS", &keys, Op::Exists),
                     _ => self.many(c, "DEL", &keys, Op::Del),
@@ -375,7 +377,7 @@ impl Cluster {
         }
     }
 
-    fn some_keys(&mut self, c: usize, most: usize, of: impl Fn(Kind) -> bool) -> Vec<Bytes> {
+    fn some_keys(&mut self, c: usize, most: usize, of: impl Fn(KeyKind) -> bool) -> Vec<Bytes> {
         let keys = self.workload.current().filter(|k| of(k.kind));
         let names = keys.map(|k| k.name.clone());
         names.choose_multiple(&mut self.connections[c].rng, most)
@@ -747,7 +749,7 @@ impl Cluster {
             }
             for key in 0..self.workload.keys.len() {
                 let key = &self.workload.keys[key];
-                if key.kind == Kind::Item {
+                if key.kind == KeyKind::Item {
                     continue;
                 }
                 let (name, op) = (key.name.clone(), key.read());

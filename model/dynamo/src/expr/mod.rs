@@ -28,7 +28,7 @@ const BYTES_MAX: usize = 64 << 10;
 pub const OPERATORS_MAX: usize = 300;
 
 /// Refuses an expression that has more bytes or operators than a client may write.
-pub fn check_size(kind: Kind, text: &str) -> Result<(), String> {
+pub fn check_size(kind: ExpressionKind, text: &str) -> Result<(), String> {
     if text.len() > EXPRESSION_BYTES_MAX {
         Err(parser::too_long(kind, text))
     } else if text.len() > OPERATORS_MAX && operators(kind, text) > OPERATORS_MAX {
@@ -46,10 +46,10 @@ pub fn too_many_operators() -> String {
     )
 }
 
-fn operators(kind: Kind, text: &str) -> usize {
+fn operators(kind: ExpressionKind, text: &str) -> usize {
     let is_operator = |pair: &&[lexer::Token]| match &*text[pair[0].at.clone()].to_ascii_uppercase()
     {
-        "=" => kind != Kind::Update,
+        "=" => kind != ExpressionKind::Update,
         "<>" | "<" | "<=" | ">" | ">=" | "+" | "-" | "AND" | "OR" | "NOT" | "IN" => true,
         // Its `AND` is counted.
         "BETWEEN" => false,
@@ -60,7 +60,7 @@ fn operators(kind: Kind, text: &str) -> usize {
 
 /// The parameter that holds an expression. Errors name it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum ExpressionKind {
     /// `ConditionExpression`.
     Condition,
     /// `FilterExpression`.
@@ -73,15 +73,15 @@ pub enum Kind {
     Update,
 }
 
-impl Kind {
+impl ExpressionKind {
     /// The parameter's name.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Condition => "ConditionExpression",
-            Kind::Filter => "FilterExpression",
-            Kind::KeyCondition => "KeyConditionExpression",
-            Kind::Projection => "ProjectionExpression",
-            Kind::Update => "UpdateExpression",
+            ExpressionKind::Condition => "ConditionExpression",
+            ExpressionKind::Filter => "FilterExpression",
+            ExpressionKind::KeyCondition => "KeyConditionExpression",
+            ExpressionKind::Projection => "ProjectionExpression",
+            ExpressionKind::Update => "UpdateExpression",
         }
     }
 }
@@ -145,7 +145,7 @@ impl Placeholders {
 
 /// A condition, filter or key condition. The error is DynamoDB's message.
 pub fn parse_condition(
-    kind: Kind,
+    kind: ExpressionKind,
     text: &str,
     placeholders: &Placeholders,
 ) -> Result<Condition, String> {
@@ -154,13 +154,18 @@ pub fn parse_condition(
 
 /// Parses an `UpdateExpression`. The error is DynamoDB's message.
 pub fn parse_update(text: &str, placeholders: &Placeholders) -> Result<Update, String> {
-    parser::parse(Kind::Update, text, placeholders, parser::Parser::update)
+    parser::parse(
+        ExpressionKind::Update,
+        text,
+        placeholders,
+        parser::Parser::update,
+    )
 }
 
 /// Parses a `ProjectionExpression`. The error is DynamoDB's message.
 pub fn parse_projection(text: &str, placeholders: &Placeholders) -> Result<Vec<Path>, String> {
     parser::parse(
-        Kind::Projection,
+        ExpressionKind::Projection,
         text,
         placeholders,
         parser::Parser::projection,

@@ -8,7 +8,7 @@ use super::ast::{Comparator, Condition, Operand, SetOperand, Update};
 use super::lexer::{tokens, Token, TokenKind};
 use super::path::{Clash, Path, PathStep};
 use super::reserved::is_reserved;
-use super::{Kind, Placeholders, BYTES_MAX, OPERATORS_MAX};
+use super::{ExpressionKind, Placeholders, BYTES_MAX, OPERATORS_MAX};
 use crate::number::Number;
 use crate::value::{Value, DEPTH_MAX};
 use std::cmp::Ordering;
@@ -78,7 +78,7 @@ pub struct Parser<'a> {
 
 /// Parses all of `text` by `rule`.
 pub fn parse<'a, T>(
-    kind: Kind,
+    kind: ExpressionKind,
     text: &'a str,
     placeholders: &'a Placeholders,
     rule: impl Fn(&mut Parser<'a>) -> Parsed<T>,
@@ -109,7 +109,7 @@ pub fn parse<'a, T>(
 }
 
 /// The error of an expression that is too long.
-pub fn too_long(kind: Kind, text: &str) -> String {
+pub fn too_long(kind: ExpressionKind, text: &str) -> String {
     format!(
         "Invalid {}: Expression size has exceeded the maximum allowed size; expression size: {}",
         kind.name(),

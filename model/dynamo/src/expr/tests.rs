@@ -71,7 +71,7 @@ fn placeholders() -> Placeholders {
 }
 
 fn holds(text: &str) -> bool {
-    let parsed = parse_condition(Kind::Condition, text, &placeholders());
+    let parsed = parse_condition(ExpressionKind::Condition, text, &placeholders());
     condition::holds(&parsed.unwrap_or_else(|e| panic!("{text}: {e}")), &item())
 }
 
@@ -169,17 +169,20 @@ fn wrong_conditions() {
         ("n1 = n1", "The first operand must be distinct from the remaining operands for this operator or function; operator: =, first operand: [n1]"),
         ("((n1 = :n))", "The expression has redundant parentheses;"),
     ] {
-        let error = parse_condition(Kind::Condition, text, &placeholders()).unwrap_err();
+        let error = parse_condition(ExpressionKind::Condition, text, &placeholders()).unwrap_err();
         assert_eq!(error, format!("Invalid ConditionExpression: {why}"), "{text}");
     }
     let deep = format!("{}a = :n{}", "(".repeat(2000), ")".repeat(2000));
-    assert!(parse_condition(Kind::Condition, &deep, &placeholders()).is_err());
+    assert!(parse_condition(ExpressionKind::Condition, &deep, &placeholders()).is_err());
     let long = "a".repeat(EXPRESSION_BYTES_MAX + 1);
     let why = "Invalid ConditionExpression: Expression size has exceeded the maximum allowed size; expression size: 4097";
-    assert_eq!(check_size(Kind::Condition, &long), Err(why.into()));
-    assert_eq!(check_size(Kind::Condition, &long[1..]), Ok(()));
+    assert_eq!(
+        check_size(ExpressionKind::Condition, &long),
+        Err(why.into())
+    );
+    assert_eq!(check_size(ExpressionKind::Condition, &long[1..]), Ok(()));
     let longer = "a".repeat(BYTES_MAX + 1);
-    assert!(parse_condition(Kind::Condition, &longer, &placeholders()).is_err());
+    assert!(parse_condition(ExpressionKind::Condition, &longer, &placeholders()).is_err());
 }
 
 #[test]
@@ -393,13 +396,13 @@ fn projections() {
 #[test]
 fn unused_placeholders_are_errors() {
     let all = placeholders();
-    parse_condition(Kind::Condition, "#n = :n AND #size = :six", &all).unwrap();
+    parse_condition(ExpressionKind::Condition, "#n = :n AND #size = :six", &all).unwrap();
     assert_eq!(
         all.check_used().unwrap_err(),
         "Value provided in ExpressionAttributeNames unused in expressions: keys: {#unused}"
     );
     let some = Placeholders::new(BTreeMap::new(), map([(":a", n("1")), (":b", n("2"))]));
-    parse_condition(Kind::Filter, "x = :a", &some).unwrap();
+    parse_condition(ExpressionKind::Filter, "x = :a", &some).unwrap();
     assert_eq!(
         some.check_used().unwrap_err(),
         "Value provided in ExpressionAttributeValues unused in expressions: keys: {:b}"
@@ -410,7 +413,7 @@ proptest! {
     #[test]
     fn no_text_panics(text in "([a-c]|#n|:n|:s|size|contains|AND|OR|NOT|IN|BETWEEN|SET|ADD|REMOVE|DELETE|[=<>()\\[\\].,+ -]|[0-9]|é){0,20}") {
         let all = placeholders();
-        if let Ok(parsed) = parse_condition(Kind::Filter, &text, &all) {
+        if let Ok(parsed) = parse_condition(ExpressionKind::Filter, &text, &all) {
             condition::holds(&parsed, &item());
         }
         if let Ok(parsed) = parse_update(&text, &all) {

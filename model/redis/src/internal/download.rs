@@ -20,7 +20,7 @@ use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::text::{trimmed, Text, PIECE_BYTES};
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::number::parse_int;
 use crate::reply;
 use bytes::Bytes;
@@ -176,7 +176,7 @@ fn large_string<'k>(
     };
     let whole_max = call.args[2][..].try_into().map(u32::from_be_bytes);
     let whole_max = whole_max.map_err(|_| CommandError::Syntax)?.into();
-    if value.kind == Kind::String && value.payload().len() as u64 <= whole_max {
+    if value.kind == ValueKind::String && value.payload().len() as u64 <= whole_max {
         return Ok(Err(reply::bulk(value.payload())));
     }
     let text = Text::new(key, value).ok_or(CommandError::WrongType)?;

@@ -24,7 +24,7 @@ use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::meta::{Meta, NO_VERSION};
 use crate::layout::text::Text;
-use crate::layout::value::{self, Kind, Value, RAW};
+use crate::layout::value::{self, Value, ValueKind, RAW};
 use crate::reply::Reply;
 use crate::table::spec::{self, Group};
 use crate::types::generic::sort;
@@ -126,10 +126,10 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         bytes += key.len() + record.len();
         found.insert(key.clone(), record);
         let wanted = match value.kind {
-            Kind::Set if sorts || of_sorted_sets || spec.group == Group::Set => keys::MEMBERS,
-            Kind::SortedSet if sorts => keys::SCORES,
-            Kind::SortedSet if of_sorted_sets => keys::MEMBERS,
-            Kind::List if sorts => keys::POSITIONS,
+            ValueKind::Set if sorts || of_sorted_sets || spec.group == Group::Set => keys::MEMBERS,
+            ValueKind::SortedSet if sorts => keys::SCORES,
+            ValueKind::SortedSet if of_sorted_sets => keys::MEMBERS,
+            ValueKind::List if sorts => keys::POSITIONS,
             _ => continue,
         };
         let Some(meta) = Meta::parse(&value).filter(|meta| meta.version != NO_VERSION) else {
@@ -168,7 +168,7 @@ pub(crate) fn evaluate_named(call: &mut Call<'_, '_>) -> Outcome {
             continue;
         };
         let record = own_record(call, &key, &value)?;
-        if let (Kind::Hash, Some([b'+', field @ ..])) = (value.kind, field.map(|f| &f[..])) {
+        if let (ValueKind::Hash, Some([b'+', field @ ..])) = (value.kind, field.map(|f| &f[..])) {
             if let Some(meta) = Meta::parse(&value).filter(|meta| meta.version != NO_VERSION) {
                 let element = Collection::new(key.clone(), meta).member_key(field);
                 if let Some(value) = call.txn.get(&element) {

@@ -23,7 +23,7 @@ use crate::events::{self, Classes};
 use crate::internal::Internal;
 use crate::layout::keys;
 use crate::layout::meta::Meta;
-use crate::layout::value::{Kind, Value};
+use crate::layout::value::{Value, ValueKind};
 use crate::types;
 use crate::types::data_type::{Judged, Owner};
 use crate::types::hash::hash_expiry;
@@ -131,7 +131,7 @@ impl Sweeper {
         self.live = 0;
         let value = Value::parse(record);
         self.owner = owner(key, &value, self.now_ms);
-        if value.kind == Kind::Unknown {
+        if value.kind == ValueKind::Unknown {
             return Some(keys::after_user_key(key));
         }
         if value.is_expired(self.now_ms) {

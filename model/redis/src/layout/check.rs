@@ -3,7 +3,7 @@
 use super::collection::Collection;
 use super::keys;
 use super::meta::Meta;
-use super::value::{Kind, Value};
+use super::value::{Value, ValueKind};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
@@ -32,10 +32,10 @@ pub fn check_all(view: &dyn View) -> Result<u64, String> {
 fn check(view: &dyn View, key: &[u8], record: &[u8]) -> Result<(), String> {
     let value = Value::parse(record);
     let sub_keys: &[u8] = match value.kind {
-        Kind::Unknown => return Err("has a type that this version does not know".into()),
-        Kind::Hash | Kind::Set => &[keys::MEMBERS],
-        Kind::SortedSet => &[keys::MEMBERS, keys::SCORES],
-        Kind::List => &[keys::POSITIONS],
+        ValueKind::Unknown => return Err("has a type that this version does not know".into()),
+        ValueKind::Hash | ValueKind::Set => &[keys::MEMBERS],
+        ValueKind::SortedSet => &[keys::MEMBERS, keys::SCORES],
+        ValueKind::List => &[keys::POSITIONS],
         _ => return Ok(()),
     };
     let meta = Meta::parse(&value).ok_or("has a record that does not decode")?;

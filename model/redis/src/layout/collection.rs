@@ -20,7 +20,7 @@
 use super::keys;
 use super::meta::{Encoding, Meta, NO_VERSION};
 use super::packed::{self, Order, Packed};
-use super::value::{Kind, Value};
+use super::value::{Value, ValueKind};
 use crate::call::Call;
 use crate::continue_if;
 use crate::error::CommandError;
@@ -59,7 +59,11 @@ const VERSION_SEED_BITS: u32 = 20;
 
 impl Call<'_, '_> {
     /// The collection at a record key, if there is one; an error if something else is there.
-    pub fn open(&mut self, key: &Bytes, kind: Kind) -> Result<Option<Collection>, CommandError> {
+    pub fn open(
+        &mut self,
+        key: &Bytes,
+        kind: ValueKind,
+    ) -> Result<Option<Collection>, CommandError> {
         let Some(value) = self.read(key) else {
             return Ok(None);
         };
@@ -68,14 +72,18 @@ impl Call<'_, '_> {
     }
 
     /// As [`open`](Self::open), or an empty collection.
-    pub fn open_or_create(&mut self, key: &Bytes, kind: Kind) -> Result<Collection, CommandError> {
+    pub fn open_or_create(
+        &mut self,
+        key: &Bytes,
+        kind: ValueKind,
+    ) -> Result<Collection, CommandError> {
         let found = self.open(key, kind)?;
         Ok(found.unwrap_or_else(|| self.create(key, kind)))
     }
 
     /// An empty collection. Saving it replaces whatever is at the key.
-    pub fn create(&self, key: &Bytes, kind: Kind) -> Collection {
-        if kind == Kind::List {
+    pub fn create(&self, key: &Bytes, kind: ValueKind) -> Collection {
+        if kind == ValueKind::List {
             let new = Collection::new(key.clone(), Meta::new(kind, self.fresh_version()));
             self.txn.begin_prefix(new.prefix.clone());
             return new;
@@ -134,10 +142,10 @@ impl Call<'_, '_> {
     /// Emits an event in the class of a collection's type, and then `del` if no elements are left.
     pub fn notify_changed(&mut self, collection: &Collection, event: &str) {
         let class = match collection.meta.kind {
-            Kind::Hash => Classes::HASH,
-            Kind::List => Classes::LIST,
-            Kind::Set => Classes::SET,
-            Kind::SortedSet => Classes::SORTED_SET,
+            ValueKind::Hash => Classes::HASH,
+            ValueKind::List => Classes::LIST,
+            ValueKind::Set => Classes::SET,
+            ValueKind::SortedSet => Classes::SORTED_SET,
             other => unreachable!("{other:?} is no collection"),
         };
         self.notify_key(class, event, &collection.key);
@@ -285,7 +293,7 @@ impl Collection {
         }
         let key = self.member_key(member);
         let new = call.txn.get(&key).is_none();
-        if new || self.meta.kind != Kind::Set {
+        if new || self.meta.kind != ValueKind::Set {
             call.txn.put(key, Bytes::copy_from_slice(value));
         }
         self.meta.size += u64::from(new);
@@ -319,8 +327,8 @@ impl Collection {
 
     fn order(&self, member: &[u8]) -> Order {
         match (self.meta.kind, self.meta.encoding) {
-            (Kind::SortedSet, _) => Order::Scores,
-            (Kind::Set, Encoding::Integers) if parse_int(member).is_some() => Order::Integers,
+            (ValueKind::SortedSet, _) => Order::Scores,
+            (ValueKind::Set, Encoding::Integers) if parse_int(member).is_some() => Order::Integers,
             _ => Order::Arrival,
         }
     }
@@ -329,7 +337,7 @@ impl Collection {
     /// old records become garbage when the collection is saved.
     pub fn pack(&mut self, call: &Call<'_, '_>) {
         if self.packed.is_some()
-            || self.meta.kind == Kind::List
+            || self.meta.kind == ValueKind::List
             || self.meta.next_expiry_ms.is_some()
         {
             return;
@@ -378,7 +386,7 @@ impl Collection {
         call.txn.begin_prefix(self.prefix.clone());
         for element in elements.elements() {
             let value = Bytes::copy_from_slice(element.value);
-            if self.meta.kind == Kind::SortedSet {
+            if self.meta.kind == ValueKind::SortedSet {
                 zset::insert(call, self, element.member, zset::score_from(&value));
             } else {
                 call.txn.put(self.member_key(element.member), value);
@@ -414,7 +422,7 @@ impl Collection {
     /// The first possible key after its live records.
     pub fn live_end(&self) -> Bytes {
         match self.meta.kind {
-            Kind::List => match self.meta.last.checked_add(1) {
+            ValueKind::List => match self.meta.last.checked_add(1) {
                 Some(after) => self.sub_key(keys::POSITIONS, &[&position_bytes(after)]),
                 None => self.sub_key(keys::POSITIONS + 1, &[]),
             },
@@ -425,7 +433,7 @@ impl Collection {
 
     /// Whether a record of this version is an element, and not garbage that a trim left behind.
     pub fn is_live(&self, key: &[u8]) -> bool {
-        if self.meta.kind != Kind::List {
+        if self.meta.kind != ValueKind::List {
             return true;
         }
         let first = self.sub_key(keys::POSITIONS, &[&position_bytes(self.meta.first)]);

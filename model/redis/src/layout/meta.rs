@@ -23,7 +23,7 @@
 //! Invariant: a collection that exists has at least one element.
 
 use super::packed::Packed;
-use super::value::{self, Kind, Value};
+use super::value::{self, Value, ValueKind};
 use bytes::Bytes;
 
 /// How Redis would have stored the collection: what `OBJECT ENCODING` answers.
@@ -51,7 +51,7 @@ pub(crate) const NO_VERSION: u64 = 0;
 /// See the module's documentation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Meta {
-    pub kind: Kind,
+    pub kind: ValueKind,
     pub encoding: Encoding,
     pub expires_at_ms: Option<u64>,
     /// The version in the sub-keys of its elements. It was never used before under the same user
@@ -76,11 +76,11 @@ pub(crate) struct Meta {
 
 impl Meta {
     /// Metadata of an empty collection, which must not be written.
-    pub fn new(kind: Kind, version: u64) -> Self {
+    pub fn new(kind: ValueKind, version: u64) -> Self {
         Meta {
             kind,
             encoding: match kind {
-                Kind::Set => Encoding::Integers,
+                ValueKind::Set => Encoding::Integers,
                 _ => Encoding::Small,
             },
             expires_at_ms: None,
@@ -119,14 +119,14 @@ impl Meta {
         };
         match value.kind {
             _ if value.is_packed() => rest = &[],
-            Kind::Hash if value.flags & EXPIRIES != 0 => {
+            ValueKind::Hash if value.flags & EXPIRIES != 0 => {
                 meta.next_expiry_ms = Some(number()?);
             }
-            Kind::List => {
+            ValueKind::List => {
                 meta.first = number()? as i64;
                 meta.last = number()? as i64;
             }
-            Kind::SortedSet => {
+            ValueKind::SortedSet => {
                 meta.salt = number()?;
                 let (height, after) = rest.split_first()?;
                 meta.height = height.checked_sub(HEIGHT_MARK)?;
@@ -156,11 +156,11 @@ impl Meta {
             payload.extend_from_slice(&expiry.to_be_bytes());
         }
         match self.kind {
-            Kind::List => {
+            ValueKind::List => {
                 payload.extend_from_slice(&self.first.to_be_bytes());
                 payload.extend_from_slice(&self.last.to_be_bytes());
             }
-            Kind::SortedSet => {
+            ValueKind::SortedSet => {
                 payload.extend_from_slice(&self.salt.to_be_bytes());
                 payload.push(self.height | HEIGHT_MARK);
             }
@@ -183,7 +183,7 @@ impl Meta {
 
     /// [`next_expiry_ms`](Self::next_expiry_ms) of the value, which may be of any type.
     pub fn next_expiry_of<B: AsRef<[u8]>>(value: &Value<B>) -> Option<u64> {
-        if value.kind != Kind::Hash || value.flags & EXPIRIES == 0 {
+        if value.kind != ValueKind::Hash || value.flags & EXPIRIES == 0 {
             return None;
         }
         Meta::parse(value)?.next_expiry_ms
@@ -209,10 +209,10 @@ mod tests {
 
     fn meta() -> impl Strategy<Value = Meta> {
         let kind = prop_oneof![
-            Just(Kind::Hash),
-            Just(Kind::List),
-            Just(Kind::Set),
-            Just(Kind::SortedSet)
+            Just(ValueKind::Hash),
+            Just(ValueKind::List),
+            Just(ValueKind::Set),
+            Just(ValueKind::SortedSet)
         ];
         let encoding = prop_oneof![
             Just(Encoding::Small),
@@ -239,9 +239,9 @@ mod tests {
                     (meta.encoding, meta.expires_at_ms) = (encoding, expires_at_ms);
                     meta.size = numbers.1;
                     match kind {
-                        Kind::Hash => meta.next_expiry_ms = (numbers.2 > 0).then_some(7),
-                        Kind::List => (meta.first, meta.last) = (numbers.2, numbers.3),
-                        Kind::SortedSet => (meta.salt, meta.height) = (numbers.4, height),
+                        ValueKind::Hash => meta.next_expiry_ms = (numbers.2 > 0).then_some(7),
+                        ValueKind::List => (meta.first, meta.last) = (numbers.2, numbers.3),
+                        ValueKind::SortedSet => (meta.salt, meta.height) = (numbers.4, height),
                         _ => {}
                     }
                     (meta.fractional, meta.long) = (fractional, !fractional);
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn layout_is_as_documented() {
-        let mut meta = Meta::new(Kind::SortedSet, 0x0102);
+        let mut meta = Meta::new(ValueKind::SortedSet, 0x0102);
         (meta.encoding, meta.size, meta.salt, meta.height) = (Encoding::Large, 3, 4, 2);
         let number = |last: [u8; 2]| [[0; 6].as_slice(), &last].concat();
         let numbers = [number([1, 2]), number([0, 3]), number([0, 4])].concat();

@@ -15,7 +15,7 @@
 //! keeps in order. A collection that outgrows these bounds gets a [record per element](super::collection).
 
 use super::keys;
-use super::value::Kind;
+use super::value::ValueKind;
 use crate::number::parse_int;
 use crate::types::{hash, set, zset};
 use bytes::Bytes;
@@ -41,7 +41,7 @@ pub(crate) enum Order {
 /// See the module's documentation. Shares the memory of the record it was read from.
 #[derive(Clone, Debug)]
 pub(crate) struct Packed {
-    kind: Kind,
+    kind: ValueKind,
     bytes: Bytes,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct Element<'p> {
 
 impl Packed {
     /// The elements that a record of `kind` holds.
-    pub fn new(kind: Kind, bytes: Bytes) -> Self {
+    pub fn new(kind: ValueKind, bytes: Bytes) -> Self {
         Packed { kind, bytes }
     }
 
@@ -90,7 +90,7 @@ impl Packed {
     pub fn put(&mut self, order: Order, member: &[u8], value: &[u8]) -> Option<bool> {
         let old = self.find(member).map(|element| element.at);
         let new = old.is_none();
-        if !new && self.kind == Kind::Set {
+        if !new && self.kind == ValueKind::Set {
             return Some(false);
         }
         if member.len() + value.len() > BYTES_MAX {
@@ -99,7 +99,7 @@ impl Packed {
         let mut element = Vec::with_capacity(member.len() + value.len() + 4);
         push_text(&mut element, member);
         match self.kind {
-            Kind::Hash => push_text(&mut element, value),
+            ValueKind::Hash => push_text(&mut element, value),
             _ => element.extend_from_slice(value),
         }
         let freed = old.as_ref().map_or(0, Range::len);
@@ -130,9 +130,9 @@ impl Packed {
             parse_int(member).is_some() && self.elements().all(|e| parse_int(e.member).is_some())
         };
         let (entries_max, bytes_max) = match self.kind {
-            Kind::Hash => (hash::SMALL_ENTRIES_MAX, hash::SMALL_BYTES_MAX),
-            Kind::Set if are_integers() => return true,
-            Kind::Set => (set::SMALL_ENTRIES_MAX, set::SMALL_BYTES_MAX),
+            ValueKind::Hash => (hash::SMALL_ENTRIES_MAX, hash::SMALL_BYTES_MAX),
+            ValueKind::Set if are_integers() => return true,
+            ValueKind::Set => (set::SMALL_ENTRIES_MAX, set::SMALL_BYTES_MAX),
             _ => (zset::SMALL_ENTRIES_MAX, zset::SMALL_BYTES_MAX),
         };
         let is_short = |member: &[u8], value: &[u8]| member.len().max(value.len()) <= bytes_max;
@@ -180,7 +180,7 @@ fn score_bytes(value: &[u8]) -> [u8; 8] {
 
 /// Visits elements.
 pub(crate) struct Elements<'p> {
-    kind: Kind,
+    kind: ValueKind,
     rest: &'p [u8],
     end: usize,
 }
@@ -195,8 +195,8 @@ impl<'p> Iterator for Elements<'p> {
         let start = self.end - self.rest.len();
         let member = take_text(&mut self.rest);
         let value = match self.kind {
-            Kind::Hash => take_text(&mut self.rest),
-            Kind::SortedSet => take(&mut self.rest, 8),
+            ValueKind::Hash => take_text(&mut self.rest),
+            ValueKind::SortedSet => take(&mut self.rest, 8),
             _ => &[],
         };
         let at = start..self.end - self.rest.len();
@@ -235,20 +235,20 @@ mod tests {
 
     #[test]
     fn layout_is_as_documented() {
-        let mut hash = Packed::new(Kind::Hash, Bytes::new());
+        let mut hash = Packed::new(ValueKind::Hash, Bytes::new());
         hash.put(Order::Arrival, b"f", b"value");
         assert_eq!(hash.bytes(), b"\x01f\x05value");
         let long = [b'x'; 0x123];
         hash.put(Order::Arrival, b"", &long);
         assert_eq!(&hash.bytes()[8..], [&b"\0\x81\x23"[..], &long].concat());
-        let mut set = Packed::new(Kind::SortedSet, Bytes::new());
+        let mut set = Packed::new(ValueKind::SortedSet, Bytes::new());
         set.put(Order::Scores, b"m", &1.5f64.to_bits().to_be_bytes());
         assert_eq!(set.bytes(), b"\x01m\x3f\xf8\0\0\0\0\0\0");
     }
 
     #[test]
     fn what_does_not_fit_changes_nothing() {
-        let mut hash = Packed::new(Kind::Hash, Bytes::new());
+        let mut hash = Packed::new(ValueKind::Hash, Bytes::new());
         let half = [b'x'; BYTES_MAX / 2];
         assert_eq!(hash.put(Order::Arrival, b"a", &half), Some(true));
         assert_eq!(hash.put(Order::Arrival, b"b", &half), None);
@@ -264,7 +264,7 @@ mod tests {
         fn elements_are_those_of_a_list(
             changes in proptest::collection::vec(("[a-d]{0,2}", "[a-z]{0,200}", 0..3u8), 0..40),
         ) {
-            let mut hash = Packed::new(Kind::Hash, Bytes::new());
+            let mut hash = Packed::new(ValueKind::Hash, Bytes::new());
             let mut model: Vec<(String, String)> = Vec::new();
             for (field, value, action) in changes {
                 let at = model.iter().position(|(other, _)| *other == field);

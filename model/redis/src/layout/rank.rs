@@ -307,7 +307,7 @@ pub(crate) fn check(set: &Collection, view: &dyn View) {
 #[cfg(test)]
 mod tests {
     use super::super::meta::Meta;
-    use super::super::value::Kind;
+    use super::super::value::ValueKind;
     use super::*;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
@@ -317,7 +317,7 @@ mod tests {
 
     /// A spread sorted set without members.
     fn empty() -> Collection {
-        Collection::new(Bytes::from("key"), Meta::new(Kind::SortedSet, 7))
+        Collection::new(Bytes::from("key"), Meta::new(ValueKind::SortedSet, 7))
     }
 
     /// A few members on each of the levels 0 to 3. By chance, only one of 262,144 members is on level 3.

@@ -23,7 +23,7 @@
 //!   write replaces it.
 
 use super::keys;
-use super::value::{self, Kind, Value, RAW};
+use super::value::{self, Value, ValueKind, RAW};
 use crate::call::Call;
 use crate::continue_if;
 use crate::error::CommandError;
@@ -61,7 +61,7 @@ pub(crate) struct Large {
 impl Large {
     /// `None` if the value is not a string in pieces.
     pub fn parse<B: AsRef<[u8]>>(value: &Value<B>) -> Option<Large> {
-        if value.kind != Kind::LargeString {
+        if value.kind != ValueKind::LargeString {
             return None;
         }
         let (version, rest) = value.payload().split_first_chunk::<8>()?;
@@ -120,7 +120,7 @@ impl<'k> Text<'k> {
     /// `None` if the value is not a string.
     pub fn new(key: &'k Bytes, value: Value<Bytes>) -> Option<Self> {
         let large = match value.kind {
-            Kind::String => None,
+            ValueKind::String => None,
             _ => Some(Large::parse(&value)?),
         };
         Some(Text { key, value, large })

@@ -51,7 +51,7 @@ const EXPIRY: usize = 8;
 
 /// The type of a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum ValueKind {
     /// A byte string.
     String,
     /// A byte string in pieces.
@@ -72,37 +72,40 @@ pub enum Kind {
     Unknown,
 }
 
-impl Kind {
+impl ValueKind {
     /// The name that `TYPE` answers and `SCAN … TYPE` takes.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::String | Kind::LargeString => "string",
-            Kind::Hash => "hash",
-            Kind::List => "list",
-            Kind::Set => "set",
-            Kind::SortedSet => "zset",
-            Kind::Stream => "stream",
-            Kind::Json => "ReJSON-RL",
-            Kind::Unknown => "unknown",
+            ValueKind::String | ValueKind::LargeString => "string",
+            ValueKind::Hash => "hash",
+            ValueKind::List => "list",
+            ValueKind::Set => "set",
+            ValueKind::SortedSet => "zset",
+            ValueKind::Stream => "stream",
+            ValueKind::Json => "ReJSON-RL",
+            ValueKind::Unknown => "unknown",
         }
     }
 
     /// Whether it has elements, as [`Collection`](super::collection) keeps them.
     pub fn is_collection(self) -> bool {
-        matches!(self, Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet)
+        matches!(
+            self,
+            ValueKind::Hash | ValueKind::List | ValueKind::Set | ValueKind::SortedSet
+        )
     }
 
     fn byte(self) -> u8 {
         match self {
-            Kind::String => STRING,
-            Kind::LargeString => LARGE_STRING,
-            Kind::Hash => HASH,
-            Kind::List => LIST,
-            Kind::Set => SET,
-            Kind::SortedSet => SORTED_SET,
-            Kind::Stream => STREAM,
-            Kind::Json => JSON,
-            Kind::Unknown => unreachable!("only records of known types are written"),
+            ValueKind::String => STRING,
+            ValueKind::LargeString => LARGE_STRING,
+            ValueKind::Hash => HASH,
+            ValueKind::List => LIST,
+            ValueKind::Set => SET,
+            ValueKind::SortedSet => SORTED_SET,
+            ValueKind::Stream => STREAM,
+            ValueKind::Json => JSON,
+            ValueKind::Unknown => unreachable!("only records of known types are written"),
         }
     }
 }
@@ -112,7 +115,7 @@ impl Kind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Value<B> {
     /// Type of the value.
-    pub kind: Kind,
+    pub kind: ValueKind,
     /// [`RAW`], [`TEXT`], the flags of a collection, or 0.
     pub flags: u8,
     /// Milliseconds since the Unix epoch at which the key ceases to exist.
@@ -168,8 +171,8 @@ impl Value<Bytes> {
     }
 }
 
-fn parse_header(bytes: &[u8]) -> (Kind, u8, Option<u64>, usize) {
-    let unknown = (Kind::Unknown, 0, None, bytes.len());
+fn parse_header(bytes: &[u8]) -> (ValueKind, u8, Option<u64>, usize) {
+    let unknown = (ValueKind::Unknown, 0, None, bytes.len());
     let [kind, flags, rest @ ..] = bytes else {
         return unknown;
     };
@@ -182,18 +185,18 @@ fn parse_header(bytes: &[u8]) -> (Kind, u8, Option<u64>, usize) {
         }
     };
     let kind = match *kind {
-        STRING => Kind::String,
-        LARGE_STRING => Kind::LargeString,
-        HASH => Kind::Hash,
-        LIST => Kind::List,
-        SET => Kind::Set,
-        SORTED_SET => Kind::SortedSet,
-        STREAM => Kind::Stream,
-        JSON => Kind::Json,
-        PACKED_HASH => Kind::Hash,
-        PACKED_SET => Kind::Set,
-        PACKED_SORTED_SET => Kind::SortedSet,
-        _ => Kind::Unknown,
+        STRING => ValueKind::String,
+        LARGE_STRING => ValueKind::LargeString,
+        HASH => ValueKind::Hash,
+        LIST => ValueKind::List,
+        SET => ValueKind::Set,
+        SORTED_SET => ValueKind::SortedSet,
+        STREAM => ValueKind::Stream,
+        JSON => ValueKind::Json,
+        PACKED_HASH => ValueKind::Hash,
+        PACKED_SET => ValueKind::Set,
+        PACKED_SORTED_SET => ValueKind::SortedSet,
+        _ => ValueKind::Unknown,
     };
     (kind, flags & !EXPIRES, expiry, payload_at)
 }
@@ -221,7 +224,7 @@ pub(crate) fn json(expires_at_ms: Option<u64>, text: &[u8]) -> Bytes {
 
 /// The metadata record of a collection.
 pub(crate) fn collection(
-    kind: Kind,
+    kind: ValueKind,
     flags: u8,
     expires_at_ms: Option<u64>,
     payload: &[u8],
@@ -232,12 +235,12 @@ pub(crate) fn collection(
 
 /// The record of a hash, set or sorted set that holds its elements.
 pub(crate) fn packed(
-    kind: Kind,
+    kind: ValueKind,
     flags: u8,
     expires_at_ms: Option<u64>,
     payload: &[&[u8]],
 ) -> Bytes {
-    debug_assert!(kind.is_collection() && kind != Kind::List, "{kind:?}");
+    debug_assert!(kind.is_collection() && kind != ValueKind::List, "{kind:?}");
     encode(kind.byte() | PACKED, flags, expires_at_ms, payload)
 }
 
@@ -271,7 +274,7 @@ mod tests {
             &string(RAW, Some(258), &[b"x"])[..],
             b"\x01\x03\0\0\0\0\0\0\x01\x02x"
         );
-        let set = packed(Kind::Set, 0, None, &[b"\0\x01", b"\x01a"]);
+        let set = packed(ValueKind::Set, 0, None, &[b"\0\x01", b"\x01a"]);
         assert_eq!(&set[..], b"\x14\0\0\x01\x01a");
         assert!(Value::parse(set).is_packed());
     }
@@ -279,7 +282,7 @@ mod tests {
     #[test]
     fn unknown_types_and_damaged_records_have_no_payload_to_misread() {
         for bytes in [&b""[..], b"\x01", b"\x01\x01\0\0", b"\x09\0abc"] {
-            assert_eq!(Value::parse(bytes).kind, Kind::Unknown, "{bytes:02x?}");
+            assert_eq!(Value::parse(bytes).kind, ValueKind::Unknown, "{bytes:02x?}");
         }
     }
 
@@ -300,7 +303,7 @@ mod tests {
             let flags = if raw { RAW } else { 0 };
             let record = string(flags, expiry, &[&payload]);
             let value = Value::parse(&record);
-            prop_assert_eq!(value.kind, Kind::String);
+            prop_assert_eq!(value.kind, ValueKind::String);
             prop_assert_eq!(value.flags, flags);
             prop_assert_eq!(value.expires_at_ms, expiry);
             prop_assert_eq!(value.payload(), &payload[..]);

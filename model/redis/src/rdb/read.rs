@@ -6,7 +6,7 @@ use super::input::Input;
 use super::{compact, expiries, lzf, module, Field};
 use crate::error::CommandError;
 use crate::float;
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::types::stream::dump as stream;
 use bytes::Bytes;
 
@@ -25,15 +25,15 @@ pub(crate) enum Content {
 
 impl Content {
     /// The kind of value that holds it.
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ValueKind {
         match self {
-            Content::String(_) => Kind::String,
-            Content::List(_) => Kind::List,
-            Content::Set(_) => Kind::Set,
-            Content::Hash(_) => Kind::Hash,
-            Content::SortedSet(_) => Kind::SortedSet,
-            Content::Stream(_) => Kind::Stream,
-            Content::Json(_) => Kind::Json,
+            Content::String(_) => ValueKind::String,
+            Content::List(_) => ValueKind::List,
+            Content::Set(_) => ValueKind::Set,
+            Content::Hash(_) => ValueKind::Hash,
+            Content::SortedSet(_) => ValueKind::SortedSet,
+            Content::Stream(_) => ValueKind::Stream,
+            Content::Json(_) => ValueKind::Json,
         }
     }
 

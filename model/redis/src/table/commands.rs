@@ -31,7 +31,7 @@ use super::row::{
 use super::spec::{Channels, Flags, Group, InScript, Spec};
 use crate::events::Classes;
 use crate::layout::position::End::{Left, Right};
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::types::generic::expire::{Origin, Unit};
 use crate::types::generic::{dump, expire, keyspace, memory, object, scan, sort};
 use crate::types::geo::Search::{self, AroundMember, AroundPlace};
@@ -320,7 +320,7 @@ pub(crate) static TABLE: &[Spec] = &[
         (Hash, "7.4.0", "Answers in how many milliseconds fields of a hash expire.")),
     in_range("hrandfield", -2, READ, one(READS), hash::hrandfield,
         (Hash, "6.2.0", "Answers random fields of a hash.")),
-    in_range("hscan", -3, READ, one(READS), |c| scan::evaluate(c, Kind::Hash),
+    in_range("hscan", -3, READ, one(READS), |c| scan::evaluate(c, ValueKind::Hash),
         (Hash, "2.8.0", "Iterates over fields and values of a hash.")),
     in_range("hset", -4, GROW_FAST, one(UPDATES), hash::hset,
         (Hash, "2.0.0", "Sets fields of a hash and answers how many are new.")),
@@ -609,7 +609,7 @@ pub(crate) static TABLE: &[Spec] = &[
         (Set, "1.0.0", "Answers random members.")),
     in_range("srem", -3, WRITE_FAST, one(DELETES), set::srem,
         (Set, "1.0.0", "Removes members of a set.")),
-    in_range("sscan", -3, READ, one(READS), |c| scan::evaluate(c, Kind::Set),
+    in_range("sscan", -3, READ, one(READS), |c| scan::evaluate(c, ValueKind::Set),
         (Set, "2.8.0", "Iterates over the members of a set.")),
     in_router("ssubscribe", -2, SUBSCRIBE,
         several(MANY, All(NOT_KEY), Plan::BySession), Action::Subscription(Start(Space::Shard)),
@@ -774,7 +774,7 @@ pub(crate) static TABLE: &[Spec] = &[
         (Zset, "2.2.0", "Answers members in a range of scores, backwards.")),
     in_range("zrevrank", -3, READ_FAST, one(READS), zset::zrevrank,
         (Zset, "2.0.0", "Answers the rank of a member, from the highest score.")),
-    in_range("zscan", -3, READ, one(READS), |c| scan::evaluate(c, Kind::SortedSet),
+    in_range("zscan", -3, READ, one(READS), |c| scan::evaluate(c, ValueKind::SortedSet),
         (Zset, "2.8.0", "Iterates over members and scores of a sorted set.")),
     in_range("zscore", 3, READ_FAST, one(READS), zset::zscore,
         (Zset, "1.2.0", "Answers the score of a member.")),

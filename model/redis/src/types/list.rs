@@ -14,7 +14,7 @@ use crate::events::Classes;
 use crate::layout::collection::Collection;
 use crate::layout::meta::{Encoding, Meta};
 use crate::layout::position::{self, End};
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::number::{integer, integer_within, parse_int, positive, range_within};
 use crate::rdb::{kind, Content, Writer};
 use crate::reply::{self, Reply};
@@ -29,7 +29,7 @@ const SMALL_BYTES_MAX: usize = 60;
 
 fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
     let key = call.key(1);
-    call.open(&key, Kind::List)
+    call.open(&key, ValueKind::List)
 }
 
 /// Adds an element to an end.
@@ -67,7 +67,7 @@ fn reply_values(call: &Call<'_, '_>, values: &[Bytes]) -> Bytes {
 /// `LPUSH key element …`, `RPUSH key element …`: returns the new length.
 pub(crate) fn push(call: &mut Call<'_, '_>, end: End) -> Outcome {
     let key = call.key(1);
-    let list = call.open_or_create(&key, Kind::List)?;
+    let list = call.open_or_create(&key, ValueKind::List)?;
     push_all(call, list, end)
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn pop_first(call: &mut Call<'_, '_>, before: usize) -> Outcome {
     let end = if right { End::Right } else { End::Left };
     for index in keys.start + before..keys.end + before {
         let key = call.key(index);
-        let Some(mut list) = call.open(&key, Kind::List)? else {
+        let Some(mut list) = call.open(&key, ValueKind::List)? else {
             continue;
         };
         let popped = position::pop(call, &mut list, end, count);
@@ -387,7 +387,7 @@ pub(crate) fn rpoplpush(call: &mut Call<'_, '_>) -> Outcome {
 
 pub(crate) fn move_element(call: &mut Call<'_, '_>, (from_end, to_end): (End, End)) -> Outcome {
     let (from, to) = (call.key(1), call.key(2));
-    let Some(mut source) = call.open(&from, Kind::List)? else {
+    let Some(mut source) = call.open(&from, ValueKind::List)? else {
         return Ok(reply::nil(call.protocol));
     };
     if from == to {
@@ -397,7 +397,7 @@ pub(crate) fn move_element(call: &mut Call<'_, '_>, (from_end, to_end): (End, En
         call.notify_changed(&source, pop_event(from_end));
         return Ok(reply::bulk(&popped[0]));
     }
-    let mut destination = call.open_or_create(&to, Kind::List)?;
+    let mut destination = call.open_or_create(&to, ValueKind::List)?;
     let popped = position::pop(call, &mut source, from_end, 1);
     add(call, &mut destination, to_end, &popped[0]);
     // As in Redis, the element arrives before it leaves.

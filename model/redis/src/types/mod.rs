@@ -13,19 +13,19 @@ pub mod stream;
 pub mod string;
 pub(crate) mod zset;
 
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use data_type::DataType;
 
 /// The type of the values of a kind; `None` if only a later version knows it.
-pub(crate) fn of(kind: Kind) -> Option<&'static dyn DataType> {
+pub(crate) fn of(kind: ValueKind) -> Option<&'static dyn DataType> {
     Some(match kind {
-        Kind::String | Kind::LargeString => &string::Strings,
-        Kind::Hash => &hash::Hashes,
-        Kind::List => &list::Lists,
-        Kind::Set => &set::Sets,
-        Kind::SortedSet => &zset::SortedSets,
-        Kind::Stream => &stream::Streams,
-        Kind::Json => &json::Documents,
-        Kind::Unknown => return None,
+        ValueKind::String | ValueKind::LargeString => &string::Strings,
+        ValueKind::Hash => &hash::Hashes,
+        ValueKind::List => &list::Lists,
+        ValueKind::Set => &set::Sets,
+        ValueKind::SortedSet => &zset::SortedSets,
+        ValueKind::Stream => &stream::Streams,
+        ValueKind::Json => &json::Documents,
+        ValueKind::Unknown => return None,
     })
 }

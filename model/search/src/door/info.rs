@@ -1,6 +1,6 @@
 //! The reply to `FT.INFO`. It has Redis's order, because node-redis 4 reads it by position.
 
-use crate::schema::{Field, Kind, Schema};
+use crate::schema::{Field, FieldKind, Schema};
 use crate::text::default_stop_words;
 use crate::vector::METRICS;
 use crate::wire::{Entry, Statistics};
@@ -67,10 +67,10 @@ fn attribute(field: &Field) -> Info {
         ("type", text(field.kind.name())),
     ];
     match &field.kind {
-        Kind::Tag { separator } => pairs.push(("SEPARATOR", text(separator.as_slice()))),
-        Kind::Text { weight } => pairs.push(("WEIGHT", Number(*weight))),
-        Kind::Numeric | Kind::Geo => {}
-        Kind::Vector(vector) => {
+        FieldKind::Tag { separator } => pairs.push(("SEPARATOR", text(separator.as_slice()))),
+        FieldKind::Text { weight } => pairs.push(("WEIGHT", Number(*weight))),
+        FieldKind::Numeric | FieldKind::Geo => {}
+        FieldKind::Vector(vector) => {
             pairs.push(("algorithm", text(vector.hnsw.map_or("FLAT", |_| "HNSW"))));
             pairs.extend([
                 ("data_type", text(vector.element.0)),

@@ -12,7 +12,7 @@
 use super::graph::Graph;
 use crate::document::{Document, Values};
 use crate::query::{Node, Query};
-use crate::schema::{Kind, Schema};
+use crate::schema::{FieldKind, Schema};
 use crate::text::Pattern;
 use rangekv_model_redis::layout::keys::score_bytes;
 use std::ops::Bound;
@@ -77,7 +77,7 @@ impl Segment {
                             .map(word_key)
                             .map(add),
                     ),
-                    (Values::Numbers(numbers), Kind::Numeric) => {
+                    (Values::Numbers(numbers), FieldKind::Numeric) => {
                         postings.extend(numbers.iter().copied().map(number_key).map(add))
                     }
                     _ => {}

@@ -4,7 +4,7 @@ use super::parse::Parser;
 use super::{Nearest, Node, Probe};
 use crate::args::{float, number, quoted, upper, Result};
 use crate::document::is_place;
-use crate::schema::Kind;
+use crate::schema::FieldKind;
 use crate::text::{lower, unescape, word_bytes, Pattern};
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -221,7 +221,7 @@ impl<'a> Parser<'a> {
             .schema
             .find(name)
             .map(|number| (number, &self.schema.fields[number].kind));
-        let Some((field, Kind::Vector(kind))) = found else {
+        let Some((field, FieldKind::Vector(kind))) = found else {
             return Err(self.error(&format!(
                 "Expected a VECTOR field, and {} is none",
                 quoted(name)

@@ -2,7 +2,7 @@
 
 use super::{Node, Query, Term};
 use crate::document::{metres, Document, Text, Values};
-use crate::schema::{Kind, Schema};
+use crate::schema::{FieldKind, Schema};
 use crate::text::GAP;
 use std::iter::Peekable;
 use std::ops::RangeBounds;
@@ -114,7 +114,7 @@ impl Matcher<'_> {
             &self.schema.fields[probe.field].kind,
             document.field(probe.field),
         ) {
-            (Kind::Vector(field), Values::Vectors(vectors)) => {
+            (FieldKind::Vector(field), Values::Vectors(vectors)) => {
                 Some(field.distance(&probe.vector, vectors))
             }
             _ => None,

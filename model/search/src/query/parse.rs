@@ -13,7 +13,7 @@
 
 use super::{Node, Options, Query, Term};
 use crate::args::{number, quoted, unsupported, Result};
-use crate::schema::{Kind, Schema};
+use crate::schema::{FieldKind, Schema};
 use crate::text::{self, lower, unescape, word_bytes, Pattern};
 use bytes::Bytes;
 use std::cell::Cell;
@@ -43,7 +43,7 @@ pub(super) struct Parser<'a> {
 pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Result<Query> {
     let is_searched = |number: &usize| {
         let field = &schema.fields[*number];
-        matches!(field.kind, Kind::Text { .. })
+        matches!(field.kind, FieldKind::Text { .. })
             && !field.has("NOINDEX")
             && (options.fields.is_empty() || options.fields.contains(&field.name))
     };

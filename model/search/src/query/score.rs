@@ -4,7 +4,7 @@ use super::matching::Matcher;
 use super::Node;
 use crate::args::{quoted, unsupported, upper, Result};
 use crate::document::Document;
-use crate::schema::Kind;
+use crate::schema::FieldKind;
 use crate::wire::Statistics;
 
 /// The constants of BM25 (Robertson and Zaragoza, 2009), as Redis has them.
@@ -85,7 +85,7 @@ impl Scorer {
     ) -> f64 {
         let term = &matcher.query.terms[number];
         let weighted = |(field, text): (usize, _)| match matcher.schema.fields[field].kind {
-            Kind::Text { weight } => weight * term.positions(text).count() as f64,
+            FieldKind::Text { weight } => weight * term.positions(text).count() as f64,
             _ => 0.0,
         };
         let frequency: f64 = term.texts(document).map(weighted).sum();

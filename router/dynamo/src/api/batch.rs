@@ -55,7 +55,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     let mut drafts = Vec::new();
     for (name, body) in tables {
         let body = Parameters::of(body)?;
-        let parsed = crate::expressions::read(&body, &[crate::Kind::Projection])?;
+        let parsed = crate::expressions::read(&body, &[crate::ExpressionKind::Projection])?;
         let keys = body.array("Keys")?.ok_or_else(|| missing("Keys"))?;
         if keys.is_empty() {
             let rule = "Member must have length greater than or equal to 1";

@@ -11,7 +11,7 @@ use crate::request::{missing, Parameters};
 use crate::table::{self, check_key};
 use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Table, Verb};
 use rangekv_model_dynamo::expr::path::{project, Path};
-use rangekv_model_dynamo::expr::Kind;
+use rangekv_model_dynamo::expr::ExpressionKind;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::value::{item_size, Item, ITEM_BYTES_MAX};
 use rangekv_proto::internal::TableRecord;
@@ -76,11 +76,13 @@ impl Draft {
     /// Reads an operation from `request`; `body` is the parameter that has the key or item.
     pub fn read(request: &Parameters<'_>, verb: Verb) -> Result<Draft> {
         let table = request.table_name()?.to_owned();
-        let (body, kinds): (_, &[Kind]) = match verb {
-            Verb::Get => ("Key", &[Kind::Projection]),
-            Verb::Put => ("Item", &[Kind::Condition]),
-            Verb::Update => ("Key", &[Kind::Update, Kind::Condition]),
-            Verb::Delete | Verb::Check | Verb::Expire | Verb::Fill => ("Key", &[Kind::Condition]),
+        let (body, kinds): (_, &[ExpressionKind]) = match verb {
+            Verb::Get => ("Key", &[ExpressionKind::Projection]),
+            Verb::Put => ("Item", &[ExpressionKind::Condition]),
+            Verb::Update => ("Key", &[ExpressionKind::Update, ExpressionKind::Condition]),
+            Verb::Delete | Verb::Check | Verb::Expire | Verb::Fill => {
+                ("Key", &[ExpressionKind::Condition])
+            }
         };
         let want_failed =
             request.choice("ReturnValuesOnConditionCheckFailure", &["NONE", "ALL_OLD"])?;

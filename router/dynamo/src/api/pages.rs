@@ -14,7 +14,7 @@ use crate::table::{check_key, NOT_THE_SCHEMA};
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{Page, PageFound, Reply, Table};
 use rangekv_model_dynamo::expr::ast::Condition;
-use rangekv_model_dynamo::expr::Kind;
+use rangekv_model_dynamo::expr::ExpressionKind;
 use rangekv_model_dynamo::index::Index;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::schema::KeyAttribute;
@@ -37,7 +37,11 @@ const INVALID_START: &str = "The provided starting key is invalid";
 /// `Query`: a page of the items with one partition key.
 pub async fn query<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<String> {
     let options = PageOptions::read(&request)?;
-    let kinds = [Kind::KeyCondition, Kind::Filter, Kind::Projection];
+    let kinds = [
+        ExpressionKind::KeyCondition,
+        ExpressionKind::Filter,
+        ExpressionKind::Projection,
+    ];
     let mut parsed = expressions::read(&request, &kinds)?;
     options.check_projection(parsed.projection.is_some())?;
     let Some(condition) = &parsed.key_condition else {
@@ -78,7 +82,10 @@ pub async fn query<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<S
 pub async fn scan<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<String> {
     let options = PageOptions::read(&request)?;
     let segment = segment(&request)?;
-    let parsed = expressions::read(&request, &[Kind::Filter, Kind::Projection])?;
+    let parsed = expressions::read(
+        &request,
+        &[ExpressionKind::Filter, ExpressionKind::Projection],
+    )?;
     options.check_projection(parsed.projection.is_some())?;
     let source = options.source(backend, &parsed).await?;
     let bounds = match segment {

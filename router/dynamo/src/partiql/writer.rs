@@ -8,7 +8,7 @@ use super::{invalid, Result};
 use crate::error::DynamoError;
 use crate::json::item_json;
 use rangekv_model_dynamo::expr::path::{Path, PathStep};
-use rangekv_model_dynamo::expr::{self, Kind, Placeholders};
+use rangekv_model_dynamo::expr::{self, ExpressionKind, Placeholders};
 use rangekv_model_dynamo::value::Value;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
@@ -28,8 +28,11 @@ const FUNCTIONS: [&str; 8] = [
 /// Checks the term after `WHERE`, and cuts it at each outer `AND`.
 pub fn clauses(filter: Option<Term>) -> Result<Vec<Clause>> {
     if let Some(filter) = &filter {
-        expr::check_size(Kind::Condition, &Writer::default().condition(filter)?)
-            .map_err(of_statement)?;
+        expr::check_size(
+            ExpressionKind::Condition,
+            &Writer::default().condition(filter)?,
+        )
+        .map_err(of_statement)?;
     }
     let mut clauses = Vec::new();
     let mut todo = Vec::from_iter(filter);
@@ -40,8 +43,9 @@ pub fn clauses(filter: Option<Term>) -> Result<Vec<Clause>> {
         }
         let mut writer = Writer::default();
         let text = writer.condition(&term)?;
-        let condition = expr::parse_condition(Kind::Condition, &text, &writer.placeholders())
-            .map_err(of_statement)?;
+        let condition =
+            expr::parse_condition(ExpressionKind::Condition, &text, &writer.placeholders())
+                .map_err(of_statement)?;
         clauses.push(Clause { term, condition });
     }
     Ok(clauses)
@@ -53,7 +57,7 @@ pub fn check(action: &Action) -> Result<()> {
     let checked = match action {
         Action::Update(changes) => {
             let text = writer.update(changes)?;
-            expr::check_size(Kind::Update, &text).map_err(of_statement)?;
+            expr::check_size(ExpressionKind::Update, &text).map_err(of_statement)?;
             expr::parse_update(&text, &writer.placeholders()).map(drop)
         }
         Action::Select { columns, .. } if columns.paths().next().is_some() => {

@@ -3,7 +3,7 @@
 use crate::session::jobs::gather;
 use bytes::Bytes;
 use rangekv_model_redis::blocking::{await_command, first_wait_name, wait_name};
-use rangekv_model_redis::layout::value::Kind;
+use rangekv_model_redis::layout::value::ValueKind;
 use rangekv_model_redis::types::stream::follow::follow_command;
 use rangekv_proto::{AttemptId, EvaluatorId};
 use rangekv_router::cache::Routes;
@@ -26,7 +26,7 @@ pub struct Wait {
 impl Wait {
     /// Waits for values of a type at these record keys. No other wait has this `id`. The client has waited for `waited_ms`
     /// before; `None` = it has not even tried its command.
-    pub fn new(keys: Vec<Bytes>, kind: Kind, id: AttemptId, waited_ms: Option<u64>) -> Self {
+    pub fn new(keys: Vec<Bytes>, kind: ValueKind, id: AttemptId, waited_ms: Option<u64>) -> Self {
         let parts = [id.store.0, id.boot, id.number];
         let id: Vec<u8> = parts.iter().flat_map(|part| part.to_be_bytes()).collect();
         Wait {

@@ -1,6 +1,6 @@
 //! Metrics of backups. Every node has the age of the newest restore point, so that a dead tailer shows.
 
-use super::{Family, Kind, Unit, Value};
+use super::{Family, MetricKind, Unit, Value};
 use rangekv_node::operator::wire::BackupInfo;
 use rangekv_store::metrics::Histogram;
 
@@ -8,11 +8,11 @@ use rangekv_store::metrics::Histogram;
 pub(super) fn of(backup: Option<&BackupInfo>, barriers: &Histogram) -> [Family; 4] {
     let flag = |name, help, is: fn(&BackupInfo) -> bool| {
         let value = Value::Whole(backup.is_some_and(is).into());
-        Family::new(name, Kind::Gauge, Unit::Count, help).with(value)
+        Family::new(name, MetricKind::Gauge, Unit::Count, help).with(value)
     };
     let mut age = Family::new(
         "rangekv_backup_age_seconds",
-        Kind::Gauge,
+        MetricKind::Gauge,
         Unit::Seconds,
         "Age of the newest restore point that is stored, or of a continuous backup that has none yet. Absent without backups.",
     );

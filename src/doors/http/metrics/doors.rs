@@ -1,6 +1,6 @@
 //! Metrics of this store's doors: requests by name, errors by kind, latencies, bytes.
 
-use super::{Family, Kind, Unit, Value};
+use super::{Family, MetricKind, Unit, Value};
 use crate::doors::http::door::DoorCounters;
 use crate::doors::http::site::Site;
 use rangekv_router_redis::metrics::{DoorMetricsSnapshot, LATENCY_BOUNDS_US};
@@ -45,8 +45,8 @@ pub fn families(site: &Site) -> Vec<Family> {
 
 /// The metrics made from `doors`.
 pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
-    let counter = |name, help| Family::new(name, Kind::Counter, Unit::Count, help);
-    let bytes = |name, help| Family::new(name, Kind::Counter, Unit::Bytes, help);
+    let counter = |name, help| Family::new(name, MetricKind::Counter, Unit::Count, help);
+    let bytes = |name, help| Family::new(name, MetricKind::Counter, Unit::Bytes, help);
     let mut requests = counter(
         "rangekv_door_requests_total",
         "Requests received, by door and command. other: commands that the door does not have.",
@@ -57,13 +57,13 @@ pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
     );
     let mut latency = Family::new(
         "rangekv_door_request_seconds",
-        Kind::Histogram,
+        MetricKind::Histogram,
         Unit::Seconds,
         "Time from reading a request to queueing its answer for sending, by door.",
     );
     let mut connections = Family::new(
         "rangekv_door_connections",
-        Kind::Gauge,
+        MetricKind::Gauge,
         Unit::Count,
         "Open connections, by door.",
     );

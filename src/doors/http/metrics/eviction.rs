@@ -1,6 +1,6 @@
 //! Metrics of `maxmemory`.
 
-use super::{Family, Kind, Unit, Value};
+use super::{Family, MetricKind, Unit, Value};
 use rangekv_node::eviction::Eviction;
 
 pub(super) fn of(eviction: &Eviction) -> [Family; 2] {
@@ -9,12 +9,17 @@ pub(super) fn of(eviction: &Eviction) -> [Family; 2] {
     [
         Family::new(
             "rangekv_evicted_keys_total",
-            Kind::Counter,
+            MetricKind::Counter,
             Unit::Count,
             evicted,
         )
         .with(Value::Whole(eviction.evicted_here())),
-        Family::new("rangekv_redis_data_bytes", Kind::Gauge, Unit::Bytes, used)
-            .with(Value::Whole(eviction.used_bytes().unwrap_or(0))),
+        Family::new(
+            "rangekv_redis_data_bytes",
+            MetricKind::Gauge,
+            Unit::Bytes,
+            used,
+        )
+        .with(Value::Whole(eviction.used_bytes().unwrap_or(0))),
     ]
 }

@@ -1,6 +1,6 @@
 //! Metrics of imports. Every node has them, so that an importer that has died shows.
 
-use super::{Family, Kind, Unit, Value};
+use super::{Family, MetricKind, Unit, Value};
 use rangekv_node::operator::wire::{ImportInfo, RestoreInfo};
 
 /// A process writes its record more often than this, ms.
@@ -13,7 +13,7 @@ pub(super) fn of(loads: &[RestoreInfo]) -> [Family; 4] {
             .iter()
             .filter_map(|load| Some((load, load.import.as_ref()?)));
         imports.fold(
-            Family::new(name, Kind::Gauge, unit, help),
+            Family::new(name, MetricKind::Gauge, unit, help),
             |family, (load, import)| {
                 let silent_ms = Some(load.heard_ms_ago)
                     .filter(|ms| *ms > SILENT_MS)

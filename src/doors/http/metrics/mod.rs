@@ -26,7 +26,7 @@ pub use text::{text, CONTENT_TYPE};
 
 use super::site::Site;
 use rangekv_node::operator::backups::{backup_info, restore_infos};
-use rangekv_store::metrics::{Family, Kind, Unit, Value};
+use rangekv_store::metrics::{Family, MetricKind, Unit, Value};
 use std::sync::Arc;
 use tokio::task::JoinError;
 

@@ -3,7 +3,7 @@
 //! The names are those of Prometheus's own client libraries. Values that the system does not
 //! provide are left out.
 
-use super::{Family, Kind, Unit, Value};
+use super::{Family, MetricKind, Unit, Value};
 use crate::procfs;
 use std::fs;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 pub fn families(uptime: Duration) -> Vec<Family> {
     let mut families = vec![Family::new(
         "process_uptime_seconds",
-        Kind::Gauge,
+        MetricKind::Gauge,
         Unit::Seconds,
         "Time since the process started.",
     )
@@ -22,7 +22,7 @@ pub fn families(uptime: Duration) -> Vec<Family> {
         families.push(
             Family::new(
                 "process_cpu_seconds_total",
-                Kind::Counter,
+                MetricKind::Counter,
                 Unit::Seconds,
                 "Processor time used, in user and system mode.",
             )
@@ -33,7 +33,7 @@ pub fn families(uptime: Duration) -> Vec<Family> {
         families.push(
             Family::new(
                 "process_resident_memory_bytes",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 Unit::Bytes,
                 "Memory that is resident (RSS).",
             )
@@ -42,7 +42,7 @@ pub fn families(uptime: Duration) -> Vec<Family> {
         families.push(
             Family::new(
                 "process_virtual_memory_bytes",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 Unit::Bytes,
                 "Address space in use.",
             )
@@ -53,7 +53,7 @@ pub fn families(uptime: Duration) -> Vec<Family> {
         families.push(
             Family::new(
                 "process_open_fds",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 Unit::Count,
                 "Open files, sockets among them.",
             )
@@ -65,7 +65,7 @@ pub fn families(uptime: Duration) -> Vec<Family> {
         families.push(
             Family::new(
                 "process_max_fds",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 Unit::Count,
                 "Files that may be open at the same time.",
             )
@@ -74,8 +74,13 @@ pub fn families(uptime: Duration) -> Vec<Family> {
     }
     if let Some(stat) = stat {
         families.push(
-            Family::new("process_threads", Kind::Gauge, Unit::Count, "Threads.")
-                .with(Value::Whole(stat.threads)),
+            Family::new(
+                "process_threads",
+                MetricKind::Gauge,
+                Unit::Count,
+                "Threads.",
+            )
+            .with(Value::Whole(stat.threads)),
         );
     }
     families

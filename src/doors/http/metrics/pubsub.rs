@@ -1,13 +1,13 @@
 //! Metrics of Pub/Sub: subscriptions, messages, and lost messages.
 
-use super::{Family, Kind, Unit, Value};
+use super::{Family, MetricKind, Unit, Value};
 use rangekv_router_redis::pubsub::HubMetrics;
 
 /// The metric families of this node's Pub/Sub.
 pub(super) fn of(metrics: &HubMetrics) -> Vec<Family> {
-    let gauge = |name, help| Family::new(name, Kind::Gauge, Unit::Count, help);
+    let gauge = |name, help| Family::new(name, MetricKind::Gauge, Unit::Count, help);
     let counter = |name, count, help| {
-        Family::new(name, Kind::Counter, Unit::Count, help).with(Value::Whole(count))
+        Family::new(name, MetricKind::Counter, Unit::Count, help).with(Value::Whole(count))
     };
     let mut subscriptions = gauge(
         "rangekv_pubsub_subscriptions",
@@ -19,7 +19,7 @@ pub(super) fn of(metrics: &HubMetrics) -> Vec<Family> {
     }
     let mut lost = Family::new(
         "rangekv_pubsub_lost_total",
-        Kind::Counter,
+        MetricKind::Counter,
         Unit::Count,
         "Messages lost. connection: the subscriber's connection ended before they were written; \
          node: another node did not confirm them, counted once for each node.",

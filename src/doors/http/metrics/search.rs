@@ -1,13 +1,13 @@
 //! Metrics of search.
 
-use super::{Family, Kind, Unit, Value};
+use super::{Family, MetricKind, Unit, Value};
 use crate::node::search::Search;
 
 pub(super) fn of(search: &Search) -> Family {
     let help = "Memory of this store's parts of search indexes. It is bounded by a quarter of the usable memory.";
     Family::new(
         "rangekv_search_memory_bytes",
-        Kind::Gauge,
+        MetricKind::Gauge,
         Unit::Bytes,
         help,
     )

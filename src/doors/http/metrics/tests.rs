@@ -60,7 +60,7 @@ fn names_are_unique_explained_and_end_in_their_unit() {
         assert!(family.help.ends_with('.'), "{name}: {}", family.help);
         assert!(!family.samples.is_empty(), "{name} shows nothing");
         let total = name.ends_with("_total");
-        assert_eq!(total, family.kind == Kind::Counter, "{name}");
+        assert_eq!(total, family.kind == MetricKind::Counter, "{name}");
         let stem = name.strip_suffix("_total").unwrap_or(name);
         match family.unit {
             Unit::Bytes => assert!(stem.contains("_bytes"), "{name}"),
@@ -143,7 +143,7 @@ fn metrics_page() {
 fn example() -> Vec<Family> {
     let requests = Family::new(
         "rangekv_example_requests_total",
-        Kind::Counter,
+        MetricKind::Counter,
         Unit::Count,
         "Requests.",
     )
@@ -156,7 +156,7 @@ fn example() -> Vec<Family> {
     );
     let latency = Family::new(
         "rangekv_example_seconds",
-        Kind::Histogram,
+        MetricKind::Histogram,
         Unit::Seconds,
         "Time.",
     )
@@ -165,11 +165,16 @@ fn example() -> Vec<Family> {
         count: 6,
         sum: 1.5,
     });
-    let sent = Family::new("sent_bytes_total", Kind::Counter, Unit::Bytes, "Bytes.")
-        .with(Value::Number(0.5));
+    let sent = Family::new(
+        "sent_bytes_total",
+        MetricKind::Counter,
+        Unit::Bytes,
+        "Bytes.",
+    )
+    .with(Value::Number(0.5));
     let odd = Family::new(
         "delayed_bytes_per_second",
-        Kind::Gauge,
+        MetricKind::Gauge,
         Unit::Bytes,
         "Rate.",
     )

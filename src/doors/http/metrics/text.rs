@@ -1,6 +1,6 @@
 //! Encodes metrics as OpenMetrics text, with `prometheus-client`.
 
-use super::{Family, Kind, Unit, Value};
+use super::{Family, MetricKind, Unit, Value};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{text::encode, DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -28,9 +28,9 @@ impl Collector for Gathered {
         for family in &self.0 {
             let (name, unit) = stem(family);
             let kind = match family.kind {
-                Kind::Counter => MetricType::Counter,
-                Kind::Gauge => MetricType::Gauge,
-                Kind::Histogram => MetricType::Histogram,
+                MetricKind::Counter => MetricType::Counter,
+                MetricKind::Gauge => MetricType::Gauge,
+                MetricKind::Histogram => MetricType::Histogram,
             };
             let mut metric = encoder.encode_descriptor(name, family.help, unit.as_ref(), kind)?;
             for sample in &family.samples {
@@ -65,14 +65,18 @@ fn stem(family: &Family) -> (&str, Option<registry::Unit>) {
 
 fn encode_value(
     encoder: &mut MetricEncoder<'_>,
-    kind: Kind,
+    kind: MetricKind,
     value: &Value,
 ) -> Result<(), fmt::Error> {
     match (kind, value) {
-        (Kind::Counter, Value::Whole(n)) => encoder.encode_counter::<NoLabelSet, _, u64>(n, None),
-        (Kind::Counter, Value::Number(n)) => encoder.encode_counter::<NoLabelSet, _, u64>(n, None),
-        (Kind::Gauge, Value::Whole(n)) => encoder.encode_gauge(n),
-        (Kind::Gauge, Value::Number(n)) => encoder.encode_gauge(n),
+        (MetricKind::Counter, Value::Whole(n)) => {
+            encoder.encode_counter::<NoLabelSet, _, u64>(n, None)
+        }
+        (MetricKind::Counter, Value::Number(n)) => {
+            encoder.encode_counter::<NoLabelSet, _, u64>(n, None)
+        }
+        (MetricKind::Gauge, Value::Whole(n)) => encoder.encode_gauge(n),
+        (MetricKind::Gauge, Value::Number(n)) => encoder.encode_gauge(n),
         (
             _,
             Value::Histogram {
@@ -90,6 +94,6 @@ fn encode_value(
             buckets.push((f64::INFINITY, count - below));
             encoder.encode_histogram::<NoLabelSet>(*sum, *count, &buckets, None)
         }
-        (Kind::Histogram, Value::Whole(_) | Value::Number(_)) => Err(fmt::Error),
+        (MetricKind::Histogram, Value::Whole(_) | Value::Number(_)) => Err(fmt::Error),
     }
 }

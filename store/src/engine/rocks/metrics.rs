@@ -1,7 +1,7 @@
 //! Metrics that RocksDB reports about itself.
 
 use super::RocksEngine;
-use crate::metrics::{Family, Kind, Unit};
+use crate::metrics::{Family, MetricKind, Unit};
 use rocksdb::properties;
 
 /// Values for metrics.
@@ -75,7 +75,7 @@ impl RocksEngine {
 impl RocksStats {
     /// All metrics, under their exported names.
     pub(super) fn families(self, pressure: WritePressure) -> Vec<Family> {
-        let bytes = |name, help, n| Family::number(Kind::Gauge, Unit::Bytes, name, help, n);
+        let bytes = |name, help, n| Family::number(MetricKind::Gauge, Unit::Bytes, name, help, n);
         vec![
             bytes(
                 "rangekv_rocksdb_memtable_bytes",

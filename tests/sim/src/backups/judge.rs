@@ -5,7 +5,7 @@ use super::outside::{Frozen, Shared};
 use super::Cut;
 use crate::cluster::Cluster;
 use crate::history::{Op, Outcome, Reply};
-use crate::workloads::workload::Kind;
+use crate::workloads::workload::KeyKind;
 use bytes::Bytes;
 use futures::executor::block_on;
 use rangekv_backup::archive::{Archive, Keys};
@@ -129,7 +129,7 @@ impl Cluster {
             .workload
             .keys
             .iter()
-            .filter(|key| key.kind != Kind::Expiring)
+            .filter(|key| key.kind != KeyKind::Expiring)
         {
             let reply = match key.read() {
                 Op::Item(op) => op.reply(&evaluate(&DynamoModel, state, &op.command(&key.name))),

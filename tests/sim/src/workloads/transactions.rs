@@ -7,7 +7,7 @@
 //! - An increment and a read in one transaction see the same value.
 //! - Where clients remove all keys, a transaction reads a watched key again. If `EXEC` succeeds, it must see the same value.
 
-use super::workload::Kind;
+use super::workload::KeyKind;
 use crate::cluster::Cluster;
 use crate::connection::Expected;
 use crate::history::{pair, Op, OpId, Outcome, Reply};
@@ -33,7 +33,7 @@ pub enum Transaction {
 #[derive(Clone, Debug)]
 pub enum Swap {
     /// `WATCH` and `GET` were sent.
-    Asked(Bytes, Kind),
+    Asked(Bytes, KeyKind),
     /// The counter's value was received.
     Seen(Bytes, i64),
     /// The value of another key was received.
@@ -109,8 +109,8 @@ impl Cluster {
         let (kind, name) = (key.kind, key.name.clone());
         let read: Vec<Bytes> = vec!["GET".into(), name.clone()];
         let (mut sends, transaction) = match kind {
-            Kind::Counter | Kind::Cas
-                if swaps && (kind == Kind::Counter || self.workload.flushes > 0) =>
+            KeyKind::Counter | KeyKind::Cas
+                if swaps && (kind == KeyKind::Counter || self.workload.flushes > 0) =>
             {
                 let watch = vec!["WATCH".into(), name.clone()];
                 let id = self.note_begin(c, &name, Op::Get);
@@ -120,12 +120,12 @@ impl Cluster {
                     (Expected::Seen(id), read),
                 ]);
             }
-            Kind::Counter => {
+            KeyKind::Counter => {
                 let raise = vec!["INCRBY".into(), name.clone(), "1".into()];
                 let id = self.note_begin(c, &name, Op::IncrBy(1));
                 (queue(vec![raise, read]), Transaction::Raised(id))
             }
-            Kind::Pair => {
+            KeyKind::Pair => {
                 let each = pair(&name).into_iter();
                 let commands = match op.value() {
                     Some(value) => each
@@ -162,7 +162,7 @@ impl Cluster {
         let nonsense = || format!("connection {c}: a watched key has a strange value: {id:?}");
         let reply = reply.ok_or_else(nonsense)?;
         self.connections[c].swap = match swap {
-            Some(Swap::Asked(key, Kind::Counter)) => {
+            Some(Swap::Asked(key, KeyKind::Counter)) => {
                 Some(Swap::Seen(key, count(&reply).ok_or_else(nonsense)?))
             }
             Some(Swap::Asked(key, _)) => Some(Swap::Read(key, reply.clone())),

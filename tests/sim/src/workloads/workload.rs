@@ -17,7 +17,7 @@ use std::ops::Range;
 
 /// The kind of a key: which operations clients use on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum KeyKind {
     /// Writes and reads.
     Register,
     /// Conditional writes, deletions and exchanges.
@@ -36,14 +36,14 @@ pub enum Kind {
     Item,
 }
 
-const KINDS: [Kind; 7] = [
-    Kind::Register,
-    Kind::Cas,
-    Kind::Counter,
-    Kind::Append,
-    Kind::Chain,
-    Kind::Expiring,
-    Kind::Pair,
+const KINDS: [KeyKind; 7] = [
+    KeyKind::Register,
+    KeyKind::Cas,
+    KeyKind::Counter,
+    KeyKind::Append,
+    KeyKind::Chain,
+    KeyKind::Expiring,
+    KeyKind::Pair,
 ];
 
 /// A key of the workload.
@@ -54,14 +54,14 @@ pub struct Key {
     /// The key of its record, which determines the range.
     pub record: Bytes,
     /// The operations that clients use on it.
-    pub kind: Kind,
+    pub kind: KeyKind,
 }
 
 impl Key {
-    fn new(kind: Kind, number: &str) -> Key {
+    fn new(kind: KeyKind, number: &str) -> Key {
         let name = Bytes::from(match kind {
-            Kind::Pair => format!("{{pair-{number}}}"),
-            Kind::Item => format!("item-{number}"),
+            KeyKind::Pair => format!("{{pair-{number}}}"),
+            KeyKind::Item => format!("item-{number}"),
             _ => format!("key-{number}"),
         });
         let mut key = Key {
@@ -70,7 +70,7 @@ impl Key {
             kind,
         };
         key.record = match kind {
-            Kind::Item => items::record(&key.name),
+            KeyKind::Item => items::record(&key.name),
             _ => record_key(0, &key.names()[0]),
         };
         key
@@ -79,7 +79,7 @@ impl Key {
     /// The Redis keys that it stands for.
     pub fn names(&self) -> Vec<Bytes> {
         match self.kind {
-            Kind::Pair => pair(&self.name).to_vec(),
+            KeyKind::Pair => pair(&self.name).to_vec(),
             _ => vec![self.name.clone()],
         }
     }
@@ -87,8 +87,8 @@ impl Key {
     /// The operation that reads the key.
     pub fn read(&self) -> Op {
         match self.kind {
-            Kind::Pair => Op::PairGet,
-            Kind::Item => Op::Item(ItemOp::Get),
+            KeyKind::Pair => Op::PairGet,
+            KeyKind::Item => Op::Item(ItemOp::Get),
             _ => Op::Get,
         }
     }
@@ -145,8 +145,8 @@ impl Workload {
                 // Only the histories of these are cheap to check if others delete the key.
                 let kind = match kind {
                     kind if flushes == 0 => kind,
-                    Kind::Expiring => kind,
-                    _ => Kind::Cas,
+                    KeyKind::Expiring => kind,
+                    _ => KeyKind::Cas,
                 };
                 Key::new(kind, &format!("{n}-{}", rng.random_range(0..1000)))
             })
@@ -193,7 +193,7 @@ impl Workload {
 
     /// Equal shares of reads and writes on `keys` registers, through `connections` connections.
     pub fn even(keys: usize, connections: usize, think_mean: Time) -> Workload {
-        let keys = (0..keys).map(|n| Key::new(Kind::Register, &format!("{n}-even")));
+        let keys = (0..keys).map(|n| Key::new(KeyKind::Register, &format!("{n}-even")));
         let keys: Vec<Key> = keys.collect();
         Workload {
             current: (0..keys.len()).collect(),
@@ -217,7 +217,7 @@ impl Workload {
     pub fn items(seed: u64) -> Workload {
         let mut rng = stream(seed, "items");
         let keys: Vec<Key> = (0..rng.random_range(1..6))
-            .map(|n| Key::new(Kind::Item, &format!("{n}-{}", rng.random_range(0..1000))))
+            .map(|n| Key::new(KeyKind::Item, &format!("{n}-{}", rng.random_range(0..1000))))
             .collect();
         Workload {
             current: (0..keys.len()).collect(),
@@ -321,42 +321,42 @@ impl Workload {
         let kind = self.keys[i].kind;
         // The checker needs to recognise where an appended value ends: at `;`.
         let value = match kind {
-            Kind::Append | Kind::Chain => Bytes::from(format!("{client}.{n};")),
+            KeyKind::Append | KeyKind::Chain => Bytes::from(format!("{client}.{n};")),
             _ => Bytes::from(format!("{client}.{n}v")),
         };
         let read = rng.random_bool(self.read_share);
         let op = match kind {
-            Kind::Register if read => Op::Get,
-            Kind::Register => match rng.random_range(0..4) {
+            KeyKind::Register if read => Op::Get,
+            KeyKind::Register => match rng.random_range(0..4) {
                 0 => Op::GetSet(value),
                 _ => Op::Set(value),
             },
-            Kind::Cas if read => match rng.random_range(0..5) {
+            KeyKind::Cas if read => match rng.random_range(0..5) {
                 0 => Op::Exists,
                 _ => Op::Get,
             },
-            Kind::Cas => match rng.random_range(0..10) {
+            KeyKind::Cas => match rng.random_range(0..10) {
                 0 => Op::Set(value),
                 1 | 2 => Op::SetNx(value),
                 3..=6 => Op::SetNxGet(value),
                 7 | 8 => Op::Del,
                 _ => Op::GetDel,
             },
-            Kind::Counter if read => Op::Get,
-            Kind::Counter => Op::IncrBy(1),
-            Kind::Append if read => match rng.random_range(0..3) {
+            KeyKind::Counter if read => Op::Get,
+            KeyKind::Counter => Op::IncrBy(1),
+            KeyKind::Append if read => match rng.random_range(0..3) {
                 0 => Op::Strlen,
                 _ => Op::Get,
             },
-            Kind::Append => Op::Append(value),
-            Kind::Chain if read => Op::Get,
-            Kind::Chain => match rng.random_range(0..8) {
+            KeyKind::Append => Op::Append(value),
+            KeyKind::Chain if read => Op::Get,
+            KeyKind::Chain => match rng.random_range(0..8) {
                 0 => Op::GetDel,
                 1 => Op::GetSet(value),
                 2 => Op::OldGetSet(value),
                 _ => Op::Append(value),
             },
-            Kind::Expiring => {
+            KeyKind::Expiring => {
                 // About as long as other events take. Elections take seconds.
                 let mut ms = log_uniform(rng, 20, 5_000);
                 if ms.is_multiple_of(4) {
@@ -376,10 +376,10 @@ impl Workload {
                     _ => Op::GetDel,
                 }
             }
-            Kind::Pair if read => Op::PairGet,
-            Kind::Pair => Op::PairSet(value),
-            Kind::Item if read => Op::Item(ItemOp::Get),
-            Kind::Item => Op::Item(match rng.random_range(0..10) {
+            KeyKind::Pair if read => Op::PairGet,
+            KeyKind::Pair => Op::PairSet(value),
+            KeyKind::Item if read => Op::Item(ItemOp::Get),
+            KeyKind::Item => Op::Item(match rng.random_range(0..10) {
                 0 | 1 => ItemOp::Add(1),
                 2..=4 => ItemOp::Once(1, format!("{client}.{n}")),
                 _ => match self.seen.get(&(client, self.keys[i].name.clone())) {

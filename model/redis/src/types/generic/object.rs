@@ -7,7 +7,7 @@ use super::dump;
 use crate::cache;
 use crate::call::{Call, Outcome};
 use crate::error::{printable, CommandError};
-use crate::layout::value::{Kind, Value};
+use crate::layout::value::{Value, ValueKind};
 use crate::number::parse_int;
 use crate::reply::{self, Reply};
 use crate::types::{self, hash, set, zset};
@@ -105,7 +105,7 @@ fn encoding(value: &Value<Bytes>) -> &'static str {
 
 fn references(value: &Value<Bytes>) -> i64 {
     match parse_int(value.payload()) {
-        _ if value.kind != Kind::String => 1,
+        _ if value.kind != ValueKind::String => 1,
         Some(0..SHARED_INTEGERS) if encoding(value) == "int" => SHARED_REFERENCES,
         _ => 1,
     }

@@ -11,7 +11,7 @@ use crate::error::CommandError;
 use crate::float;
 use crate::glob::Pattern;
 use crate::layout::meta::Encoding;
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::number::integer;
 use crate::reply::Reply;
 use bytes::Bytes;
@@ -36,7 +36,7 @@ pub struct Options<'a> {
 }
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`, and the same of sets and sorted sets.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>, kind: Kind) -> Outcome {
+pub(crate) fn evaluate(call: &mut Call<'_, '_>, kind: ValueKind) -> Outcome {
     let from = parse_cursor(&call.args[2])?;
     let key = call.key(1);
     let Some(collection) = call.open(&key, kind)? else {
@@ -74,7 +74,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>, kind: Kind) -> Outcome {
     if from >> crate::layout::keys::HASH_BITS == 0 {
         collection.members(txn, from, visit);
     }
-    let has_values = kind != Kind::Set && !options.without_values;
+    let has_values = kind != ValueKind::Set && !options.without_values;
     Ok(page(call, next, has_values.then_some(kind), &found))
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>, kind: Kind) -> Outcome {
 fn page(
     call: &Call<'_, '_>,
     next: u64,
-    values_of: Option<Kind>,
+    values_of: Option<ValueKind>,
     found: &[(Bytes, Bytes)],
 ) -> Bytes {
     let mut reply = Reply::new(call.protocol);
@@ -91,8 +91,8 @@ fn page(
     for (member, value) in found {
         reply.bulk(member);
         match values_of {
-            Some(Kind::Hash) => reply.bulk(value),
-            Some(Kind::SortedSet) => {
+            Some(ValueKind::Hash) => reply.bulk(value),
+            Some(ValueKind::SortedSet) => {
                 reply.bulk(float::text(crate::types::zset::score_from(value)).as_bytes())
             }
             _ => &mut reply,
@@ -110,7 +110,7 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
 
 impl<'a> Options<'a> {
     /// Reads the arguments behind the cursor. `kind` is that of the collection, and `None` for `SCAN`.
-    fn parse(mut args: &'a [Bytes], kind: Option<Kind>) -> Result<Self, CommandError> {
+    fn parse(mut args: &'a [Bytes], kind: Option<ValueKind>) -> Result<Self, CommandError> {
         let mut options = Options {
             pattern: None,
             count: COUNT_DEFAULT,
@@ -134,7 +134,7 @@ impl<'a> Options<'a> {
                     options.type_name = Some(name);
                     rest
                 }
-                (b"novalues", _) if kind == Some(Kind::Hash) => {
+                (b"novalues", _) if kind == Some(ValueKind::Hash) => {
                     options.without_values = true;
                     rest
                 }
@@ -143,7 +143,7 @@ impl<'a> Options<'a> {
                         "ERR NOVALUES option can only be used in HSCAN",
                     ))
                 }
-                (b"noscores", _) if kind == Some(Kind::SortedSet) => {
+                (b"noscores", _) if kind == Some(ValueKind::SortedSet) => {
                     options.without_values = true;
                     rest
                 }

@@ -13,7 +13,7 @@ use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::position::{self, End};
-use crate::layout::value::{Kind, Value};
+use crate::layout::value::{Value, ValueKind};
 use crate::number::integer;
 use crate::reply::{self, Reply};
 use crate::types::list;
@@ -136,14 +136,14 @@ fn evaluate(call: &mut Call<'_, '_>, readonly: bool) -> Outcome {
         None => None,
         Some(value) => {
             let source = Collection::parse(&key, &value);
-            let sortable = source.filter(|source| source.meta.kind != Kind::Hash);
+            let sortable = source.filter(|source| source.meta.kind != ValueKind::Hash);
             Some(sortable.ok_or(CommandError::WrongType)?)
         }
     };
     let mut sorts = !options.unsorted;
     let is_set = source
         .as_ref()
-        .is_some_and(|source| source.meta.kind == Kind::Set);
+        .is_some_and(|source| source.meta.kind == ValueKind::Set);
     if !sorts && is_set && options.store.is_some() {
         // The stored order must not depend on the form in which a set is kept.
         (sorts, options.alpha, options.by) = (true, true, None);
@@ -191,7 +191,7 @@ fn evaluate(call: &mut Call<'_, '_>, readonly: bool) -> Outcome {
 
 fn store(call: &mut Call<'_, '_>, destination: &Bytes, output: Vec<Option<Bytes>>) -> Bytes {
     let key = keys::record_key(call.db, destination);
-    let mut result = call.create(&key, Kind::List);
+    let mut result = call.create(&key, ValueKind::List);
     for value in &output {
         list::add(
             call,
@@ -212,8 +212,8 @@ fn load(view: &dyn View, source: &Collection) -> Vec<Bytes> {
         ControlFlow::Continue(())
     };
     match source.meta.kind {
-        Kind::List => position::visit(source, view, false, &mut |_, element| take(element)),
-        Kind::SortedSet => {
+        ValueKind::List => position::visit(source, view, false, &mut |_, element| take(element)),
+        ValueKind::SortedSet => {
             let everything: (&[u8], &[u8]) = (&[], EVERYTHING);
             zset::visit(source, view, everything, false, &mut |member, _| {
                 take(member)
@@ -281,7 +281,7 @@ fn lookup(call: &mut Call<'_, '_>, pattern: &[u8], element: &Bytes) -> Option<By
             Some(text.all(&*call.txn).into())
         }
         Some(field) => {
-            let hash = call.open(&key, Kind::Hash).ok()??;
+            let hash = call.open(&key, ValueKind::Hash).ok()??;
             hash.member(&*call.txn, field)
         }
     }

@@ -15,7 +15,7 @@ use crate::error::CommandError;
 use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::number::{integer, parse_int};
 use crate::reply::{self, Reply};
 use bytes::Bytes;
@@ -516,7 +516,7 @@ fn member(
 /// Evaluates a command that searches.
 pub(crate) fn search(call: &mut Call<'_, '_>, form: Search) -> Outcome {
     let source = call.key(if form == Search::Stored { 2 } else { 1 });
-    let set = call.open(&source, Kind::SortedSet)?;
+    let set = call.open(&source, ValueKind::SortedSet)?;
     let query = Query::parse(call, form, set.as_ref())?;
     let found = set.map_or(Vec::new(), |set| query.find(&set, call.txn));
     let Some(at) = query.destination_at else {

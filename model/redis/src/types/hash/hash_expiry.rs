@@ -20,7 +20,7 @@ use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::keys::{DUE, EXPIRIES};
 use crate::layout::meta::Meta;
-use crate::layout::value::{Kind, Value};
+use crate::layout::value::{Value, ValueKind};
 use crate::number::parse_int;
 use crate::reply::{self, Reply};
 use crate::types::generic::expire::{moment_ms, Conditions, Origin, Unit};
@@ -203,7 +203,7 @@ const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
 fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
     let key = call.key(1);
-    call.open(&key, Kind::Hash)
+    call.open(&key, ValueKind::Hash)
 }
 
 /// An array with an integer for each field.
@@ -476,7 +476,7 @@ impl SetOptions {
 pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
     let options = SetOptions::parse(call)?;
     let key = call.key(1);
-    let mut hash = call.open_or_create(&key, Kind::Hash)?;
+    let mut hash = call.open_or_create(&key, ValueKind::Hash)?;
     if options.key_exists == Some(hash.len() == 0) {
         return Ok(reply::int(0));
     }

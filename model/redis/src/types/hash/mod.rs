@@ -13,7 +13,7 @@ use crate::error::CommandError;
 use crate::extended::Extended;
 use crate::layout::collection::Collection;
 use crate::layout::meta::{Encoding, Meta};
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::number::{integer, integer_within, parse_int};
 use crate::random::{self, Random};
 use crate::rdb::{expiries, kind, Content, Field, Writer};
@@ -28,12 +28,12 @@ pub(crate) const SMALL_BYTES_MAX: usize = 64;
 
 fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
     let key = call.key(1);
-    call.open(&key, Kind::Hash)
+    call.open(&key, ValueKind::Hash)
 }
 
 fn open_or_create(call: &mut Call<'_, '_>) -> Result<Collection, CommandError> {
     let key = call.key(1);
-    call.open_or_create(&key, Kind::Hash)
+    call.open_or_create(&key, ValueKind::Hash)
 }
 
 /// The value of the field that the second argument names.

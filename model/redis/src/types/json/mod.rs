@@ -33,7 +33,7 @@ pub use serde_json::Value as Json;
 use crate::call::Call;
 use crate::error::CommandError;
 use crate::events::Classes;
-use crate::layout::value::{self, Kind, Value};
+use crate::layout::value::{self, Value, ValueKind};
 use crate::number::parse_int;
 use crate::types::data_type::Checked;
 use bytes::Bytes;
@@ -66,7 +66,7 @@ impl Call<'_, '_> {
     fn document(&mut self, index: usize) -> Checked<Option<Value<Bytes>>> {
         let key = self.key(index);
         match self.read(&key) {
-            Some(value) if value.kind != Kind::Json => {
+            Some(value) if value.kind != ValueKind::Json => {
                 Err(CommandError::Of("ERR Existing key has wrong Redis type"))
             }
             value => Ok(value),

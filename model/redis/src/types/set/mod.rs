@@ -12,7 +12,7 @@ use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::meta::{Encoding, Meta};
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::number::{integer_within, parse_int, positive};
 use crate::random::{self, Random};
 use crate::rdb::{kind, Content, Writer};
@@ -27,7 +27,7 @@ pub(crate) const SMALL_BYTES_MAX: usize = 64;
 
 fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
     let key = call.key(1);
-    call.open(&key, Kind::Set)
+    call.open(&key, ValueKind::Set)
 }
 
 /// Adds a member; returns whether it is new.
@@ -53,7 +53,7 @@ pub(crate) fn add(call: &mut Call<'_, '_>, set: &mut Collection, member: &[u8]) 
 /// `SADD key member …`: returns how many members are new.
 pub(crate) fn sadd(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
-    let mut set = call.open_or_create(&key, Kind::Set)?;
+    let mut set = call.open_or_create(&key, ValueKind::Set)?;
     let mut new = 0;
     for member in &call.args[2..] {
         new += i64::from(add(call, &mut set, member));
@@ -130,8 +130,8 @@ pub(crate) fn smove(call: &mut Call<'_, '_>) -> Outcome {
     if call.read(&from).is_none() {
         return Ok(reply::int(0));
     }
-    let source = call.open(&from, Kind::Set)?;
-    let mut destination = call.open_or_create(&to, Kind::Set)?;
+    let source = call.open(&from, ValueKind::Set)?;
+    let mut destination = call.open_or_create(&to, ValueKind::Set)?;
     let Some(mut source) = source else {
         return Ok(reply::int(0));
     };

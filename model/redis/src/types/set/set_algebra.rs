@@ -9,7 +9,7 @@ use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::meta::Encoding;
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::number::parse_int;
 use crate::reply::{self, Reply};
 use crate::types::set;
@@ -42,7 +42,7 @@ pub(crate) fn store(call: &mut Call<'_, '_>, operation: SetOperation) -> Outcome
     let sets = open_all(call, 2..call.args.len())?;
     let found = combine(call, operation, &sets, usize::MAX);
     let destination = call.key(1);
-    let mut result = call.create(&destination, Kind::Set);
+    let mut result = call.create(&destination, ValueKind::Set);
     for member in &found {
         set::add(call, &mut result, member);
     }
@@ -95,7 +95,7 @@ fn open_all(
     indexes
         .map(|index| {
             let key = call.key(index);
-            call.open(&key, Kind::Set)
+            call.open(&key, ValueKind::Set)
         })
         .collect()
 }

@@ -56,7 +56,7 @@ use crate::call::Call;
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::keys;
-use crate::layout::value::{self, Kind, Value};
+use crate::layout::value::{self, Value, ValueKind};
 use crate::reply::Reply;
 use bytes::Bytes;
 pub(crate) use id::Id;
@@ -140,7 +140,7 @@ impl Call<'_, '_> {
 impl Stream {
     /// `None` if the value is not a stream, or not one that this version can read.
     pub fn parse<B: AsRef<[u8]>>(key: &Bytes, value: &Value<B>) -> Option<Stream> {
-        if value.kind != Kind::Stream {
+        if value.kind != ValueKind::Stream {
             return None;
         }
         let (numbers, ids) = value.payload().split_at_checked(4 * 8)?;

@@ -18,7 +18,7 @@ use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::events::Classes;
 use crate::layout::text::Text;
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::reply::{self, Reply};
 use bytes::Bytes;
 use set_options::{Condition, Of, SetOptions};
@@ -55,7 +55,7 @@ fn get_record(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
         return Ok(reply::nil(call.protocol));
     };
     // Strings in one record are read most often, and take the fast path.
-    if value.kind == Kind::String {
+    if value.kind == ValueKind::String {
         return Ok(reply::bulk(value.payload()));
     }
     let text = Text::new(key, value).ok_or(CommandError::WrongType)?;

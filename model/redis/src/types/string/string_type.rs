@@ -6,7 +6,7 @@ use crate::continue_if;
 use crate::error::CommandError::WrongType;
 use crate::layout::keys;
 use crate::layout::text::{self, Large, Text, PIECE_BYTES, SUB_KEY_BYTES};
-use crate::layout::value::{Kind, Value, RAW, TEXT};
+use crate::layout::value::{Value, ValueKind, RAW, TEXT};
 use crate::number::parse_int;
 use crate::rdb::kind;
 use crate::rdb::{Content, Writer};
@@ -24,7 +24,7 @@ impl DataType for Strings {
     fn encoding(&self, value: &Value<Bytes>) -> Option<&'static str> {
         let payload = value.payload();
         Some(
-            if value.kind == Kind::LargeString || value.flags & RAW != 0 {
+            if value.kind == ValueKind::LargeString || value.flags & RAW != 0 {
                 "raw"
             } else if value.flags & TEXT == 0 && parse_int(payload).is_some() {
                 "int"
@@ -100,7 +100,7 @@ impl DataType for Strings {
         value: &Value<Bytes>,
         visit: Visitor<'_>,
     ) -> Checked {
-        if value.kind == Kind::String {
+        if value.kind == ValueKind::String {
             return Ok(());
         }
         let Large { version, .. } = Large::parse(value).ok_or(WrongType)?;
@@ -142,7 +142,7 @@ impl DataType for Strings {
     }
 
     fn sweep(&self, key: &[u8], value: &Value<&[u8]>) -> Owner {
-        if value.kind == Kind::String {
+        if value.kind == ValueKind::String {
             return Owner::None;
         }
         let Some(Large { version, .. }) = Large::parse(value) else {

@@ -24,7 +24,7 @@ use crate::layout::collection::Collection;
 use crate::layout::keys::{self, SCORES};
 use crate::layout::meta::{Encoding, Meta};
 use crate::layout::rank;
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::rdb::{kind, Content, Writer};
 use crate::reply::{self, Reply};
 use bytes::Bytes;
@@ -158,7 +158,7 @@ pub(crate) const EVERYTHING: &[u8] = &[0xFF; 8];
 
 pub(crate) fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
     let key = call.key(1);
-    call.open(&key, Kind::SortedSet)
+    call.open(&key, ValueKind::SortedSet)
 }
 
 #[derive(Clone, Copy, Default)]
@@ -249,7 +249,7 @@ pub(crate) fn add(
     scored: &[(f64, &Bytes)],
 ) -> Outcome {
     let key = call.key(1);
-    let mut set = call.open_or_create(&key, Kind::SortedSet)?;
+    let mut set = call.open_or_create(&key, ValueKind::SortedSet)?;
     let (mut added, mut updated) = (0, 0);
     let mut answer = None;
     for (given, member) in scored {
@@ -452,7 +452,7 @@ mod tests {
             reported_if_missing: Vec::new(),
         };
         let key = keys::record_key(0, b"z");
-        if let Some(set) = call.open(&key, Kind::SortedSet).unwrap() {
+        if let Some(set) = call.open(&key, ValueKind::SortedSet).unwrap() {
             rank::check(&set, &keyspace.records);
         }
     }

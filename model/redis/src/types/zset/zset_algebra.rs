@@ -9,7 +9,7 @@ use crate::continue_if;
 use crate::error::CommandError;
 use crate::float;
 use crate::layout::collection::Collection;
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::number::{integer, parse_int};
 use crate::reply;
 use crate::types::set::set_algebra::SetOperation;
@@ -123,10 +123,12 @@ fn parse(
     for index in at + 1..end {
         let key = call.key(index);
         let set = match call.read(&key).map(|value| value.kind) {
-            Some(Kind::Set) => call.open(&key, Kind::Set)?,
-            _ => call.open(&key, Kind::SortedSet)?,
+            Some(ValueKind::Set) => call.open(&key, ValueKind::Set)?,
+            _ => call.open(&key, ValueKind::SortedSet)?,
         };
-        let is_plain = set.as_ref().is_some_and(|set| set.meta.kind == Kind::Set);
+        let is_plain = set
+            .as_ref()
+            .is_some_and(|set| set.meta.kind == ValueKind::Set);
         combination.sources.push(Weighted {
             set,
             weight: 1.0,

@@ -7,7 +7,7 @@ use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::number::{integer_within, parse_int, positive};
 use crate::random::{self, Random};
 use crate::reply::{self, Reply};
@@ -122,7 +122,7 @@ pub(crate) fn pop_first(call: &mut Call<'_, '_>, before: usize) -> Outcome {
     let (keys, highest, count) = parse_mpop(&call.args[before..], [b"min", b"max"])?;
     for index in keys.start + before..keys.end + before {
         let key = call.key(index);
-        let Some(set) = call.open(&key, Kind::SortedSet)? else {
+        let Some(set) = call.open(&key, ValueKind::SortedSet)? else {
             continue;
         };
         let popped = pop(call, set, highest, count);

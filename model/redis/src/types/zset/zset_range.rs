@@ -17,7 +17,7 @@ use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::meta::Encoding;
 use crate::layout::rank;
-use crate::layout::value::Kind;
+use crate::layout::value::ValueKind;
 use crate::number::{integer, range_within};
 use crate::reply::{self, Reply};
 use crate::types::zset;
@@ -363,7 +363,7 @@ pub(crate) fn store(
     members: &[(Bytes, f64)],
     event: &str,
 ) -> Bytes {
-    let mut set = call.create(key, Kind::SortedSet);
+    let mut set = call.create(key, ValueKind::SortedSet);
     set.grow_if(zset::is_large(
         members.len(),
         members.iter().map(|(member, _)| &member[..]),
@@ -419,7 +419,7 @@ fn members(call: &mut Call<'_, '_>, by: Option<By>, reverse: Option<bool>) -> Ou
 pub(crate) fn zrangestore(call: &mut Call<'_, '_>) -> Outcome {
     let query = parse(call.args, 2, None, None, true)?;
     let source = call.key(2);
-    let found = match call.open(&source, Kind::SortedSet)? {
+    let found = match call.open(&source, ValueKind::SortedSet)? {
         Some(set) => query.find(&set, &*call.txn),
         None => Vec::new(),
     };
@@ -501,7 +501,7 @@ fn keep_others(call: &mut Call<'_, '_>, set: &Collection, from: &[u8], to: &[u8]
             ControlFlow::Continue(())
         });
     }
-    let mut others = call.create(&set.key, Kind::SortedSet);
+    let mut others = call.create(&set.key, ValueKind::SortedSet);
     others.meta.encoding = set.meta.encoding;
     others.meta.expires_at_ms = set.meta.expires_at_ms;
     for (member, score) in &kept {

@@ -26,7 +26,7 @@ use rangekv_model::eval::WOKEN;
 use rangekv_model_redis::answer::Verdict;
 use rangekv_model_redis::internal::records;
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::layout::value::Kind;
+use rangekv_model_redis::layout::value::ValueKind;
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Flags, Group, Spec};
 use rangekv_model_redis::types::stream::follow::Follow;
@@ -100,11 +100,11 @@ fn ticket_of(command: &mut Pending) -> Option<&mut Ticket> {
     command.state.as_mut()?.ticket.as_mut()
 }
 
-fn kind_of(spec: &Spec) -> Kind {
+fn kind_of(spec: &Spec) -> ValueKind {
     match spec.group {
-        Group::List => Kind::List,
-        Group::SortedSet => Kind::SortedSet,
-        _ => Kind::Stream,
+        Group::List => ValueKind::List,
+        Group::SortedSet => ValueKind::SortedSet,
+        _ => ValueKind::Stream,
     }
 }
 
@@ -136,7 +136,10 @@ impl Blocked {
         now_ms: u64,
     ) -> Option<Stage> {
         let (spec, context) = (command.spec, command.context);
-        if kind_of(spec) == Kind::Stream || command.state.is_some() || !session.ending.may_wait() {
+        if kind_of(spec) == ValueKind::Stream
+            || command.state.is_some()
+            || !session.ending.may_wait()
+        {
             return None;
         }
         let keys = sources(spec, context.db, &command.args);

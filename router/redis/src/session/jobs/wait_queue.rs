@@ -20,7 +20,7 @@ use crate::session::Client;
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rangekv_model_redis::layout::value::Kind;
+use rangekv_model_redis::layout::value::ValueKind;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
@@ -95,9 +95,9 @@ pub(crate) struct Ticket {
 
 impl WaitQueues {
     /// A client is about to try a pop from these record keys.
-    pub fn join(&self, kind: Kind, mut keys: Vec<Bytes>) -> Ticket {
+    pub fn join(&self, kind: ValueKind, mut keys: Vec<Bytes>) -> Ticket {
         keys.sort_unstable();
-        let wanted = (kind == Kind::List, keys);
+        let wanted = (kind == ValueKind::List, keys);
         let mut entry = self.0.entry(wanted).or_default();
         let queue = entry.upgrade().unwrap_or_else(|| {
             let queue = Arc::new(WaitQueue {

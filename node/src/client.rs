@@ -22,7 +22,7 @@ use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::work::Work;
-use rangekv_router::txn::{Run, Transactions};
+use rangekv_router::txn::{Transactions, TxnRun};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -179,7 +179,7 @@ impl Client {
             sink: &sink,
         };
         let deadline_ms = io().now_ms + within.as_millis() as u64;
-        let mut run = Run::new(self.transactions.clone(), work, deadline_ms);
+        let mut run = TxnRun::new(self.transactions.clone(), work, deadline_ms);
         run.trace(trace::mark());
         let mut ended = run.begin(io());
         loop {

@@ -24,7 +24,7 @@ pub trait Model {
 
 /// The result of a search.
 #[derive(Debug)]
-pub struct Found {
+pub struct SearchResult {
     /// How many states were reached.
     pub states: usize,
     /// The broken rule, and a shortest way to it.
@@ -33,7 +33,7 @@ pub struct Found {
 
 /// Tries all events in all states, in order of their distance from the start. Panics if there are more than
 /// `states_max` states: then the result would say nothing.
-pub fn search<M: Model>(model: &M, states_max: usize) -> Found {
+pub fn search<M: Model>(model: &M, states_max: usize) -> SearchResult {
     let start = model.start();
     // Each state with the state before it and the event between them.
     let mut way: Vec<(M::State, usize, String)> = vec![(start.clone(), 0, String::new())];
@@ -49,7 +49,7 @@ pub fn search<M: Model>(model: &M, states_max: usize) -> Found {
             }
             events.reverse();
             let states = way.len();
-            return Found {
+            return SearchResult {
                 states,
                 broken: Some((rule, events)),
             };
@@ -62,7 +62,7 @@ pub fn search<M: Model>(model: &M, states_max: usize) -> Found {
         assert!(way.len() <= states_max, "more than {states_max} states");
         at += 1;
     }
-    Found {
+    SearchResult {
         states: way.len(),
         broken: None,
     }

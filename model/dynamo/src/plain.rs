@@ -67,7 +67,7 @@ impl EncodedItem {
 
 /// The result of a plain operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Found<'a> {
+pub struct PlainResult<'a> {
     /// For [`Verb::Get`]: the encoded item, if it exists.
     pub item: Option<&'a [u8]>,
     /// Bytes of the item before the operation; 0 = it did not exist.
@@ -76,7 +76,7 @@ pub struct Found<'a> {
     pub new_bytes: u32,
 }
 
-impl<'a> Found<'a> {
+impl<'a> PlainResult<'a> {
     /// Reads the reply to [`EncodedItem::command`]. `None` unless it says that the operation was carried out, and has
     /// written no entry of an index.
     pub fn read(reply: &'a [u8]) -> Option<Self> {
@@ -90,7 +90,7 @@ impl<'a> Found<'a> {
             }
         };
         input.0 = input.0.strip_prefix(&[0])?;
-        Some(Found {
+        Some(PlainResult {
             item,
             old_bytes: small(&mut input)?,
             new_bytes: small(&mut input)?,
@@ -222,7 +222,7 @@ pub(super) fn evaluate(
         let Some((old_bytes, _)) = old.as_deref().map_or(Some((0, 0)), measure) else {
             return Some(Err(unreadable(&one.key)));
         };
-        let mut found = Found {
+        let mut found = PlainResult {
             item: None,
             old_bytes: old_bytes as u32,
             new_bytes: 0,

@@ -75,7 +75,7 @@ proptest! {
             let Some(Reply::Ended(ended)) = Reply::decode(&reply) else { panic!() };
             let [Ended::Done(done)] = &ended[..] else { panic!() };
             let old = done.old.as_ref().map(EncodedItem::from);
-            let found = Found::read(&reply).unwrap();
+            let found = PlainResult::read(&reply).unwrap();
             prop_assert_eq!(found.item, old.as_ref().map(|old| &old.0[..]));
             prop_assert_eq!((found.old_bytes, found.new_bytes), (done.old_bytes, done.new_bytes));
         }

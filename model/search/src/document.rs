@@ -3,7 +3,7 @@
 use crate::aggregate::expression::KEY;
 use crate::args::{float, quoted, Result};
 use crate::schema::{Field, FieldKind, Schema};
-use crate::source::{Form, Found, Source};
+use crate::source::{Form, Source, SourceValue};
 use crate::text::{self, Words, GAP};
 use crate::value::{Row, Value};
 use bytes::Bytes;
@@ -149,14 +149,16 @@ fn wrong_type(value: &Json) -> String {
 }
 
 impl Values {
-    fn new(schema: &Schema, field: &Field, found: Found<'_>) -> Result<Values> {
+    fn new(schema: &Schema, field: &Field, found: SourceValue<'_>) -> Result<Values> {
         let matches = match (found, &field.kind) {
-            (Found::Field(None), _) => return Ok(Values::Missing),
-            (Found::Field(Some(blob)), FieldKind::Vector(vector)) => {
+            (SourceValue::Field(None), _) => return Ok(Values::Missing),
+            (SourceValue::Field(Some(blob)), FieldKind::Vector(vector)) => {
                 return Ok(Values::Vectors(vector.read(&blob)?.into()))
             }
-            (Found::Field(Some(text)), _) => return Values::of_texts(schema, field, &[&text]),
-            (Found::Matches(matches), _) => matches,
+            (SourceValue::Field(Some(text)), _) => {
+                return Values::of_texts(schema, field, &[&text])
+            }
+            (SourceValue::Matches(matches), _) => matches,
         };
         let values = flatten(&matches);
         let number = |value: &Json| value.as_f64().ok_or_else(|| wrong_type(value));

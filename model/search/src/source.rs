@@ -59,7 +59,7 @@ enum Body<'a> {
 }
 
 /// What lies at a location.
-pub(crate) enum Found<'a> {
+pub(crate) enum SourceValue<'a> {
     Field(Option<Bytes>),
     Matches(Vec<&'a Json>),
 }
@@ -124,23 +124,25 @@ impl Source<'_> {
     }
 
     /// See [`check`](Self::check).
-    pub fn find(&self, location: &Location) -> Found<'_> {
+    pub fn find(&self, location: &Location) -> SourceValue<'_> {
         let found = self.admits(0).then(|| self.look_up(location));
-        let is_admitted = |found: &Found<'_>| match found {
-            Found::Field(value) => self.admits(value.as_ref().map_or(0, Bytes::len)),
-            Found::Matches(all) => all.iter().all(|it| self.admits_json(it)),
+        let is_admitted = |found: &SourceValue<'_>| match found {
+            SourceValue::Field(value) => self.admits(value.as_ref().map_or(0, Bytes::len)),
+            SourceValue::Matches(all) => all.iter().all(|it| self.admits_json(it)),
         };
-        found.filter(is_admitted).unwrap_or(Found::Field(None))
+        found
+            .filter(is_admitted)
+            .unwrap_or(SourceValue::Field(None))
     }
 
-    fn look_up(&self, location: &Location) -> Found<'_> {
+    fn look_up(&self, location: &Location) -> SourceValue<'_> {
         match &self.body {
-            Body::Hash(hash) => Found::Field(
+            Body::Hash(hash) => SourceValue::Field(
                 hash.field(&location.text)
                     .inspect(|it| self.count(it.len())),
             ),
             Body::Json(text, parsed) => {
-                Found::Matches(location.path.as_ref().map_or(Vec::new(), |path| {
+                SourceValue::Matches(location.path.as_ref().map_or(Vec::new(), |path| {
                     path.find(parsed.get_or_init(|| {
                         self.count(text.len());
                         json::parse(text).unwrap_or_default()
@@ -158,8 +160,8 @@ impl Source<'_> {
             (Body::Json(text, _), b"$") if all_matches => [b"[", &text[..], b"]"].concat().into(),
             (Body::Json(text, _), b"$") => text.clone(),
             _ => match self.find(location) {
-                Found::Field(value) => value?,
-                Found::Matches(all) => match *all.first()? {
+                SourceValue::Field(value) => value?,
+                SourceValue::Matches(all) => match *all.first()? {
                     _ if all_matches => format!(
                         "[{}]",
                         Vec::from_iter(all.iter().map(|it| it.to_string())).join(",")

@@ -23,7 +23,7 @@ use std::task::Poll;
 struct Written(Filter, Mutex<BTreeSet<Bytes>>);
 
 #[derive(Default)]
-pub struct State {
+pub struct StoreState {
     records: Arc<BTreeMap<Bytes, Bytes>>,
     journals: Vec<Weak<Written>>,
     /// The slots at which ranges begin, and those that the door knows.
@@ -34,7 +34,7 @@ pub struct State {
 }
 
 #[derive(Clone, Default)]
-pub struct Store(pub Arc<Mutex<State>>);
+pub struct Store(pub Arc<Mutex<StoreState>>);
 
 impl Journals for Store {
     fn led(&self) -> Vec<Bounds> {
@@ -162,11 +162,11 @@ impl Cluster {
     /// Three ranges, whose shards may take `memory_bytes`.
     pub fn new(memory_bytes: usize) -> Cluster {
         let store = Store::default();
-        *store.0.lock() = State {
+        *store.0.lock() = StoreState {
             cuts: [5_000, 11_000].into(),
             known_cuts: [3_000, 11_000].into(),
             now_ms: 1_000_000,
-            ..State::default()
+            ..StoreState::default()
         };
         let indexes = Arc::new(Indexes::new(
             Box::new(store.clone()),

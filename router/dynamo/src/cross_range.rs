@@ -1,4 +1,4 @@
-//! Transactions over items in several ranges, as the work of a [`Run`](rangekv_router::txn::Run).
+//! Transactions over items in several ranges, as the work of a [`TxnRun`](rangekv_router::txn::TxnRun).
 //!
 //! A try with *remote effects* has two rounds. In a step, the leaders of the items evaluate the operations and answer their
 //! effects in other ranges. The commit brings the effects there. A try without remote effects is only a commit, which

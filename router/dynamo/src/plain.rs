@@ -16,7 +16,7 @@ use crate::api::items_read::read;
 use crate::api::items_text;
 use crate::api::pages::damaged;
 use rangekv_model_dynamo::command::{Reply, Verb};
-use rangekv_model_dynamo::plain::{EncodedItem, Found};
+use rangekv_model_dynamo::plain::{EncodedItem, PlainResult};
 use rangekv_model_dynamo::value::ITEM_BYTES_MAX;
 use serde::de::{Deserializer, Error};
 use serde::Deserialize;
@@ -140,7 +140,7 @@ async fn single<B: Backend>(
     let mut text = Vec::with_capacity(2 * reply.len());
     text.push(b'{');
     let units = if read_only {
-        let Some(found) = Found::read(&reply) else {
+        let Some(found) = PlainResult::read(&reply) else {
             return Err(not_understood(&backend.decode(&reply, true)?));
         };
         if let Some(item) = found.item {

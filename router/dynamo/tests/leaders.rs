@@ -15,7 +15,7 @@ use rangekv_router::retry::Policy;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::work::Work;
-use rangekv_router::txn::{is_for_lock_resolver, Run, Transactions};
+use rangekv_router::txn::{is_for_lock_resolver, Transactions, TxnRun};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ pub fn transact(cluster: &Cluster, work: Box<dyn Work>) -> Ended {
         stepped: Mutex::default(),
     };
     let mut now_ms = 0;
-    let mut run = Run::new(shared.clone(), work, 5_000);
+    let mut run = TxnRun::new(shared.clone(), work, 5_000);
     let io = |now_ms| Io {
         now_ms,
         stores: &leaders,

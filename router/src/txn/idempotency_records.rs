@@ -68,7 +68,7 @@ pub(super) struct Slot {
 }
 
 /// What the idempotency record under its key says about a forwarded transaction.
-pub(super) enum Found {
+pub(super) enum ForwardedOutcome {
     /// It has taken effect, with this reply if that was short.
     Done(Option<Bytes>),
     /// It never takes effect at a sequencer.
@@ -112,20 +112,22 @@ impl Slot {
     }
 
     /// Reads the reply to the [fence](Self::fence).
-    pub fn found(&self, reply: Bytes) -> Found {
+    pub fn found(&self, reply: Bytes) -> ForwardedOutcome {
         if reply.is_empty() {
-            return Found::Absent;
+            return ForwardedOutcome::Absent;
         }
         match IdempotencyRecord::decode(reply) {
             Ok(stored) if is_idempotency_record_of(&self.idempotency_record, &stored) => {
-                Found::Done(stored.reply)
+                ForwardedOutcome::Done(stored.reply)
             }
-            Ok(stored) if stored.number == self.idempotency_record.number => Found::Absent,
+            Ok(stored) if stored.number == self.idempotency_record.number => {
+                ForwardedOutcome::Absent
+            }
             stored => {
                 self.shared
                     .idempotency_records
                     .met(stored.map_or(0, |it| it.number));
-                Found::Overwritten
+                ForwardedOutcome::Overwritten
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Makes the outcome of transactions known to all their ranges, and finds out outcomes that nobody knows.
 //!
-//! An attempt comes here when its outcome is decided, or when its [`Run`](super::Run) ends before that. Each process has
+//! An attempt comes here when its outcome is decided, or when its [`TxnRun`](super::TxnRun) ends before that. Each process has
 //! one lock resolver, which does not depend on connections. It sends from the thread that calls it.
 //!
 //! ```text

@@ -26,7 +26,7 @@ pub mod wire;
 pub mod work;
 
 pub use lock_resolver::is_for_lock_resolver;
-pub use run::{Failure, Run};
+pub use run::{Failure, TxnRun};
 pub use wire::AttemptId;
 
 use crate::ambiguous_result::WriteNames;

@@ -70,12 +70,12 @@ pub struct Io<'a> {
     pub now_ms: u64,
     /// The way to the stores.
     pub stores: &'a dyn Stores,
-    /// Receives their responses, for [`Run::on_response`].
+    /// Receives their responses, for [`TxnRun::on_response`].
     pub sink: &'a Arc<dyn ReplySink>,
 }
 
 /// See the module's documentation.
-pub struct Run {
+pub struct TxnRun {
     shared: Arc<Transactions>,
     work: Held,
     routes: Snapshot,
@@ -132,7 +132,7 @@ pub struct Run {
 enum Role {
     /// That of a client of this process.
     Own,
-    /// [Forwarded ones](Run::for_others), which have queued for so long in all.
+    /// [Forwarded ones](TxnRun::for_others), which have queued for so long in all.
     ForOthers { queued_ms: u64 },
 }
 
@@ -196,7 +196,7 @@ enum Stage {
     /// This sequencer has the transaction.
     Forwarded(Slot, SentTo),
     /// The sequencer is lost, and this run reads the idempotency record.
-    Fencing(Slot, Box<Run>),
+    Fencing(Slot, Box<TxnRun>),
     /// The lock resolver asks what has become of the participants.
     Settling,
     /// Another thread has the work.
@@ -220,12 +220,12 @@ enum Flow {
     End(Ended),
 }
 
-impl Run {
+impl TxnRun {
     /// A transaction that has not begun. It is answered soon after `deadline_ms` at the latest, unless it has many steps
     /// and makes progress.
     pub fn new(shared: Arc<Transactions>, work: Box<dyn Work>, deadline_ms: u64) -> Self {
         let why = "the ranges that hold the keys are not known";
-        Run {
+        TxnRun {
             routes: shared.cache.snapshot(),
             shared,
             work: Held(Some(work)),
@@ -476,7 +476,7 @@ impl Run {
             Next::OptimisticRead(asks) => (asks, Stage::ReadingOptimistically),
             Next::Step(asks) => (asks, Stage::Stepping),
             Next::Commit(asks) => {
-                let fill = |run: &Run, of: &[usize], prepare: &mut Prepare| {
+                let fill = |run: &TxnRun, of: &[usize], prepare: &mut Prepare| {
                     prepare.commands = run.commands(&asks, of);
                 };
                 return self.vote(&asks, io, fill);
@@ -809,7 +809,7 @@ impl Run {
     }
 }
 
-impl Drop for Run {
+impl Drop for TxnRun {
     fn drop(&mut self) {
         let Some(id) = self.id else { return };
         match self.stage {

@@ -16,7 +16,7 @@ use super::batch::{Batch, Fate};
 use super::expiring_set::ExpiringSet;
 use super::run::{Ended, Io};
 use super::work::Member;
-use super::{count, Failure, Run, Transactions};
+use super::{count, Failure, Transactions, TxnRun};
 use crate::dispatch::IdHasher;
 use bytes::Bytes;
 use prost::Message;
@@ -63,7 +63,7 @@ struct Waiter {
 }
 
 struct Running {
-    run: Run,
+    run: TxnRun,
     waiters: Vec<Waiter>,
 }
 
@@ -178,7 +178,7 @@ impl Sequencer {
         }
     }
 
-    fn drive(&mut self, io: Io<'_>, input: impl Fn(&mut Run) -> Option<Ended>) {
+    fn drive(&mut self, io: Io<'_>, input: impl Fn(&mut TxnRun) -> Option<Ended>) {
         for at in (0..self.running.len()).rev() {
             if let Some(ended) = input(&mut self.running[at].run) {
                 let running = self.running.swap_remove(at);
@@ -243,7 +243,7 @@ impl Sequencer {
             .map(|it| io.now_ms.saturating_sub(it.since_ms))
             .sum();
         let batch = Box::new(Batch::new(self.shared.clone(), members));
-        let run = Run::new(self.shared.clone(), batch, io.now_ms + BATCH_MS);
+        let run = TxnRun::new(self.shared.clone(), batch, io.now_ms + BATCH_MS);
         let mut running = Running {
             run: run.for_others(queued_ms),
             waiters,

@@ -48,7 +48,7 @@ pub fn import(args: &ImportArgs) -> ExitCode {
                 from_redis(
                     args,
                     cluster,
-                    &redis::Run {
+                    &redis::RedisTransfer {
                         source: &source,
                         options: &options,
                         scratch,
@@ -292,7 +292,11 @@ fn imported((mut text, mut json): Report, began: Instant, comparison: Option<Com
     (text, json)
 }
 
-fn from_redis(args: &ImportArgs, cluster: Cluster<'_>, run: &redis::Run<'_>) -> Result<Outcome> {
+fn from_redis(
+    args: &ImportArgs,
+    cluster: Cluster<'_>,
+    run: &redis::RedisTransfer<'_>,
+) -> Result<Outcome> {
     let counted = |Tally {
                        keys,
                        libraries,
@@ -353,7 +357,7 @@ fn from_table(
         segments,
     } = &args.dynamo;
     let client = dynamo::Client::new(source_endpoint.as_deref(), source_region.as_deref())?;
-    let run = dynamo::Run {
+    let run = dynamo::DynamoTransfer {
         client: &client,
         name,
         new_name,

@@ -1,6 +1,6 @@
 //! The planted bugs of all crates, by name. They exist only with the feature `planted-bugs`.
 
-use crate::run::{Clients, Run};
+use crate::run::{Clients, RunParameters};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
 use rangekv_model_redis::codec::decode_command;
@@ -31,7 +31,7 @@ const SWEEP: &str = "sweep_removes_live_version";
 const EVICTION: &str = "eviction_ignores_lock";
 
 /// All bugs, each with the kind of run that finds it. The seed of that is 0.
-pub fn all() -> Vec<(&'static str, Run)> {
+pub fn all() -> Vec<(&'static str, RunParameters)> {
     let of_store = StoreBug::ALL.map(|bug| match bug {
         _ if StoreBug::OF_TRANSACTIONS.contains(&bug) => (bug.name(), Clients::CrossRange),
         _ => (bug.name(), Clients::Plain),
@@ -56,7 +56,7 @@ pub fn all() -> Vec<(&'static str, Run)> {
         };
         (
             bug.name(),
-            Run {
+            RunParameters {
                 backup: true,
                 ..clients.run(0)
             },

@@ -16,7 +16,7 @@ use rangekv_sim::bugs::plant;
 use rangekv_sim::faults::Class;
 use rangekv_sim::measures::failover::{failover, Case};
 use rangekv_sim::measures::reshape::{reshape, Change};
-use rangekv_sim::run::{reduce, run, Clients, Report, Run};
+use rangekv_sim::run::{reduce, run, Clients, Report, RunParameters};
 use rangekv_sim::world::schedule::MS;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -92,7 +92,7 @@ struct Args {
 }
 
 impl Args {
-    fn run(&self, seed: u64) -> Run {
+    fn run(&self, seed: u64) -> RunParameters {
         let flags = [
             (self.items, Clients::Items),
             (self.cross_range, Clients::CrossRange),
@@ -102,7 +102,7 @@ impl Args {
             (self.cache, Clients::Cache),
             (self.restore, Clients::Restore),
         ];
-        Run {
+        RunParameters {
             seed,
             clients: flags
                 .iter()
@@ -116,7 +116,7 @@ impl Args {
     }
 }
 
-fn describe(run: &Run, report: &Report) -> String {
+fn describe(run: &RunParameters, report: &Report) -> String {
     let classes: Vec<&str> = run.faults().classes.iter().map(|c| c.name()).collect();
     format!(
         "seed {} ({} stores, {:.1} s of {}): {}\n  again: {} --trace\n  {:?}\n  operations: {:?}, elections: {}",

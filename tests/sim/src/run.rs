@@ -25,8 +25,8 @@ pub enum Clients {
 
 impl Clients {
     /// The run of `seed` with these clients.
-    pub fn run(self, seed: u64) -> Run {
-        Run {
+    pub fn run(self, seed: u64) -> RunParameters {
+        RunParameters {
             seed,
             clients: self,
             backup: false,
@@ -60,7 +60,7 @@ impl Clients {
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
-pub struct Run {
+pub struct RunParameters {
     /// Decides everything that happens in the run.
     pub seed: u64,
     /// What its clients do.
@@ -75,16 +75,16 @@ pub struct Run {
     pub trace: bool,
 }
 
-impl Run {
+impl RunParameters {
     /// The run of `seed` with a backup, and with clients of one of four kinds.
-    pub fn of_backups(seed: u64) -> Run {
+    pub fn of_backups(seed: u64) -> RunParameters {
         let run = match seed % 8 {
             0..3 => Clients::Plain.run(seed),
             3..6 => Clients::CrossRange.run(seed),
             6 => Clients::Tables.run(seed),
             _ => Clients::Items.run(seed),
         };
-        Run {
+        RunParameters {
             backup: true,
             ..run
         }
@@ -181,7 +181,7 @@ fn message(payload: &dyn Any) -> String {
 }
 
 /// Executes a run.
-pub fn run(run: &Run) -> Report {
+pub fn run(run: &RunParameters) -> Report {
     keep_panics();
     QUIET.with(|q| *q.borrow_mut() = true);
     let mut cluster = None;
@@ -230,7 +230,10 @@ pub fn run(run: &Run) -> Report {
 
 /// Finds a smaller run that still fails, by switching classes off and shortening the time. The failure may change.
 /// Returns the smaller run with its report.
-pub fn reduce(failing: &Run, mut progress: impl FnMut(&Run, &Report)) -> (Run, Report) {
+pub fn reduce(
+    failing: &RunParameters,
+    mut progress: impl FnMut(&RunParameters, &Report),
+) -> (RunParameters, Report) {
     let mut best = failing.clone();
     let mut report = run(&best);
     assert!(

@@ -12,7 +12,7 @@ use rangekv_sim::measures::gather::{settle, Steady};
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
 use rangekv_sim::measures::narrow::drain_slowly;
 use rangekv_sim::measures::zones::lose_zones;
-use rangekv_sim::run::{run, Clients, Report, Run};
+use rangekv_sim::run::{run, Clients, Report, RunParameters};
 use rangekv_sim::timing::restart_under_a_long_lease;
 use rangekv_sim::world::schedule::{MS, SEC};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +41,7 @@ fn run_all(seeds: std::ops::Range<u64>, one: impl Fn(u64) -> Report + Sync) -> V
 }
 
 /// Fails if a seed failed, and prints the commands that repeat the failing runs.
-fn none_failed(reports: &[(u64, Report)], of: impl Fn(u64) -> Run) {
+fn none_failed(reports: &[(u64, Report)], of: impl Fn(u64) -> RunParameters) {
     let failed = |(seed, r): &(u64, Report)| {
         let command = of(*seed).command();
         Some(format!("{command}: {}", r.failure.as_ref()?))
@@ -56,7 +56,7 @@ fn none_failed(reports: &[(u64, Report)], of: impl Fn(u64) -> Run) {
 }
 
 /// Runs seeds 1 to `last`, none of which may fail. Returns a function that adds up a metric of all runs.
-fn sums(last: u64, of: fn(u64) -> Run) -> impl Fn(fn(&Report) -> u64) -> u64 {
+fn sums(last: u64, of: fn(u64) -> RunParameters) -> impl Fn(fn(&Report) -> u64) -> u64 {
     let reports = run_all(1..last + 1, |seed| run(&of(seed)));
     none_failed(&reports, of);
     move |metric| reports.iter().map(|(_, report)| metric(report)).sum()
@@ -271,7 +271,7 @@ fn fixed_seeds_of_search() {
 /// Each restore point is a state that the cluster had between the first hold of its cut and the first release.
 #[test]
 fn fixed_seeds_of_backups() {
-    let sum = sums(48, Run::of_backups);
+    let sum = sums(48, RunParameters::of_backups);
     at_least(&[
         ("restore points", sum(|r| r.counts.points), 1_200),
         ("full backups", sum(|r| r.counts.full_backups), 90),
@@ -384,7 +384,7 @@ fn a_seed_does_the_same_each_time() {
         9.. => run(&Clients::Items.run(seed)),
         7.. => run(&Clients::Queues.run(seed)),
         6 => run(&Clients::Tables.run(seed)),
-        5 => run(&Run::of_backups(seed)),
+        5 => run(&RunParameters::of_backups(seed)),
         4 => run(&Clients::Restore.run(seed)),
         3 => run(&Clients::Search.run(seed)),
         2 => run(&Clients::Cache.run(seed)),
@@ -485,7 +485,7 @@ mod seeds {
             #[test]
             #[ignore = "long tier"]
             fn $name() {
-                let of: fn(u64) -> Run = $of;
+                let of: fn(u64) -> RunParameters = $of;
                 none_failed(&run_all(seeds($count), |seed| run(&of(seed))), of);
             }
         )+};
@@ -501,7 +501,7 @@ mod seeds {
         search: 4_000 of |seed| Clients::Search.run(seed),
         cache: 3_000 of |seed| Clients::Cache.run(seed),
         restore: 3_000 of |seed| Clients::Restore.run(seed),
-        backups: 3_000 of Run::of_backups,
+        backups: 3_000 of RunParameters::of_backups,
     }
 
     #[test]
@@ -523,7 +523,10 @@ mod planted {
     pub const SEEDS: u64 = 3_000;
 
     /// The first seed that finds `bug`, and the failure.
-    fn found_by(bug: &'static str, of: impl Fn(u64) -> Run + Copy + Sync) -> Option<(u64, String)> {
+    fn found_by(
+        bug: &'static str,
+        of: impl Fn(u64) -> RunParameters + Copy + Sync,
+    ) -> Option<(u64, String)> {
         let found = AtomicU64::new(u64::MAX);
         let reports = run_all(1..SEEDS + 1, |seed| {
             if found.load(Ordering::Relaxed) < seed {
@@ -545,10 +548,10 @@ mod planted {
     }
 
     /// Looks for each bug whose kind of run is `chosen`. Fails if one stays hidden.
-    fn all_are_found(chosen: impl Fn(&Run) -> bool) {
+    fn all_are_found(chosen: impl Fn(&RunParameters) -> bool) {
         let mut missed = Vec::new();
         for (bug, kind) in bugs::all().into_iter().filter(|it| chosen(&it.1)) {
-            match found_by(bug, |seed| Run {
+            match found_by(bug, |seed| RunParameters {
                 seed,
                 ..kind.clone()
             }) {

@@ -24,7 +24,7 @@ use rangekv_router_dynamo::request::Parameters;
 use serde_json::{json, Value as Json};
 
 /// One run of a command.
-pub struct Run<'a> {
+pub struct DynamoTransfer<'a> {
     /// Reaches the source.
     pub client: &'a Client,
     /// The table's name in the source.
@@ -114,7 +114,7 @@ fn creation(table: &Json, name: &str) -> Json {
     request
 }
 
-impl Run<'_> {
+impl DynamoTransfer<'_> {
     /// The source, for people.
     pub fn source(&self) -> String {
         format!("dynamodb://{} at {}", self.name, self.client.endpoint())
@@ -209,7 +209,7 @@ impl Run<'_> {
         layout: &'a Layout,
         destination: &'a Destination<'a>,
     ) -> live::Copy<'a> {
-        let Run {
+        let DynamoTransfer {
             client,
             name,
             segments,

@@ -7,7 +7,7 @@ use super::link::{other_history, Link};
 use super::pause::{Halt, Masters, Terms};
 use super::source::{read_snapshot, Live};
 use super::summaries::{self, Summarizer};
-use super::{resp, Run};
+use super::{resp, RedisTransfer};
 use crate::compare::{self, Compared, Side, Tolerance};
 use crate::destination::{or_refuse, Destination};
 use crate::spool::Mark;
@@ -36,7 +36,7 @@ const RELATIVE_EXPIRY_MS: u64 = 1_000;
 
 /// See the module's documentation.
 pub(super) struct Follower<'a> {
-    run: &'a Run<'a>,
+    run: &'a RedisTransfer<'a>,
     live: &'a Live<'a>,
     destination: &'a Destination<'a>,
     pub copier: Copier<'a>,
@@ -49,7 +49,7 @@ pub(super) struct Follower<'a> {
 impl<'a> Follower<'a> {
     /// `copier` has the snapshots of `links`.
     pub fn new(
-        run: &'a Run<'a>,
+        run: &'a RedisTransfer<'a>,
         live: &'a Live<'a>,
         destination: &'a Destination<'a>,
         copier: Copier<'a>,
@@ -219,7 +219,7 @@ impl<'a> Follower<'a> {
 
     fn compare(&mut self) -> Result<Compared> {
         let (
-            Run {
+            RedisTransfer {
                 options, scratch, ..
             },
             destination,

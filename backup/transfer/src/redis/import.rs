@@ -8,7 +8,7 @@ use super::replica::Replica;
 use super::source::Opened;
 use super::summaries::{self, Summarizer};
 use super::topology::Topology;
-use super::{Imported, Options, Run};
+use super::{Imported, Options, RedisTransfer};
 use crate::compare::{self, Compared, Side, Tolerance};
 use crate::destination::{self, Destination};
 use crate::{closing, Cluster, Error, Result};
@@ -19,7 +19,7 @@ use rangekv_proto::backup::import::Phase;
 /// An import begins anew so many times in a row at most.
 const RESTARTS_MAX: usize = 3;
 
-impl Run<'_> {
+impl RedisTransfer<'_> {
     /// Closes the destination, copies, follows if that is wanted, and opens. The destination must be empty.
     pub fn import(&self, cluster: Cluster<'_>) -> Result<Imported> {
         let (process, mapping) = (cluster.process, self.options.mapping());

@@ -5,13 +5,13 @@ use super::replica::Replica;
 use super::source::{Live, Opened};
 use super::summaries::{self, Summarizer};
 use super::topology::Topology;
-use super::{passes, Options, Run, Tally};
+use super::{passes, Options, RedisTransfer, Tally};
 use crate::compare::{self, Compared, Side, Tolerance};
 use crate::{closing, destination, wall_ms, Cluster, Error, Process, Result};
 use parking_lot::Mutex;
 use rangekv_model_redis::rdb::file::Entry;
 
-impl Run<'_> {
+impl RedisTransfer<'_> {
     /// Reads the source as an import would, and tells the observer all that would stop it. Changes nothing. [`Tally::skipped`] counts
     /// these things.
     pub fn check(&self, cluster: Cluster<'_>) -> Result<Tally> {
@@ -20,7 +20,7 @@ impl Run<'_> {
             follows: false,
             ..*self.options
         };
-        let run = Run {
+        let run = RedisTransfer {
             options: &options,
             ..*self
         };
@@ -67,7 +67,7 @@ impl Run<'_> {
             Mutex::default(),
         );
         let (run, engine, topology) = (
-            Run {
+            RedisTransfer {
                 options: &options,
                 ..*self
             },

@@ -100,7 +100,7 @@ pub struct Imported {
 }
 
 /// One run of a command.
-pub struct Run<'a> {
+pub struct RedisTransfer<'a> {
     /// Where the data is.
     pub source: &'a Source,
     /// What is wanted.

@@ -8,7 +8,7 @@ use super::pause::{Halt, Masters, Terms};
 use super::scan::Scanner;
 use super::source::Live;
 use super::summaries::{self, Summarizer};
-use super::Run;
+use super::RedisTransfer;
 use crate::compare::{self, Compared, Side, Tolerance};
 use crate::destination::{or_refuse, Destination};
 use crate::{Error, Result};
@@ -34,7 +34,7 @@ pub const RELATIVE_EXPIRY_MS: u64 = 1_000;
 
 /// See the module's documentation.
 pub(super) struct Passes<'a> {
-    pub run: &'a Run<'a>,
+    pub run: &'a RedisTransfer<'a>,
     pub live: &'a Live<'a>,
     pub destination: &'a Destination<'a>,
     pub copier: Copier<'a>,
@@ -79,7 +79,7 @@ impl Passes<'_> {
     /// Returns how many values there are, and how many it has copied again or removed.
     fn pass(&mut self) -> Result<Compared> {
         let (
-            Run {
+            RedisTransfer {
                 options, scratch, ..
             },
             destination,

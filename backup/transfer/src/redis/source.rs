@@ -2,7 +2,7 @@
 
 use super::link::{other_history, Link, Peer};
 use super::topology::{self, Topology};
-use super::{scan, Run, Server, Source};
+use super::{scan, RedisTransfer, Server, Source};
 use crate::{join, Error, Process, Result, Stop, Unit};
 use parking_lot::Mutex;
 use rangekv_model_redis::rdb::file::{self, Entry};
@@ -118,7 +118,7 @@ pub(super) enum Opened<'a> {
     Scan(Live<'a>),
 }
 
-impl Run<'_> {
+impl RedisTransfer<'_> {
     /// Finds the servers, so that a wrong address or password closes nothing.
     pub(super) fn reach(&self, process: &Process<'_>) -> Result<Option<Topology>> {
         let server = match self.source {

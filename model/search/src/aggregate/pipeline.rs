@@ -1,6 +1,6 @@
 //! Runs the steps of an aggregation. Rows pass through one by one. Only groups, sorted rows and results are kept.
 
-use super::reducers::State;
+use super::reducers::ReducerState;
 use super::{Arrangement, Step};
 use crate::args::Result;
 use crate::value::{Row, Value};
@@ -28,7 +28,7 @@ struct Stage<'a> {
     step: &'a Step,
     seen: usize,
     rows: Vec<Row>,
-    groups: BTreeMap<Vec<Value>, Vec<State>>,
+    groups: BTreeMap<Vec<Value>, Vec<ReducerState>>,
 }
 
 impl<'a> Pipeline<'a> {
@@ -138,8 +138,8 @@ impl Stage<'_> {
                 for key in combinations(names.iter().map(|name| row.value(name)), most)? {
                     let states = self.groups.entry(key).or_insert_with_key(|key| {
                         *bytes += key.iter().map(Value::bytes).sum::<usize>()
-                            + (1 + reducers.len()) * size_of::<State>();
-                        reducers.iter().map(|_| State::default()).collect()
+                            + (1 + reducers.len()) * size_of::<ReducerState>();
+                        reducers.iter().map(|_| ReducerState::default()).collect()
                     });
                     *bytes += reducers
                         .iter()
@@ -164,7 +164,7 @@ impl Stage<'_> {
                     .collect()
             }
             Step::Group(names, reducers) => {
-                let row = |(key, states): (Vec<Value>, Vec<State>)| {
+                let row = |(key, states): (Vec<Value>, Vec<ReducerState>)| {
                     let reduced = reducers
                         .iter()
                         .zip(states)

@@ -32,7 +32,7 @@ enum Function {
 
 /// What a reducer keeps of one group. Each uses a part of it.
 #[derive(Default)]
-pub(crate) struct State {
+pub(crate) struct ReducerState {
     count: u64,
     /// The sum, the least or the greatest number, or the mean of Welford's algorithm.
     number: f64,
@@ -112,7 +112,7 @@ impl Reducer {
     }
 
     /// Takes in a row. Returns about how many more bytes the state has.
-    pub fn add(&self, state: &mut State, row: &Row) -> usize {
+    pub fn add(&self, state: &mut ReducerState, row: &Row) -> usize {
         let value = self
             .input
             .as_ref()
@@ -165,7 +165,7 @@ impl Reducer {
         0
     }
 
-    pub fn finish(&self, mut state: State) -> Value {
+    pub fn finish(&self, mut state: ReducerState) -> Value {
         let count = state.count as f64;
         Value::Number(match self.function {
             Function::ToList => return Value::List(state.distinct.into_iter().collect()),
@@ -190,7 +190,7 @@ impl Reducer {
     }
 }
 
-impl State {
+impl ReducerState {
     fn add_distinct(&mut self, value: &Value) -> usize {
         if self.distinct.insert(value.clone()) {
             value.bytes()

@@ -1,4 +1,4 @@
-//! Redis commands over several ranges, as the work of a [`Run`](rangekv_router::txn::Run): one command, or those of an `EXEC`.
+//! Redis commands over several ranges, as the work of a [`TxnRun`](rangekv_router::txn::TxnRun): one command, or those of an `EXEC`.
 //!
 //! Each command is cut into pieces ([`execution`]). The pieces of successive commands travel together, in their order within
 //! each range, until one command needs a reply before it can go on. So an `EXEC` whose commands each lie in one range is

@@ -16,7 +16,7 @@ use rangekv_router::txn::batch::Batch;
 use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::sequencer::Sequencer;
 use rangekv_router::txn::work::Work;
-use rangekv_router::txn::{is_for_lock_resolver, Run};
+use rangekv_router::txn::{is_for_lock_resolver, TxnRun};
 use rangekv_router_redis::cross_range::{member, Commands, Origin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
@@ -243,7 +243,7 @@ fn end_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, E
         Arc::new(Responses::default()),
     );
     let sink: Arc<dyn ReplySink> = responses.clone();
-    let run = |work| (Run::new(shared.clone(), work, world.now + 5_000), None);
+    let run = |work| (TxnRun::new(shared.clone(), work, world.now + 5_000), None);
     let mut runs: Vec<_> = works.into_iter().map(run).collect();
     while runs.iter().any(|(_, ended)| ended.is_none()) {
         world.now += 1;
@@ -351,14 +351,14 @@ fn a_script_that_only_reads_logs_nothing() {
 }
 
 /// Lets a transaction reserve a key. It says no more, so the key is held for six seconds.
-fn hold(world: &mut World, key: &str) -> Run {
+fn hold(world: &mut World, key: &str) -> TxnRun {
     let door = world.door.clone();
     let (args, spec) = (
         arguments(&["EVAL", "redis.call('incr', KEYS[1])", "1", key]),
         spec::lookup(b"eval").unwrap(),
     );
     let work = Commands::one(door, Protocol::Resp2, 0, spec, args, ORIGIN);
-    let mut run = Run::new(
+    let mut run = TxnRun::new(
         world.door.transactions.clone(),
         Box::new(work),
         world.now + 5_000,

@@ -4,13 +4,13 @@
 //! it, the run goes on by itself.
 
 use super::voting::VOTES_MS;
-use super::{Ended, Failure, Flow, Io, Run, Stage};
+use super::{Ended, Failure, Flow, Io, Stage, TxnRun};
 use crate::bugs::{self, Bug};
 use crate::cache::SentTo;
 use crate::retry::DoorError;
 use crate::txn::count;
 use crate::txn::expiring_set::hash;
-use crate::txn::idempotency_records::{Found, Slot};
+use crate::txn::idempotency_records::{ForwardedOutcome, Slot};
 use crate::txn::work::SequencerChoice;
 use bytes::Bytes;
 use prost::Message;
@@ -24,7 +24,7 @@ const SILENCE_MS: u64 = 1_500;
 /// The sequencer hears of so many units of a transaction. The contended ones come first.
 const KEYS_MAX: usize = 128;
 
-impl Run {
+impl TxnRun {
     /// Sends the transaction to the sequencer, before the try holds anything. `None`: it has to run here.
     pub(super) fn forward(&mut self, io: Io<'_>) -> Option<Flow> {
         let may_forward = std::mem::take(&mut self.may_forward)
@@ -119,7 +119,7 @@ impl Run {
         count(&self.shared.metrics.fenced);
         let work = Box::new(slot.fence(self.work.evaluator()));
         let deadline_ms = self.deadline_ms.max(io.now_ms + VOTES_MS);
-        let mut fence = Box::new(Run::new(self.shared.clone(), work, deadline_ms).for_others(0));
+        let mut fence = Box::new(TxnRun::new(self.shared.clone(), work, deadline_ms).for_others(0));
         let ended = fence.begin(io);
         self.stage = Stage::Fencing(slot, fence);
         self.fenced(ended)
@@ -131,15 +131,19 @@ impl Run {
             return Flow::Wait;
         };
         let why = match ended.map(|reply| slot.found(reply)) {
-            Ok(Found::Done(Some(reply))) => return self.done_at_sequencer(reply),
-            Ok(Found::Absent) => {
+            Ok(ForwardedOutcome::Done(Some(reply))) => return self.done_at_sequencer(reply),
+            Ok(ForwardedOutcome::Absent) => {
                 let why = "the store that was to run the transaction was lost";
                 self.why = Failure::Door(DoorError::Unavailable(why.into()));
                 self.stage = Stage::Paused;
                 return Flow::Again(0);
             }
-            Ok(Found::Done(None)) => "the store that ran the transaction was lost with its reply",
-            Ok(Found::Overwritten) | Err(_) => "the store that was to run the transaction was lost",
+            Ok(ForwardedOutcome::Done(None)) => {
+                "the store that ran the transaction was lost with its reply"
+            }
+            Ok(ForwardedOutcome::Overwritten) | Err(_) => {
+                "the store that was to run the transaction was lost"
+            }
         };
         self.stage = Stage::Paused;
         self.count_unknown();

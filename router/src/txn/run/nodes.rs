@@ -1,13 +1,13 @@
 //! A transaction asks all other nodes, as a script does that counts subscribers. It keeps its units meanwhile.
 
-use super::{Flow, Io, Run, Stage};
+use super::{Flow, Io, Stage, TxnRun};
 use bytes::Bytes;
 use rangekv_proto::{PeerCall, Response};
 
 /// How long other nodes have to answer, in milliseconds.
 const ANSWERS_MS: u64 = 1_000;
 
-impl Run {
+impl TxnRun {
     /// Sends the question. All nodes answer to one token. If nobody is asked, the timer is due at once.
     pub(super) fn inquire(&mut self, ask: Option<&Bytes>, io: Io<'_>) -> Flow {
         let asked = |ask: &Bytes| {

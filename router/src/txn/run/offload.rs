@@ -2,7 +2,7 @@
 //!
 //! The work is with that thread meanwhile. The run does nothing until it has it back.
 
-use super::{reply_memory, Ended, Flow, Io, Run, Stage};
+use super::{reply_memory, Ended, Flow, Io, Stage, TxnRun};
 use crate::txn::work::{Next, Work};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ impl DerefMut for Held {
     }
 }
 
-impl Run {
+impl TxnRun {
     /// Lets the work go on with these replies.
     pub(super) fn compute(&mut self, replies: Vec<Bytes>, io: Io<'_>) -> Flow {
         if replies.iter().map(Bytes::len).sum::<usize>() > LARGE_BYTES {

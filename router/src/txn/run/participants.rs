@@ -1,7 +1,7 @@
 //! The requests that one try of a transaction sends to each range.
 
 use super::{
-    Call, Io, Participant, ParticipantState, PendingRequest, Role, Run, Share, Stage, Unknown,
+    Call, Io, Participant, ParticipantState, PendingRequest, Role, Share, Stage, TxnRun, Unknown,
     TOKENS,
 };
 use crate::txn::wire::{self, Place};
@@ -12,7 +12,7 @@ use rangekv_proto::{Body, Route, IDEMPOTENCY_RECORDS};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-impl Run {
+impl TxnRun {
     /// The commands of each participant. Commands of an optimistic read are evaluated one by one. `Err`: ranges whose leaders are not
     /// known.
     pub(super) fn share(
@@ -109,7 +109,7 @@ impl Run {
     pub(super) fn prepares(
         &mut self,
         mut shares: Vec<Share>,
-        fill: impl Fn(&Run, &[usize], &mut Prepare),
+        fill: impl Fn(&TxnRun, &[usize], &mut Prepare),
     ) -> Vec<PendingRequest> {
         let id = self.id();
         // The head is the participant whose anchor is the first of all.

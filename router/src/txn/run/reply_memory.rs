@@ -2,7 +2,7 @@
 //!
 //! Each range checks that its own reply fits into its store. Only the door sees the sum.
 
-use super::{DoorError, Failure, Run};
+use super::{DoorError, Failure, TxnRun};
 use crate::stores::{Reservation, Stores};
 use rangekv_model::eval::REPLY_BYTES_MAX;
 use rangekv_model::memory::Guard;
@@ -11,7 +11,7 @@ use rangekv_proto::reservation::{copies, overhead};
 /// Replies need no reservation while they have fewer bytes than this together.
 const FREE_BYTES: usize = 1 << 20;
 
-impl Run {
+impl TxnRun {
     /// Reserves memory for these keys until the run ends. Few keys need no reservation.
     pub fn reserve_for_keys(&mut self, keys: usize, stores: &dyn Stores) -> Result<(), Failure> {
         if overhead::LOCKED_KEY * keys > FREE_BYTES {

@@ -1,7 +1,7 @@
 //! Handles a failed try of a transaction.
 
 use super::offload::Held;
-use super::{candidate, Ended, Failure, Flow, Io, Run, Stage, Unknown};
+use super::{candidate, Ended, Failure, Flow, Io, Stage, TxnRun, Unknown};
 use crate::cache::SentTo;
 use crate::dispatch::PROBE_TERM;
 use crate::retry::{Action, Attempt, DoorError};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// So many tries that end in a conflict pass their time on to the next one.
 const CONFLICTS_WITH_TIME_MAX: u32 = 10;
 
-impl Run {
+impl TxnRun {
     /// Asks who leads ranges, and for ranges that are not known at all.
     pub(super) fn seek(&mut self, unknown: Vec<Unknown>, io: Io<'_>) -> Flow {
         // Nothing is prepared, and all begins anew when the leaders are known.

@@ -4,7 +4,7 @@
 //! (prepare-what-was-run).
 
 use super::participants::reserve;
-use super::{Flow, Io, PendingRequest, Run, Stage};
+use super::{Flow, Io, PendingRequest, Stage, TxnRun};
 use crate::txn::count;
 use crate::txn::wire;
 use crate::txn::work::{Ask, Vote};
@@ -20,7 +20,7 @@ pub(super) struct TriedCommand {
     vote: Vote,
 }
 
-impl Run {
+impl TxnRun {
     /// Sends each range what has changed of its commands.
     pub(super) fn speculative_run(&mut self, asks: &[Ask], dry: &[bool], io: Io<'_>) -> Flow {
         let shares = match self.share(asks, false) {

@@ -3,7 +3,7 @@
 //! Invariant: the client hears of a commit only if all participants are prepared (committed-means-all). If a vote is missing, the
 //! [lock resolver](crate::txn::lock_resolver) asks for it.
 
-use super::{reply_memory, Failure, Flow, Io, ParticipantState, Run, Stage};
+use super::{reply_memory, Failure, Flow, Io, ParticipantState, Stage, TxnRun};
 use crate::cache::SentTo;
 use crate::retry::DoorError;
 use crate::txn::count;
@@ -22,13 +22,13 @@ const MARKS_KEPT_MS: u64 = 20_000;
 /// How often the lock resolver is asked for an outcome, in milliseconds.
 const POLL_MS: u64 = 5;
 
-impl Run {
+impl TxnRun {
     /// Prepares all participants. `fill` adds a participant's share of `asks` to its `Prepare`.
     pub(super) fn vote(
         &mut self,
         asks: &[Ask],
         io: Io<'_>,
-        fill: impl Fn(&Run, &[usize], &mut Prepare),
+        fill: impl Fn(&TxnRun, &[usize], &mut Prepare),
     ) -> Flow {
         let shares = match self.share(asks, false) {
             Ok(shares) => shares,

@@ -29,7 +29,7 @@ pub(super) enum Call {
 }
 
 /// What all tailers share with the cluster.
-pub(super) struct State {
+pub(super) struct OutsideState {
     pub now: Time,
     pub is_healed: bool,
     /// Their ids count from 1.
@@ -48,10 +48,10 @@ pub(super) struct State {
     pub lost_races: u64,
 }
 
-pub(super) type Shared = Rc<RefCell<State>>;
+pub(super) type Shared = Rc<RefCell<OutsideState>>;
 
 pub(super) fn shared(seed: u64) -> Shared {
-    Rc::new(RefCell::new(State {
+    Rc::new(RefCell::new(OutsideState {
         now: 0,
         is_healed: false,
         stores: 0,
@@ -93,7 +93,10 @@ impl Outside {
     }
 
     /// Does `work` in the target after a while. The call may fail before that, or afterwards.
-    fn in_target<T>(&self, work: impl FnOnce(&mut State) -> T + 'static) -> outside::Call<T> {
+    fn in_target<T>(
+        &self,
+        work: impl FnOnce(&mut OutsideState) -> T + 'static,
+    ) -> outside::Call<T> {
         let this = self.clone();
         Box::pin(async move {
             this.rest(20 * MS).await;

@@ -4,7 +4,7 @@
 //! own pending entries after it.
 
 use super::group::{Group, Owner, Pending};
-use super::read::{reply_streams, Found, Reading};
+use super::read::{reply_streams, FoundEntries, Reading};
 use super::{release, Id, Stream};
 use crate::call::{Call, Outcome};
 use crate::continue_if;
@@ -83,7 +83,7 @@ pub(crate) fn xreadgroup(call: &mut Call<'_, '_>) -> Outcome {
         let Some(mut group) = stream.group(&*call.txn, name) else {
             continue;
         };
-        let mut found = Found::new(call);
+        let mut found = FoundEntries::new(call);
         let is_answered = match from {
             From::New => {
                 deliver(call, &stream, &mut group, consumer, &reading, &mut found);
@@ -137,7 +137,7 @@ fn deliver(
     group: &mut Group,
     name: &Bytes,
     reading: &Reading<'_>,
-    found: &mut Found,
+    found: &mut FoundEntries,
 ) {
     let is_old = see(call, stream, group, name);
     if let Some(idle_ms) = reading.claim_idle_ms {
@@ -195,7 +195,7 @@ fn repeat(
     name: &Bytes,
     after: Id,
     limit: u64,
-    found: &mut Found,
+    found: &mut FoundEntries,
 ) {
     let is_old = see(call, stream, group, name);
     let ids = match after.next() {

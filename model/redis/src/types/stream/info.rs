@@ -3,7 +3,7 @@
 //! The numbers of keys and nodes of a radix tree are those that Redis would have for small entries.
 
 use super::group::{no_such_group, Consumer, Group};
-use super::read::Found;
+use super::read::FoundEntries;
 use super::write::NODE_ENTRIES;
 use super::{limit_of, reply_entry, Id, Stream};
 use crate::call::{Call, Outcome};
@@ -166,7 +166,7 @@ fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
     let view = &*call.txn;
     let mut reply = Reply::new(call.protocol);
     begin(&mut reply, call, stream, 9);
-    let mut entries = Found::new(call);
+    let mut entries = FoundEntries::new(call);
     entries.take(stream, view, Id::ZERO, Id::MAX, false, limit);
     reply.bulk(b"entries").raw(&entries.finish());
     let groups = stream.all_groups(view);

@@ -2,7 +2,7 @@
 
 use super::deliver::see;
 use super::group::{no_group, Group, Owner, Pending, DELIVERIES_MAX};
-use super::read::Found;
+use super::read::FoundEntries;
 use super::{Id, Stream};
 use crate::call::{Call, Outcome};
 use crate::continue_if;
@@ -165,7 +165,7 @@ impl Claim<'_> {
         stream: &Stream,
         group: &mut Group,
         id: Id,
-        found: &mut Found,
+        found: &mut FoundEntries,
     ) -> Claimed {
         let before = group.pending_at(&*call.txn, stream, id);
         if before.is_none() && !self.force {
@@ -276,7 +276,7 @@ pub(crate) fn xclaim(call: &mut Call<'_, '_>) -> Outcome {
     let mut is_changed = last > group.last;
     group.last = group.last.max(last);
     is_changed |= see(call, &stream, &mut group, claim.consumer);
-    let mut found = Found::new(call);
+    let mut found = FoundEntries::new(call);
     for id in ids {
         let claimed = claim.take(call, &stream, &mut group, id, &mut found);
         is_changed |= !matches!(claimed, Claimed::No);
@@ -323,7 +323,7 @@ pub(crate) fn xautoclaim(call: &mut Call<'_, '_>) -> Outcome {
         keeps_deleted: false,
     };
     let mut is_changed = see(call, &stream, &mut group, claim.consumer);
-    let (mut found, mut deleted) = (Found::new(call), Vec::new());
+    let (mut found, mut deleted) = (FoundEntries::new(call), Vec::new());
     let mut attempts = count.saturating_mul(ATTEMPTS);
     let mut next = Some(from);
     while let Some(from) = next.take_if(|_| count > 0 && attempts > 0) {

@@ -42,21 +42,21 @@ pub(crate) fn xrange(call: &mut Call<'_, '_>, reverse: bool) -> Outcome {
     if limit == 0 {
         return Ok(reply::nil_array(call.protocol));
     }
-    let mut found = Found::new(call);
+    let mut found = FoundEntries::new(call);
     found.take(&stream, &*call.txn, from, to, reverse, limit);
     Ok(found.finish())
 }
 
 /// Entries for a reply.
-pub(super) struct Found {
+pub(super) struct FoundEntries {
     entries: Reply,
     count: usize,
     whole: Reply,
 }
 
-impl Found {
-    pub fn new(call: &Call<'_, '_>) -> Found {
-        Found {
+impl FoundEntries {
+    pub fn new(call: &Call<'_, '_>) -> FoundEntries {
+        FoundEntries {
             entries: Reply::new(call.protocol),
             count: 0,
             whole: Reply::new(call.protocol),
@@ -259,7 +259,7 @@ pub(crate) fn xread(call: &mut Call<'_, '_>) -> Outcome {
     }
     let mut replies = Vec::new();
     for (index, stream, after) in streams {
-        let mut found = Found::new(call);
+        let mut found = FoundEntries::new(call);
         if let Some(from) = after.next() {
             found.take(&stream, &*call.txn, from, Id::MAX, false, reading.limit);
         }

@@ -7,7 +7,7 @@
 
 use super::group::{Group, Pending, DELIVERIES_MAX};
 use super::pending::open;
-use super::read::Found;
+use super::read::FoundEntries;
 use super::{Id, Stream};
 use crate::call::{Call, Outcome};
 use crate::error::{printable, CommandError};
@@ -99,7 +99,7 @@ pub(super) fn claim_idle(
     group: &mut Group,
     name: &Bytes,
     (idle_ms, limit): (u64, u64),
-    found: &mut Found,
+    found: &mut FoundEntries,
 ) {
     let now_ms = call.context.now_ms;
     let idle_of = |pending: &Pending| now_ms.saturating_sub(pending.delivered_ms);

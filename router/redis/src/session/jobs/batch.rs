@@ -28,7 +28,7 @@ use rangekv_model_redis::table::spec::{self, Flags};
 use rangekv_proto::RangeId;
 use rangekv_router::txn::run::Ended;
 use rangekv_router::txn::work::Work;
-use rangekv_router::txn::{self, Failure, Run};
+use rangekv_router::txn::{self, Failure, TxnRun};
 
 /// The most members of a batch, and of one whose scripts run on predictions.
 const MEMBERS_MAX: usize = 256;
@@ -38,7 +38,7 @@ const RANGE_CHANGES_MIN: usize = 2;
 
 /// See the module's documentation.
 pub(crate) struct PipelineBatch {
-    run: Run,
+    run: TxnRun,
     members: usize,
     /// The record keys that the members name, if a later batch can do without one of them.
     keys: Vec<Bytes>,
@@ -91,7 +91,7 @@ impl PipelineBatch {
         };
         // If a range does not answer, the members before its first one still have time.
         let deadline_ms = now_ms + door.config.deadline_ms / 2;
-        let mut run = Run::new(door.transactions.clone(), work, deadline_ms);
+        let mut run = TxnRun::new(door.transactions.clone(), work, deadline_ms);
         run.trace(session.calls.mark(first));
         session.last_write = last_write.or(session.last_write.take());
         Some(Stage::running(PipelineBatch {

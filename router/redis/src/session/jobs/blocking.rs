@@ -8,7 +8,7 @@
 //! faster than the clients that this write has woken. Clients that wait for the same keys [share their requests](super::wait_queue).
 //!
 //! A leader keeps its waiters in memory only. If it stops leading, it refuses their requests. If it dies, they time out.
-//! In both cases the wait's [`Run`] asks the new leader, which answers at once if there is something to take. So a write
+//! In both cases the wait's [`TxnRun`] asks the new leader, which answers at once if there is something to take. So a write
 //! during a leader change is not missed.
 //!
 //! As in Redis, a command that waits does not mind a key of another type. It gets `WRONGTYPE` only if there is something to
@@ -33,7 +33,7 @@ use rangekv_model_redis::types::stream::follow::Follow;
 use rangekv_model_redis::{blocking, reply};
 use rangekv_proto::ClusterVersion;
 use rangekv_router::txn::run::Ended;
-use rangekv_router::txn::Run;
+use rangekv_router::txn::TxnRun;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ pub(crate) struct Blocked {
     /// A try has found nothing. Only then may the wait end with that reply.
     has_tried: bool,
     /// `None` until the leaders are asked.
-    run: Option<Run>,
+    run: Option<TxnRun>,
     /// When there is something to do. It ends a run, even if leaders that are at work have given that more time.
     timer_ms: u64,
 }
@@ -220,7 +220,7 @@ impl Blocked {
         );
         let wait = follow::for_entries(wait, spec, args);
         self.timer_ms = self.until_ms.min(follow::next_try_ms(args, cx.now_ms));
-        let run = Run::new(transactions, Box::new(wait), self.timer_ms);
+        let run = TxnRun::new(transactions, Box::new(wait), self.timer_ms);
         self.run.insert(run).begin(cx.io())
     }
 
@@ -293,7 +293,7 @@ impl Job for Blocked {
     }
 
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
-        let of_run = self.run.as_ref().map_or(u64::MAX, Run::next_timer);
+        let of_run = self.run.as_ref().map_or(u64::MAX, TxnRun::next_timer);
         Some(self.timer_ms.min(of_run))
     }
 

@@ -22,11 +22,11 @@ use rangekv_router::stores::Stores;
 use rangekv_router::txn::batch::Batch;
 use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::work::{Name, Work};
-use rangekv_router::txn::{Failure, Run};
+use rangekv_router::txn::{Failure, TxnRun};
 
 /// See the module's documentation.
 pub(crate) struct CrossRange {
-    run: Run,
+    run: TxnRun,
 }
 
 impl CrossRange {
@@ -55,7 +55,7 @@ impl CrossRange {
         let Some(work) = work(session, command, keys, now_ms) else {
             return Stage::Done(reply::error("ERR malformed transaction"));
         };
-        let mut run = Run::new(session.door.transactions.clone(), work, command.deadline_ms);
+        let mut run = TxnRun::new(session.door.transactions.clone(), work, command.deadline_ms);
         if let Err(failure) = run.reserve_for_keys(key_count, stores) {
             return Stage::Done(reply_of(Err(failure)));
         }

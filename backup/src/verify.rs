@@ -133,7 +133,7 @@ pub async fn verify_deep(
     }
     if digests.first() != digests.last() {
         return Err(wrong(
-            "it has other records than a replay from the base before".into(),
+            "it has other records than a replay from the previous full backup".into(),
         ));
     }
     Ok(Checked {

@@ -48,32 +48,32 @@ fn of_batches(metrics: &Metrics) -> [Family; 6] {
     [
         (
             "rangekv_door_transactions_forwarded_total",
-            "Transactions of this node's clients that were sent to the home, because others wanted their keys too.",
+            "Transactions of this node's clients that were sent to the sequencer, because others wanted their keys too.",
             &metrics.forwarded,
         ),
         (
             "rangekv_door_transactions_returned_total",
-            "Forwarded transactions that the home gave back without an effect, so that this node ran them.",
+            "Forwarded transactions that the sequencer gave back without an effect, so that this node ran them.",
             &metrics.returned,
         ),
         (
             "rangekv_door_transactions_fenced_total",
-            "Forwarded transactions whose home was lost, so that this node asked their receipts.",
+            "Forwarded transactions whose sequencer was lost, so that this node checked their idempotency records.",
             &metrics.fenced,
         ),
         (
             "rangekv_door_trials_total",
-            "Round trips in which this node tried the commands of a batch or a script. One for each means that all guesses were right.",
+            "Round trips in which this node tried the commands of a batch or a script. One for each means that all predictions were correct.",
             &metrics.speculative_runs,
         ),
         (
             "rangekv_home_batches_total",
-            "Batches that this node has begun as the home.",
+            "Batches that this node has begun as the sequencer.",
             &metrics.batches,
         ),
         (
             "rangekv_home_members_total",
-            "Transactions in the batches that this node has begun as the home.",
+            "Transactions in the batches that this node has begun as the sequencer.",
             &metrics.members,
         ),
     ]

@@ -11,6 +11,7 @@
 //! - [`sweep`] and [`eviction`] remove keys in the background. [`activity`] records the load.
 //! - [`jobs`] is the registry of background jobs, such as backfills and imports.
 //! - [`operator`] has all questions and orders that a cluster accepts from people and programs.
+//! - [`recover`] plans the recovery of ranges that have lost their majority.
 
 #![allow(
     missing_docs,
@@ -40,6 +41,7 @@ pub mod jobs;
 pub mod sweep;
 
 pub mod operator;
+pub mod recover;
 
 pub mod bugs;
 pub mod request_memory;

@@ -1,12 +1,13 @@
 //! Carries out one survivor's part of a plan.
 
-use super::plan::{Fate, Plan};
-use super::survey::{Stopped, FORMAT};
+use super::survey::Stopped;
 use super::ApplyArgs;
 use anyhow::Context;
 use prost::Message;
 use rangekv_model::eval::View;
 use rangekv_node::identity::durable;
+use rangekv_node::recover::plan::{Fate, Plan};
+use rangekv_node::recover::survey::FORMAT;
 use rangekv_pd::bootstrap::FIRST_ALLOCATED_ID;
 use rangekv_pd::keys;
 use rangekv_pd::state::StoreState;

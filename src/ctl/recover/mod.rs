@@ -14,12 +14,13 @@
 //!   refused if they come back.
 
 mod apply;
-mod plan;
 mod survey;
 
 use crate::container;
 use crate::terminal::output;
 use clap::{Args, Subcommand};
+use rangekv_node::recover::plan;
+use rangekv_node::recover::survey::Survey;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -70,7 +71,7 @@ pub struct ApplyArgs {
 pub fn run(command: &RecoverCommand) -> ExitCode {
     let done = match command {
         RecoverCommand::Survey { data_dir } => give_back(data_dir, survey::run(data_dir)),
-        RecoverCommand::Plan(args) => plan::run(args),
+        RecoverCommand::Plan(args) => make_plan(args),
         RecoverCommand::Apply(args) => give_back(&args.data_dir, apply::run(args)),
     };
     match done.and_then(|text| output::print(text).map_err(anyhow::Error::msg)) {
@@ -80,6 +81,20 @@ pub fn run(command: &RecoverCommand) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Reads the surveys, makes and describes the plan, and writes it to a file if asked to.
+fn make_plan(args: &PlanArgs) -> anyhow::Result<String> {
+    let surveys = args.surveys.iter().map(|path| read(path, "survey"));
+    let surveys = surveys.collect::<anyhow::Result<Vec<Survey>>>()?;
+    let plan = plan::plan(&surveys, &args.lost)?;
+    let mut text = plan::describe(&plan, &surveys);
+    if let Some(out) = &args.out {
+        let json = serde_json::to_string_pretty(&plan)?;
+        std::fs::write(out, json).map_err(|e| anyhow::anyhow!("{}: {e}", out.display()))?;
+        text += &format!("\nPlan {} is in {}.", plan.id(), out.display());
+    }
+    Ok(text)
 }
 
 /// Passes on the result of a step that has opened `data_dir`. That makes new files, even if the step fails.

@@ -4,73 +4,20 @@ use anyhow::Context;
 use rangekv_model::eval::View;
 use rangekv_node::identity::book::AddressBook;
 use rangekv_node::identity::{DataDir, Identity};
+use rangekv_node::recover::survey::{ReplicaFound, Survey, FORMAT};
 use rangekv_pd::keys;
 use rangekv_proto::hex::hex;
 use rangekv_proto::internal::StoreRecord;
-use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
+use rangekv_proto::RangeId;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::log::disk::FileDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::Tombstone;
 use rangekv_store::meta;
 use rangekv_store::recover::Survivor;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
-
-/// Version of the format of surveys and plans.
-pub const FORMAT: u32 = 1;
-
-/// The survey of a stopped store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Survey {
-    /// Always [`FORMAT`].
-    pub format: u32,
-    /// Cluster id, in hex.
-    pub cluster: String,
-    /// The store's id.
-    pub store: u64,
-    /// The store's name.
-    pub name: String,
-    /// Incarnation of the store's data directory, in hex.
-    pub incarnation: String,
-    /// Names of all stores that this one knows, by id, including itself.
-    pub stores: BTreeMap<u64, String>,
-    /// The greatest id of a range, replica or store that this store knows.
-    pub highest_id: u64,
-    /// The store's replicas, in the order of their ranges.
-    pub replicas: Vec<ReplicaFound>,
-}
-
-/// A replica of a stopped store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaFound {
-    /// Range id.
-    pub range: u64,
-    /// Replica id.
-    pub replica: u64,
-    /// The range descriptor with the members by which the replica votes: protobuf, in hex. Bounds
-    /// are as applied.
-    pub committed_range: String,
-    /// The range descriptor after the whole log is applied: protobuf, in hex. Bounds are as
-    /// applied.
-    pub final_range: String,
-    /// The replica's current term.
-    pub term: u64,
-    /// Index of the last applied entry.
-    pub applied: u64,
-    /// Index up to which the replica knows entries to be committed.
-    pub committed: u64,
-    /// Index of the last entry in the log.
-    pub last: u64,
-    /// Term of the last entry in the log.
-    pub last_term: u64,
-    /// Whether the log contains a split that is not applied yet.
-    pub splits: bool,
-    /// Why the range can't be recovered from this replica; empty = it can.
-    pub refused: String,
-}
 
 /// The opened data directory of a stopped store.
 pub struct Stopped {
@@ -208,35 +155,6 @@ fn found(survivor: &Survivor) -> ReplicaFound {
         last_term: position.term,
         splits: survivor.splits(),
         refused,
-    }
-}
-
-impl ReplicaFound {
-    /// The range descriptor with the members by which the replica votes.
-    pub fn committed_range(&self) -> anyhow::Result<RangeDescriptor> {
-        decode(&self.committed_range)
-    }
-
-    /// The range descriptor after the whole log is applied.
-    pub fn final_range(&self) -> anyhow::Result<RangeDescriptor> {
-        decode(&self.final_range)
-    }
-}
-
-fn decode(text: &str) -> anyhow::Result<RangeDescriptor> {
-    let bytes = rangekv_proto::hex::unhex(text).context("a range in it is not hex")?;
-    RangeDescriptor::decode(&bytes).map_err(|e| anyhow::anyhow!("a range in it: {e}"))
-}
-
-impl Survey {
-    /// A checksum of the replicas' state. It changes once the store has run.
-    pub fn fingerprint(&self) -> String {
-        let json = serde_json::to_vec(&self.replicas).expect("our own types serialise");
-        format!("{:08x}", crc32fast::hash(&json))
-    }
-
-    pub fn store_id(&self) -> StoreId {
-        StoreId(self.store)
     }
 }
 

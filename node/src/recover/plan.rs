@@ -10,7 +10,6 @@
 //!   split or merged meanwhile, and recovering it would give those keys two histories.
 
 use super::survey::{ReplicaFound, Survey, FORMAT};
-use super::PlanArgs;
 use rangekv_proto::hex::hex;
 use rangekv_proto::{RangeDescriptor, StoreId, PLACEMENT_RANGE};
 use rangekv_store::recover::has_quorum;
@@ -409,20 +408,6 @@ fn gaps(surveys: &[Survey]) -> Vec<String> {
     }
     gaps.extend(reached.map(|end| format!("[{}, the end)", hex(&end))));
     gaps
-}
-
-/// Reads the surveys, makes and describes the plan, and writes it to a file if asked to.
-pub fn run(args: &PlanArgs) -> anyhow::Result<String> {
-    let surveys = args.surveys.iter().map(|path| super::read(path, "survey"));
-    let surveys = surveys.collect::<anyhow::Result<Vec<Survey>>>()?;
-    let plan = plan(&surveys, &args.lost)?;
-    let mut text = describe(&plan, &surveys);
-    if let Some(out) = &args.out {
-        let json = serde_json::to_string_pretty(&plan)?;
-        std::fs::write(out, json).map_err(|e| anyhow::anyhow!("{}: {e}", out.display()))?;
-        let _ = write!(text, "\nPlan {} is in {}.", plan.id(), out.display());
-    }
-    Ok(text)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! In reading order:
 //! - [`identity`] gets an empty store its membership, by [`rpc`]s. A member is a [`Node`].
 //! - [`client`] sends commands and [`transactions`] to ranges. [`tables`] is DynamoDB's backend over it.
+//!   [`redis`] has `WAIT`, `CLUSTER METARAFT` and the strings of the HTTP door.
 //! - [`placement`] has both ends of heartbeats. [`gateway`] and [`sentinel`] choose the store to which clients are sent.
 //! - [`metadata`] is the node's copy of users, settings and closed databases. [`backups`] has the records about backups.
 //! - [`sweep`] and [`eviction`] remove keys in the background. [`activity`] records the load.
@@ -25,6 +26,7 @@ mod node;
 pub mod rpc;
 
 pub mod client;
+pub mod redis;
 pub mod tables;
 pub mod transactions;
 

@@ -11,10 +11,9 @@
 //! written in Base64 (RFC 4648, with padding). The field's name then ends in `_base64`: `key_base64`,
 //! `value_base64`, and in a list `keys_base64`.
 //!
-//! `server.rs` speaks HTTP, `request.rs` reads what is asked, `strings.rs` asks the ranges.
+//! `server.rs` speaks HTTP, `request.rs` reads what is asked, [`rangekv_node::redis::strings`] asks the ranges.
 
 mod request;
 mod server;
-mod strings;
 
 pub use server::run;

@@ -1,7 +1,6 @@
 //! HTTP of the KV door: paths, methods, sizes.
 
 use super::request::{key, pair, put};
-use super::strings;
 use crate::doors::http::answer::{Answer, Failure};
 use crate::doors::http::body::next_bytes;
 use crate::doors::http::door::{Counted, DoorCounters};
@@ -18,6 +17,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
 use rangekv_net::gate::Gate;
 use rangekv_node::identity::membership::Membership;
+use rangekv_node::redis::strings;
 use rangekv_node::request_memory::{self as memory, tree_bytes, FREE_BYTES, NO_MEMORY};
 use rangekv_proto::reservation::copies;
 use rangekv_proto::reservation::Reservation;
@@ -242,5 +242,14 @@ impl Door {
                 self.membership.name()
             ))
         })
+    }
+}
+
+impl From<strings::Failure> for Failure {
+    fn from(failure: strings::Failure) -> Self {
+        match failure {
+            strings::Failure::Invalid(why) => Failure::BadRequest(why),
+            strings::Failure::Unavailable { why, leader } => Failure::Unavailable { why, leader },
+        }
     }
 }

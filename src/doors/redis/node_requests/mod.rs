@@ -4,9 +4,7 @@
 
 mod functions;
 mod meet;
-mod metaraft;
 mod migrate;
-mod wait;
 
 use crate::node::running::Running;
 use bytes::Bytes;
@@ -14,6 +12,7 @@ use rangekv_model_redis::reply;
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::stores::store_name;
 use rangekv_node::operator::Cluster;
+use rangekv_node::redis::{metaraft, wait};
 use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
 use rangekv_router_redis::session::NodeRequest;
 use rustix::process::Signal;

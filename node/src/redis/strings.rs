@@ -1,14 +1,13 @@
 //! Reads and writes strings of Redis's database 0 in the ranges that hold them.
 
-use crate::doors::http::answer::Failure;
-use crate::node::running::Running;
+use crate::client::Target;
+use crate::request_memory as request;
+use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
-use rangekv_node::client::Target;
-use rangekv_node::request_memory as request;
 use rangekv_proto::reservation::copies;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::dispatch::Destination;
@@ -16,7 +15,7 @@ use rangekv_router::retry::DoorError;
 use rangekv_router_redis::reply;
 use serde_json::{json, Value};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A request has its answer within this time.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
@@ -31,21 +30,29 @@ pub struct Page {
     pub next: Option<Bytes>,
 }
 
+/// Why a request has failed.
+pub enum Failure {
+    /// The request is at fault.
+    Invalid(String),
+    /// The cluster is at fault. `leader` has the name and the addresses of the range's leader, if that is known.
+    Unavailable { why: String, leader: Option<Value> },
+}
+
 /// Sets a string, whatever was there; returns when it is on a majority's disks.
-pub async fn set(node: &Running, key: &Bytes, value: &Bytes) -> Result<(), Failure> {
+pub async fn set(node: &Node, key: &Bytes, value: &Bytes) -> Result<(), Failure> {
     let words = [Bytes::from_static(b"SET"), key.clone(), value.clone()];
     checked(command(node, key, false, &words).await?).map(drop)
 }
 
 /// A string, as of now.
-pub async fn get(node: &Running, key: &Bytes) -> Result<Option<Bytes>, Failure> {
+pub async fn get(node: &Node, key: &Bytes) -> Result<Option<Bytes>, Failure> {
     let words = [Bytes::from_static(b"GET"), key.clone()];
     let found = checked(command(node, key, true, &words).await?)?;
     reply::bulk(&found).ok_or_else(strange)
 }
 
 /// Deletes a key, of whatever type; whether it was there.
-pub async fn delete(node: &Running, key: &Bytes) -> Result<bool, Failure> {
+pub async fn delete(node: &Node, key: &Bytes) -> Result<bool, Failure> {
     let words = [Bytes::from_static(b"DEL"), key.clone()];
     let deleted = checked(command(node, key, false, &words).await?)?;
     Ok(reply::int(&deleted).ok_or_else(strange)? > 0)
@@ -53,27 +60,27 @@ pub async fn delete(node: &Running, key: &Bytes) -> Result<bool, Failure> {
 
 /// Up to `limit` keys of the ranges that this node has a replica of, from `cursor` on. Their
 /// leaders are asked, so that what was set before is listed. Ends early when it has taken long.
-pub async fn list(node: &Running, cursor: Option<Bytes>, limit: usize) -> Result<Page, Failure> {
+pub async fn list(node: &Node, cursor: Option<Bytes>, limit: usize) -> Result<Page, Failure> {
     let me = node.identity.store_id();
     let end = keys::slot_start(keys::SLOTS);
-    let began = Instant::now();
+    let began = node.world.uptime();
     let mut page = Page {
         keys: Vec::new(),
         next: None,
     };
     let mut at = cursor.unwrap_or_else(|| keys::slot_start(0));
     while !at.is_empty() && at < end {
-        let late = began.elapsed() > REQUEST_TIME_MAX / 2 && !page.keys.is_empty();
+        let late = node.world.since(began) > REQUEST_TIME_MAX / 2 && !page.keys.is_empty();
         if page.keys.len() >= limit || late {
             page.next = Some(at);
             break;
         }
-        if began.elapsed() > REQUEST_TIME_MAX {
+        if node.world.since(began) > REQUEST_TIME_MAX {
             let why = format!("nothing was found within {REQUEST_TIME_MAX:?}: try again");
-            return Err(Failure::unavailable(why));
+            return Err(unavailable(why));
         }
         let Some(route) = node.client.route(Target::Key(&at)) else {
-            return Err(Failure::unavailable(
+            return Err(unavailable(
                 "this node does not know the cluster's ranges yet",
             ));
         };
@@ -123,57 +130,53 @@ fn is_same(route: &Route, now: Option<Arc<Route>>) -> bool {
 }
 
 async fn command(
-    node: &Running,
+    node: &Node,
     key: &Bytes,
     read_only: bool,
     words: &[Bytes],
 ) -> Result<Bytes, Failure> {
     let key = keys::record_key(0, key);
-    evaluate(node, &key, read_only, words, Instant::now()).await
+    evaluate(node, &key, read_only, words, node.world.uptime()).await
 }
 
 /// Asks the leader of the range that holds a record.
 async fn evaluate(
-    node: &Running,
+    node: &Node,
     record: &Bytes,
     read_only: bool,
     words: &[Bytes],
-    began: Instant,
+    began: Duration,
 ) -> Result<Bytes, Failure> {
     let to = Destination::At(record.clone());
     // Who does not answer is forgotten as leader; whom it was asked of is worth telling.
     let leader = leader(node, Target::Key(record));
     let command = encode_command(Protocol::Resp2, 0, words);
-    let within = REQUEST_TIME_MAX.saturating_sub(began.elapsed());
+    let within = REQUEST_TIME_MAX.saturating_sub(node.world.since(began));
     let asked = node
         .client
         .command(to, EvaluatorId::REDIS, read_only, command, within);
-    let reply = asked.await.map_err(|error| match error {
-        DoorError::Invalid(why) => Failure::BadRequest(why),
-        DoorError::OutcomeUnknown(why) => Failure::Unavailable {
-            why: format!("outcome unknown: {why}; the write may or may not take effect"),
-            leader,
-        },
-        DoorError::ReplyLost(_) => Failure::Unavailable {
-            why: error.to_string(),
-            leader,
-        },
-        DoorError::Unavailable(why) => Failure::Unavailable { why, leader },
-        DoorError::Busy(why) => Failure::Unavailable {
-            why: why.to_string(),
-            leader,
-        },
+    let reply = asked.await.map_err(|error| {
+        let why = match error {
+            DoorError::Invalid(why) => return Failure::Invalid(why),
+            DoorError::OutcomeUnknown(why) => {
+                format!("outcome unknown: {why}; the write may or may not take effect")
+            }
+            DoorError::ReplyLost(_) => error.to_string(),
+            DoorError::Unavailable(why) => why,
+            DoorError::Busy(why) => why.to_string(),
+        };
+        Failure::Unavailable { why, leader }
     })?;
     // Only reads have large replies.
     if reply.len() >= request::FREE_BYTES && !request::reserve(copies::VALUE_AS_JSON * reply.len())
     {
-        return Err(Failure::unavailable(request::NO_MEMORY));
+        return Err(unavailable(request::NO_MEMORY));
     }
     Ok(Answer::decode(reply).into_reply().1)
 }
 
 /// The leader of the range, as far as it is known.
-fn leader(node: &Running, target: Target<'_>) -> Option<Value> {
+fn leader(node: &Node, target: Target<'_>) -> Option<Value> {
     let store = node.client.route(target)?.leader?.store;
     let entry = node.book.get(store)?;
     Some(json!({
@@ -188,12 +191,17 @@ fn leader(node: &Running, target: Target<'_>) -> Option<Value> {
 fn checked(reply: Bytes) -> Result<Bytes, Failure> {
     if reply::is_error(&reply) {
         let text = String::from_utf8_lossy(&reply[1..]);
-        Err(Failure::BadRequest(text.trim_end().to_owned()))
+        Err(Failure::Invalid(text.trim_end().to_owned()))
     } else {
         Ok(reply)
     }
 }
 
 fn strange() -> Failure {
-    Failure::unavailable("the range's leader is of another version: its answer is not understood")
+    unavailable("the range's leader is of another version: its answer is not understood")
+}
+
+fn unavailable(why: impl Into<String>) -> Failure {
+    let why = why.into();
+    Failure::Unavailable { why, leader: None }
 }

@@ -4,17 +4,16 @@
 //! have it. The leader is asked where its log ends, which is after the write, and then which replicas have
 //! reached that index.
 
-use crate::node::running::Running;
+use crate::client::Target;
+use crate::operator::groups::leader_status;
+use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_node::client::Target;
-use rangekv_node::operator::groups::leader_status;
 use rangekv_proto::RangeId;
 use std::sync::Weak;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// One attempt to reach a leader takes no longer.
 const ASK_TIME_MAX: Duration = Duration::from_secs(1);
@@ -24,7 +23,7 @@ const LOOK_MAX: Duration = Duration::from_millis(50);
 
 /// When waiting is over.
 #[derive(Clone, Copy)]
-pub(super) struct Wanted {
+pub struct Wanted {
     /// Replicas besides the leader.
     pub replicas: u64,
     /// 1 = the leader's own disk too.
@@ -33,7 +32,7 @@ pub(super) struct Wanted {
 
 /// Who holds a write on its disk.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(super) struct Held {
+pub struct Held {
     /// 1 = the leader.
     pub local: u64,
     /// Replicas besides the leader.
@@ -62,14 +61,14 @@ impl Held {
 /// Waits until as many hold the write at `key` as are wanted, for `timeout` at most (`None` = as
 /// long as it takes), and no longer than `waiter`. Without a key there is nothing to hold, and
 /// the replicas that keep up are counted.
-pub(super) async fn wait(
-    node: &Running,
+pub async fn wait(
+    node: &Node,
     key: Option<Bytes>,
     wanted: Wanted,
     timeout: Option<Duration>,
     waiter: &Weak<()>,
 ) -> Held {
-    let began = Instant::now();
+    let began = node.world.uptime();
     let key = key.unwrap_or_else(|| keys::slot_start(0));
     let mut target: Option<(RangeId, u64)> = None;
     let mut held = Held::default();
@@ -78,19 +77,21 @@ pub(super) async fn wait(
         if let Some(now) = count(node, &key, &mut target).await {
             held = now;
         }
-        let left = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
+        let left = timeout.map(|timeout| timeout.saturating_sub(node.world.since(began)));
         let is_over = left.is_some_and(|left| left.is_zero());
         if held.is_enough(wanted) || is_over || waiter.strong_count() == 0 {
             return held;
         }
-        tokio::time::sleep(left.map_or(look, |left| left.min(look))).await;
+        node.world
+            .sleep(left.map_or(look, |left| left.min(look)))
+            .await;
         look = (look * 2).min(LOOK_MAX);
     }
 }
 
 /// Who is up to `target`, which is the end of the leader's log when it is first asked. `None` =
 /// the leader does not answer.
-async fn count(node: &Running, key: &[u8], target: &mut Option<(RangeId, u64)>) -> Option<Held> {
+async fn count(node: &Node, key: &[u8], target: &mut Option<(RangeId, u64)>) -> Option<Held> {
     let range = node.client.route(Target::Key(key))?.range.id;
     let (status, _) = leader_status(node, range, ASK_TIME_MAX).await.ok()?;
     let index = match *target {

@@ -1,15 +1,15 @@
 //! `CLUSTER METARAFT`: the placement driver's group.
 
-use crate::node::running::Running;
+use crate::operator::failure::Failure;
+use crate::operator::groups::leader_status;
+use crate::operator::members::{ChangeProgress, MembershipChange};
+use crate::operator::stores::{role_name, store_name};
+use crate::operator::Cluster;
+use crate::sentinel::cluster_view;
+use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_node::operator::failure::Failure;
-use rangekv_node::operator::groups::leader_status;
-use rangekv_node::operator::members::{ChangeProgress, MembershipChange};
-use rangekv_node::operator::stores::{role_name, store_name};
-use rangekv_node::operator::Cluster;
-use rangekv_node::sentinel::cluster_view;
 use rangekv_proto::{ReplicaRole, StoreId, PLACEMENT_RANGE};
 use rangekv_router_redis::session::Metaraft;
 use std::time::Duration;
@@ -20,11 +20,7 @@ const STATUS_TIME_MAX: Duration = Duration::from_secs(2);
 const CHANGE_TIME_BUDGET: Duration = Duration::from_secs(4);
 
 /// Does `what`; the reply.
-pub(super) async fn run(
-    node: &Running,
-    what: Metaraft,
-    protocol: Protocol,
-) -> Result<Bytes, Failure> {
+pub async fn run(node: &Node, what: Metaraft, protocol: Protocol) -> Result<Bytes, Failure> {
     match what {
         Metaraft::Members => members(node, protocol).await,
         Metaraft::Status => status(node, protocol).await,
@@ -44,13 +40,13 @@ pub(super) async fn run(
 }
 
 /// A registered store by its name, number, or node id.
-async fn find(node: &Running, store: &str, address: &str) -> Result<StoreId, Failure> {
+async fn find(node: &Node, store: &str, address: &str) -> Result<StoreId, Failure> {
     let by_node_id = cluster_view(node).find(store.as_bytes()).map(|s| s.id);
     let store = by_node_id.map_or(store.to_owned(), |id| id.to_string());
     Cluster::of(node).find(&store, address).await
 }
 
-async fn change(node: &Running, wanted_change: MembershipChange) -> Result<Bytes, Failure> {
+async fn change(node: &Node, wanted_change: MembershipChange) -> Result<Bytes, Failure> {
     let cluster = Cluster::of(node);
     match cluster
         .pursue(PLACEMENT_RANGE, wanted_change, CHANGE_TIME_BUDGET)
@@ -63,7 +59,7 @@ async fn change(node: &Running, wanted_change: MembershipChange) -> Result<Bytes
     }
 }
 
-async fn members(node: &Running, protocol: Protocol) -> Result<Bytes, Failure> {
+async fn members(node: &Node, protocol: Protocol) -> Result<Bytes, Failure> {
     let (leader, group) = leader_status(node, PLACEMENT_RANGE, STATUS_TIME_MAX).await?;
     let view = cluster_view(node);
     let mut reply = Reply::new(protocol);
@@ -85,7 +81,7 @@ async fn members(node: &Running, protocol: Protocol) -> Result<Bytes, Failure> {
     Ok(reply.finish())
 }
 
-async fn status(node: &Running, protocol: Protocol) -> Result<Bytes, Failure> {
+async fn status(node: &Node, protocol: Protocol) -> Result<Bytes, Failure> {
     let (status, group) = leader_status(node, PLACEMENT_RANGE, STATUS_TIME_MAX).await?;
     let leader = group.replicas.iter().find(|r| r.id.0 == status.replica);
     let leader = leader.map_or(StoreId(0), |r| r.store);

@@ -1,0 +1,5 @@
+//! Requests that a node carries out for its doors: [`wait`] and [`metaraft`] for Redis, and [`strings`] for keys and values over HTTP.
+
+pub mod metaraft;
+pub mod strings;
+pub mod wait;

@@ -4,14 +4,9 @@
 use crate::node::running::Running;
 use crate::secure::access::{Caller, Refusal};
 use rangekv_net::tls::Role;
-use rangekv_node::jobs::external;
+use rangekv_node::operator::commands::carry_out;
 use rangekv_node::operator::failure::Failure;
-use rangekv_node::operator::members::MembershipChange;
 use rangekv_node::operator::wire::CtlCommand;
-use rangekv_node::operator::{hot_keys, jobs, Cluster};
-use rangekv_proto::hex::unhex;
-use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
-use serde::Serialize;
 use std::sync::Arc;
 
 /// Answers a reader's command. One that changes something needs an operator, and goes to the audit log.
@@ -28,7 +23,7 @@ pub async fn answer(
             ))))
         }
     };
-    let (cluster, may_read_keys) = (Cluster::asked_by(node, passed_on), caller.has(Role::Kv));
+    let (may_read_keys, report) = (caller.has(Role::Kv), super::report::of(node));
     if let CtlCommand::NodeReport { .. } | CtlCommand::NodeKeys { .. } = command {
         // A log may name keys.
         caller.require(Role::Operator, "ctl report")?;
@@ -38,7 +33,7 @@ pub async fn answer(
         caller.require(Role::Store, "ctl NodeJob")?;
     }
     if !command.changes() {
-        return Ok(carry_out((node, cluster), may_read_keys, command).await);
+        return Ok(carry_out(node, passed_on, may_read_keys, report, command).await);
     }
     // No command holds a secret.
     let shown = format!("{command:?}");
@@ -46,106 +41,7 @@ pub async fn answer(
     let action = format!("ctl {name}");
     caller.require(Role::Operator, &action)?;
     let change = caller.begin(&action, fields.to_owned());
-    let answer = carry_out((node, cluster), may_read_keys, command).await;
+    let answer = carry_out(node, passed_on, may_read_keys, report, command).await;
     change.end(answer.as_ref().err().map(Failure::message));
     Ok(answer)
-}
-
-async fn carry_out(
-    (node, cluster): (&Arc<Running>, Cluster<'_>),
-    may_read_keys: bool,
-    command: CtlCommand,
-) -> Result<String, Failure> {
-    match command {
-        CtlCommand::Status => encode(cluster.status().await),
-        CtlCommand::Overview => encode(cluster.overview().await),
-
-        CtlCommand::Timeline => encode(Ok(cluster.timeline(0).await)),
-        CtlCommand::HotKeys { largest } => {
-            encode(Ok(hot_keys::of_cluster(node, largest, may_read_keys).await))
-        }
-        // The client must not ask another endpoint, which would fail as well.
-        CtlCommand::NodeReport { store } => encode(
-            super::report::of(node, cluster, StoreId(store))
-                .await
-                .map_err(|it| Failure::Refused(it.to_string())),
-        ),
-        CtlCommand::NodeKeys { largest } => encode(Ok(hot_keys::of_node(node, largest).await)),
-        CtlCommand::NodeHistory => encode(Ok(&*node.activity.history.lock())),
-        CtlCommand::NodeColumns { after_ms } => encode(Ok(node.activity.columns(after_ms))),
-        CtlCommand::StoreList => encode(cluster.stores().await),
-        CtlCommand::StoreShow { store } => encode(cluster.store(&store).await),
-        CtlCommand::StoreDrain { store, undo } => encode(cluster.drain(&store, undo).await),
-        CtlCommand::StoreCanStop { store } => encode(cluster.can_stop(store.as_deref()).await),
-        CtlCommand::StoreRemove { store } => encode(cluster.remove(&store).await),
-
-        CtlCommand::KeyList => encode(cluster.keys().await),
-        CtlCommand::KeyCreate { id, name, allow } => {
-            encode(cluster.create_key(id, name, allow).await)
-        }
-        CtlCommand::KeySet { key, allow } => encode(cluster.set_key(&key, &allow).await),
-        CtlCommand::KeyDelete { key, open } => encode(cluster.delete_key(&key, open).await),
-
-        CtlCommand::RangeList => encode(cluster.ranges().await),
-        CtlCommand::RangeShow { range } => encode(cluster.range(RangeId(range)).await),
-        CtlCommand::RangeWhy { range } => encode(cluster.why(RangeId(range)).await),
-        CtlCommand::RangeSplit { range, key } => {
-            let not_hex = || Failure::Invalid(format!("{key:?} is not hex"));
-            let key = unhex(&key).ok_or_else(not_hex)?;
-            encode(cluster.split(range.map(RangeId), &key).await)
-        }
-        CtlCommand::RangeMerge { range } => encode(cluster.merge(RangeId(range)).await),
-        CtlCommand::RangeTransferLeader { range, store } => {
-            let store = cluster.find(&store, "").await?;
-            encode(cluster.transfer_leader(RangeId(range), store).await)
-        }
-        CtlCommand::RangeMove { range, from, to } => {
-            let from = cluster.find(&from, "").await?;
-            let to = cluster.find(&to, "").await?;
-            let wanted_change = MembershipChange::Moved(from, to);
-            encode(cluster.change(RangeId(range), wanted_change).await)
-        }
-        CtlCommand::RangeChange { range, change } => {
-            encode(cluster.order(RangeId(range), change).await)
-        }
-
-        CtlCommand::PlacementAdd { store, learner } => {
-            let store = cluster.find(&store, "").await?;
-            let wanted_change = if learner {
-                MembershipChange::Learner(store)
-            } else {
-                MembershipChange::Voter(store)
-            };
-            encode(cluster.change(PLACEMENT_RANGE, wanted_change).await)
-        }
-        CtlCommand::PlacementRemove { store } => {
-            let store = cluster.find(&store, "").await?;
-            encode(
-                cluster
-                    .change(PLACEMENT_RANGE, MembershipChange::Gone(store))
-                    .await,
-            )
-        }
-
-        CtlCommand::OperatorList => encode(cluster.operators().await),
-        CtlCommand::OperatorHistory => encode(cluster.history().await),
-        CtlCommand::OperatorShow { id } => encode(cluster.operator(id).await),
-        CtlCommand::OperatorCancel { id } => encode(cluster.cancel(id).await),
-        CtlCommand::SchedulerList => encode(cluster.schedulers().await),
-
-        CtlCommand::JobList => encode(jobs::list(node, cluster).await),
-        CtlCommand::JobCancel { job } => encode(jobs::cancel(node, &job).await),
-        CtlCommand::NodeJob { job, order } => encode(external::answer(node, &job, order).await),
-
-        CtlCommand::UserResetDefault => encode(cluster.reset_default_user().await),
-        CtlCommand::Promote => encode(cluster.promote().await),
-
-        CtlCommand::ConfigList => encode(cluster.settings().await),
-        CtlCommand::ConfigGet { name } => encode(cluster.setting(&name).await),
-        CtlCommand::ConfigSet { name, value } => encode(cluster.set(&name, &value).await),
-    }
-}
-
-fn encode(answer: Result<impl Serialize, Failure>) -> Result<String, Failure> {
-    serde_json::to_string(&answer?).map_err(|e| Failure::Unavailable(e.to_string()))
 }

@@ -11,11 +11,12 @@
 //!   changes that were decided by a version of the catalog. [`backups`] carries out the orders of a restore.
 //!   [`jobs`] lists and cancels background jobs.
 //!
-//! A [`Failure`] says why something was not done, and what would help.
+//! [`commands`] maps the commands of `rangekv ctl` to all of these. A [`Failure`] says why something was not done, and what would help.
 
 pub mod failure;
 pub mod wire;
 
+pub mod commands;
 pub mod forward;
 
 pub mod access_keys;

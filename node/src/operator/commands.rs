@@ -1,0 +1,118 @@
+//! Maps each command of `rangekv ctl` to the method that carries it out.
+
+use super::failure::Failure;
+use super::members::MembershipChange;
+use super::wire::{CtlCommand, NodeReport};
+use super::{hot_keys, jobs, Cluster};
+use crate::jobs::external;
+use crate::Node;
+use rangekv_proto::hex::unhex;
+use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
+use serde::Serialize;
+use std::future::Future;
+use std::sync::Arc;
+
+/// The answer to `command`, in JSON. The door has checked the caller's role. `report` runs only if this node's report is asked for.
+pub async fn carry_out(
+    node: &Arc<Node>,
+    passed_on: bool,
+    may_read_keys: bool,
+    report: impl Future<Output = NodeReport>,
+    command: CtlCommand,
+) -> Result<String, Failure> {
+    let cluster = Cluster::asked_by(node, passed_on);
+    match command {
+        CtlCommand::Status => encode(cluster.status().await),
+        CtlCommand::Overview => encode(cluster.overview().await),
+
+        CtlCommand::Timeline => encode(Ok(cluster.timeline(0).await)),
+        CtlCommand::HotKeys { largest } => {
+            encode(Ok(hot_keys::of_cluster(node, largest, may_read_keys).await))
+        }
+        // The client must not ask another endpoint, which would fail as well.
+        CtlCommand::NodeReport { store } if store == node.identity.store => {
+            encode(Ok(report.await))
+        }
+        CtlCommand::NodeReport { store } => {
+            let report = cluster.ask_store::<NodeReport>(StoreId(store), command);
+            encode(report.await.map_err(|it| Failure::Refused(it.to_string())))
+        }
+        CtlCommand::NodeKeys { largest } => encode(Ok(hot_keys::of_node(node, largest).await)),
+        CtlCommand::NodeHistory => encode(Ok(&*node.activity.history.lock())),
+        CtlCommand::NodeColumns { after_ms } => encode(Ok(node.activity.columns(after_ms))),
+        CtlCommand::StoreList => encode(cluster.stores().await),
+        CtlCommand::StoreShow { store } => encode(cluster.store(&store).await),
+        CtlCommand::StoreDrain { store, undo } => encode(cluster.drain(&store, undo).await),
+        CtlCommand::StoreCanStop { store } => encode(cluster.can_stop(store.as_deref()).await),
+        CtlCommand::StoreRemove { store } => encode(cluster.remove(&store).await),
+
+        CtlCommand::KeyList => encode(cluster.keys().await),
+        CtlCommand::KeyCreate { id, name, allow } => {
+            encode(cluster.create_key(id, name, allow).await)
+        }
+        CtlCommand::KeySet { key, allow } => encode(cluster.set_key(&key, &allow).await),
+        CtlCommand::KeyDelete { key, open } => encode(cluster.delete_key(&key, open).await),
+
+        CtlCommand::RangeList => encode(cluster.ranges().await),
+        CtlCommand::RangeShow { range } => encode(cluster.range(RangeId(range)).await),
+        CtlCommand::RangeWhy { range } => encode(cluster.why(RangeId(range)).await),
+        CtlCommand::RangeSplit { range, key } => {
+            let not_hex = || Failure::Invalid(format!("{key:?} is not hex"));
+            let key = unhex(&key).ok_or_else(not_hex)?;
+            encode(cluster.split(range.map(RangeId), &key).await)
+        }
+        CtlCommand::RangeMerge { range } => encode(cluster.merge(RangeId(range)).await),
+        CtlCommand::RangeTransferLeader { range, store } => {
+            let store = cluster.find(&store, "").await?;
+            encode(cluster.transfer_leader(RangeId(range), store).await)
+        }
+        CtlCommand::RangeMove { range, from, to } => {
+            let from = cluster.find(&from, "").await?;
+            let to = cluster.find(&to, "").await?;
+            let wanted_change = MembershipChange::Moved(from, to);
+            encode(cluster.change(RangeId(range), wanted_change).await)
+        }
+        CtlCommand::RangeChange { range, change } => {
+            encode(cluster.order(RangeId(range), change).await)
+        }
+
+        CtlCommand::PlacementAdd { store, learner } => {
+            let store = cluster.find(&store, "").await?;
+            let wanted_change = if learner {
+                MembershipChange::Learner(store)
+            } else {
+                MembershipChange::Voter(store)
+            };
+            encode(cluster.change(PLACEMENT_RANGE, wanted_change).await)
+        }
+        CtlCommand::PlacementRemove { store } => {
+            let store = cluster.find(&store, "").await?;
+            encode(
+                cluster
+                    .change(PLACEMENT_RANGE, MembershipChange::Gone(store))
+                    .await,
+            )
+        }
+
+        CtlCommand::OperatorList => encode(cluster.operators().await),
+        CtlCommand::OperatorHistory => encode(cluster.history().await),
+        CtlCommand::OperatorShow { id } => encode(cluster.operator(id).await),
+        CtlCommand::OperatorCancel { id } => encode(cluster.cancel(id).await),
+        CtlCommand::SchedulerList => encode(cluster.schedulers().await),
+
+        CtlCommand::JobList => encode(jobs::list(node, cluster).await),
+        CtlCommand::JobCancel { job } => encode(jobs::cancel(node, &job).await),
+        CtlCommand::NodeJob { job, order } => encode(external::answer(node, &job, order).await),
+
+        CtlCommand::UserResetDefault => encode(cluster.reset_default_user().await),
+        CtlCommand::Promote => encode(cluster.promote().await),
+
+        CtlCommand::ConfigList => encode(cluster.settings().await),
+        CtlCommand::ConfigGet { name } => encode(cluster.setting(&name).await),
+        CtlCommand::ConfigSet { name, value } => encode(cluster.set(&name, &value).await),
+    }
+}
+
+fn encode(answer: Result<impl Serialize, Failure>) -> Result<String, Failure> {
+    serde_json::to_string(&answer?).map_err(|e| Failure::Unavailable(e.to_string()))
+}

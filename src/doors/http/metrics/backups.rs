@@ -1,6 +1,6 @@
 //! Metrics of backups. Every node has the age of the newest restore point, so that a dead tailer shows.
 
-use super::{Family, MetricKind, Unit, Value};
+use super::{gauge, Family, Unit, Value};
 use rangekv_node::operator::wire::BackupInfo;
 use rangekv_store::metrics::Histogram;
 
@@ -8,12 +8,9 @@ use rangekv_store::metrics::Histogram;
 pub(super) fn of(backup: Option<&BackupInfo>, barriers: &Histogram) -> [Family; 4] {
     let flag = |name, help, is: fn(&BackupInfo) -> bool| {
         let value = Value::Whole(backup.is_some_and(is).into());
-        Family::new(name, MetricKind::Gauge, Unit::Count, help).with(value)
+        gauge(name, help).with(value)
     };
-    let mut age = Family::new(
-        "rangekv_backup_age_seconds",
-        MetricKind::Gauge,
-        Unit::Seconds,
+    let mut age = gauge("rangekv_backup_age_seconds",
         "Age of the newest restore point that is stored, or of a continuous backup that has none yet. Absent without backups.",
     );
     if let Some(backup) = backup {

@@ -1,6 +1,6 @@
 //! Metrics of this store's doors: requests by name, errors by kind, latencies, bytes.
 
-use super::{Family, MetricKind, Unit, Value};
+use super::{counter, gauge, Family, MetricKind, Unit, Value};
 use crate::doors::http::door::DoorCounters;
 use crate::doors::http::site::Site;
 use rangekv_router_redis::metrics::{DoorMetricsSnapshot, LATENCY_BOUNDS_US};
@@ -45,8 +45,6 @@ pub fn families(site: &Site) -> Vec<Family> {
 
 /// The metrics made from `doors`.
 pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
-    let counter = |name, help| Family::new(name, MetricKind::Counter, Unit::Count, help);
-    let bytes = |name, help| Family::new(name, MetricKind::Counter, Unit::Bytes, help);
     let mut requests = counter(
         "rangekv_door_requests_total",
         "Requests received, by door and command. other: commands that the door does not have.",
@@ -61,12 +59,7 @@ pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
         Unit::Seconds,
         "Time from reading a request to queueing its answer for sending, by door.",
     );
-    let mut connections = Family::new(
-        "rangekv_door_connections",
-        MetricKind::Gauge,
-        Unit::Count,
-        "Open connections, by door.",
-    );
+    let mut connections = gauge("rangekv_door_connections", "Open connections, by door.");
     let mut accepted = counter(
         "rangekv_door_connections_accepted_total",
         "Connections accepted, by door.",
@@ -80,11 +73,11 @@ pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
         "Connections closed because their clients sent requests and did not read the answers, by \
          door.",
     );
-    let mut received = bytes(
+    let mut received = counter(
         "rangekv_door_received_bytes_total",
         "Bytes received, by door.",
     );
-    let mut sent = bytes("rangekv_door_sent_bytes_total", "Bytes sent, by door.");
+    let mut sent = counter("rangekv_door_sent_bytes_total", "Bytes sent, by door.");
     for seen in doors {
         let door = || ("door", Cow::Borrowed(seen.door));
         for (command, count) in &seen.snapshot.requests {

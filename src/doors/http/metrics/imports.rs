@@ -1,6 +1,6 @@
 //! Metrics of imports. Every node has them, so that an importer that has died shows.
 
-use super::{Family, MetricKind, Unit, Value};
+use super::{gauge, Family, Value};
 use rangekv_node::operator::wire::{ImportInfo, RestoreInfo};
 
 /// A process writes its record more often than this, ms.
@@ -8,35 +8,30 @@ const SILENT_MS: u64 = 5_000;
 
 /// Each import among `loads` has a value in each family.
 pub(super) fn of(loads: &[RestoreInfo]) -> [Family; 4] {
-    let family = |name, unit, help, value: fn(&ImportInfo, u64) -> Value| {
+    let family = |name, help, value: fn(&ImportInfo, u64) -> Value| {
         let imports = loads
             .iter()
             .filter_map(|load| Some((load, load.import.as_ref()?)));
-        imports.fold(
-            Family::new(name, MetricKind::Gauge, unit, help),
-            |family, (load, import)| {
-                let silent_ms = Some(load.heard_ms_ago)
-                    .filter(|ms| *ms > SILENT_MS)
-                    .unwrap_or(0);
-                family.with_labels(
-                    [("into", load.into.clone().into())],
-                    value(import, silent_ms),
-                )
-            },
-        )
+        imports.fold(gauge(name, help), |family, (load, import)| {
+            let silent_ms = Some(load.heard_ms_ago)
+                .filter(|ms| *ms > SILENT_MS)
+                .unwrap_or(0);
+            family.with_labels(
+                [("into", load.into.clone().into())],
+                value(import, silent_ms),
+            )
+        })
     };
     [
-        family("rangekv_import_keys", Unit::Count, "Keys or items that an import has copied.", |it, _| Value::Whole(it.keys)),
+        family("rangekv_import_keys", "Keys or items that an import has copied.", |it, _| Value::Whole(it.keys)),
         family(
             "rangekv_import_lag_seconds",
-            Unit::Seconds,
             "Age of the oldest change that an import has received and not applied. It grows while the importer is silent.",
             |it, silent_ms| Value::Number((it.lag_ms + silent_ms) as f64 / 1e3),
         ),
-        family("rangekv_import_lag_bytes", Unit::Bytes, "Size of the changes that an import has received and not applied.", |it, _| Value::Whole(it.lag_bytes)),
+        family("rangekv_import_lag_bytes", "Size of the changes that an import has received and not applied.", |it, _| Value::Whole(it.lag_bytes)),
         family(
             "rangekv_import_ready",
-            Unit::Count,
             "1 if an import is ready for its cut-over: it runs, follows its source, and has found no difference.",
             |it, silent_ms| Value::Whole((it.phase == "following" && silent_ms == 0 && it.differences == 0 && it.trouble.is_none()).into()),
         ),

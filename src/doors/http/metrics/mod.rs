@@ -63,31 +63,21 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
     Ok(families)
 }
 
-/// Generates the content of docs/METRICS.md.
-#[cfg(test)]
-pub fn markdown(families: &[Family]) -> String {
-    let mut text = String::from(
-        "# Metrics\n\n\
-         `GET /metrics` on a store's HTTP address answers in the OpenMetrics text format if the URL \
-         has `?format=prometheus`, or if the `Accept` header asks for it, as Prometheus does. \
-         Otherwise it answers in JSON. A test generates this page from the definitions in the code \
-         (`UPDATE_GOLDEN=1 ./x test -p rangekv metrics_page`).\n\n\
-         Counters begin at 0 with the process. No series is per range or per key, so their number \
-         does not grow with the data. `store` labels are store ids.\n\n\
-         | name | kind | labels | what it tells |\n|---|---|---|---|\n",
-    );
-    for family in families {
-        let mut labels: Vec<&str> = family
-            .samples
-            .iter()
-            .flat_map(|s| s.labels.iter().map(|(name, _)| *name))
-            .collect();
-        labels.sort_unstable();
-        labels.dedup();
-        let kind = format!("{:?}", family.kind).to_lowercase();
-        let labels = labels.join(", ");
-        let (name, help) = (&family.name, family.help.replace('|', "\\|"));
-        text.push_str(&format!("| `{name}` | {kind} | {labels} | {help} |\n"));
+/// A gauge without series.
+fn gauge(name: &'static str, help: &'static str) -> Family {
+    Family::new(name, MetricKind::Gauge, unit_of(name), help)
+}
+
+/// A counter without series.
+fn counter(name: &'static str, help: &'static str) -> Family {
+    Family::new(name, MetricKind::Counter, unit_of(name), help)
+}
+
+/// By Prometheus's rules, a metric's name ends with its unit.
+fn unit_of(name: &str) -> Unit {
+    match name.trim_end_matches("_total").rsplit('_').next() {
+        Some("bytes") => Unit::Bytes,
+        Some("seconds") => Unit::Seconds,
+        _ => Unit::Count,
     }
-    text
 }

@@ -1,6 +1,6 @@
 //! Metrics of the placement driver, on the store that leads it.
 
-use super::{Family, MetricKind, Unit, Value};
+use super::{counter, gauge, Family, Value};
 use crate::clock::now_ms;
 use crate::node::running::Running;
 use rangekv_pd::affinity::Load;
@@ -77,17 +77,13 @@ impl Facts {
 
 /// The metrics made from `facts`.
 pub(super) fn of(facts: &Facts) -> Vec<Family> {
-    let mut running = Family::new(
+    let mut running = gauge(
         "rangekv_placement_operators",
-        MetricKind::Gauge,
-        Unit::Count,
         "Operators under way, by scheduler. Only the placement driver's leader has the metrics \
          rangekv_placement_….",
     );
-    let mut proposed = Family::new(
+    let mut proposed = counter(
         "rangekv_placement_proposals_total",
-        MetricKind::Counter,
-        Unit::Count,
         "Operators that schedulers have proposed; from 0 with each term of the placement driver.",
     );
     for (family, metrics) in [
@@ -99,35 +95,24 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
             family.add(labels, Value::Whole(*count));
         }
     }
-    let under_replicated = Family::new(
+    let under_replicated = gauge(
         "rangekv_placement_ranges_under_replicated",
-        MetricKind::Gauge,
-        Unit::Count,
         "Ranges with fewer healthy voters than they should have.",
     );
-    let left_bytes = Family::new(
+    let left_bytes = gauge(
         "rangekv_placement_moves_left_bytes",
-        MetricKind::Gauge,
-        Unit::Bytes,
         "Estimated size of the replicas that are still to be copied between stores.",
     );
-    let left_seconds = Family::new(
+    let left_seconds = gauge(
         "rangekv_placement_moves_left_seconds",
-        MetricKind::Gauge,
-        Unit::Seconds,
         "How long the copying goes on at its pace so far; 0 until the first replica has arrived.",
     );
     let left_ms = facts.moves.left_ms.unwrap_or(0);
-    let missed_entries = Family::new(
+    let missed_entries = gauge(
         "rangekv_placement_catching_up_entries",
-        MetricKind::Gauge,
-        Unit::Count,
         "Log entries that the voters on live stores miss while they lag.",
     );
-    let missed_seconds = Family::new(
-        "rangekv_placement_catching_up_seconds",
-        MetricKind::Gauge,
-        Unit::Seconds,
+    let missed_seconds = gauge("rangekv_placement_catching_up_seconds",
         "How long the stores need for these entries at their pace so far; 0 if there is no estimate.",
     );
     let (entries, missed_ms) = facts.catching_up;
@@ -146,7 +131,6 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
 
 /// How transactions and the bounds of ranges affect each other.
 fn of_transactions(facts: &Facts) -> [Family; 3] {
-    let gauge = |name, help| Family::new(name, MetricKind::Gauge, Unit::Count, help);
     let share = gauge(
         "rangekv_placement_cross_range_ratio",
         "The part of the cluster's requests that are transactions across ranges, from 0 to 1, over the last few seconds.",

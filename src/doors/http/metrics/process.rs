@@ -3,87 +3,58 @@
 //! The names are those of Prometheus's own client libraries. Values that the system does not
 //! provide are left out.
 
-use super::{Family, MetricKind, Unit, Value};
+use super::{counter, gauge, Family, Value};
 use crate::procfs;
 use std::fs;
 use std::time::Duration;
 
 /// The current metrics of the process.
 pub fn families(uptime: Duration) -> Vec<Family> {
-    let mut families = vec![Family::new(
-        "process_uptime_seconds",
-        MetricKind::Gauge,
-        Unit::Seconds,
-        "Time since the process started.",
-    )
-    .with(Value::Number(uptime.as_secs_f64()))];
-    let stat = procfs::stat();
-    if let Some(stat) = stat {
-        families.push(
-            Family::new(
-                "process_cpu_seconds_total",
-                MetricKind::Counter,
-                Unit::Seconds,
-                "Processor time used, in user and system mode.",
-            )
-            .with(Value::Number(stat.user_seconds + stat.system_seconds)),
-        );
-    }
-    if let Some(memory) = procfs::memory() {
-        families.push(
-            Family::new(
-                "process_resident_memory_bytes",
-                MetricKind::Gauge,
-                Unit::Bytes,
-                "Memory that is resident (RSS).",
-            )
-            .with(Value::Whole(memory.resident_bytes)),
-        );
-        families.push(
-            Family::new(
-                "process_virtual_memory_bytes",
-                MetricKind::Gauge,
-                Unit::Bytes,
-                "Address space in use.",
-            )
-            .with(Value::Whole(memory.virtual_bytes)),
-        );
-    }
-    if let Ok(files) = fs::read_dir("/proc/self/fd") {
-        families.push(
-            Family::new(
-                "process_open_fds",
-                MetricKind::Gauge,
-                Unit::Count,
-                "Open files, sockets among them.",
-            )
-            .with(Value::Whole(files.count() as u64)),
-        );
-    }
+    let (stat, memory) = (procfs::stat(), procfs::memory());
+    let files = fs::read_dir("/proc/self/fd").ok().map(Iterator::count);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    if let Some(max) = limit.current {
-        families.push(
-            Family::new(
+    let all = [
+        (
+            gauge("process_uptime_seconds", "Time since the process started."),
+            Some(Value::Number(uptime.as_secs_f64())),
+        ),
+        (
+            counter(
+                "process_cpu_seconds_total",
+                "Processor time used, in user and system mode.",
+            ),
+            stat.map(|it| Value::Number(it.user_seconds + it.system_seconds)),
+        ),
+        (
+            gauge(
+                "process_resident_memory_bytes",
+                "Memory that is resident (RSS).",
+            ),
+            memory.as_ref().map(|it| Value::Whole(it.resident_bytes)),
+        ),
+        (
+            gauge("process_virtual_memory_bytes", "Address space in use."),
+            memory.map(|it| Value::Whole(it.virtual_bytes)),
+        ),
+        (
+            gauge("process_open_fds", "Open files, sockets among them."),
+            files.map(|count| Value::Whole(count as u64)),
+        ),
+        (
+            gauge(
                 "process_max_fds",
-                MetricKind::Gauge,
-                Unit::Count,
                 "Files that may be open at the same time.",
-            )
-            .with(Value::Whole(max)),
-        );
-    }
-    if let Some(stat) = stat {
-        families.push(
-            Family::new(
-                "process_threads",
-                MetricKind::Gauge,
-                Unit::Count,
-                "Threads.",
-            )
-            .with(Value::Whole(stat.threads)),
-        );
-    }
-    families
+            ),
+            limit.current.map(Value::Whole),
+        ),
+        (
+            gauge("process_threads", "Threads."),
+            stat.map(|it| Value::Whole(it.threads)),
+        ),
+    ];
+    all.into_iter()
+        .filter_map(|(family, value)| Some(family.with(value?)))
+        .collect()
 }
 
 #[cfg(test)]

@@ -1,14 +1,10 @@
 //! Metrics of Pub/Sub: subscriptions, messages, and lost messages.
 
-use super::{Family, MetricKind, Unit, Value};
+use super::{counter, gauge, Family, Value};
 use rangekv_router_redis::pubsub::HubMetrics;
 
 /// The metric families of this node's Pub/Sub.
 pub(super) fn of(metrics: &HubMetrics) -> Vec<Family> {
-    let gauge = |name, help| Family::new(name, MetricKind::Gauge, Unit::Count, help);
-    let counter = |name, count, help| {
-        Family::new(name, MetricKind::Counter, Unit::Count, help).with(Value::Whole(count))
-    };
     let mut subscriptions = gauge(
         "rangekv_pubsub_subscriptions",
         "Subscriptions of this node's connections, by kind.",
@@ -17,10 +13,8 @@ pub(super) fn of(metrics: &HubMetrics) -> Vec<Family> {
     for (kind, count) in kinds.into_iter().zip(metrics.subscriptions) {
         subscriptions.add([("kind", kind.into())], Value::Whole(count));
     }
-    let mut lost = Family::new(
+    let mut lost = counter(
         "rangekv_pubsub_lost_total",
-        MetricKind::Counter,
-        Unit::Count,
         "Messages lost. connection: the subscriber's connection ended before they were written; \
          node: another node did not confirm them, counted once for each node.",
     );
@@ -34,21 +28,21 @@ pub(super) fn of(metrics: &HubMetrics) -> Vec<Family> {
         )
         .with(Value::Whole(metrics.subscribers)),
         subscriptions,
-        counter(
+        Family::counter(
             "rangekv_pubsub_published_total",
-            metrics.published,
             "Messages that clients of this node have published.",
+            metrics.published,
         ),
-        counter(
+        Family::counter(
             "rangekv_pubsub_delivered_total",
-            metrics.delivered,
             "Messages left for subscribers of this node, once for each subscription.",
+            metrics.delivered,
         ),
-        counter(
+        Family::counter(
             "rangekv_pubsub_connections_cut_off_total",
-            metrics.cut_off,
             "Subscribers' connections closed because more messages waited for them than the limit \
              allows.",
+            metrics.cut_off,
         ),
         lost,
     ]

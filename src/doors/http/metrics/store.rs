@@ -1,7 +1,7 @@
 //! Metrics of this store: its own, its view of the cluster, and those of its worker, Raft log and
 //! state engine.
 
-use super::{Family, MetricKind, Unit, Value};
+use super::{gauge, Family, Value};
 use crate::node::running::Running;
 use rangekv_pd::client::Behind;
 use rangekv_proto::StoreId;
@@ -63,9 +63,7 @@ pub fn families(node: &Running) -> Vec<Family> {
 
 /// The metrics made from `facts`.
 pub(super) fn of(facts: &Facts) -> Vec<Family> {
-    let gauge = |name, help| Family::new(name, MetricKind::Gauge, Unit::Count, help);
-    let bytes =
-        |name, help, number| Family::number(MetricKind::Gauge, Unit::Bytes, name, help, number);
+    let bytes = |name, help, number| gauge(name, help).with(Value::Whole(number));
     let text = |text: String| Cow::<'static, str>::Owned(text);
     let mut streams = gauge(
         "rangekv_stream_up",
@@ -97,10 +95,8 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
              and messages of this version.",
             facts.cluster_version.into(),
         ),
-        Family::new(
+        gauge(
             "rangekv_clock_ahead_seconds",
-            MetricKind::Gauge,
-            Unit::Seconds,
             "How far this store's clock is ahead of the majority's clock; negative: behind it. \
              Keys expire by the majority's clock.",
         )

@@ -8,6 +8,34 @@ use rangekv_store::engine::StateEngine;
 use rangekv_store::metrics::{Histogram, Metrics};
 use std::time::Duration;
 
+/// Generates the content of docs/METRICS.md.
+fn markdown(families: &[Family]) -> String {
+    let mut text = String::from(
+        "# Metrics\n\n\
+         `GET /metrics` on a store's HTTP address answers in the OpenMetrics text format if the URL \
+         has `?format=prometheus`, or if the `Accept` header asks for it, as Prometheus does. \
+         Otherwise it answers in JSON. A test generates this page from the definitions in the code \
+         (`UPDATE_GOLDEN=1 ./x test -p rangekv metrics_page`).\n\n\
+         Counters begin at 0 with the process. No series is per range or per key, so their number \
+         does not grow with the data. `store` labels are store ids.\n\n\
+         | name | kind | labels | what it tells |\n|---|---|---|---|\n",
+    );
+    for family in families {
+        let mut labels: Vec<&str> = family
+            .samples
+            .iter()
+            .flat_map(|s| s.labels.iter().map(|(name, _)| *name))
+            .collect();
+        labels.sort_unstable();
+        labels.dedup();
+        let kind = format!("{:?}", family.kind).to_lowercase();
+        let labels = labels.join(", ");
+        let (name, help) = (&family.name, family.help.replace('|', "\\|"));
+        text.push_str(&format!("| `{name}` | {kind} | {labels} | {help} |\n"));
+    }
+    text
+}
+
 /// Every metric that a store can have.
 fn all() -> Vec<Family> {
     let dir = tempfile::tempdir().unwrap();

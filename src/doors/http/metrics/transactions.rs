@@ -1,23 +1,17 @@
 //! Metrics of the transactions across ranges that this node's doors run, and of writes whose outcome they had to ask for.
 
-use super::{Family, MetricKind, Unit, Value};
+use super::{counter, Family, Value};
 use rangekv_router::ambiguous_result;
 use rangekv_router::txn::Metrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The metrics made from the doors' counters.
 pub(super) fn of(metrics: &Metrics) -> Vec<Family> {
-    let mut ended = Family::new(
-        "rangekv_door_transactions_total",
-        MetricKind::Counter,
-        Unit::Count,
+    let mut ended = counter("rangekv_door_transactions_total",
         "Transactions of this node's clients that locked keys in several ranges, by outcome. refused: a condition did not hold, \
          outside a batch; unknown: a range did not answer in time.",
     );
-    let mut repeated = Family::new(
-        "rangekv_door_transaction_repeats_total",
-        MetricKind::Counter,
-        Unit::Count,
+    let mut repeated = counter("rangekv_door_transaction_repeats_total",
         "Tries at transactions across ranges that ended without an outcome, by reason. conflict: another one held \
          a key; disturbed: a range had another leader or other bounds, or did not answer; changed: what was read was \
          not of one moment.",
@@ -78,25 +72,20 @@ fn of_batches(metrics: &Metrics) -> [Family; 6] {
         ),
     ]
     .map(|(name, help, counter)| {
-        Family::number(MetricKind::Counter, Unit::Count, name, help, counter.load(Ordering::Relaxed))
+        Family::counter( name, help, counter.load(Ordering::Relaxed))
     })
 }
 
 /// The metrics made from the counters of writes whose outcome was unknown.
 pub(super) fn of_ambiguous_results(metrics: &ambiguous_result::Metrics) -> Vec<Family> {
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let asked = Family::number(
-        MetricKind::Counter,
-        Unit::Count,
+    let asked = Family::counter(
         "rangekv_door_outcomes_asked_total",
         "Writes of this node's clients whose leader was lost before it answered, so that the door began to ask what \
          became of them.",
         count(&metrics.asked),
     );
-    let mut found = Family::new(
-        "rangekv_door_outcomes_found_total",
-        MetricKind::Counter,
-        Unit::Count,
+    let mut found = counter("rangekv_door_outcomes_found_total",
         "What doors found out about such writes. done: the write had taken effect, and the client got its reply; \
          absent: it had not, and was sent again; unknown: the client got an error, because nobody knew in time.",
     );

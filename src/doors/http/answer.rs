@@ -96,7 +96,7 @@ impl Failure {
         if let Failure::Unavailable { leader, .. } = self {
             body["leader"] = leader.clone().unwrap_or(Value::Null);
         }
-        let mut response = json_response(self.status(), &body);
+        let mut response = bytes_response(self.status(), JSON, encode(&body));
         let headers = response.headers_mut();
         match self {
             Failure::MethodNotAllowed { allowed, .. } => {
@@ -199,10 +199,6 @@ pub fn has(headers: &HeaderMap, etag: &str) -> bool {
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','))
         .any(|tag| tag.trim() == "*" || weak(tag) == weak(etag))
-}
-
-fn json_response(status: StatusCode, value: &impl Serialize) -> Response {
-    bytes_response(status, JSON, encode(value))
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {

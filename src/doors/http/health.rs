@@ -123,7 +123,7 @@ impl Vitals {
     }
 }
 
-/// `/health`
+/// `/health`, and `/health/detailed` of a store without a place in a cluster.
 pub fn health(vitals: &Vitals) -> Answer {
     let why = vitals.ailments();
     with_reasons(&why, &vitals.body("healthy", "unhealthy", &why))
@@ -145,35 +145,22 @@ pub fn ready(vitals: &Vitals, strictly: Option<&Running>) -> Answer {
     with_reasons(&why, &vitals.body("ready", "not ready", &why))
 }
 
-/// `/health/detailed` of a store without a place in a cluster.
-pub fn detailed_without_place(vitals: &Vitals) -> Answer {
-    let why = vitals.ailments();
-    with_reasons(&why, &vitals.body("healthy", "unhealthy", &why))
-}
-
 /// `/health/detailed`
 pub async fn detailed(node: &Running, vitals: &Vitals, snapshot: Option<&Snapshot>) -> Answer {
     let me = node.identity.store_id();
     let held: Vec<RangeId> = node.shared.routes().iter().map(|r| r.range.id).collect();
-    let ask = |range: &RangeId| {
-        let range = *range;
-        async move {
-            let status = replica_status(node, range, me).await;
-            (range, status.map_err(|error| error.to_string()))
-        }
+    let ask = |range| async move {
+        let status = replica_status(node, range, me).await;
+        group(range, &status.map_err(|error| error.to_string()))
     };
     // A stuck worker would answer none of them.
-    let asked = if vitals.stuck {
+    let groups = if vitals.stuck {
         Vec::new()
     } else {
-        join_all(held.iter().take(GROUPS_MAX).map(ask)).await
+        join_all(held.iter().copied().take(GROUPS_MAX).map(ask)).await
     };
     let why = vitals.ailments();
     let mut body = vitals.body("healthy", "unhealthy", &why);
-    let groups: Vec<Value> = asked
-        .iter()
-        .map(|(id, status)| group(*id, status))
-        .collect();
     let placement = groups.iter().find(|g| g["group"] == PLACEMENT_RANGE.0);
     let (leaders, movable) = node.led();
     let disk = &node.disk;
@@ -189,7 +176,7 @@ pub async fn detailed(node: &Running, vitals: &Vitals, snapshot: Option<&Snapsho
         "placement_leader": snapshot.map(Snapshot::leader),
         "raft": placement,
         "groups": groups,
-        "groups_omitted": held.len() - asked.len(),
+        "groups_omitted": held.len() - groups.len(),
         "worker": { "stuck": vitals.stuck },
         "disk": {
             "used_bytes": disk.used_bytes(),

@@ -2,14 +2,14 @@
 //! none, a replica on another store is asked.
 
 use super::answer::{Answer, Failure};
-use super::snapshot::hint;
-use super::snapshot::Snapshot;
+use super::snapshot::{hint, Snapshot};
 use crate::node::running::Running;
 use rangekv_node::client::Target;
 use rangekv_node::operator::groups::replica_status;
+use rangekv_node::operator::stores::role_name;
 use rangekv_proto::hex::hex;
 use rangekv_proto::internal::ReplicaStatus;
-use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
+use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
 use serde_json::{json, Value};
 
 /// The state of a group. Fails if no replica answers.
@@ -54,7 +54,7 @@ fn body(snapshot: &Snapshot, group: u64, store: StoreId, status: &ReplicaStatus)
             "store": replica.store.0,
             "name": snapshot.name(replica.store.0),
             "address": known.map(|s| &s.grpc_address),
-            "role": role(replica.role),
+            "role": role_name(replica.role),
         })
     });
     json!({
@@ -84,16 +84,6 @@ fn body(snapshot: &Snapshot, group: u64, store: StoreId, status: &ReplicaStatus)
             "version": range.epoch.version,
         })),
     })
-}
-
-/// The name that `rangekv ctl` uses for the role.
-fn role(role: ReplicaRole) -> &'static str {
-    match role {
-        ReplicaRole::Voter => "voter",
-        ReplicaRole::Learner => "learner",
-        ReplicaRole::IncomingVoter => "incoming-voter",
-        ReplicaRole::DemotingVoter => "demoting-voter",
-    }
 }
 
 #[cfg(test)]

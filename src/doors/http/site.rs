@@ -13,9 +13,10 @@ use crate::node::running::{Here, Metrics, Running};
 use crate::secure::access::{Access, Caller};
 use axum::body::{Body, Bytes};
 use axum::extract::{MatchedPath, Path, Request, State};
+use axum::http::request::Parts;
 use axum::http::{header, HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{self, Next};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, MethodRouter};
 use axum::{Extension, Router};
 use rangekv_model_redis::table::spec;
@@ -29,7 +30,6 @@ use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_router_redis::metrics::DoorMetrics;
 use rangekv_router_redis::session::Door;
 use serde_json::json;
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -74,6 +74,7 @@ pub struct Site {
 }
 
 type Shared = State<Arc<Site>>;
+type Reply = Result<Response, Failure>;
 
 impl Site {
     /// Creates the site of the store that is `here`. Some handlers are available only once it runs.
@@ -237,79 +238,52 @@ pub fn routes(site: Arc<Site>) -> Router {
 fn of(
     show: impl Fn(&Snapshot, &Query) -> Result<Answer, Failure> + Clone + Send + Sync + 'static,
 ) -> MethodRouter<Arc<Site>> {
-    get(
-        |State(site): Shared, method: Method, uri: Uri, headers: HeaderMap| async move {
-            answer(&method, &headers, async {
-                let snapshot = site.snapshot().await?;
-                show(&snapshot, &Query::parse(uri.query()))
-            })
-            .await
-        },
-    )
+    get(|State(site): Shared, head: Parts| async move {
+        let snapshot = site.snapshot().await?;
+        reply(&head, show(&snapshot, &Query::parse(head.uri.query()))?)
+    })
 }
 
 /// A handler that shows this store.
 fn of_store(
     show: impl Fn(&Site) -> Answer + Clone + Send + Sync + 'static,
 ) -> MethodRouter<Arc<Site>> {
-    get(
-        |State(site): Shared, method: Method, headers: HeaderMap| async move {
-            show(&site).response(&method, &headers)
-        },
-    )
+    get(|State(site): Shared, head: Parts| async move { reply(&head, show(&site)) })
 }
 
-async fn answer(
-    method: &Method,
-    headers: &HeaderMap,
-    answering: impl Future<Output = Result<Answer, Failure>>,
-) -> Response {
-    match answering.await {
-        Ok(answer) => answer.response(method, headers),
-        Err(failure) => failure.response(),
+fn reply(head: &Parts, answer: Answer) -> Reply {
+    Ok(answer.response(&head.method, &head.headers))
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        self.response()
     }
 }
 
-async fn ready(State(site): Shared, method: Method, uri: Uri, headers: HeaderMap) -> Response {
-    answer(&method, &headers, async {
-        let is_strict = Query::parse(uri.query()).number("strict", 1)? == Some(1);
-        Ok(health::ready(
-            &site.vitals(),
-            site.running().filter(|_| is_strict).map(|it| &**it),
-        ))
-    })
-    .await
+async fn ready(State(site): Shared, head: Parts) -> Reply {
+    let is_strict = Query::parse(head.uri.query()).number("strict", 1)? == Some(1);
+    let strictly = site.running().filter(|_| is_strict).map(|it| &**it);
+    reply(&head, health::ready(&site.vitals(), strictly))
 }
 
-async fn timeline(State(site): Shared, method: Method, uri: Uri, headers: HeaderMap) -> Response {
-    answer(&method, &headers, async {
-        let since_ms = Query::parse(uri.query()).number("since_ms", u64::MAX)?;
-        Ok(Answer::json(&json!(
-            Cluster::of(site.node()?)
-                .timeline(since_ms.unwrap_or(0))
-                .await
-        )))
-    })
-    .await
+async fn timeline(State(site): Shared, head: Parts) -> Reply {
+    let since_ms = Query::parse(head.uri.query()).number("since_ms", u64::MAX)?;
+    let timeline = Cluster::of(site.node()?).timeline(since_ms.unwrap_or(0));
+    reply(&head, Answer::json(&json!(timeline.await)))
 }
 
 async fn get_hot_keys(
     State(site): Shared,
     Extension(caller): Extension<Caller>,
-    method: Method,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Response {
-    answer(&method, &headers, async {
-        let largest = Query::parse(uri.query()).number("largest", 1)? == Some(1);
-        Ok(Answer::json(&json!(
-            hot_keys::of_cluster(site.node()?, largest, caller.has(Role::Kv)).await
-        )))
-    })
-    .await
+    head: Parts,
+) -> Reply {
+    let largest = Query::parse(head.uri.query()).number("largest", 1)? == Some(1);
+    let keys = hot_keys::of_cluster(site.node()?, largest, caller.has(Role::Kv)).await;
+    reply(&head, Answer::json(&json!(keys)))
 }
 
-async fn health_detailed(State(site): Shared, method: Method, headers: HeaderMap) -> Response {
+async fn health_detailed(State(site): Shared, head: Parts) -> Reply {
     let vitals = site.vitals();
     let answer = match site.running() {
         Some(node) => {
@@ -321,69 +295,55 @@ async fn health_detailed(State(site): Shared, method: Method, headers: HeaderMap
             };
             health::detailed(node, &vitals, snapshot.as_deref()).await
         }
-        None => health::detailed_without_place(&vitals),
+        None => health::health(&vitals),
     };
-    answer.response(&method, &headers)
+    reply(&head, answer)
 }
 
-async fn raft_state(State(site): Shared, method: Method, uri: Uri, headers: HeaderMap) -> Response {
-    answer(&method, &headers, async {
-        let group = Query::parse(uri.query()).number("group", u64::MAX)?;
-        let snapshot = site.snapshot().await?;
-        raft::state(site.node()?, &snapshot, group.unwrap_or(PLACEMENT_RANGE.0)).await
-    })
-    .await
+async fn raft_state(State(site): Shared, head: Parts) -> Reply {
+    let group = Query::parse(head.uri.query()).number("group", u64::MAX)?;
+    let snapshot = site.snapshot().await?;
+    let group = group.unwrap_or(PLACEMENT_RANGE.0);
+    reply(&head, raft::state(site.node()?, &snapshot, group).await?)
 }
 
-async fn one_range(
-    State(site): Shared,
-    Path(id): Path<String>,
-    method: Method,
-    headers: HeaderMap,
-) -> Response {
-    answer(&method, &headers, async {
-        let range = placement::range_id(&id)?;
-        let snapshot = site.snapshot().await?;
-        let detail = Cluster::of(site.node()?).range(RangeId(range)).await;
-        let detail = detail.map_err(|failure| match failure {
-            OperatorFailure::Unavailable(why) | OperatorFailure::Unknown(why) => {
-                unavailable(&snapshot, why)
-            }
-            refused => Failure::NotFound(refused.to_string()),
-        })?;
-        Ok(placement::range(&snapshot, detail))
-    })
-    .await
+async fn one_range(State(site): Shared, Path(id): Path<String>, head: Parts) -> Reply {
+    let range = placement::range_id(&id)?;
+    let snapshot = site.snapshot().await?;
+    let detail = Cluster::of(site.node()?).range(RangeId(range)).await;
+    let detail = detail.map_err(|failure| match failure {
+        OperatorFailure::Unavailable(why) | OperatorFailure::Unknown(why) => {
+            unavailable(&snapshot, why)
+        }
+        refused => Failure::NotFound(refused.to_string()),
+    })?;
+    reply(&head, placement::range(&snapshot, detail))
 }
 
 async fn set_config(
     State(site): Shared,
     Extension(caller): Extension<Caller>,
-    method: Method,
-    headers: HeaderMap,
+    head: Parts,
     body: Body,
-) -> Response {
-    answer(&method, &headers, async {
-        let body = read(body).await?;
-        let content_type = headers.get(header::CONTENT_TYPE);
-        let content_type = content_type.and_then(|value| value.to_str().ok());
-        let SetConfig { name, value } = placement::set_config(content_type, &body)?;
-        let cluster = Cluster::of(site.node()?);
-        let change = caller.begin("config set", format!("{name}={value}"));
-        let set = cluster.set(&name, &value).await;
-        change.end(set.as_ref().err().map(OperatorFailure::message));
-        match set {
-            Ok(setting) => Ok(Answer::json(&json!(setting))),
-            Err(OperatorFailure::Unavailable(why) | OperatorFailure::Unknown(why)) => {
-                match site.snapshot().await {
-                    Ok(snapshot) => Err(unavailable(&snapshot, why)),
-                    Err(_) => Err(Failure::unavailable(why)),
-                }
+) -> Reply {
+    let body = read(body).await?;
+    let content_type = head.headers.get(header::CONTENT_TYPE);
+    let content_type = content_type.and_then(|value| value.to_str().ok());
+    let SetConfig { name, value } = placement::set_config(content_type, &body)?;
+    let cluster = Cluster::of(site.node()?);
+    let change = caller.begin("config set", format!("{name}={value}"));
+    let set = cluster.set(&name, &value).await;
+    change.end(set.as_ref().err().map(OperatorFailure::message));
+    match set {
+        Ok(setting) => reply(&head, Answer::json(&json!(setting))),
+        Err(OperatorFailure::Unavailable(why) | OperatorFailure::Unknown(why)) => {
+            match site.snapshot().await {
+                Ok(snapshot) => Err(unavailable(&snapshot, why)),
+                Err(_) => Err(Failure::unavailable(why)),
             }
-            Err(refused) => Err(Failure::BadRequest(refused.to_string())),
         }
-    })
-    .await
+        Err(refused) => Err(Failure::BadRequest(refused.to_string())),
+    }
 }
 
 async fn read(body: Body) -> Result<Bytes, Failure> {
@@ -402,29 +362,19 @@ fn unavailable(snapshot: &Snapshot, why: impl ToString) -> Failure {
     }
 }
 
-async fn get_metrics(
-    State(site): Shared,
-    method: Method,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Response {
-    let query = Query::parse(uri.query());
-    let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
-    let as_text = match wants_text(query.text("format").as_deref(), accept) {
-        Ok(as_text) => as_text,
-        Err(failure) => return failure.response(),
-    };
-    let families = match metrics::gather(&site).await {
-        Ok(families) => families,
-        Err(error) => return Failure::unavailable(error.to_string()).response(),
-    };
+async fn get_metrics(State(site): Shared, head: Parts) -> Reply {
+    let query = Query::parse(head.uri.query());
+    let accept = head.headers.get(header::ACCEPT);
+    let accept = accept.and_then(|value| value.to_str().ok());
+    let as_text = wants_text(query.text("format").as_deref(), accept)?;
+    let families = metrics::gather(&site).await;
+    let families = families.map_err(|error| Failure::unavailable(error.to_string()))?;
     if !as_text {
-        return Answer::json(&metrics::json(&families)).response(&method, &headers);
+        return reply(&head, Answer::json(&metrics::json(&families)));
     }
-    match metrics::text(families) {
-        Ok(text) => bytes_response(StatusCode::OK, metrics::CONTENT_TYPE, text.into_bytes()),
-        Err(error) => Failure::unavailable(format!("the metrics: {error}")).response(),
-    }
+    let text = metrics::text(families).map(String::into_bytes);
+    let text = text.map_err(|error| Failure::unavailable(format!("the metrics: {error}")))?;
+    Ok(bytes_response(StatusCode::OK, metrics::CONTENT_TYPE, text))
 }
 
 /// Whether `/metrics` is sent as text. The URL decides, or else the client's `Accept`.

@@ -16,7 +16,7 @@ use rangekv_router_dynamo::indexes;
 use serde::Serialize;
 use serde_json::{json, Value};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
 /// Time limit for the leader's answer. Short, so that a reader of the page soon learns of a
@@ -100,7 +100,7 @@ impl Snapshot {
                 )));
             }
         };
-        let mut snapshot = Snapshot::new(me(node), unix_ms(), overview);
+        let mut snapshot = Snapshot::new(me(node), crate::clock::wall_ms(), overview);
         if snapshot.is_of_leader() {
             snapshot.backfills = backfills(node).await;
         }
@@ -263,12 +263,6 @@ pub fn me(node: &Running) -> Answerer {
         name: node.identity.name.clone(),
         version: env!("CARGO_PKG_VERSION"),
     }
-}
-
-/// Milliseconds since the Unix epoch.
-pub fn unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |d| d.as_millis() as u64)
 }
 
 #[cfg(test)]

@@ -11,13 +11,19 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
      img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
      frame-ancestors 'none'";
 
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-
 /// One file of the page.
 pub struct File {
     name: &'static str,
     content_type: &'static str,
     content: &'static str,
+}
+
+const fn script(name: &'static str, content: &'static str) -> File {
+    File {
+        name,
+        content_type: "text/javascript; charset=utf-8",
+        content,
+    }
 }
 
 static INDEX: File = File {
@@ -38,46 +44,14 @@ static ASSETS: &[File] = &[
         content_type: "image/svg+xml",
         content: include_str!("assets/icon.svg"),
     },
-    File {
-        name: "page.js",
-        content_type: SCRIPT,
-        content: include_str!("assets/page.js"),
-    },
-    File {
-        name: "dom.js",
-        content_type: SCRIPT,
-        content: include_str!("assets/dom.js"),
-    },
-    File {
-        name: "stores.js",
-        content_type: SCRIPT,
-        content: include_str!("assets/stores.js"),
-    },
-    File {
-        name: "keyspace.js",
-        content_type: SCRIPT,
-        content: include_str!("assets/keyspace.js"),
-    },
-    File {
-        name: "range.js",
-        content_type: SCRIPT,
-        content: include_str!("assets/range.js"),
-    },
-    File {
-        name: "timeline.js",
-        content_type: SCRIPT,
-        content: include_str!("assets/timeline.js"),
-    },
-    File {
-        name: "keys.js",
-        content_type: SCRIPT,
-        content: include_str!("assets/keys.js"),
-    },
-    File {
-        name: "work.js",
-        content_type: SCRIPT,
-        content: include_str!("assets/work.js"),
-    },
+    script("page.js", include_str!("assets/page.js")),
+    script("dom.js", include_str!("assets/dom.js")),
+    script("stores.js", include_str!("assets/stores.js")),
+    script("keyspace.js", include_str!("assets/keyspace.js")),
+    script("range.js", include_str!("assets/range.js")),
+    script("timeline.js", include_str!("assets/timeline.js")),
+    script("keys.js", include_str!("assets/keys.js")),
+    script("work.js", include_str!("assets/work.js")),
 ];
 
 /// `GET /`

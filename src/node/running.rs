@@ -90,3 +90,10 @@ impl Deref for Running {
         &self.node
     }
 }
+
+/// What clients are told while the store has no membership.
+pub fn why_waiting(membership: &Membership) -> String {
+    let (name, why) = (membership.name(), membership.notice());
+    let why = why.unwrap_or_else(|| "no member of a cluster has given it a place yet".into());
+    format!("{name} is waiting to be initialised: {why}")
+}

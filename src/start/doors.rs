@@ -48,12 +48,9 @@ impl Doors {
         site: &Site,
     ) -> Self {
         let dynamo = dynamo.map(|(listener, pages, verifier)| {
-            let (membership, node) = (here.membership.clone(), here.running.clone());
             let counters = site.dynamo.clone();
             OpenDoor::open("the DynamoDB port", |closing| {
-                dynamo::run(
-                    listener, membership, node, counters, pages, verifier, closing,
-                )
+                dynamo::run(listener, here.clone(), counters, pages, verifier, closing)
             })
         });
         let kv = kv.map(|(listener, has_password)| {

@@ -9,7 +9,7 @@ use super::verifier::Verifier;
 use super::{audit, signature};
 use crate::doors::http::door::{Counted, DoorCounters};
 use crate::node::memory::Budget;
-use crate::node::running::Running;
+use crate::node::running::{why_waiting, Here, Running};
 use crate::pages::Pages;
 use crate::trace::Tracer;
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -52,31 +52,20 @@ struct Door {
 impl Door {
     /// The cluster, once this store is a member of one.
     fn ranges(&self) -> Result<(&Running, &Ranges), DynamoError> {
-        match self.node.get() {
+        let why = match self.node.get() {
             Some(node) if node.backups.closed.has_cluster() => {
-                let why = "RangeKV is restoring the dataset from a backup";
-                Err(DynamoError::new(Exception::Unavailable, why))
+                "RangeKV is restoring the dataset from a backup".into()
             }
-            Some(node) => Ok((
-                node,
-                self.ranges.get_or_init(|| Ranges::new(node.node.clone())),
-            )),
+            Some(node) => {
+                let ranges = self.ranges.get_or_init(|| Ranges::new(node.node.clone()));
+                return Ok((node, ranges));
+            }
             None if self.membership.identity().is_some() => {
-                let why = format!("{} is starting", self.membership.name());
-                Err(DynamoError::new(Exception::Unavailable, why))
+                format!("{} is starting", self.membership.name())
             }
-            None => {
-                let why = self
-                    .membership
-                    .notice()
-                    .unwrap_or_else(|| "no member of a cluster has given it a place yet".into());
-                let why = format!(
-                    "{} is waiting to be initialised: {why}",
-                    self.membership.name()
-                );
-                Err(DynamoError::new(Exception::Unavailable, why))
-            }
-        }
+            None => why_waiting(&self.membership),
+        };
+        Err(DynamoError::new(Exception::Unavailable, why))
     }
 }
 
@@ -92,8 +81,7 @@ pub fn counters() -> Arc<DoorCounters> {
 /// Serves until `closing` ends; requests that were read are answered.
 pub async fn run(
     gate: Gate,
-    membership: Arc<Membership>,
-    node: Arc<OnceLock<Arc<Running>>>,
+    here: Here,
     counters: Arc<DoorCounters>,
     pages: Pages,
     verifier: Verifier,
@@ -103,8 +91,8 @@ pub async fn run(
         u32::try_from(2 * Budget::of_this_process(None).replies).unwrap_or(u32::MAX);
     let door = Door {
         memory_budget: ParseBudget::new(memory_budget),
-        membership,
-        node,
+        membership: here.membership,
+        node: here.running,
         ranges: OnceLock::new(),
         counters: counters.clone(),
         pages,

@@ -6,7 +6,7 @@ use crate::doors::http::body::next_bytes;
 use crate::doors::http::door::{Counted, DoorCounters};
 use crate::doors::http::query::Query;
 use crate::doors::http::{browsers, guard};
-use crate::node::running::{Here, Running};
+use crate::node::running::{why_waiting, Here, Running};
 use crate::secure::access::Caller;
 use crate::trace::Tracer;
 use axum::body::Body;
@@ -232,16 +232,8 @@ impl Door {
 
     /// This store, once it is a member of a cluster.
     fn node(&self) -> Result<&Running, Failure> {
-        self.node.get().map(|node| &**node).ok_or_else(|| {
-            let why = self
-                .membership
-                .notice()
-                .unwrap_or_else(|| "no member of a cluster has given it a place yet".into());
-            Failure::unavailable(format!(
-                "{} is waiting to be initialised: {why}",
-                self.membership.name()
-            ))
-        })
+        let node = self.node.get().map(|node| &**node);
+        node.ok_or_else(|| Failure::unavailable(why_waiting(&self.membership)))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The Redis port of a store that waits for its membership. Every command is answered at once, with an error that
 //! clients retry. Connections end when the store is a member, so that clients come again and find the real door.
 
+use crate::node::running::why_waiting;
 use bytes::BytesMut;
 use rangekv_model_redis::reply;
 use rangekv_net::gate::Gate;
@@ -68,12 +69,5 @@ async fn refuse(mut stream: Stream, membership: Arc<Membership>) -> std::io::Res
 }
 
 fn error(membership: &Membership) -> String {
-    let why = match membership.notice() {
-        Some(notice) => notice,
-        None => "no member of a cluster has given it a place yet".into(),
-    };
-    format!(
-        "-CLUSTERDOWN {} is waiting to be initialised: {why}\r\n",
-        membership.name()
-    )
+    format!("-CLUSTERDOWN {}\r\n", why_waiting(membership))
 }

@@ -99,15 +99,13 @@ async fn find(
     address: &str,
     bus: Option<String>,
 ) -> Result<(String, Identity), String> {
-    if let Some(bus) = bus {
-        let identity = Peer::at(&bus).identify(&*node.world, None).await;
-        let identity = identity.map_err(|status| status.message().to_owned())?;
-        return Ok((bus, identity));
-    }
-    let grpc = match grpc_by_redis(&node.process.dialer, address).await {
-        Ok(Some(grpc)) => grpc,
-        // Perhaps the port that stores use.
-        Ok(None) | Err(_) => address.to_owned(),
+    let grpc = match bus {
+        Some(bus) => bus,
+        None => match grpc_by_redis(&node.process.dialer, address).await {
+            Ok(Some(grpc)) => grpc,
+            // Perhaps the port that stores use.
+            Ok(None) | Err(_) => address.to_owned(),
+        },
     };
     let identity = Peer::at(&grpc).identify(&*node.world, None).await;
     let identity = identity.map_err(|status| status.message().to_owned())?;

@@ -2,7 +2,7 @@
 //! same port.
 
 use crate::doors::grpc::backup::BackupService;
-use crate::doors::grpc::distribution;
+use crate::doors::grpc::distribution::DistributionService;
 use crate::doors::grpc::guard::guarded;
 use crate::doors::grpc::memory_budget::{bounded, Connections};
 use crate::doors::grpc::raft_admin::Groups;
@@ -73,7 +73,7 @@ pub async fn serve(
     };
     let (grpc, incoming) = mpsc::channel(ACCEPTED_MAX);
     let access = here.access.clone();
-    let service = Service::new(here.clone());
+    let service = Service { here: here.clone() };
     let accepting = accept(gate, service.clone(), grpc);
     let internal = InternalServer::new(service)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
@@ -84,9 +84,7 @@ pub async fn serve(
     let routes = Routes::new(internal)
         .add_service(backup)
         .add_service(RaftAdminServer::new(Groups::new(here.clone())))
-        .add_service(DistributionServer::new(
-            distribution::DistributionService::new(here),
-        ))
+        .add_service(DistributionServer::new(DistributionService::new(here)))
         .add_service(health.max_decoding_message_size(HEALTH_BYTES_MAX))
         .add_service(reflection().build_v1().context("gRPC reflection")?)
         .add_service(reflection().build_v1alpha().context("gRPC reflection")?);

@@ -9,6 +9,7 @@ use rangekv_node::operator::groups::{
     ask_leader_here, best_successor, collect_log, is_here, leader_address, leader_status, not_here,
     own_status,
 };
+use rangekv_node::operator::members::MembershipChange::{Demoted, Gone, Learner, Promoted, Voter};
 use rangekv_node::operator::members::{check_version, ChangeProgress, MembershipChange};
 use rangekv_node::operator::stores::{role_name, store_name};
 use rangekv_node::operator::{Cluster, CALL_TIME_MAX};
@@ -287,37 +288,22 @@ impl RaftAdmin for Groups {
     async fn add_voter(&self, request: Request<AddVoterRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(
-            group,
-            (&r.id, &r.address),
-            r.previous_index,
-            MembershipChange::Voter,
-        )
-        .await
+        self.change(group, (&r.id, &r.address), r.previous_index, Voter)
+            .await
     }
 
     async fn add_learner(&self, request: Request<AddLearnerRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(
-            group,
-            (&r.id, &r.address),
-            r.previous_index,
-            MembershipChange::Learner,
-        )
-        .await
+        self.change(group, (&r.id, &r.address), r.previous_index, Learner)
+            .await
     }
 
     async fn add_nonvoter(&self, request: Request<AddNonvoterRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(
-            group,
-            (&r.id, &r.address),
-            r.previous_index,
-            MembershipChange::Learner,
-        )
-        .await
+        self.change(group, (&r.id, &r.address), r.previous_index, Learner)
+            .await
     }
 
     async fn promote_learner(&self, request: Request<PromoteLearnerRequest>) -> Answer<Begun> {
@@ -335,31 +321,21 @@ impl RaftAdmin for Groups {
                 )));
             }
         }
-        self.change(
-            group,
-            (&r.id, ""),
-            r.previous_index,
-            MembershipChange::Promoted,
-        )
-        .await
+        self.change(group, (&r.id, ""), r.previous_index, Promoted)
+            .await
     }
 
     async fn demote_voter(&self, request: Request<DemoteVoterRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(
-            group,
-            (&r.id, ""),
-            r.previous_index,
-            MembershipChange::Demoted,
-        )
-        .await
+        self.change(group, (&r.id, ""), r.previous_index, Demoted)
+            .await
     }
 
     async fn remove_server(&self, request: Request<RemoveServerRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(group, (&r.id, ""), r.previous_index, MembershipChange::Gone)
+        self.change(group, (&r.id, ""), r.previous_index, Gone)
             .await
     }
 

@@ -39,15 +39,10 @@ use tonic::{Request, Response, Status, Streaming};
 /// See the module's documentation.
 #[derive(Clone)]
 pub struct Service {
-    here: Here,
+    pub here: Here,
 }
 
 impl Service {
-    /// Answers from the store's membership; for the running store as soon as there is one.
-    pub fn new(here: Here) -> Self {
-        Service { here }
-    }
-
     /// Somebody else may have the answer: the placement driver's leader, if it is known.
     fn unavailable(&self, why: String) -> Status {
         let mut status = Status::unavailable(why);

@@ -9,7 +9,6 @@ use super::pubsub::Inbound;
 use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
 use super::running::Running;
 use super::sequencer;
-use super::snapshots::disk_budget::DiskBudget;
 use super::snapshots::receive::SnapshotReceiver;
 use super::snapshots::SnapshotSender;
 use super::stores::NodeStores;
@@ -182,7 +181,7 @@ pub async fn prepare(
     )));
     let (hub, pubsub) = publish(&stores, &node.shared, &node.metadata)?;
     let running = Running {
-        snapshots: snapshot_receiver(options, &node, &machine, snapshots.clone()),
+        snapshots: SnapshotReceiver::new(options, &node, &machine, snapshots.clone()),
         process: process.clone(),
         disk: machine.disk.clone(),
         tracer: machine.tracer.clone(),
@@ -217,24 +216,6 @@ pub fn spawn_all(tasks: Vec<Task>, background: &mut JoinSet<anyhow::Result<()>>)
     for task in tasks {
         background.spawn(async { Err(task.await) });
     }
-}
-
-fn snapshot_receiver(
-    options: &NodeOptions,
-    node: &Node,
-    machine: &RealMachine,
-    rate_limiter: Arc<RateLimiter>,
-) -> SnapshotReceiver {
-    let path = machine.data_dir.clone();
-    SnapshotReceiver::new(
-        node.engine.clone(),
-        machine.mailbox.clone(),
-        node.shared.metrics.clone(),
-        machine.tracer.clone(),
-        rate_limiter,
-        DiskBudget::new(move || disk::free_bytes(&path), options.disk_reserve_bytes),
-        options.snapshots_max,
-    )
 }
 
 /// Shares out `memory`, and opens the data.

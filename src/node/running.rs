@@ -43,7 +43,7 @@ pub struct Running {
     /// The way to all stores.
     pub stores: Arc<NodeStores>,
     /// Snapshots from other stores.
-    pub snapshots: SnapshotReceiver,
+    pub snapshots: Arc<SnapshotReceiver>,
     /// The subscriptions of this node's clients.
     pub hub: Arc<Hub>,
     /// Pub/Sub messages of other nodes.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 /// See the module's documentation.
 pub struct Queue<T> {
-    disk_budget: usize,
+    capacity: usize,
     state: Mutex<Backlog<T>>,
     arrived: Condvar,
 }
@@ -17,10 +17,10 @@ struct Backlog<T> {
 }
 
 impl<T> Queue<T> {
-    /// At most `disk_budget` items wait.
-    pub fn new(disk_budget: usize) -> Self {
+    /// At most `capacity` items wait.
+    pub fn new(capacity: usize) -> Self {
         Queue {
-            disk_budget,
+            capacity,
             state: Mutex::new(Backlog {
                 urgent: VecDeque::new(),
                 usual: VecDeque::new(),
@@ -41,7 +41,7 @@ impl<T> Queue<T> {
         } else {
             state.usual.push_back(item);
         }
-        if state.urgent.len() + state.usual.len() > self.disk_budget {
+        if state.urgent.len() + state.usual.len() > self.capacity {
             return state.usual.pop_back().or_else(|| state.urgent.pop_back());
         }
         self.arrived.notify_one();

@@ -8,9 +8,13 @@
 
 use super::chunks::Decoder;
 use super::disk_budget::DiskBudget;
+use crate::node::options::NodeOptions;
 use crate::node::rate_limiter::{least_rate, RateLimiter};
+use crate::node::worker::disk::free_bytes;
 use crate::node::worker::mailbox::Mailbox;
+use crate::node::world::RealMachine;
 use crate::trace::Tracer;
+use rangekv_node::Node;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_proto::RangeId;
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
@@ -45,43 +49,41 @@ pub struct SnapshotReceiver {
     metrics: Arc<Metrics>,
     tracer: Option<Arc<Tracer>>,
     rate_limiter: Arc<RateLimiter>,
-    disk_budget: Arc<DiskBudget>,
+    disk_budget: DiskBudget,
     /// Each writes a file: more at once would only slow each other down.
     slots: Arc<Semaphore>,
 }
 
 impl SnapshotReceiver {
-    /// Receives at most `at_once` snapshots at the same time.
+    /// Receives at most `options.snapshots_max` snapshots at the same time.
     pub fn new(
-        engine: Arc<dyn StateEngine>,
-        mailbox: Arc<Mailbox>,
-        metrics: Arc<Metrics>,
-        tracer: Option<Arc<Tracer>>,
+        options: &NodeOptions,
+        node: &Node,
+        machine: &RealMachine,
         rate_limiter: Arc<RateLimiter>,
-        disk_budget: DiskBudget,
-        at_once: usize,
-    ) -> Self {
-        SnapshotReceiver {
-            engine,
-            mailbox,
-            metrics,
-            tracer,
+    ) -> Arc<Self> {
+        let path = machine.data_dir.clone();
+        Arc::new(SnapshotReceiver {
+            engine: node.engine.clone(),
+            mailbox: machine.mailbox.clone(),
+            metrics: node.shared.metrics.clone(),
+            tracer: machine.tracer.clone(),
             rate_limiter,
-            disk_budget: Arc::new(disk_budget),
-            slots: Arc::new(Semaphore::new(at_once)),
-        }
+            disk_budget: DiskBudget::new(move || free_bytes(&path), options.disk_reserve_bytes),
+            slots: Arc::new(Semaphore::new(options.snapshots_max)),
+        })
     }
 
     /// Receives one. Accepted means: complete, checked, and handed to the worker.
-    pub async fn receive(&self, chunks: Streaming<SnapshotChunk>) -> Result<SnapshotAck, Status> {
+    pub async fn receive(
+        self: &Arc<Self>,
+        chunks: Streaming<SnapshotChunk>,
+    ) -> Result<SnapshotAck, Status> {
         let turn = tokio::time::timeout(TURN_MAX, self.slots.clone().acquire_owned());
         let Ok(Ok(slot)) = turn.await else {
             return Ok(refused("other snapshots are being received"));
         };
-        let (engine, mailbox, runtime) =
-            (self.engine.clone(), self.mailbox.clone(), Handle::current());
-        let (metrics, rate_limiter) = (self.metrics.clone(), self.rate_limiter.clone());
-        let disk_budget = self.disk_budget.clone();
+        let (this, runtime) = (self.clone(), Handle::current());
         let work = self
             .tracer
             .as_ref()
@@ -90,15 +92,7 @@ impl SnapshotReceiver {
         let receive = move || {
             let _slot = slot;
             lower_priority(BACKGROUND);
-            let staged = stage(
-                &*engine,
-                &mailbox,
-                &metrics,
-                &rate_limiter,
-                &disk_budget,
-                &runtime,
-                chunks,
-            );
+            let staged = this.stage(&runtime, chunks);
             if let Some(mut work) = work {
                 if let Ok((range, records)) = &staged {
                     work = work
@@ -123,6 +117,54 @@ impl SnapshotReceiver {
             Err(_) => Err(Status::internal("the thread that received it panicked")),
         }
     }
+
+    /// The range, and how many records there are.
+    fn stage(
+        &self,
+        runtime: &Handle,
+        mut chunks: Streaming<SnapshotChunk>,
+    ) -> Result<(RangeId, u64), String> {
+        let mut next = || {
+            let chunk = async { tokio::time::timeout(STALL_MAX, chunks.message()).await };
+            let chunk = runtime.block_on(chunk);
+            chunk
+                .map_err(|_| format!("no chunk within {STALL_MAX:?}"))?
+                .map_err(|status| status.message().to_string())
+        };
+        let received = self.metrics.snapshot_bytes.of(Direction::Received);
+        let mut chunk = next()?.ok_or("a snapshot without chunks")?;
+        let envelope = one_envelope(&chunk)?;
+        let mut decoder = Decoder::default();
+        let mut reservation = self.disk_budget.reserve(chunk.size_bytes)?;
+        let mut stager = self.engine.stage().map_err(|e| e.to_string())?;
+        loop {
+            received.add(chunk.records.len() as u64);
+            // Several senders may each keep their own pace. This store's clients count as well.
+            self.rate_limiter
+                .wait(chunk.records.len() as u64, least_rate(chunk.may_wait));
+            if chunk.may_wait && self.engine.has_backlog() {
+                let seconds = chunk.records.len() as f64 / RATE_WITH_BACKLOG;
+                std::thread::sleep(Duration::from_secs_f64(seconds));
+            }
+            for (key, value) in decoder.records(&chunk).map_err(|e| e.to_string())? {
+                stager.add(key, value).map_err(|e| e.to_string())?;
+            }
+            reservation.wrote(chunk.records.len() as u64)?;
+            match next()? {
+                Some(following) => chunk = following,
+                None => break,
+            }
+        }
+        if !decoder.is_complete() {
+            return Err("the stream ended before the last chunk".into());
+        }
+        let staged = stager.finish().map_err(|e| e.to_string())?;
+        let (range, records) = (envelope.range, staged.records());
+        tracing::info!(group = range.0, records, "snapshot received");
+        self.mailbox
+            .push(Event::SnapshotReceived { envelope, staged });
+        Ok((range, records))
+    }
 }
 
 fn refused(reason: impl Into<String>) -> SnapshotAck {
@@ -130,56 +172,6 @@ fn refused(reason: impl Into<String>) -> SnapshotAck {
         accepted: false,
         reason: reason.into(),
     }
-}
-
-/// The range, and how many records there are.
-fn stage(
-    engine: &dyn StateEngine,
-    mailbox: &Mailbox,
-    metrics: &Metrics,
-    rate_limiter: &RateLimiter,
-    disk_budget: &DiskBudget,
-    runtime: &Handle,
-    mut chunks: Streaming<SnapshotChunk>,
-) -> Result<(RangeId, u64), String> {
-    let mut next = || {
-        let chunk = async { tokio::time::timeout(STALL_MAX, chunks.message()).await };
-        let chunk = runtime.block_on(chunk);
-        chunk
-            .map_err(|_| format!("no chunk within {STALL_MAX:?}"))?
-            .map_err(|status| status.message().to_string())
-    };
-    let received = metrics.snapshot_bytes.of(Direction::Received);
-    let mut chunk = next()?.ok_or("a snapshot without chunks")?;
-    let envelope = one_envelope(&chunk)?;
-    let mut decoder = Decoder::default();
-    let mut reservation = disk_budget.reserve(chunk.size_bytes)?;
-    let mut stager = engine.stage().map_err(|e| e.to_string())?;
-    loop {
-        received.add(chunk.records.len() as u64);
-        // Several senders may each keep their own pace. This store's clients count as well.
-        rate_limiter.wait(chunk.records.len() as u64, least_rate(chunk.may_wait));
-        if chunk.may_wait && engine.has_backlog() {
-            let seconds = chunk.records.len() as f64 / RATE_WITH_BACKLOG;
-            std::thread::sleep(Duration::from_secs_f64(seconds));
-        }
-        for (key, value) in decoder.records(&chunk).map_err(|e| e.to_string())? {
-            stager.add(key, value).map_err(|e| e.to_string())?;
-        }
-        reservation.wrote(chunk.records.len() as u64)?;
-        match next()? {
-            Some(following) => chunk = following,
-            None => break,
-        }
-    }
-    if !decoder.is_complete() {
-        return Err("the stream ended before the last chunk".into());
-    }
-    let staged = stager.finish().map_err(|e| e.to_string())?;
-    let (range, records) = (envelope.range, staged.records());
-    tracing::info!(group = range.0, records, "snapshot received");
-    mailbox.push(Event::SnapshotReceived { envelope, staged });
-    Ok((range, records))
 }
 
 fn one_envelope(first: &SnapshotChunk) -> Result<Envelope, String> {

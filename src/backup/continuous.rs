@@ -70,9 +70,7 @@ impl Continuous {
             .enable_all()
             .build()?;
         let node = node.clone();
-        std::thread::Builder::new()
-            .name("backup".into())
-            .spawn(move || runtime.block_on(self.run(&node)))
+        crate::node::spawn_thread("backup", move || runtime.block_on(self.run(&node)))
             .context("a thread for the backup")?;
         Ok(())
     }

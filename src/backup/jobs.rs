@@ -64,8 +64,7 @@ impl Executor for Threads {
                 _ => self.archive_turn.clone(),
             };
             let (turn, (mut reply, result)) = (turn.lock_owned().await, oneshot::channel());
-            let thread = std::thread::Builder::new().name("job".into());
-            thread.spawn(move || {
+            crate::node::spawn_thread("job", move || {
                 let done = self.execute(&job, &Reporter(progress), &mut reply);
                 if let Err(Err(error)) = reply.send(done) {
                     tracing::warn!(%error, "a job has failed while it was being stopped");

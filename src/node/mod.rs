@@ -25,3 +25,9 @@ pub mod quarantine;
 pub mod rate_limiter;
 pub mod search;
 mod sequencer;
+
+/// Starts a thread that nobody joins. docs/design/threads.md lists the names.
+pub fn spawn_thread(name: &str, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    let thread = std::thread::Builder::new().name(name.into());
+    thread.spawn(run).map(drop)
+}

@@ -80,10 +80,7 @@ pub fn start(hub: &Arc<Hub>, stores: Arc<dyn Stores>, shared: &StoreShared) -> i
     if shared.notices.set(notices).is_err() {
         return Err(io::Error::other("the worker has somebody to tell already"));
     }
-    std::thread::Builder::new()
-        .name("notices".into())
-        .spawn(move || run(&forwarder, &heard, &load))?;
-    Ok(())
+    super::spawn_thread("notices", move || run(&forwarder, &heard, &load))
 }
 
 fn run(forwarder: &EventForwarder, heard: &Receiver<Heard>, load: &Load) {

@@ -114,6 +114,10 @@ pub struct BackupOptions {
 impl Default for NodeOptions {
     /// `rangekv start` without flags: a cluster of one in `./rangekv-data`.
     fn default() -> Self {
+        let local = |port: u16| Listen {
+            bind: format!("127.0.0.1:{port}"),
+            advertise: None,
+        };
         NodeOptions {
             name: None,
             zone: String::new(),
@@ -124,30 +128,15 @@ impl Default for NodeOptions {
             contacts: Contacts::default(),
             audit_log: None,
             requirepass_file: None,
-            grpc: Listen {
-                bind: "127.0.0.1:50051".into(),
-                advertise: None,
-            },
-            redis: Listen {
-                bind: "127.0.0.1:6379".into(),
-                advertise: None,
-            },
-            http: Listen {
-                bind: "127.0.0.1:8080".into(),
-                advertise: None,
-            },
+            grpc: local(50051),
+            redis: local(6379),
+            http: local(8080),
             http_asked_for: false,
-            dynamo: Listen {
-                bind: "127.0.0.1:8000".into(),
-                advertise: None,
-            },
+            dynamo: local(8000),
             dynamo_asked_for: false,
             dynamo_pages: Pages::default(),
             dynamo_credentials_file: None,
-            kv_http: Listen {
-                bind: "127.0.0.1:9080".into(),
-                advertise: None,
-            },
+            kv_http: local(9080),
             kv_http_asked_for: false,
             data_ranges: None,
             redis_threads: None,

@@ -396,8 +396,7 @@ fn read_reports(mut ports: Ports) -> std::io::Result<()> {
         waited.expect("waiting on an epoll of our own");
         ports.turns(|_, _| {});
     };
-    let thread = std::thread::Builder::new().name("heartbeats".into());
-    thread.spawn(read).map(drop)
+    super::spawn_thread("heartbeats", read)
 }
 
 /// A task that ends when the process does.

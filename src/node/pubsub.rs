@@ -47,9 +47,7 @@ impl Inbound {
     /// Starts the thread, which ends with the last of this and its links.
     pub fn start(hub: Arc<Hub>, metadata: Arc<Metadata>) -> io::Result<Self> {
         let (messages, received) = channel();
-        std::thread::Builder::new()
-            .name("pubsub".into())
-            .spawn(move || hand_out(&hub, &metadata, &received))?;
+        super::spawn_thread("pubsub", move || hand_out(&hub, &metadata, &received))?;
         Ok(Inbound {
             messages,
             links: Mutex::default(),

@@ -70,9 +70,7 @@ pub fn start(node: &Arc<Running>) -> io::Result<()> {
             return;
         }
     };
-    std::thread::Builder::new()
-        .name("quarantine".into())
-        .spawn(run)?;
+    super::spawn_thread("quarantine", run)?;
     handle_signals(handler)?;
     if cfg!(debug_assertions) && std::env::var_os("RANGEKV_PLANTED_CRASH").is_some() {
         quarantine::plant(crash_if_asked);

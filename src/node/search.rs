@@ -81,14 +81,12 @@ pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
     node.search.used.notified().await;
     for (name, niceness, work) in KEEPERS {
         let indexes = Arc::downgrade(&node.search.indexes);
-        std::thread::Builder::new()
-            .name(name.into())
-            .spawn(move || {
-                lower_priority(niceness);
-                while indexes.upgrade().map(|indexes| work(&indexes)).is_some() {
-                    std::thread::sleep(TICK);
-                }
-            })?;
+        super::spawn_thread(name, move || {
+            lower_priority(niceness);
+            while indexes.upgrade().map(|indexes| work(&indexes)).is_some() {
+                std::thread::sleep(TICK);
+            }
+        })?;
     }
     loop {
         tokio::time::sleep(TIDY_EVERY).await;

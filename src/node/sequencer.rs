@@ -75,10 +75,7 @@ pub fn start(
         decoders,
         Box::new(move || clock.unix_micros()),
     );
-    let thread = std::thread::Builder::new().name("sequencer".into());
-    thread
-        .spawn(move || run(sequencer, &stores, &mail, started))
-        .map(drop)
+    super::spawn_thread("sequencer", move || run(sequencer, &stores, &mail, started))
 }
 
 fn run(mut sequencer: Sequencer, stores: &NodeStores, mail: &Receiver<Mail>, started: Instant) {

@@ -26,10 +26,7 @@ pub fn begin(node: Arc<Running>, is_only_functions: bool) -> Receiver<Bytes> {
             tracing::warn!(%error, "a client has got only a part of its RDB file");
         }
     };
-    if let Err(error) = std::thread::Builder::new()
-        .name("snapshot".into())
-        .spawn(work)
-    {
+    if let Err(error) = crate::node::spawn_thread("snapshot", work) {
         drop(failed.send(reply::error(&format!("ERR no RDB file: {error}"))));
     }
     receiver

@@ -104,8 +104,7 @@ impl SnapshotReceiver {
             // Nobody hears it if the sender has gone.
             drop(done.send(staged.map(drop)));
         };
-        let thread = std::thread::Builder::new().name(THREADS.into());
-        if let Err(error) = thread.spawn(receive) {
+        if let Err(error) = crate::node::spawn_thread(THREADS, receive) {
             return Ok(refused(format!("no thread for it: {error}")));
         }
         match staging.await {

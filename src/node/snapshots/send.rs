@@ -83,9 +83,7 @@ impl SnapshotSender {
         });
         for n in 0..threads {
             let (shared, queue) = (shared.clone(), queue.clone());
-            std::thread::Builder::new()
-                .name(format!("snapshots-{n}"))
-                .spawn(move || shared.run(&queue))?;
+            crate::node::spawn_thread(&format!("snapshots-{n}"), move || shared.run(&queue))?;
         }
         Ok(SnapshotSender {
             queue,

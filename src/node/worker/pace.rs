@@ -31,8 +31,7 @@ pub fn start(mailbox: Arc<Mailbox>) -> io::Result<()> {
             due_ns += clock::mono_ns().saturating_sub(due_ns) / step_ns * step_ns;
         }
     };
-    let thread = std::thread::Builder::new().name("pace".into());
-    thread.spawn(measure).map(drop)
+    crate::node::spawn_thread("pace", measure)
 }
 
 /// Syncs a small file in `data_dir`, so that a slow store notices when its disk is well. Without that an idle store

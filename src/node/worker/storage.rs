@@ -128,9 +128,7 @@ fn with_write_buffer(engine: RocksEngine) -> std::io::Result<Arc<Buffered<RocksE
             buffer.settle();
         }
     };
-    std::thread::Builder::new()
-        .name("mover".into())
-        .spawn(run)?;
+    crate::node::spawn_thread("mover", run)?;
     Ok(buffer)
 }
 

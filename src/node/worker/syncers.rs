@@ -55,9 +55,7 @@ impl Syncers {
         let pulses: Vec<Arc<Pulse>> = (0..THREADS).map(|_| Arc::default()).collect();
         for pulse in &pulses {
             let (shared, pulse) = (syncers.0.clone(), pulse.clone());
-            std::thread::Builder::new()
-                .name("log-sync".into())
-                .spawn(move || shared.run(&pulse))?;
+            crate::node::spawn_thread("log-sync", move || shared.run(&pulse))?;
         }
         Ok((syncers, pulses))
     }

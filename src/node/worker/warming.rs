@@ -145,9 +145,7 @@ impl Warming {
                     mailbox.nudge();
                 }
             };
-            std::thread::Builder::new()
-                .name("disk-read".into())
-                .spawn(run)?;
+            crate::node::spawn_thread("disk-read", run)?;
         }
         let reader = reader.clone();
         Ok(Warming::by(Box::new(move |request| {

@@ -24,9 +24,8 @@ mod trace;
 
 use cli::start::Start;
 use cli::{Cli, Command};
-use std::fmt::Display;
 use std::process::ExitCode;
-use terminal::{output, Invalid};
+use terminal::{exit_code, output, Invalid};
 
 /// The load generator and the servers' doors allocate many small buffers on several threads.
 #[global_allocator]
@@ -63,16 +62,5 @@ fn run(plan: Result<Start, Invalid>) -> ExitCode {
     match start.settle() {
         Ok(()) => start::start(start.options, start.log_format),
         Err(why) => exit_code(Err(why)),
-    }
-}
-
-/// Prints the error, if there is one.
-fn exit_code(result: Result<(), impl Display>) -> ExitCode {
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("rangekv: {error}");
-            ExitCode::FAILURE
-        }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::secure::dir::{stem, SecureDir, CA};
 use crate::secure::issue::{self, AUTHORITY_DAYS, DAYS};
-use crate::terminal::{output, with_causes};
+use crate::terminal::{exit_code, output, with_causes};
 use anyhow::Error;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
@@ -97,13 +97,7 @@ fn roles(names: &'static [&'static str]) -> impl TypedValueParser<Value = Role> 
 /// Runs one command. Exit status 1: it failed.
 pub fn cert(args: CertArgs) -> ExitCode {
     let done = run(args.command).map_err(|error| with_causes(&error));
-    match done.and_then(output::print) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("rangekv: {why}");
-            ExitCode::FAILURE
-        }
-    }
+    exit_code(done.and_then(output::print))
 }
 
 /// Returns what to print.

@@ -6,7 +6,7 @@ use super::login::Login;
 use super::table::{self, Names};
 use super::{recover, report};
 use crate::container::noted_address;
-use crate::terminal::{output, with_causes};
+use crate::terminal::{exit_code, output, with_causes};
 use rangekv_node::operator::wire::{CtlCommand, StoreInfo, Underway, LEADER_HINT};
 use rangekv_proto::internal as pb;
 use std::process::ExitCode;
@@ -142,10 +142,7 @@ async fn pursue(
 pub fn probe(args: &ProbeArgs) -> ExitCode {
     let (address, login) = match probed(args) {
         Ok(probed) => probed,
-        Err(why) => {
-            eprintln!("rangekv: {why}");
-            return ExitCode::FAILURE;
-        }
+        Err(why) => return exit_code(Err(why)),
     };
     if let Err(invalid) = crate::terminal::address::check("the address", &address) {
         return invalid.exit();
@@ -159,13 +156,7 @@ pub fn probe(args: &ProbeArgs) -> ExitCode {
             output::print(describe(&address, &identity))
         }
     });
-    match printed {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("rangekv: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    exit_code(printed)
 }
 
 /// The address and the credentials for `rangekv probe`.

@@ -514,7 +514,6 @@ fn detail(detail: &RangeDetail, names: &Names) -> String {
     ];
     let rows = detail.replicas.iter().map(|replica| {
         let (id, store) = (replica.id.to_string(), name(names, replica.store));
-        let none = String::new;
         match &replica.state {
             ReplicaState::Raft(raft) => [
                 id,
@@ -529,19 +528,9 @@ fn detail(detail: &RangeDetail, names: &Names) -> String {
                 note(raft),
             ],
             ReplicaState::Error(error) => {
-                let silent = "no answer".into();
-                [
-                    id,
-                    store,
-                    silent,
-                    none(),
-                    none(),
-                    none(),
-                    none(),
-                    none(),
-                    none(),
-                    error.clone(),
-                ]
+                let mut row = header.map(|_| String::new());
+                (row[0], row[1], row[2], row[9]) = (id, store, "no answer".into(), error.clone());
+                row
             }
         }
     });
@@ -575,14 +564,7 @@ fn access_keys(keys: Vec<AccessKey>) -> String {
 
 fn settings(settings: &[Setting]) -> String {
     let header = ["NAME", "VALUE", "DEFAULT", "MEANING"];
-    let row = |s: &Setting| {
-        [
-            s.name.clone(),
-            s.value.clone(),
-            s.default.clone(),
-            s.help.clone(),
-        ]
-    };
+    let row = |s: &Setting| [&s.name, &s.value, &s.default, &s.help].map(String::clone);
     table(header, &[], settings.iter().map(row))
 }
 

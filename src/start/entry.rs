@@ -4,7 +4,7 @@ use super::log::{log, LogFiles, LogFormat};
 use super::process::{run, Stop};
 use crate::node::options::NodeOptions;
 use crate::node::snapshots::receive::THREADS as SNAPSHOT_THREADS;
-use crate::terminal::with_causes;
+use crate::terminal::{exit_code, with_causes};
 use rangekv_router_redis::server::THREADS as REDIS_THREADS;
 use std::process::ExitCode;
 use tokio::signal::unix::{signal, SignalKind};
@@ -29,13 +29,7 @@ pub fn start(options: NodeOptions, log_format: LogFormat) -> ExitCode {
             tracing::warn!(%error, "this process may outlive its parent");
         }
     }
-    match block_on(options) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("rangekv: {}", with_causes(&error));
-            ExitCode::FAILURE
-        }
-    }
+    exit_code(block_on(options).map_err(|error| with_causes(&error)))
 }
 
 /// Makes the files of this process unreadable for other users and groups. They hold all data, and the secrets of access keys.

@@ -42,6 +42,17 @@ pub fn with_causes(error: &anyhow::Error) -> String {
     text
 }
 
+/// The exit status of a command. An error is printed on standard error.
+pub fn exit_code(result: Result<(), impl fmt::Display>) -> ExitCode {
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("rangekv: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,7 +17,7 @@ mod apply;
 mod survey;
 
 use crate::container;
-use crate::terminal::output;
+use crate::terminal::{exit_code, output, with_causes};
 use clap::{Args, Subcommand};
 use rangekv_node::recover::plan;
 use rangekv_node::recover::survey::Survey;
@@ -74,13 +74,8 @@ pub fn run(command: &RecoverCommand) -> ExitCode {
         RecoverCommand::Plan(args) => make_plan(args),
         RecoverCommand::Apply(args) => give_back(&args.data_dir, apply::run(args)),
     };
-    match done.and_then(|text| output::print(text).map_err(anyhow::Error::msg)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("rangekv: {}", crate::terminal::with_causes(&error));
-            ExitCode::FAILURE
-        }
-    }
+    let done = done.map_err(|error| with_causes(&error));
+    exit_code(done.and_then(output::print))
 }
 
 /// Reads the surveys, makes and describes the plan, and writes it to a file if asked to.

@@ -334,15 +334,8 @@ async fn verify(
         let progress = |done, total| display.set(done, total);
         let checked =
             verify::verify_deep(&archive, &contents, (&engine, &layout), &progress).await?;
-        let (
-            time,
-            verify::Checked {
-                keys,
-                items,
-                entries,
-                ..
-            },
-        ) = (time_text(checked.time_ms), &checked);
+        let time = time_text(checked.time_ms);
+        let (keys, items, entries) = (checked.keys, checked.items, checked.entries);
         text += &format!("\nThe point of {time} has {keys} keys, {items} items and {entries} entries of indexes, all sound.");
         if checked.is_compared {
             text += " A replay from the previous full backup gives the same records.";
@@ -431,20 +424,13 @@ async fn restore_part(args: &RestoreArgs, part: Part) -> Result<Report, Error> {
     Ok(restored_report(&what, restored?, began.elapsed()))
 }
 
-fn restored_report(
-    what: &str,
-    Restored {
-        time_ms,
-        keys,
-        tables,
-    }: Restored,
-    took: Duration,
-) -> Report {
+fn restored_report(what: &str, restored: Restored, took: Duration) -> Report {
+    let (time_ms, tables) = (restored.time_ms, restored.tables);
     let (time, took_ms) = (time_text(time_ms), took.as_millis() as u64);
     let mut text = format!("restored {what} to {time} in {}", duration(took_ms));
     let mut json =
         json!({ "point": time, "point_ms": time_ms, "tables": tables, "took_ms": took_ms });
-    if let Some((keys, expired)) = keys {
+    if let Some((keys, expired)) = restored.keys {
         text += &format!(": {keys} keys, and {expired} that have expired");
         (json["keys"], json["expired_keys"]) = (keys.into(), expired.into());
     }

@@ -207,32 +207,26 @@ impl Target for Objects {
     }
 
     fn create(&self, name: &str, bytes: Bytes) -> Call<bool> {
-        self.call(
-            &format!("writing object {name} to"),
-            name,
-            |store, name| async move {
-                match store
-                    .put_opts(&name, bytes.into(), PutMode::Create.into())
-                    .await
-                {
-                    Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-                    result => result.map(|_| true),
-                }
-            },
-        )
+        let doing = format!("writing object {name} to");
+        self.call(&doing, name, |store, name| async move {
+            match store
+                .put_opts(&name, bytes.into(), PutMode::Create.into())
+                .await
+            {
+                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+                result => result.map(|_| true),
+            }
+        })
     }
 
     fn get(&self, name: &str) -> Call<Option<Bytes>> {
-        self.call(
-            &format!("reading object {name} of"),
-            name,
-            |store, name| async move {
-                match store.get(&name).await {
-                    Err(object_store::Error::NotFound { .. }) => Ok(None),
-                    result => result?.bytes().await.map(Some),
-                }
-            },
-        )
+        let doing = format!("reading object {name} of");
+        self.call(&doing, name, |store, name| async move {
+            match store.get(&name).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                result => result?.bytes().await.map(Some),
+            }
+        })
     }
 
     fn list(&self, after: &str) -> Call<Vec<(String, u64)>> {
@@ -251,16 +245,13 @@ impl Target for Objects {
     }
 
     fn delete(&self, name: &str) -> Call<()> {
-        self.call(
-            &format!("removing object {name} of"),
-            name,
-            |store, name| async move {
-                match store.delete(&name).await {
-                    Err(object_store::Error::NotFound { .. }) => Ok(()),
-                    result => result,
-                }
-            },
-        )
+        let doing = format!("removing object {name} of");
+        self.call(&doing, name, |store, name| async move {
+            match store.delete(&name).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(()),
+                result => result,
+            }
+        })
     }
 }
 

@@ -66,30 +66,17 @@ fn percentile_us(latencies: &[u64], percent: u64) -> Option<u64> {
 }
 
 impl From<Column> for Period {
-    fn from(
-        Column {
-            start_ms,
-            length_ms,
-            answered:
-                Answered {
-                    requests,
-                    errors,
-                    latencies,
-                },
-            heat,
-            events,
-        }: Column,
-    ) -> Period {
-        let [p50_us, p99_us] = [50, 99].map(|percent| percentile_us(&latencies, percent));
+    fn from(column: Column) -> Period {
+        let answered = column.answered;
         Period {
-            start_ms,
-            length_ms,
-            requests,
-            errors,
-            p50_us,
-            p99_us,
-            heat,
-            events,
+            start_ms: column.start_ms,
+            length_ms: column.length_ms,
+            requests: answered.requests,
+            errors: answered.errors,
+            p50_us: percentile_us(&answered.latencies, 50),
+            p99_us: percentile_us(&answered.latencies, 99),
+            heat: column.heat,
+            events: column.events,
         }
     }
 }

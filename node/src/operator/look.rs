@@ -272,15 +272,6 @@ fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config, now: No
     let info = |seen: &Seen| store_info(seen, &ranges, now);
     Overview {
         status: Status {
-            cluster: String::new(),
-            cluster_version: 0,
-            version_held_back: Vec::new(),
-            catalog_version: 0,
-            placement_leader: None,
-            moves: None,
-            backup: None,
-            restores: Vec::new(),
-            zone_warnings: Vec::new(),
             ranges: ranges.len() as u64,
             ranges_without_leader: ranges.iter().filter(leaderless).count() as u64,
             ranges_under_replicated: ranges
@@ -288,13 +279,11 @@ fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config, now: No
                 .filter(|known| known.descriptor.id != PLACEMENT_RANGE)
                 .filter(under_replicated)
                 .count() as u64,
-            cross_range_per_10_000: 0,
             stores: stores.iter().map(info).collect(),
+            ..Status::default()
         },
         ranges: ranges.iter().map(KnownRange::info).collect(),
-        operators: Vec::new(),
-        schedulers: Vec::new(),
-        settings: Vec::new(),
+        ..Overview::default()
     }
 }
 
@@ -377,14 +366,7 @@ pub fn range_info(
         leader: leader.map(|hint| hint.store.0),
         term: leader.map_or(0, |hint| hint.term),
         replicas: descriptor.replicas.iter().map(replica).collect(),
-        size_bytes: 0,
-        keys: 0,
-        reads: 0,
-        writes: 0,
-        multi_key: 0,
-        cross_range: 0,
-        split_bytes: 0,
-        not_split: None,
+        ..RangeInfo::default()
     }
 }
 

@@ -324,7 +324,7 @@ pub enum ManualChange {
 }
 
 /// The cluster at a glance.
-#[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub struct Status {
     /// The cluster's id, in hex.
     pub cluster: String,
@@ -453,7 +453,7 @@ pub struct HeldBack {
 }
 
 /// The whole cluster, as the placement driver's leader or, without one, a single store sees it.
-#[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub struct Overview {
     /// The cluster and its stores. Without a `placement_leader` no metric below is known: sizes,
     /// loads and ages are 0 or absent.
@@ -642,7 +642,7 @@ pub struct WhyInfo {
 }
 
 /// A range, as the placement driver knows it.
-#[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeInfo {
     /// Also its Raft group.
     pub id: u64,

@@ -260,12 +260,8 @@ fn checked(problems: u64, (text, mut json): Report) -> Outcome {
     }
 }
 
-fn compared(
-    Compared {
-        values,
-        differences,
-    }: Compared,
-) -> Outcome {
+fn compared(comparison: Compared) -> Outcome {
+    let (values, differences) = (comparison.values, comparison.differences);
     let text = match differences {
         0 => format!("compared {values} values: all are the same"),
         _ => format!("compared {values} values: {differences} differ"),

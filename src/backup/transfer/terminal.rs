@@ -116,20 +116,16 @@ pub fn run(is_json: bool, command: impl FnOnce(&Process<'_>) -> Result<Outcome>)
         outcome
     });
     drop(screen.display.into_inner());
-    let printed = outcome.and_then(
-        |Outcome {
-             report: (text, mut json),
-             is_well,
-         }| {
-            let listed = screen.listed.into_inner();
-            if !listed.is_empty() {
-                json["listed"] = listed.into();
-            }
-            output::print(if is_json { format!("{json:#}") } else { text })
-                .map(|()| is_well)
-                .map_err(Error::Refused)
-        },
-    );
+    let printed = outcome.and_then(|Outcome { report, is_well }| {
+        let (text, mut json) = report;
+        let listed = screen.listed.into_inner();
+        if !listed.is_empty() {
+            json["listed"] = listed.into();
+        }
+        output::print(if is_json { format!("{json:#}") } else { text })
+            .map(|()| is_well)
+            .map_err(Error::Refused)
+    });
     match printed {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(CTL_EXIT.refused),

@@ -137,11 +137,7 @@ fn prove(reports: &BTreeMap<StoreId, Held>) -> Result<Cut, String> {
         next = Some(&range.end[..]).filter(|end| !end.is_empty());
     }
     if let Some(key) = next {
-        let hex: String = key
-            .iter()
-            .take(16)
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
+        let hex = rangekv_proto::hex::hex(&key[..key.len().min(16)]);
         return Err(format!(
             "no leader with a majority has answered for the range from 0x{hex} on"
         ));

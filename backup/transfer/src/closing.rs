@@ -9,7 +9,7 @@ use rangekv_backup::restore::{self, everything, table, Loader};
 use rangekv_backup::tailer;
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::backup::import::Phase;
-use rangekv_proto::backup::{order, Import, Restore, Scope};
+use rangekv_proto::backup::{Import, Restore, Scope};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
@@ -53,9 +53,7 @@ pub(crate) fn time_ms(cluster: Cluster<'_>) -> Result<u64> {
 /// The records of the chosen imports, by name. Fails if there is none.
 pub(crate) fn find(cluster: Cluster<'_>, chosen: &Chosen) -> Result<BTreeMap<String, Restore>> {
     let Cluster { site, process } = cluster;
-    let mut all = process
-        .wait(site.order(order::Kind::ReadRestores(true)))?
-        .restores;
+    let mut all = cluster.restores()?;
     let tables = process.wait(restore::tables(site))?;
     all.retain(|_, record| {
         let scope = record.scope.clone().unwrap_or_default();
@@ -173,9 +171,7 @@ pub(crate) fn close_databases<'a>(
         _ => "Redis keyspace".to_owned(),
     };
     time_ms(cluster)?;
-    let all = process
-        .wait(cluster.site.order(order::Kind::ReadRestores(true)))?
-        .restores;
+    let all = cluster.restores()?;
     let overlaps = |it: &Restore| {
         it.scope
             .as_ref()
@@ -251,12 +247,7 @@ pub(crate) fn discard(cluster: Cluster<'_>, mut loader: Loader<'_>) -> Result<()
         .set_phase(Phase::Copying);
     // It fails if another process has taken over.
     process.wait(loader.note())?;
-    while loader
-        .record
-        .cutover
-        .as_ref()
-        .is_some_and(|it| it.until_ms > loader.time_ms())
-    {
+    while is_asked(&loader.record, loader.time_ms()) {
         std::thread::sleep(Duration::from_millis(250));
         process.wait(loader.note())?;
     }
@@ -272,12 +263,6 @@ pub(crate) fn discard(cluster: Cluster<'_>, mut loader: Loader<'_>) -> Result<()
 
 /// Gives up the chosen imports, whether their processes run or not. Returns their sources.
 pub fn abort(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<String>> {
-    let is_asked = |record: &Restore, now_ms| {
-        record
-            .cutover
-            .as_ref()
-            .is_some_and(|it| it.until_ms > now_ms)
-    };
     let (now_ms, found) = (time_ms(cluster)?, find(cluster, chosen)?);
     if found.values().any(|record| is_asked(record, now_ms)) {
         // The request of a cut-over that has ended lapses.
@@ -301,4 +286,10 @@ pub fn abort(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<String>> {
         discard(cluster, loader).map(|()| source)
     };
     find(cluster, chosen)?.into_iter().map(discard).collect()
+}
+
+/// Whether a request to cut over holds at this time.
+fn is_asked(record: &Restore, now_ms: u64) -> bool {
+    let request = record.cutover.as_ref();
+    request.is_some_and(|it| it.until_ms > now_ms)
 }

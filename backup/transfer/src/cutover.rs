@@ -140,10 +140,7 @@ fn await_all(
             }
         }
         std::thread::sleep(LOOK_EVERY);
-        let all = process
-            .wait(site.order(order::Kind::ReadRestores(true)))
-            .map_err(unknown)?
-            .restores;
+        let all = cluster.restores().map_err(unknown)?;
         let now_ms = closing::time_ms(cluster).map_err(unknown)?;
         waiting.retain(|name, earlier| {
             let holds = earlier

@@ -215,12 +215,10 @@ pub fn serve<T: Send>(
     work: impl FnOnce(&Destination<'_>) -> Result<T> + Send,
 ) -> Result<T> {
     let (shared, (requests, queue)) = (Arc::<Mutex<Shared>>::default(), mpsc::channel());
-    let stop = cluster.process.stop.child();
+    let process = cluster.process.child();
+    let stop = process.stop.clone();
     let destination = Destination {
-        process: Process {
-            stop: stop.clone(),
-            ..cluster.process.clone()
-        },
+        process,
         requests,
         written: Cell::new(None),
         shared: shared.clone(),

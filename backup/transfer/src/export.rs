@@ -21,6 +21,7 @@ use rangekv_model_dynamo::value::item_size;
 use rangekv_model_redis::layout::keys::{FUNCTIONS, SLOTS};
 use rangekv_model_redis::rdb::file::{self, Fault, Selection, Written};
 use rangekv_model_redis::rdb::Dialect;
+use rangekv_proto::hex::hex;
 use rangekv_proto::ClusterVersion;
 use rangekv_router_dynamo::json::ItemText;
 use rangekv_router_dynamo::transfers::{manifest_folder, Output};
@@ -296,10 +297,6 @@ fn write_item(out: &mut impl Write, key: &[u8], record: &[u8]) -> Result<u64> {
     let text = serde_json::to_string(&ItemText(&item)).map_err(std::io::Error::from)?;
     out.write_all(format!("{{\"Item\":{text}}}\n").as_bytes())?;
     Ok(item_size(&item) as u64)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// A file whose writes fail when the process is to stop.

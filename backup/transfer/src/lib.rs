@@ -28,8 +28,10 @@ pub use compare::Compared;
 
 use rangekv_backup::restore::Site;
 use rangekv_model_redis::rdb::file::Fault;
+use rangekv_proto::backup::{order, Restore};
 use rangekv_store::engine::StateEngine;
 use serde_json::Value as Json;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -170,6 +172,15 @@ pub struct Process<'a> {
 }
 
 impl Process<'_> {
+    /// The same process for a part of the work, which can be stopped alone.
+    fn child(&self) -> Self {
+        let stop = self.stop.child();
+        Process {
+            stop,
+            ..self.clone()
+        }
+    }
+
     /// Waits for a call to the cluster or to an archive.
     fn wait<T>(
         &self,
@@ -186,6 +197,14 @@ pub struct Cluster<'a> {
     pub site: Site<'a>,
     /// Who talks to them.
     pub process: &'a Process<'a>,
+}
+
+impl Cluster<'_> {
+    /// The records of all restores and imports, by name.
+    fn restores(self) -> Result<BTreeMap<String, Restore>> {
+        let read = self.site.order(order::Kind::ReadRestores(true));
+        Ok(self.process.wait(read)?.restores)
+    }
 }
 
 /// Space on this machine's disk, which nobody needs after the work.

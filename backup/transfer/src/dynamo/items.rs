@@ -85,12 +85,8 @@ impl<'a> Items<'a> {
     }
 
     fn send(&mut self) -> Result<()> {
-        let (
-            Layout {
-                schema, indexes, ..
-            },
-            pending,
-        ) = (self.layout, std::mem::take(&mut self.pending));
+        let (schema, indexes) = (&self.layout.schema, &self.layout.indexes);
+        let pending = std::mem::take(&mut self.pending);
         let mut writes = BTreeMap::new();
         self.bytes = 0;
         // Old items may be large, and are not counted in the batch.

@@ -10,7 +10,7 @@ use super::Imported;
 use crate::compare::{self, Compared, Side, Summaries, Summary, Tolerance};
 use crate::destination::{or_refuse, Destination};
 use crate::spool::Reader;
-use crate::{join, Error, Process, Result, Scratch, Unit};
+use crate::{join, Error, Result, Scratch, Unit};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_dynamo::codec::encode_item;
@@ -80,10 +80,7 @@ impl Copy<'_> {
             layout,
             ..
         } = *self;
-        let process = &Process {
-            stop: self.destination.process.stop.child(),
-            ..self.destination.process.clone()
-        };
+        let process = &self.destination.process.child();
         let (pages, arrived) = mpsc::sync_channel(0);
         let segment = |number: u32, pages: mpsc::SyncSender<Result<Json>>| {
             let mut request = json!({ "TableName": name, "ConsistentRead": true, "Segment": number, "TotalSegments": segments });
@@ -215,10 +212,7 @@ impl Copy<'_> {
 
     /// Copies the table, and applies the stream with this ARN until a cut-over finds it quiet.
     pub fn follow(&self, arn: &str, compares: bool) -> Result<Imported> {
-        let process = &Process {
-            stop: self.destination.process.stop.child(),
-            ..self.destination.process.clone()
-        };
+        let process = &self.destination.process.child();
         let (tail, records) = (
             Tail::begin(self.client, arn, process)?,
             Reader::new(self.scratch.directory, process.stop.clone()),

@@ -209,20 +209,13 @@ impl DynamoTransfer<'_> {
         layout: &'a Layout,
         destination: &'a Destination<'a>,
     ) -> live::Copy<'a> {
-        let DynamoTransfer {
-            client,
-            name,
-            segments,
-            scratch,
-            ..
-        } = *self;
         live::Copy {
-            client,
-            name,
+            client: self.client,
+            name: self.name,
             items,
-            segments,
+            segments: self.segments,
             layout,
-            scratch,
+            scratch: self.scratch,
             destination,
         }
     }

@@ -8,7 +8,7 @@ use super::pause::{Halt, Masters, Terms};
 use super::source::{read_snapshot, Live};
 use super::summaries::{self, Summarizer};
 use super::{resp, RedisTransfer};
-use crate::compare::{self, Compared, Side, Tolerance};
+use crate::compare::{Compared, Side, Tolerance};
 use crate::destination::{or_refuse, Destination};
 use crate::spool::Mark;
 use crate::{Error, Result};
@@ -218,12 +218,8 @@ impl<'a> Follower<'a> {
     }
 
     fn compare(&mut self) -> Result<Compared> {
-        let (
-            RedisTransfer {
-                options, scratch, ..
-            },
-            destination,
-        ) = (self.run, self.destination);
+        let (options, scratch) = (self.run.options, self.run.scratch);
+        let destination = self.destination;
         destination.report(|status| status.set_phase(Phase::Comparing));
         let live = Live {
             topology: self
@@ -275,22 +271,13 @@ impl<'a> Follower<'a> {
             expiry_ms,
             now_ms: 0,
         };
-        Ok(compare::list(
-            scratch.engine,
-            tolerance,
-            summaries::name_of,
-            destination.process.observer,
-        ))
+        Ok(self.run.list_differences(tolerance, &destination.process))
     }
 
     /// The inner error says why the import goes on instead.
     fn cut_over(&mut self, request: &Cutover) -> Result<std::result::Result<Halt, String>> {
-        let (
-            Live {
-                server, topology, ..
-            },
-            stop,
-        ) = (self.live, &self.destination.process.stop);
+        let (server, topology) = (self.live.server, &self.live.topology);
+        let stop = &self.destination.process.stop;
         let now = or_refuse!(topology.again(server, stop));
         let (mut masters, to_halt) = (
             or_refuse!(Masters::connect(server, &now, stop)),

@@ -9,7 +9,7 @@ use super::source::Opened;
 use super::summaries::{self, Summarizer};
 use super::topology::Topology;
 use super::{Imported, Options, RedisTransfer};
-use crate::compare::{self, Compared, Side, Tolerance};
+use crate::compare::{Compared, Side, Tolerance};
 use crate::destination::{self, Destination};
 use crate::{closing, Cluster, Error, Result};
 use parking_lot::Mutex;
@@ -168,12 +168,7 @@ impl RedisTransfer<'_> {
         destination.report(|status| status.set_phase(Phase::Comparing));
         source.finish();
         summaries::of_destination(destination, self.scratch.engine, 0, copier.tally.keys)?;
-        let compared = compare::list(
-            self.scratch.engine,
-            Tolerance::default(),
-            summaries::name_of,
-            destination.process.observer,
-        );
+        let compared = self.list_differences(Tolerance::default(), &destination.process);
         if compared.differences > copier.skipped_libraries {
             return Err(Error::Refused(format!(
                 "{} keys differ after the copy",

@@ -102,20 +102,19 @@ impl RedisTransfer<'_> {
             read.map_err(|error| self.about(error))?;
             summarizer.finish();
             summaries::of_destination(destination, engine, began_ms, keys)?;
-            let compared = compare::list(
-                engine,
-                Tolerance {
-                    expiry_ms,
-                    now_ms: wall_ms(),
-                },
-                summaries::name_of,
-                process.observer,
-            );
+            let now_ms = wall_ms();
+            let compared = self.list_differences(Tolerance { expiry_ms, now_ms }, process);
             Ok(Compared {
                 values: compared.values + unsupported,
                 differences: compared.differences + unsupported,
             })
         })
+    }
+
+    /// Lists the keys and libraries whose summaries differ.
+    pub(super) fn list_differences(&self, tolerance: Tolerance, process: &Process<'_>) -> Compared {
+        let engine = self.scratch.engine;
+        compare::list(engine, tolerance, summaries::name_of, process.observer)
     }
 }
 

@@ -78,12 +78,8 @@ impl Passes<'_> {
 
     /// Returns how many values there are, and how many it has copied again or removed.
     fn pass(&mut self) -> Result<Compared> {
-        let (
-            RedisTransfer {
-                options, scratch, ..
-            },
-            destination,
-        ) = (self.run, self.destination);
+        let (options, scratch) = (self.run.options, self.run.scratch);
+        let destination = self.destination;
         let (process, copier) = (&destination.process, &mut self.copier);
         let topology = self.live.again(&process.stop)?;
         let mut scanner = Scanner::connect(self.live.server, &topology, process)?;

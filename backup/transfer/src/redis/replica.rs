@@ -39,27 +39,13 @@ impl View for Records<'_> {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        merge_scan(
-            &self.pending,
-            Option::as_ref,
-            self.engine,
-            start,
-            end,
-            false,
-            visit,
-        );
+        let Records { engine, pending } = self;
+        merge_scan(pending, Option::as_ref, *engine, start, end, false, visit);
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        merge_scan(
-            &self.pending,
-            Option::as_ref,
-            self.engine,
-            start,
-            end,
-            true,
-            visit,
-        );
+        let Records { engine, pending } = self;
+        merge_scan(pending, Option::as_ref, *engine, start, end, true, visit);
     }
 }
 

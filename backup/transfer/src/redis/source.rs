@@ -224,15 +224,9 @@ impl RedisTransfer<'_> {
                 return scanner.read_all(only, step, &mut take);
             }
         }
-        if let Opened::Links(
-            Live {
-                server, topology, ..
-            },
-            _,
-        ) = opened
-        {
-            if topology.is_cluster {
-                topology.again(server, &step.1.stop)?;
+        if let Opened::Links(live, _) = opened {
+            if live.topology.is_cluster {
+                live.topology.again(live.server, &step.1.stop)?;
             }
         }
         Ok(0)

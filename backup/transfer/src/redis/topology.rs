@@ -134,12 +134,7 @@ impl Topology {
                 .extend(self.shards.iter().map(|it| it.host.clone()));
         }
         let now = Topology::of(&server, stop)?;
-        if now
-            .shards
-            .iter()
-            .map(|it| &it.slots)
-            .ne(self.shards.iter().map(|it| &it.slots))
-        {
+        if !have_same_slots(&now.shards, &self.shards) {
             return Err(moved(
                 "its shards have other slots than when the import began",
             ));
@@ -242,11 +237,7 @@ fn shards(server: &Server, mut first: Connection, stop: &Stop) -> Result<Vec<Sha
     let shards = ask(&mut first)?;
     for shard in &shards {
         let theirs = ask(&mut server.connect(&shard.host, stop)?)?;
-        if theirs
-            .iter()
-            .map(|it| &it.slots)
-            .ne(shards.iter().map(|it| &it.slots))
-        {
+        if !have_same_slots(&theirs, &shards) {
             return Err(moved(&format!(
                 "{} and {} disagree",
                 first.host, shard.host
@@ -270,6 +261,10 @@ pub fn master_of(server: &Server, host: &str, stop: &Stop) -> Result<Connection>
     Err(Error::Unavailable(format!(
         "{host} and its masters follow each other"
     )))
+}
+
+fn have_same_slots(one: &[Shard], other: &[Shard]) -> bool {
+    one.len() == other.len() && one.iter().zip(other).all(|(a, b)| a.slots == b.slots)
 }
 
 #[cfg(test)]

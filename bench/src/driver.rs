@@ -509,21 +509,13 @@ impl Poll {
     }
 
     fn add(&self, socket: &Socket, index: usize, flags: EventFlags) -> std::io::Result<()> {
-        Ok(epoll::add(
-            &self.epoll,
-            socket,
-            EventData::new_u64(index as u64),
-            flags,
-        )?)
+        let token = EventData::new_u64(index as u64);
+        Ok(epoll::add(&self.epoll, socket, token, flags)?)
     }
 
     fn modify(&self, socket: &Socket, index: usize, flags: EventFlags) -> std::io::Result<()> {
-        Ok(epoll::modify(
-            &self.epoll,
-            socket,
-            EventData::new_u64(index as u64),
-            flags,
-        )?)
+        let token = EventData::new_u64(index as u64);
+        Ok(epoll::modify(&self.epoll, socket, token, flags)?)
     }
 
     /// Waits for events, for at most `timeout` nanoseconds, and stores them in `events`.

@@ -45,25 +45,21 @@ const PRELOAD_PIPELINE: usize = 32;
 /// Runs the load and hands the results to `print`. Fails if the load can't be run or no request
 /// succeeded.
 pub fn main(args: &BenchArgs, print: impl Fn(&dyn Display) -> Result<(), String>) -> ExitCode {
-    let report = match run(args) {
-        Ok(report) => report,
+    let succeeded = run(args).and_then(|report| {
+        if args.json {
+            print(&format_args!("{:#}", serde_json::json!(report)))?;
+        } else {
+            print(&report)?;
+        }
+        Ok(report.succeeded)
+    });
+    match succeeded {
+        Ok(0) => ExitCode::FAILURE,
+        Ok(_) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("rangekv bench: {error}");
-            return ExitCode::FAILURE;
+            ExitCode::FAILURE
         }
-    };
-    let printed = if args.json {
-        print(&format_args!("{:#}", serde_json::json!(report)))
-    } else {
-        print(&report)
-    };
-    if let Err(error) = printed {
-        eprintln!("rangekv bench: {error}");
-        return ExitCode::FAILURE;
-    }
-    match report.succeeded {
-        0 => ExitCode::FAILURE,
-        _ => ExitCode::SUCCESS,
     }
 }
 

@@ -227,22 +227,13 @@ fn template(op: Op, key_prefix: &str, value_bytes: usize) -> Vec<Segment> {
     let words = op.words();
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     let mut segments = Vec::new();
+    let key = |digits| (key_prefix, key_prefix.len() + KEY_DIGITS, Some(digits));
     for word in words {
         let (prefix, length, segment) = match word {
             Word::Text(text) => (*text, text.len(), None),
-            Word::Key => (
-                key_prefix,
-                key_prefix.len() + KEY_DIGITS,
-                Some(Segment::KeyDigits),
-            ),
-            Word::Other => {
-                let segment = Segment::OtherDigits;
-                (key_prefix, key_prefix.len() + KEY_DIGITS, Some(segment))
-            }
-            Word::Collection => {
-                let segment = Segment::CollectionDigits;
-                (key_prefix, key_prefix.len() + KEY_DIGITS, Some(segment))
-            }
+            Word::Key => key(Segment::KeyDigits),
+            Word::Other => key(Segment::OtherDigits),
+            Word::Collection => key(Segment::CollectionDigits),
             Word::Element => ("e", 1 + KEY_DIGITS, Some(Segment::KeyDigits)),
             Word::Value => ("", value_bytes, Some(Segment::Value)),
             Word::Number => {

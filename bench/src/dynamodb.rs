@@ -127,10 +127,8 @@ impl Connection {
 
 impl Client for Connection {
     async fn send(&mut self, op: Op, key: Bytes, value: Bytes) -> Result<bool, Failed> {
-        let (key, value) = (
-            String::from_utf8_lossy(&key),
-            String::from_utf8_lossy(&value),
-        );
+        let key = String::from_utf8_lossy(&key);
+        let value = String::from_utf8_lossy(&value);
         let key = json!({ "S": key });
         match op {
             Op::Set => {

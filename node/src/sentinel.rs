@@ -50,10 +50,8 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
     let (me, mut master) = (node.identity.store_id(), None);
     let (mut fit, mut has_closed) = (node.world.uptime(), false);
     loop {
-        let (is_used, now) = (
-            node.heartbeats.standing.has_sentinel_clients.load(Relaxed),
-            view(&node),
-        );
+        let is_used = node.heartbeats.standing.has_sentinel_clients.load(Relaxed);
+        let now = view(&node);
         if let Some(new) = now
             .master()
             .filter(|it| master.is_none() || node.may_announce(it.id))

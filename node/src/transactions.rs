@@ -27,11 +27,9 @@ impl RecoveryQueue {
 
 /// Runs until the process ends.
 pub(crate) async fn resolve(node: Arc<Node>) {
-    let (lock_resolver, world, stores) = (
-        &node.transactions.lock_resolver,
-        &*node.world,
-        &*node.stores,
-    );
+    let lock_resolver = &node.transactions.lock_resolver;
+    let world = &*node.world;
+    let stores = &*node.stores;
     loop {
         let due = lock_resolver.next_timer().map(Duration::from_millis);
         let wait = due.map_or(IDLE, |due| due.saturating_sub(world.uptime()));

@@ -190,10 +190,8 @@ async fn create(
 ) -> Result<Report, Error> {
     let (remote, began) = (Rc::new(connect(cluster)?), Instant::now());
     let description = tailer::describe(&*remote).await?;
-    let (archive, display) = (
-        Rc::new(open(common, to, true)?),
-        Display::new("backing up", common.json),
-    );
+    let archive = Rc::new(open(common, to, true)?);
+    let display = Display::new("backing up", common.json);
     let tailer = back_up(remote.clone(), archive.clone(), &|done, total| {
         display.set(done, total)
     })
@@ -219,10 +217,8 @@ async fn create(
         ));
     }
     let size: u64 = archive.list(newest.full_backup - 1).await?.values().sum();
-    let (cluster, took_ms) = (
-        format!("{:016x}", description.cluster),
-        began.elapsed().as_millis() as u64,
-    );
+    let cluster = format!("{:016x}", description.cluster);
+    let took_ms = began.elapsed().as_millis() as u64;
     Ok((
         format!(
             "backed up cluster {cluster} to {to}: {} in {}\nrestore point {time}",
@@ -248,10 +244,8 @@ fn contents_report(from: &Location, contents: &Contents) -> Report {
             _ => spans.push((window.first_ms, window.last_ms)),
         }
     }
-    let (cluster, size) = (
-        format!("{:016x}", contents.cluster),
-        contents.listing.values().sum(),
-    );
+    let cluster = format!("{:016x}", contents.cluster);
+    let size = contents.listing.values().sum();
     let objects = contents.listing.len();
     let row = |(first, last): &(u64, u64)| {
         let points = if first == last {
@@ -312,10 +306,8 @@ async fn verify(
     from: &Location,
     scratch: Option<&Path>,
 ) -> Result<Report, Error> {
-    let (archive, display) = (
-        open(common, from, false)?,
-        Display::new("reading", common.json),
-    );
+    let archive = open(common, from, false)?;
+    let display = Display::new("reading", common.json);
     let contents = verify::verify(&archive, &|done, total| display.set(done, total)).await?;
     drop(display);
     let (mut text, mut json) = contents_report(from, &contents);
@@ -399,10 +391,8 @@ async fn restore_part(args: &RestoreArgs, part: Part) -> Result<Report, Error> {
             json!({ "aborted": true }),
         ));
     };
-    let (archive, display) = (
-        open(&args.common, from, false)?,
-        Display::new("restoring", args.common.json),
-    );
+    let archive = open(&args.common, from, false)?;
+    let display = Display::new("restoring", args.common.json);
     if let Some(at_ms) = args.at {
         await_point(&archive, at_ms, &display).await;
     }

@@ -79,11 +79,9 @@ impl Display {
         }
         if self.bar.is_hidden() && self.shown.get().elapsed() >= LINE_EVERY {
             self.shown.set(Instant::now());
-            let (doing, rate, left_ms) = (
-                self.doing,
-                self.bar.per_sec() as u64,
-                self.bar.eta().as_millis() as u64,
-            );
+            let doing = self.doing;
+            let rate = self.bar.per_sec() as u64;
+            let left_ms = self.bar.eta().as_millis() as u64;
             let (unit, shown): (_, fn(u64) -> String) = match self.unit {
                 Unit::Bytes => ("bytes", bytes),
                 Unit::Keys => ("keys", |count| count.to_string()),
@@ -107,14 +105,12 @@ impl Drop for Display {
 
 impl Observer for Display {
     fn chosen(&self, time_ms: u64, resumes: bool) {
-        let (time, how) = (
-            time_text(time_ms),
-            if resumes {
-                "going on with"
-            } else {
-                "restoring"
-            },
-        );
+        let time = time_text(time_ms);
+        let how = if resumes {
+            "going on with"
+        } else {
+            "restoring"
+        };
         self.say(
             &format!("{how} the point of {time}"),
             &json!({ "point": time, "resumes": resumes }),

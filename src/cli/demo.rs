@@ -74,10 +74,8 @@ pub fn demo(args: &DemoArgs) -> ExitCode {
 }
 
 async fn run(args: &DemoArgs) -> anyhow::Result<()> {
-    let (mut int, mut term) = (
-        signal(SignalKind::interrupt())?,
-        signal(SignalKind::terminate())?,
-    );
+    let mut int = signal(SignalKind::interrupt())?;
+    let mut term = signal(SignalKind::terminate())?;
     let temporary = args.data_dir.is_none();
     let dir = match &args.data_dir {
         Some(dir) => dir.clone(),

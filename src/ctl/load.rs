@@ -12,10 +12,8 @@ pub fn hot_keys(keys: &HotKeys, largest: bool) -> String {
             .key
             .clone()
             .unwrap_or_else(|| if keys.has_names { "-" } else { "(hidden)" }.into());
-        let (range, size) = (
-            it.range.map_or("?".into(), |it| it.to_string()),
-            it.size_bytes.map_or("-".into(), bytes),
-        );
+        let range = it.range.map_or("?".into(), |it| it.to_string());
+        let size = it.size_bytes.map_or("-".into(), bytes);
         [
             key,
             it.place.clone(),

@@ -50,15 +50,13 @@ where
             |json| ("timeline.json".into(), json),
         ),
     ];
-    let (reports, mut missing) = (
-        join_all(
-            stores
-                .iter()
-                .map(|it| ask(CtlCommand::NodeReport { store: it.id })),
-        )
-        .await,
-        Vec::new(),
-    );
+    let reports = join_all(
+        stores
+            .iter()
+            .map(|it| ask(CtlCommand::NodeReport { store: it.id })),
+    )
+    .await;
+    let mut missing = Vec::new();
     for (store, report) in stores.iter().zip(reports) {
         let folder = format!(
             "{}-{}",

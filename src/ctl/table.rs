@@ -218,12 +218,10 @@ fn backups(status: &Status, names: &Names) -> String {
         if let Some(import) = &restore.import {
             let (into, source, heard) =
                 (&restore.into, &restore.what, duration(restore.heard_ms_ago));
-            let (phase, keys, lag, lag_bytes) = (
-                &import.phase,
-                import.keys,
-                duration(import.lag_ms),
-                bytes(import.lag_bytes),
-            );
+            let phase = &import.phase;
+            let keys = import.keys;
+            let lag = duration(import.lag_ms);
+            let lag_bytes = bytes(import.lag_bytes);
             text += &format!(
                 "{into} is closed for an import from {source}: {phase}, {keys} keys or items, {lag} and {lag_bytes} behind; its process was \
                  heard {heard} ago\n"

@@ -165,10 +165,8 @@ pub async fn prepare(
     .context("the thread of the sequencer")?;
     let (pulse, syncers) = helpers_of_worker(options, &mailbox)?;
     let rate_limiter = |most| RateLimiter::new(RATE_MIN..=most, mailbox.clone());
-    let (compactions, snapshots) = (
-        rate_limiter(RATE_MAX),
-        rate_limiter(options.snapshot_bytes_per_second),
-    );
+    let compactions = rate_limiter(RATE_MAX);
+    let snapshots = rate_limiter(options.snapshot_bytes_per_second);
     node.engine
         .throttle_compactions(Box::new(move |bytes, least| compactions.wait(bytes, least)));
     spawn_all(node.membership_tasks(options.contacts.clone()), background);

@@ -59,10 +59,8 @@ fn block_on(options: NodeOptions) -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let (mut term, mut int) = (
-            signal(SignalKind::terminate())?,
-            signal(SignalKind::interrupt())?,
-        );
+        let mut term = signal(SignalKind::terminate())?;
+        let mut int = signal(SignalKind::interrupt())?;
         let (mut hangup, files) = (signal(SignalKind::hangup())?, LogFiles::find());
         tokio::spawn(async move {
             while hangup.recv().await.is_some() {

@@ -299,10 +299,8 @@ async fn end(node: &Arc<Running>, worker: JoinHandle<Worker>) -> anyhow::Result<
 }
 
 fn announce(node: &Running, access: &Access, kv: Option<&str>) {
-    let (scheme, tls) = (
-        access.scheme(),
-        access.tls.as_ref().map_or("", |_| " (TLS)"),
-    );
+    let scheme = access.scheme();
+    let tls = access.tls.as_ref().map_or("", |_| " (TLS)");
     let Addresses {
         grpc,
         redis,

@@ -89,10 +89,8 @@ impl<'a> Logs<'a> {
 
     /// Keeps a cursor, unless it has arrived or never will.
     fn go_on(&mut self, range: u64, cursor: Cursor<'a>) {
-        let (goal, bounds) = (
-            cursor.goal.applied.unwrap_or_default(),
-            descriptor(cursor.goal),
-        );
+        let goal = cursor.goal.applied.unwrap_or_default();
+        let bounds = descriptor(cursor.goal);
         if cursor.at.index < goal.index && !cursor.holders.is_empty() {
             self.cursors.insert(range, cursor);
         } else if cursor.at != goal || cursor.end != bounds.end {

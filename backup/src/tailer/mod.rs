@@ -172,10 +172,8 @@ fn failure(answer: Result<answer::Kind, String>) -> String {
 /// Describes a cluster. Fails unless both the cluster and this program understand backups of its version.
 pub async fn describe(source: &dyn Source) -> Result<Description, Error> {
     let description = source.describe().await.map_err(Error::Cluster)?;
-    let (version, least) = (
-        ClusterVersion(description.cluster_version),
-        ClusterVersion::BACKUPS,
-    );
+    let version = ClusterVersion(description.cluster_version);
+    let least = ClusterVersion::BACKUPS;
     if version < least {
         return Err(Error::Cluster(format!(
             "the cluster has version {version}, and backups need version {least}: upgrade all nodes first"

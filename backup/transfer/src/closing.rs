@@ -38,10 +38,8 @@ pub(crate) fn time_ms(cluster: Cluster<'_>) -> Result<u64> {
     let description = cluster
         .process
         .wait(tailer::describe(cluster.site.destination))?;
-    let (version, least) = (
-        ClusterVersion(description.cluster_version),
-        ClusterVersion::IMPORTS,
-    );
+    let version = ClusterVersion(description.cluster_version);
+    let least = ClusterVersion::IMPORTS;
     if version < least {
         return Err(Error::Unavailable(format!(
             "the cluster has version {version}, and imports need version {least}: upgrade all nodes first"

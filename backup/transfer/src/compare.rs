@@ -186,20 +186,16 @@ impl Pair {
 
 /// All values of both sides, in order.
 pub fn pairs(engine: &dyn StateEngine) -> impl Iterator<Item = Pair> + '_ {
-    let (mut source, mut ours) = (
-        all(engine, Side::Source).peekable(),
-        all(engine, Side::Destination).peekable(),
-    );
+    let mut source = all(engine, Side::Source).peekable();
+    let mut ours = all(engine, Side::Destination).peekable();
     std::iter::from_fn(move || {
         let order = match (source.peek(), ours.peek()) {
             (Some(one), Some(other)) => one.0.cmp(&other.0),
             (Some(_), None) => Ordering::Less,
             (None, _) => Ordering::Greater,
         };
-        let (source, ours) = (
-            source.next_if(|_| order.is_le()),
-            ours.next_if(|_| order.is_ge()),
-        );
+        let source = source.next_if(|_| order.is_le());
+        let ours = ours.next_if(|_| order.is_ge());
         let id = source.as_ref().or(ours.as_ref())?.0.clone();
         Some(Pair {
             id,

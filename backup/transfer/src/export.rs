@@ -199,10 +199,8 @@ impl<'a> Export<'a> {
         let table = table::source(&self.point, name, |it| it.name == name)?;
         let folder = manifest_folder(&output.prefix, &output.id);
         let put = |name: &str, bytes: Vec<u8>| {
-            let (path, key) = (
-                bucket.path(&format!("{folder}/{name}"))?,
-                format!("{folder}/{name}"),
-            );
+            let path = bucket.path(&format!("{folder}/{name}"))?;
+            let key = format!("{folder}/{name}");
             let stored = self
                 .process
                 .runtime
@@ -220,16 +218,12 @@ impl<'a> Export<'a> {
         put("_started", Vec::new())?;
         self.replay(&Mapping::Tables(vec![(table.id, table.id)]))?;
 
-        let (mut files, mut list, mut next) = (
-            TableFiles::default(),
-            Vec::new(),
-            Some(table_start(table.id)),
-        );
+        let mut files = TableFiles::default();
+        let mut list = Vec::new();
+        let mut next = Some(table_start(table.id));
         while let Some(start) = next.take() {
-            let (mut gzip, before) = (
-                GzEncoder::new(Vec::new(), flate2::Compression::fast()),
-                files.items,
-            );
+            let mut gzip = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            let before = files.items;
             let mut written = Ok(());
             self.scratch
                 .engine
@@ -248,10 +242,8 @@ impl<'a> Export<'a> {
                 });
             written.and(self.process.stop.check())?;
             let bytes = gzip.finish()?;
-            let (sum, key) = (
-                Md5::digest(&bytes),
-                put(&format!("data/{:08}.json.gz", list.len()), bytes)?,
-            );
+            let sum = Md5::digest(&bytes);
+            let key = put(&format!("data/{:08}.json.gz", list.len()), bytes)?;
             let items = files.items - before;
             list.push(json!({ "itemCount": items, "md5Checksum": BASE64_STANDARD.encode(sum), "etag": hex(&sum), "dataFileS3Key": key }));
             self.process

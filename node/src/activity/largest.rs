@@ -96,10 +96,8 @@ fn read(node: &Node, unit: &mut Unit, start: &[u8], end: &[u8]) -> Option<Bytes>
             next = Some(Bytes::copy_from_slice(key));
             return ControlFlow::Break(());
         }
-        let (prefix, bytes) = (
-            keys::user_key_prefix(key),
-            (key.len() + record.len()) as u64,
-        );
+        let prefix = keys::user_key_prefix(key);
+        let bytes = (key.len() + record.len()) as u64;
         if prefix != Some(&unit.key[..]) {
             node.activity.largest.offer(unit);
             unit.exists = prefix.map_or(super::history::band_of(key).is_some(), |it| {

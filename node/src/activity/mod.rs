@@ -144,16 +144,14 @@ impl Activity {
         if start_ms <= recent.present.start_ms {
             return false;
         }
-        let (ended, answered) = (
-            std::mem::replace(
-                &mut recent.present,
-                Column {
-                    start_ms,
-                    ..Column::default()
-                },
-            ),
-            answered(),
+        let ended = std::mem::replace(
+            &mut recent.present,
+            Column {
+                start_ms,
+                ..Column::default()
+            },
         );
+        let answered = answered();
         let ended = Column {
             length_ms: COLUMN_MS,
             answered: answered.since(&recent.answered),

@@ -52,12 +52,10 @@ pub struct Period {
 
 /// The upper bound of the bucket that has the answer at `percent`. The last bucket has none, and gets that of the one before it.
 fn percentile_us(latencies: &[u64], percent: u64) -> Option<u64> {
-    let (rank, mut seen) = (
-        (latencies.iter().sum::<u64>() * percent)
-            .div_ceil(100)
-            .max(1),
-        0,
-    );
+    let rank = (latencies.iter().sum::<u64>() * percent)
+        .div_ceil(100)
+        .max(1);
+    let mut seen = 0;
     let bucket = latencies.iter().position(|count| {
         seen += count;
         seen >= rank
@@ -143,11 +141,9 @@ async fn take_over(node: &Node) -> bool {
 /// Adds the new columns of all stores to the history.
 async fn fetch(node: Arc<Node>) {
     node.world.sleep(ENDED_AFTER).await;
-    let (cluster, history, me) = (
-        Cluster::of(&node),
-        &node.activity.history,
-        node.identity.store_id(),
-    );
+    let cluster = Cluster::of(&node);
+    let history = &node.activity.history;
+    let me = node.identity.store_id();
     let others = connected(&node);
     let added_ms = history.lock().added_ms.clone();
     let after_ms = |store: u64| added_ms.get(&store).copied().unwrap_or(0);

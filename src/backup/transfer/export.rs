@@ -108,10 +108,8 @@ fn archive(args: &ExportArgs, scratch: Scratch<'_>, process: &Process<'_>) -> Re
             .as_bytes(),
     )
     .map_err(Error::Refused)?;
-    let (archive, remote) = (
-        Rc::new(Archive::new(Rc::new(target), keys)),
-        Rc::new(connect(&args.cluster)?),
-    );
+    let archive = Rc::new(Archive::new(Rc::new(target), keys));
+    let remote = Rc::new(connect(&args.cluster)?);
     let progress = |done, total| {
         process
             .observer
@@ -177,10 +175,8 @@ fn output(args: &ExportArgs) -> Result<Output> {
         Some(Location::S3 { bucket, prefix, .. }) => (bucket.clone(), prefix.to_string()),
         _ => Default::default(),
     };
-    let (started_ms, region) = (
-        clock::wall_ms(),
-        std::env::var("AWS_REGION").unwrap_or("us-east-1".into()),
-    );
+    let started_ms = clock::wall_ms();
+    let region = std::env::var("AWS_REGION").unwrap_or("us-east-1".into());
     Ok(Output {
         bucket,
         prefix,

@@ -63,10 +63,8 @@ pub fn import(args: &ImportArgs) -> ExitCode {
 }
 
 fn plan(args: &ImportArgs) -> std::result::Result<Plan<'_>, String> {
-    let (has_redis_flags, has_dynamo_flags) = (
-        args.redis != RedisArgs::default(),
-        args.dynamo != DynamoArgs::default(),
-    );
+    let has_redis_flags = args.redis != RedisArgs::default();
+    let has_dynamo_flags = args.dynamo != DynamoArgs::default();
     let typed = match (&args.source, &args.command) {
         (Some(source), None) => source,
         (None, Some(command))

@@ -75,10 +75,8 @@ impl From<Report> for Outcome {
 
 /// The first signal stops the work, which then cleans up. The second one ends the process.
 fn heed_signals(stop: Stop) -> std::io::Result<()> {
-    let (mut interrupt, mut terminate) = (
-        signal(SignalKind::interrupt())?,
-        signal(SignalKind::terminate())?,
-    );
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     tokio::spawn(async move {
         for _ in 0..2 {
             tokio::select! {

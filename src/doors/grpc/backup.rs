@@ -78,10 +78,8 @@ impl Backup for BackupService {
 
     async fn change(&self, request: Request<Order>) -> Result<Response<Outcome>, Status> {
         let (caller, order) = (caller(&request)?, request.into_inner());
-        let (node, order) = (
-            self.node(order.cluster, 0)?,
-            order.kind.ok_or_else(unknown)?,
-        );
+        let node = self.node(order.cluster, 0)?;
+        let order = order.kind.ok_or_else(unknown)?;
         let change = audited(&order).map(|object| caller.begin("restore", object));
         let outcome = Cluster::of(node).answer_restore(order).await;
         if let Some(change) = change {

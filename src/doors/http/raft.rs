@@ -20,10 +20,8 @@ pub async fn state(node: &Running, snapshot: &Snapshot, group: u64) -> Result<An
             "group={group}: there is no such group; /pd/api/v1/ranges lists them"
         ))
     })?;
-    let (me, leader) = (
-        node.identity.store_id(),
-        route.leader.map(|hint| hint.store),
-    );
+    let me = node.identity.store_id();
+    let leader = route.leader.map(|hint| hint.store);
     let replicas = route.range.replicas.iter().map(|r| r.store);
     // Ask this store first, then the leader's, then the others.
     let mut stores: Vec<StoreId> = leader.into_iter().chain(replicas).collect();

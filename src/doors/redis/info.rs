@@ -62,10 +62,8 @@ impl Node for NodeInfo {
     }
 
     fn ask_for_restore_point(&self) -> bool {
-        let (node, has_backup) = (
-            self.node.clone(),
-            self.node.backups.status().continuous.is_some(),
-        );
+        let node = self.node.clone();
+        let has_backup = self.node.backups.status().continuous.is_some();
         if has_backup {
             self.runtime.spawn(async move {
                 if let Err(error) = backups::restore_point(&node).await {

@@ -67,10 +67,8 @@ pub fn import(
         closed => closed?,
     };
     if !loader.record.is_loaded {
-        let (scope, layout) = (
-            loader.record.scope.clone().unwrap_or_default(),
-            Layout::of(&table)?,
-        );
+        let scope = loader.record.scope.clone().unwrap_or_default();
+        let layout = Layout::of(&table)?;
         let loaded = destination::serve(cluster, (&scope, Some(&mut loader)), |destination| {
             destination.clear()?;
             let job = TableTransfer {

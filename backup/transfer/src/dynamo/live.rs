@@ -150,10 +150,8 @@ impl Copy<'_> {
     pub fn summarize_destination(&self) -> Result<()> {
         let (mut summaries, mut count) =
             (Summaries::new(self.scratch.engine, Side::Destination), 0);
-        let (mut next, end) = (
-            keys::table_start(self.layout.id),
-            keys::table_end(self.layout.id),
-        );
+        let mut next = keys::table_start(self.layout.id);
+        let end = keys::table_end(self.layout.id);
         while next < end {
             let (records, page_end) = self.destination.read(next)?;
             for (key, record) in records
@@ -213,17 +211,13 @@ impl Copy<'_> {
     /// Copies the table, and applies the stream with this ARN until a cut-over finds it quiet.
     pub fn follow(&self, arn: &str, compares: bool) -> Result<Imported> {
         let process = &self.destination.process.child();
-        let (tail, records) = (
-            Tail::begin(self.client, arn, process)?,
-            Reader::new(self.scratch.directory, process.stop.clone()),
-        );
-        let (spool, reached) = (
-            records.spool.clone(),
-            &Mutex::new(Reached {
-                as_of: Instant::now(),
-                written: Instant::now(),
-            }),
-        );
+        let tail = Tail::begin(self.client, arn, process)?;
+        let records = Reader::new(self.scratch.directory, process.stop.clone());
+        let spool = records.spool.clone();
+        let reached = &Mutex::new(Reached {
+            as_of: Instant::now(),
+            written: Instant::now(),
+        });
         self.destination.watch(vec![spool.clone()]);
         std::thread::scope(|threads| {
             let tail = threads.spawn(move || spool.end(tail.run(process, &spool, reached)));

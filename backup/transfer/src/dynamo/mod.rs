@@ -237,10 +237,8 @@ impl DynamoTransfer<'_> {
             Some(earlier) => earlier,
             None => process.wait(table::create(site, awaiting_import(&record, &source)))?,
         };
-        let (mut loader, layout) = (
-            closing::close_table(cluster, &table, &source)?,
-            Layout::of(&table)?,
-        );
+        let mut loader = closing::close_table(cluster, &table, &source)?;
+        let layout = Layout::of(&table)?;
         let mut imported = Imported::default();
         // Otherwise an earlier process has ended in the middle of the cut-over.
         if !loader.record.is_loaded {

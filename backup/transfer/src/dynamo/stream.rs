@@ -92,10 +92,8 @@ impl<'a> Tail<'a> {
                 ));
             }
             for shard in description["Shards"].as_array().into_iter().flatten() {
-                let (id, parent) = (
-                    shard["ShardId"].as_str().unwrap_or_default(),
-                    shard["ParentShardId"].as_str(),
-                );
+                let id = shard["ShardId"].as_str().unwrap_or_default();
+                let parent = shard["ParentShardId"].as_str();
                 let new = || Shard {
                     parent: parent.map(str::to_owned),
                     iterator: None,
@@ -148,10 +146,8 @@ impl<'a> Tail<'a> {
             };
             let waiting = self.shards.iter().filter(|(_, it)| !it.is_done);
             let (ready, later): (Vec<_>, Vec<_>) = waiting.partition(|(_, it)| is_ready(it));
-            let (ready, mut is_whole) = (
-                Vec::from_iter(ready.into_iter().map(|it| it.0.clone())),
-                later.is_empty(),
-            );
+            let ready = Vec::from_iter(ready.into_iter().map(|it| it.0.clone()));
+            let mut is_whole = later.is_empty();
             is_whole &= !ready.is_empty() && !self.awaits_child();
             let (stream, count) = (self.stream, ready.len());
             let queue = Mutex::new(self.shards.iter_mut().filter(|it| ready.contains(it.0)));
@@ -221,10 +217,8 @@ impl Stream<'_> {
                 }
                 answer => answer.map_err(lost)?,
             };
-            let (records, mut lines) = (
-                answer["Records"].as_array().map_or(&[][..], Vec::as_slice),
-                String::new(),
-            );
+            let records = answer["Records"].as_array().map_or(&[][..], Vec::as_slice);
+            let mut lines = String::new();
             for record in records {
                 lines += &format!("{record}\n");
                 shard.last = record["dynamodb"]["SequenceNumber"]

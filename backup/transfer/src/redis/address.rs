@@ -97,10 +97,8 @@ impl std::str::FromStr for Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (scheme, hosts) = (
-            if self.has_tls { "rediss" } else { "redis" },
-            self.hosts.join(","),
-        );
+        let scheme = if self.has_tls { "rediss" } else { "redis" };
+        let hosts = self.hosts.join(",");
         match &self.master_name {
             Some(name) => write!(f, "{scheme}+sentinel://{hosts}/{name}"),
             None => write!(f, "{scheme}://{hosts}"),

@@ -179,10 +179,8 @@ impl Connection {
     }
 
     pub fn flush(&mut self) -> Result<()> {
-        let (stream, queued) = (
-            &mut self.stream.get_mut().stream,
-            std::mem::take(&mut self.queued),
-        );
+        let stream = &mut self.stream.get_mut().stream;
+        let queued = std::mem::take(&mut self.queued);
         let written = stream.write_all(&queued).and_then(|()| stream.flush());
         written.map_err(|error| broken(&self.host, error))
     }

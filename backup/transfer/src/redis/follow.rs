@@ -279,10 +279,8 @@ impl<'a> Follower<'a> {
         let (server, topology) = (self.live.server, &self.live.topology);
         let stop = &self.destination.process.stop;
         let now = or_refuse!(topology.again(server, stop));
-        let (mut masters, to_halt) = (
-            or_refuse!(Masters::connect(server, &now, stop)),
-            or_refuse!(Masters::connect(server, &now, stop)),
-        );
+        let mut masters = or_refuse!(Masters::connect(server, &now, stop));
+        let to_halt = or_refuse!(Masters::connect(server, &now, stop));
         let give_up = Instant::now() + APPROACH_FOR;
         loop {
             let (began, offsets) = (Instant::now(), or_refuse!(self.offsets(&mut masters)));
@@ -304,10 +302,8 @@ impl<'a> Follower<'a> {
             counts_writes: false,
         };
         let halt = or_refuse!(Halt::begin(to_halt, request, terms));
-        let (deadline, offsets) = (
-            Instant::now() + LAST_CHANGES_MAX,
-            or_refuse!(self.offsets(&mut masters)),
-        );
+        let deadline = Instant::now() + LAST_CHANGES_MAX;
+        let offsets = or_refuse!(self.offsets(&mut masters));
         if !self.reach(&offsets, Some(deadline), false)? {
             return Ok(Err(format!("the last changes took more than {LAST_CHANGES_MAX:?}. The source takes writes again")));
         }

@@ -59,21 +59,17 @@ impl RedisTransfer<'_> {
     /// Tells the observer what differs between the source and the destination, which may be open. Changes nothing. A key that is written
     /// meanwhile may differ.
     pub fn compare(&self, cluster: Cluster<'_>) -> Result<Compared> {
-        let (options, histories) = (
-            Options {
-                follows: false,
-                ..*self.options
-            },
-            Mutex::default(),
-        );
-        let (run, engine, topology) = (
-            RedisTransfer {
-                options: &options,
-                ..*self
-            },
-            self.scratch.engine,
-            self.reach(cluster.process)?,
-        );
+        let options = Options {
+            follows: false,
+            ..*self.options
+        };
+        let histories = Mutex::default();
+        let run = RedisTransfer {
+            options: &options,
+            ..*self
+        };
+        let engine = self.scratch.engine;
+        let topology = self.reach(cluster.process)?;
         let expiry_ms = if topology.as_ref().is_some_and(Topology::is_before_7) {
             passes::RELATIVE_EXPIRY_MS
         } else {

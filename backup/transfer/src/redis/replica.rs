@@ -150,10 +150,8 @@ impl<'a> Replica<'a> {
 
     /// Removes all keys of some slots: those of one database, or of all.
     pub fn flush_slots(&mut self, slots: &Range<u16>, db: Option<u8>) -> Result<()> {
-        let (mut next, end) = (
-            Some(keys::slot_start(slots.start)),
-            keys::slot_start(slots.end),
-        );
+        let mut next = Some(keys::slot_start(slots.start));
+        let end = keys::slot_start(slots.end);
         while let Some(start) = next.take().filter(|start| *start < end) {
             let mut found = Vec::new();
             self.records.scan(&start, &end, &mut |key, _| {
@@ -178,10 +176,8 @@ impl<'a> Replica<'a> {
 
     /// Collects some garbage. The cluster does not while the destination is closed, which may be for weeks.
     pub fn sweep(&mut self) {
-        let (mut next, records) = (
-            std::mem::take(&mut self.swept),
-            self.unswept.clamp(STEP_RECORDS, 32 * STEP_RECORDS),
-        );
+        let mut next = std::mem::take(&mut self.swept);
+        let records = self.unswept.clamp(STEP_RECORDS, 32 * STEP_RECORDS);
         let step = |context: &Context<'_>, txn: &mut Txn<'_>| {
             next = import::sweep(context, &next, records as u32, txn);
             Ok(())
@@ -203,10 +199,8 @@ impl<'a> Replica<'a> {
 
     /// Begins to write the batch. When it returns, all earlier batches are durable.
     pub fn send(&mut self) -> Result<()> {
-        let (pending, mut batch) = (
-            std::mem::take(&mut self.records.pending),
-            WriteBatch::default(),
-        );
+        let pending = std::mem::take(&mut self.records.pending);
+        let mut batch = WriteBatch::default();
         self.pending_bytes = 0;
         let is_kept = |key: &Bytes| {
             self.keeps_all

@@ -214,10 +214,8 @@ impl RedisTransfer<'_> {
             Opened::Scan(Live {
                 server, topology, ..
             }) => {
-                let (only, mut scanner) = (
-                    self.options.database.map(|it| it.0),
-                    scan::Scanner::connect(server, topology, step.1)?,
-                );
+                let only = self.options.database.map(|it| it.0);
+                let mut scanner = scan::Scanner::connect(server, topology, step.1)?;
                 let mut take = |at: usize, entry| {
                     take(topology.is_cluster.then(|| &topology.shards[at]), at, entry)
                 };

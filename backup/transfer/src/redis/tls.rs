@@ -54,10 +54,8 @@ impl TlsFiles {
             reason = "ring has no post-quantum key exchange; docs/SECURITY.md says so"
         )]
         let provider = Arc::new(crypto::ring::default_provider());
-        let (algorithms, mut roots) = (
-            provider.signature_verification_algorithms,
-            RootCertStore::empty(),
-        );
+        let algorithms = provider.signature_verification_algorithms;
+        let mut roots = RootCertStore::empty();
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions();
         let builder = builder.expect("ring has these versions");

@@ -90,10 +90,8 @@ impl Topology {
                 "{host} is a replica that has lost its master, so its data may be old"
             )));
         }
-        let (is_cluster, is_valkey) = (
-            info.text("cluster_enabled") == "1",
-            info.text("server_name") == "valkey",
-        );
+        let is_cluster = info.text("cluster_enabled") == "1";
+        let is_valkey = info.text("server_name") == "valkey";
         Ok(Topology {
             shards: if is_cluster {
                 shards(server, connection, stop)?

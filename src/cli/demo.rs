@@ -158,7 +158,7 @@ fn choose_ports(args: &DemoArgs, dir: &Path) -> anyhow::Result<Vec<Ports>> {
             .with_context(|| format!("{} was not written by a demo", file.display()))?;
         if kept.len() != nodes {
             bail!(
-                "{} holds a demo of {} stores: ask for --nodes {0}, or for another --data-dir",
+                "{1} holds a demo of {0} stores: ask for --nodes {0}, or for another --data-dir",
                 kept.len(),
                 dir.display()
             );

@@ -63,7 +63,12 @@ impl LoadModel {
         if &span.start[..] < context.start || span.start >= span.end {
             return Err("the load begins outside this range".into());
         }
-        let closed = self.0.scope_of(load.owner).unwrap_or_default();
+        let closed = self.0.scope_of(load.owner);
+        // load-has-a-term: a leader that takes a load knows its owner, even if it finds nothing to remove.
+        if closed.is_none() && matches!(load.kind, Some(Kind::Put(_) | Kind::Clear(_))) {
+            return Err("this store does not know the owner of this load".into());
+        }
+        let closed = closed.unwrap_or_default();
         let (mut loaded, mut records) = (Loaded::default(), Vec::new());
         loaded.end = match load.kind.ok_or("a load of a newer version")? {
             Kind::Put(records) => {

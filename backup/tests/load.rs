@@ -142,7 +142,7 @@ fn only_the_present_owner_loads_and_only_inside_its_scope() {
         writes::put(&mut encoded, &record_key(db, b"key"), Some(&value));
         Kind::Put(encoded.into())
     };
-    assert!(!store.load(7, put(1)));
+    assert!(!store.load(7, put(1)) && !store.load(7, Kind::Clear(database(9))));
     store.hand_over(0, 7).unwrap();
     assert!(store.load(7, put(1)));
     assert!(!store.load(7, put(2)) && !store.load(7, Kind::Clear(database(0))));

@@ -315,11 +315,7 @@ pub fn describe(node: &Node) -> Description {
         time_ms: node.time_ms(),
         stores: stores.collect(),
         // closed-while-loading: a store confirms a closing only when a restart would not undo it.
-        restores: node
-            .metadata
-            .durable()
-            .map(|set| closed::restores(&set.records))
-            .unwrap_or_default(),
+        restores: closed::restores(&node.metadata.durable().records),
         led_bytes: led
             .map(|(start, end)| node.engine.approximate_size(&start, &end))
             .sum(),

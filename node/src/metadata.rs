@@ -50,7 +50,16 @@ pub struct Metadata {
 struct KnownMetadata {
     set: Arc<MetadataSet>,
     is_confirmed: bool,
-    is_on_disk: bool,
+    /// The copy in the file.
+    written: Option<Arc<MetadataSet>>,
+}
+
+impl KnownMetadata {
+    fn is_on_disk(&self) -> bool {
+        self.written
+            .as_ref()
+            .is_some_and(|it| it.revision == self.set.revision)
+    }
 }
 
 impl Metadata {
@@ -64,7 +73,8 @@ impl Metadata {
                 let why = "it holds no metadata".into();
                 return Err(DurableError::Damaged { path, why });
             };
-            (known.set, known.is_on_disk) = (Arc::new(set), true);
+            known.set = Arc::new(set);
+            known.written = Some(known.set.clone());
             known.is_confirmed = is_planted("revoked_user_returns");
         }
         Ok(Arc::new(Metadata {
@@ -79,10 +89,9 @@ impl Metadata {
         self.known().set
     }
 
-    /// The copy, if the next start of this store would have it too.
-    pub fn durable(&self) -> Option<Arc<MetadataSet>> {
-        let known = self.known.borrow();
-        known.is_on_disk.then(|| known.set.clone())
+    /// The copy that the next start of this store would have.
+    pub fn durable(&self) -> Arc<MetadataSet> {
+        self.known().written.unwrap_or_default()
     }
 
     /// The copy; `None` until it is confirmed.
@@ -191,7 +200,11 @@ impl Metadata {
             newest = std::cmp::max_by_key(newest, set, |set| set.revision);
         }
         self.adopt_in_background(node, newest, confirms).await;
-        holders.extend(self.known().is_on_disk.then_some(node.identity.store_id()));
+        holders.extend(
+            self.known()
+                .is_on_disk()
+                .then_some(node.identity.store_id()),
+        );
         // Placement nodes have no address for clients. They don't count: stores are to serve without them.
         let mut stores = node.book.all();
         stores.retain(|_, entry| !entry.redis.is_empty());
@@ -219,7 +232,7 @@ impl Metadata {
         let copy = MetadataCopy {
             set: (known.set.revision > revision).then(|| MetadataSet::clone(&known.set)),
             confirmed: known.is_confirmed,
-            on_disk: known.is_on_disk,
+            on_disk: known.is_on_disk(),
         };
         copy.encode_to_vec()
     }
@@ -239,7 +252,7 @@ impl Metadata {
         let is_newer = set.revision > known.set.revision;
         let is_news = is_newer || confirms && !known.is_confirmed;
         if is_newer {
-            (known.set, known.is_on_disk) = (Arc::new(set), false);
+            known.set = Arc::new(set);
         }
         known.is_confirmed |= confirms;
         if is_news {
@@ -249,9 +262,9 @@ impl Metadata {
             self.known.send_replace(known.clone());
         }
         // The empty copy of a new store is not kept: it must not count towards a majority.
-        if !known.is_on_disk && (is_newer || known.is_confirmed) {
+        if !known.is_on_disk() && (is_newer || known.is_confirmed) {
             match durable::write(&*self.files, KIND, FORMAT, &hex(&known.set.encode_to_vec())) {
-                Ok(()) => self.known.send_modify(|known| known.is_on_disk = true),
+                Ok(()) => self.known.send_modify(|it| it.written = Some(known.set)),
                 Err(error) if is_news => tracing::error!(%error, "the metadata can't be kept"),
                 Err(error) => tracing::debug!(%error, "the metadata still can't be kept"),
             }
@@ -273,7 +286,7 @@ mod tests {
         };
         let metadata = Metadata::open(files.clone()).unwrap();
         metadata.adopt(MetadataSet::default(), false);
-        assert!(!metadata.known().is_on_disk);
+        assert!(!metadata.known().is_on_disk());
         let seen = Arc::new(Mutex::new(Vec::new()));
         let told = seen.clone();
         metadata.watch(Box::new(move |set, _| told.lock().push(set.revision)));

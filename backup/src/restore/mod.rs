@@ -215,6 +215,8 @@ pub async fn restore(
         Part::Database { .. } => {
             let counted = site.count(&mapping.scope(), true).await?;
             restored.keys = Some((counted.keys, counted.expired));
+            // Fails if the restore was aborted meanwhile, which `open` would take for its own earlier try.
+            loader.note().await?;
         }
     }
     loader.open().await?;
@@ -367,21 +369,25 @@ pub async fn abort(site: Site<'_>, database: Option<u8>) -> Result<(), Error> {
         to,
     });
     let name = part.name();
-    let record = site.record(&name).await?;
-    let record =
-        record.ok_or_else(|| Error::Refused(format!("no restore of the {name} is under way")))?;
-    if record.is_loaded {
-        return Err(Error::Refused(
-            "the restore is nearly done: run its command again".into(),
-        ));
-    }
-    // Whoever takes it up again must begin anew.
-    let record = Restore {
-        loaded: None,
-        catalog_checksum: Default::default(),
-        ..record
+    let take_over = || async {
+        let record = site.record(&name).await?;
+        let record = record
+            .ok_or_else(|| Error::Refused(format!("no restore of the {name} is under way")))?;
+        if record.is_loaded {
+            return Err(Error::Refused(
+                "the restore is nearly done: run its command again".into(),
+            ));
+        }
+        // Whoever takes it up again must begin anew.
+        let record = Restore {
+            loaded: None,
+            catalog_checksum: Default::default(),
+            ..record
+        };
+        Loader::take_over(site, &name, record).await
     };
-    let mut loader = Loader::take_over(site, &name, record).await?;
+    // The first try may only stop a restore that runs (record-never-goes-back).
+    let mut loader = site.persist(take_over).await?;
     // Otherwise what is there belongs to clients.
     if loader.record.is_checked {
         loader

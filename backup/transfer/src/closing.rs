@@ -267,27 +267,25 @@ pub fn abort(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<String>> {
         std::thread::sleep(Duration::from_millis(crate::cutover::HOLDS_MS));
     }
     let now_ms = time_ms(cluster)?;
-    let discard = |(name, mut record): (String, Restore)| {
-        let source = record.what.clone();
-        if is_asked(&record, now_ms) {
-            return Err(Error::Refused(format!(
-                "the cut-over from {source} is under way"
-            )));
-        }
-        record
-            .import
-            .get_or_insert_default()
-            .set_phase(Phase::Copying);
-        let loader = cluster
-            .process
-            .wait(Loader::take_over(cluster.site, &name, record))?;
+    let discard = |(name, found): (String, Restore)| {
+        let (site, source) = (cluster.site, found.what);
+        let refused = rangekv_backup::Error::Refused;
+        let take_over = || async {
+            let record = site.record(&name).await?.filter(|it| it.what == source);
+            let mut record =
+                record.ok_or_else(|| refused(format!("the import from {source} has ended")))?;
+            if is_asked(&record, now_ms) {
+                return Err(refused(format!("the cut-over from {source} is under way")));
+            }
+            record
+                .import
+                .get_or_insert_default()
+                .set_phase(Phase::Copying);
+            Loader::take_over(site, &name, record).await
+        };
+        // The first try may only stop an import that runs (record-never-goes-back).
+        let loader = cluster.process.wait(site.persist(take_over))?;
         discard(cluster, loader).map(|()| source)
     };
     find(cluster, chosen)?.into_iter().map(discard).collect()
-}
-
-/// Whether a request to cut over holds at this time.
-fn is_asked(record: &Restore, now_ms: u64) -> bool {
-    let request = record.cutover.as_ref();
-    request.is_some_and(|it| it.until_ms > now_ms)
 }

@@ -31,6 +31,7 @@ const WATCH_TIME: Duration = Duration::from_secs(1);
 const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 
 /// See the module's documentation.
+#[derive(Clone)]
 pub enum External {
     /// Copies a table from the cluster's archive to an archive of its own.
     Backup(TableBackup),
@@ -68,6 +69,7 @@ pub struct Executions {
 
 #[derive(Clone)]
 struct Execution {
+    job: External,
     /// The uptime at which it is stopped, unless an owner asks about it.
     expires: Duration,
     result: Shared<RemoteHandle<Result<(), String>>>,
@@ -89,7 +91,12 @@ pub enum ExecutionState {
 impl Executions {
     pub(super) fn expire(&self, now: Duration) {
         self.all.lock().retain(|job, execution| {
-            if now < execution.expires {
+            // A store whose mount hangs loses the continuous backup, and with it these jobs.
+            let can_run = self
+                .executor
+                .get()
+                .is_some_and(|it| it.can_run(&execution.job));
+            if now < execution.expires && can_run {
                 return true;
             }
             if let Some(Err(error)) = execution.result.clone().now_or_never() {
@@ -119,7 +126,8 @@ pub(super) async fn supervise(node: &Arc<Node>, id: &str) -> Result<(), String> 
     }
 }
 
-/// The store that executes the job already, or else the least busy one that can.
+/// The store that executes the job already, or else the least busy one that can. After a failure it is the next one, since the
+/// fault may be the store's own.
 async fn choose(node: &Arc<Node>, id: &str) -> Option<StoreId> {
     let (mut answers, mut offers) = (ask_all(node, id, JobOrder::Offer), Vec::new());
     loop {
@@ -130,9 +138,12 @@ async fn choose(node: &Arc<Node>, id: &str) -> Option<StoreId> {
             }
             Some((store, ExecutionState::Offered(others))) => offers.push((others, store)),
             Some((_, ExecutionState::Absent)) => {}
-            None => return offers.into_iter().min().map(|(_, store)| store),
+            None => break,
         }
     }
+    let failures = node.jobs.owned.lock().get(id).map_or(0, |it| it.failures);
+    offers.sort();
+    Some(offers.get(failures as usize % offers.len().max(1))?.1)
 }
 
 /// The answers of all stores, as they arrive. A store that fails to answer counts as absent.
@@ -217,6 +228,7 @@ async fn offer_or_start(
     }
     let progress = ProgressCell::default();
     all.entry(id.to_owned()).or_insert_with(|| Execution {
+        job: job.clone(),
         expires: node.world.uptime() + LEASE,
         result: super::spawn(node, executor.clone().run(job, progress.clone())).shared(),
         progress,

@@ -50,6 +50,7 @@ pub struct Jobs {
 /// What the owner remembers of a job.
 #[derive(Default)]
 struct Owned {
+    is_external: bool,
     /// No attempt begins before this uptime.
     due: Duration,
     /// Yields the pause before the next attempt. Dropping it stops the attempt.
@@ -121,16 +122,26 @@ impl Jobs {
             owned.due = owned
                 .due
                 .max(now + *result.as_ref().unwrap_or(&RETRY_AFTER));
-            owned.failures = if result.is_ok() {
-                0
-            } else {
-                owned.failures + 1
-            };
-            owned.error = result.err();
-            if let Some(error) = &owned.error {
-                tracing::warn!(job = id, error, "a job has failed, and is tried again");
+            match result {
+                Err(error) => {
+                    tracing::warn!(job = id, error, "a job has failed, and is tried again");
+                    (owned.failures, owned.error) = (owned.failures + 1, Some(error));
+                }
+                // An external job that has succeeded is gone. If it stays, the attempt has only waited.
+                Ok(_) if owned.is_external => {}
+                Ok(_) => (owned.failures, owned.error) = (0, None),
             }
         }
+    }
+
+    /// Why a backup, a restore, an import or an export of a table fails, if this store owns one that does.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        let all = self.owned.lock();
+        let mut failing = all
+            .iter()
+            .filter(|(_, it)| it.is_external && it.failures > 1);
+        failing
+            .find_map(|(id, it)| Some(format!("the job {id} has failed: {}", it.error.as_ref()?)))
     }
 
     /// Starts the jobs of `found` that are due, and stops all that are not in `found`.
@@ -148,6 +159,7 @@ impl Jobs {
                 .entry(job.id.clone())
                 .or_insert(earlier.unwrap_or(Owned {
                     due: now + delay,
+                    is_external: matches!(job.work, Work::External(_)),
                     ..Owned::default()
                 }));
             let due = owned.due + (backoff * owned.failures).min(RETRY_AFTER_MAX);

@@ -246,7 +246,8 @@ pub fn backup_info(node: &Node) -> Option<BackupInfo> {
         age_ms,
         trouble: continuous
             .map(|it| it.trouble.clone())
-            .filter(|why| !why.is_empty()),
+            .filter(|why| !why.is_empty())
+            .or_else(|| node.jobs.trouble()),
     })
 }
 

@@ -24,7 +24,6 @@ use rangekv_proto::internal::placement_command::{Kind, ReadMetadata, WriteMetada
 use rangekv_proto::internal::{MetadataCopy, MetadataSet, PlacementReply};
 use rangekv_proto::{PeerCall, RequestError, Response};
 use rangekv_router::retry::DoorError;
-use rangekv_router::stores::Stores;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

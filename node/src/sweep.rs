@@ -15,7 +15,6 @@ use rangekv_model::eval::UNITS;
 use rangekv_model_redis::events::Classes;
 use rangekv_model_redis::internal::sweep::{command, Page};
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RangeId};
-use rangekv_router::stores::Stores;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 
 use crate::world::Files;
 use serde::{de::DeserializeOwned, Serialize};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// Why a small file can't be read or written.

@@ -13,7 +13,6 @@ use super::membership::Membership;
 use crate::identity::Member;
 use crate::rpc::Peer;
 use crate::world::World;
-use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -26,8 +26,6 @@ use rangekv_proto::internal::{
 use rangekv_proto::{
     ClusterVersion, Epoch, Mark, PeerCall, RangeDescriptor, RangeId, ReplicaId, Route, StoreId,
 };
-use rangekv_router::stores::Stores;
-use rangekv_store::engine::StateEngine;
 use rangekv_store::event::Event;
 use rangekv_store::measure::meter::Meter;
 use rangekv_store::measure::size::approximate_keys;

@@ -11,7 +11,6 @@ use crate::Node;
 use bytes::Bytes;
 use catalog::Catalog;
 use count::Counts;
-use rand::Rng;
 use rangekv_model_dynamo::command::{Ended, Reply};
 use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::Kind;

@@ -41,7 +41,7 @@ struct Args {
     /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Print all events (with --seed).
+    /// Print all events, and the logs of the nodes (with --seed).
     #[arg(long)]
     trace: bool,
     /// Search for a smaller run that still fails (with --seed).
@@ -137,6 +137,13 @@ fn main() -> ExitCode {
     if let Err(why) = plant(args.bug.as_deref()) {
         eprintln!("{why}");
         return ExitCode::from(2);
+    }
+    if args.trace {
+        tracing_subscriber::fmt()
+            .without_time()
+            .with_ansi(false)
+            .with_env_filter("rangekv_node=debug")
+            .init();
     }
     if args.failover {
         return failovers(&args);

@@ -254,9 +254,7 @@ impl Cluster {
         }
         for change in std::mem::take(&mut self.changed) {
             let (term, committed, applied) = change.position;
-            if change.range == rangekv_proto::PLACEMENT_RANGE {
-                self.note_catalog(node, applied);
-            }
+
             self.note(4, node, change.range.0);
             self.note(5, node, term << 40 | committed << 20 | applied);
             if self.is_traced() {
@@ -267,6 +265,7 @@ impl Cluster {
                 ));
             }
         }
+        self.note_catalog(node);
         self.cut_after_election();
         for work in out.offloaded {
             let mut usual = 5 * MS;

@@ -316,6 +316,7 @@ async fn settle(door: &Door) {
                 .all(|it| it.backfill.is_none() && !it.deleting)
     };
     while !is_settled(door.record()) {
+        door.trace(format_args!("upkeep is left: {:?}", door.record()));
         door.rest(200 * MS).await;
     }
 }

@@ -10,7 +10,6 @@ use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
 use futures::channel::oneshot::{channel, Sender};
 use parking_lot::{Mutex, MutexGuard};
-use prost::Message;
 use rand::rngs::SmallRng;
 use rand::Rng;
 use rangekv_backup::restore::{everything, Site};

@@ -22,7 +22,6 @@ use futures::channel::oneshot::Sender;
 use futures::executor::LocalPool;
 use futures::join;
 use futures::task::LocalSpawnExt;
-use futures::FutureExt;
 use prost::Message;
 use rand::Rng;
 use rangekv_model::eval::{Evaluator, View};
@@ -32,7 +31,7 @@ use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::PlacementReply;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{RequestError, Response};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::rc::Rc;
 
@@ -42,8 +41,8 @@ const ANSWER_TIME_MAX: Time = 3 * SEC;
 /// The tasks of a run.
 pub(crate) struct Tasks {
     pub clients: Clients,
-    /// The applied index of range 1 at which the door has its tables.
-    catalog_index: u64,
+    /// The applied states of range 1 whose tables were read.
+    catalogs: BTreeSet<Bytes>,
     pool: LocalPool,
     door: Door,
     notes: Rc<Notes>,
@@ -71,16 +70,26 @@ async fn run(clients: Clients, door: Door, notes: Rc<Notes>) {
 }
 
 impl Cluster {
-    /// Takes the tables of a store that has applied more of range 1 than any before.
-    pub(crate) fn note_catalog(&mut self, node: usize, applied: u64) {
-        if let Some(tasks) = self.tasks.as_mut().filter(|it| it.catalog_index < applied) {
-            let reply = crate::placement::read(
-                self.nodes[node].process().state(),
-                Kind::ReadTables(ReadTables {}),
-            );
-            tasks.door.world().tables =
-                PlacementReply::decode(reply).expect("its own reply").tables;
-            tasks.catalog_index = applied;
+    /// Takes the table's record from a store, if that has applied a newer one.
+    pub(crate) fn note_catalog(&mut self, node: usize) {
+        let Some(tasks) = self
+            .tasks
+            .as_mut()
+            .filter(|it| it.clients == Clients::Tables)
+        else {
+            return;
+        };
+        let state = self.nodes[node].process().state();
+        let applied = state.get(&rangekv_store::meta::applied_key(
+            rangekv_proto::PLACEMENT_RANGE,
+        ));
+        if applied.is_some_and(|it| tasks.catalogs.insert(it)) {
+            let reply = crate::placement::read(state, Kind::ReadTables(ReadTables {}));
+            let tables = PlacementReply::decode(reply).expect("its own reply").tables;
+            let revision = |tables: &[TableRecord]| tables.first().map(|it| it.revision);
+            if revision(&tables) > revision(&tasks.door.records()) {
+                tasks.door.world().tables = tables;
+            }
         }
     }
 
@@ -97,7 +106,7 @@ impl Cluster {
         pool.spawner().spawn_local(all).expect("the pool is there");
         self.tasks = Some(Tasks {
             clients,
-            catalog_index: 0,
+            catalogs: BTreeSet::new(),
             pool,
             door,
             notes,

@@ -21,7 +21,7 @@ use rangekv_model_search::door;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{EvaluatorId, RequestError, Response};
 use rangekv_router::dispatch::{Destination, RangeCommand};
-use rangekv_router::txn::work::{Ask, Work};
+use rangekv_router::txn::work::Ask;
 use rangekv_router_redis::reply;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

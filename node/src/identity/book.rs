@@ -12,6 +12,7 @@ use rangekv_proto::internal::StoreRecord;
 use rangekv_proto::StoreId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 
 const FORMAT: u32 = 1;
@@ -57,6 +58,8 @@ pub struct AddressBook {
     entries: RwLock<BTreeMap<u64, StoreEntry>>,
     /// How often this store's process has started, now included.
     starts: u32,
+    /// The last write of the file has failed.
+    is_behind: AtomicBool,
 }
 
 impl AddressBook {
@@ -67,6 +70,7 @@ impl AddressBook {
             files,
             entries: RwLock::new(entries),
             starts: 1,
+            is_behind: AtomicBool::new(false),
         })
     }
 
@@ -164,8 +168,8 @@ impl AddressBook {
             changed |= *entry != merged;
             *entry = merged;
         }
-        if changed {
-            durable::write(&*self.files, "stores", FORMAT, &*entries)?;
+        if changed || self.is_behind.load(Relaxed) {
+            self.write(&entries)?;
         }
         Ok(changed)
     }
@@ -174,9 +178,15 @@ impl AddressBook {
     pub fn remove(&self, store: StoreId) -> Result<(), DurableError> {
         let mut entries = self.entries.write();
         match entries.remove(&store.0) {
-            Some(_) => durable::write(&*self.files, "stores", FORMAT, &*entries),
+            Some(_) => self.write(&entries),
             None => Ok(()),
         }
+    }
+
+    fn write(&self, entries: &BTreeMap<u64, StoreEntry>) -> Result<(), DurableError> {
+        let written = durable::write(&*self.files, "stores", FORMAT, entries);
+        self.is_behind.store(written.is_err(), Relaxed);
+        written
     }
 }
 
@@ -206,6 +216,25 @@ mod tests {
         assert_eq!(book.grpc(StoreId(3)), None);
         book.remove(StoreId(2)).unwrap();
         assert!(AddressBook::open(files.clone()).unwrap().all().is_empty());
+    }
+
+    #[test]
+    fn a_failed_write_is_made_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = crate::identity::DataDir::open(dir.path()).unwrap().files;
+        let book = AddressBook::open(files.clone()).unwrap();
+        let news = [(
+            StoreId(2),
+            StoreEntry {
+                starts: 1,
+                ..StoreEntry::default()
+            },
+        )];
+        std::fs::create_dir(dir.path().join("STORES.tmp")).unwrap();
+        book.update(news.clone()).unwrap_err();
+        std::fs::remove_dir(dir.path().join("STORES.tmp")).unwrap();
+        book.update(news).unwrap();
+        assert_eq!(AddressBook::open(files).unwrap().all(), book.all());
     }
 
     #[test]

@@ -226,7 +226,9 @@ pub(crate) async fn offer_memberships(node: Arc<Node>) -> anyhow::Error {
 async fn register_members(node: Arc<Node>) -> Result<(), DurableError> {
     let files = &*node.membership.files;
     let path = durable::path(files, "bootstrap");
-    let Some(record) = durable::read::<Record>(files, "bootstrap", FORMAT)? else {
+    // A founder that ended before it took its own membership may have entered another member's cluster.
+    let record = durable::read::<Record>(files, "bootstrap", FORMAT)?;
+    let Some(record) = record.filter(|it| it.cluster == node.identity.cluster) else {
         return Ok(());
     };
     let Some(ranges) = record.ranges.iter().map(|r| decode_range(r)).collect() else {

@@ -4,6 +4,7 @@
 //! Only [`convert`] and [`frame`] convert domain types to and from their wire form. All hand-written formats share one
 //! encoding of numbers ([`varint`]). All crates reserve memory by one type ([`reservation`]).
 
+mod bugs;
 pub mod cluster_version;
 pub mod convert;
 pub mod frame;

@@ -3,49 +3,35 @@
 //!
 //! Without the feature `planted-bugs`, [`active`] is `false` at compile time.
 
-/// A bug that can be switched on in a build with the feature `planted-bugs`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, PartialOrd, Ord)]
-pub enum Bug {
-    /// A known route is never replaced by a newer one, and its leader is never forgotten.
-    RangeCacheNeverInvalidated,
-    /// `BLPOP` and `BZPOPMIN` are sent again if their answer is lost, as reads are.
-    PopsRepeated,
-    /// `XREADGROUP` is sent again if its answer is lost.
-    DeliveriesRepeated,
-    /// A script over several ranges that is tried again goes on where it was, though what it wrote is gone.
-    ScriptGoesOn,
-    /// A write is sent again if its answer is lost, and nobody is asked what became of it.
-    WritesRepeated,
-    /// A [`SingleCall`](crate::dispatch::SingleCall) takes a lost answer for a refusal, and so sends its write again.
-    SingleWriteRepeated,
-    /// Pipelined commands that a split has refused are sent to their new ranges all at once.
-    OrderLostInSplit,
-    /// A batch commits what its members have made of predicted replies.
-    GuessTrusted,
-    /// A member of a batch that one range has refused keeps its writes in the others.
-    RefusedMemberWrites,
-    /// A door that has lost its sequencer runs the transaction itself, without a fence.
-    ForwardedTwice,
-    /// A `debug_assert!` in `Session::pump` is false. Nothing else goes wrong.
-    FalseAssertion,
+rangekv_proto::declare_bugs! {
+    /// All bugs.
+    ALL {
+        /// A known route is never replaced by a newer one, and its leader is never forgotten.
+        RangeCacheNeverInvalidated = "range_cache_never_invalidated",
+        /// `BLPOP` and `BZPOPMIN` are sent again if their answer is lost, as reads are.
+        PopsRepeated = "pops_repeated",
+        /// `XREADGROUP` is sent again if its answer is lost.
+        DeliveriesRepeated = "deliveries_repeated",
+        /// A script over several ranges that is tried again goes on where it was, though what it wrote is gone.
+        ScriptGoesOn = "script_goes_on",
+        /// A write is sent again if its answer is lost, and nobody is asked what became of it.
+        WritesRepeated = "writes_repeated",
+        /// A [`SingleCall`](crate::dispatch::SingleCall) takes a lost answer for a refusal, and so sends its write again.
+        SingleWriteRepeated = "single_write_repeated",
+        /// Pipelined commands that a split has refused are sent to their new ranges all at once.
+        OrderLostInSplit = "order_lost_in_split",
+        /// A batch commits what its members have made of predicted replies.
+        GuessTrusted = "guess_trusted",
+        /// A member of a batch that one range has refused keeps its writes in the others.
+        RefusedMemberWrites = "refused_member_writes",
+        /// A door that has lost its sequencer runs the transaction itself, without a fence.
+        ForwardedTwice = "forwarded_twice",
+        /// A `debug_assert!` in `Session::pump` is false. Nothing else goes wrong.
+        FalseAssertion = "false_assertion",
+    }
 }
 
 impl Bug {
-    /// All bugs.
-    pub const ALL: [Bug; 11] = [
-        Bug::RangeCacheNeverInvalidated,
-        Bug::PopsRepeated,
-        Bug::DeliveriesRepeated,
-        Bug::ScriptGoesOn,
-        Bug::WritesRepeated,
-        Bug::SingleWriteRepeated,
-        Bug::OrderLostInSplit,
-        Bug::GuessTrusted,
-        Bug::RefusedMemberWrites,
-        Bug::ForwardedTwice,
-        Bug::FalseAssertion,
-    ];
-
     /// Those that only commands over queues and consumer groups can show.
     pub const OF_QUEUES: [Bug; 2] = [Bug::PopsRepeated, Bug::DeliveriesRepeated];
 
@@ -56,23 +42,6 @@ impl Bug {
         Bug::GuessTrusted,
         Bug::ForwardedTwice,
     ];
-
-    /// The bug's name in snake case.
-    pub fn name(self) -> &'static str {
-        match self {
-            Bug::RangeCacheNeverInvalidated => "range_cache_never_invalidated",
-            Bug::PopsRepeated => "pops_repeated",
-            Bug::DeliveriesRepeated => "deliveries_repeated",
-            Bug::ScriptGoesOn => "script_goes_on",
-            Bug::WritesRepeated => "writes_repeated",
-            Bug::SingleWriteRepeated => "single_write_repeated",
-            Bug::OrderLostInSplit => "order_lost_in_split",
-            Bug::GuessTrusted => "guess_trusted",
-            Bug::RefusedMemberWrites => "refused_member_writes",
-            Bug::ForwardedTwice => "forwarded_twice",
-            Bug::FalseAssertion => "false_assertion",
-        }
-    }
 }
 
 #[cfg(feature = "planted-bugs")]

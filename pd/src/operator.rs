@@ -8,6 +8,7 @@
 //! knows no operators: it finds what is unfinished, and orders it again.
 
 use bytes::Bytes;
+use rangekv_proto::hex::hex;
 use rangekv_proto::{Epoch, RangeId, Replica, StoreId};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,6 +34,14 @@ pub enum Goal {
     /// The range has absorbed its right neighbour. The neighbour had this epoch when that was
     /// decided.
     Merge(RangeId, Epoch),
+}
+
+impl Goal {
+    /// These stores hold the range as voters, and the range has no learners.
+    pub(crate) fn only_voters(voters: BTreeSet<StoreId>) -> Goal {
+        let learners = BTreeSet::new();
+        Goal::Place { voters, learners }
+    }
 }
 
 /// One step towards a goal, carried out by the leader of the range.
@@ -413,8 +422,4 @@ impl fmt::Display for Change {
 fn list(stores: &BTreeSet<StoreId>) -> String {
     let ids: Vec<String> = stores.iter().map(StoreId::to_string).collect();
     ids.join(" ")
-}
-
-fn hex(key: &[u8]) -> String {
-    key.iter().map(|b| format!("{b:02x}")).collect()
 }

@@ -35,7 +35,7 @@ pub mod balance_leaders;
 pub mod balance_replicas;
 pub mod spread_hot_leaders;
 
-use crate::operator::{Proposal, Scheduler};
+use crate::operator::{Goal, Proposal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{RangeId, ReplicaRole, StoreId};
 use std::collections::BTreeMap;
@@ -109,6 +109,15 @@ impl Verdict {
         let mut verdict = Verdict::default();
         verdict.because(scheduler, text);
         verdict
+    }
+
+    fn propose(&mut self, scheduler: Scheduler, range: RangeId, goal: Goal, reason: String) {
+        self.proposals.push(Proposal {
+            range,
+            goal,
+            scheduler,
+            reason,
+        });
     }
 
     fn because(&mut self, scheduler: Scheduler, text: impl Into<String>) {

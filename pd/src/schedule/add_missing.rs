@@ -7,7 +7,7 @@
 
 use super::members::{is_free, Chooser};
 use super::Verdict;
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{Goal, Scheduler};
 use crate::view::ClusterView;
 use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
@@ -69,15 +69,8 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             continue;
         }
         chosen.iter().for_each(|s| chooser.take(range, *s));
-        verdict.proposals.push(Proposal {
-            range: range.range.id,
-            goal: Goal::Place {
-                voters,
-                learners: BTreeSet::new(),
-            },
-            scheduler: ME,
-            reason: format!("{} voters of {target}", now.len()),
-        });
+        let reason = format!("{} voters of {target}", now.len());
+        verdict.propose(ME, range.range.id, Goal::only_voters(voters), reason);
     }
     match affected {
         0 => verdict.because(ME, "every range has its voters"),

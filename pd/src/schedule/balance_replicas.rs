@@ -19,7 +19,7 @@ use crate::operator::{Goal, Proposal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 const ME: Scheduler = Scheduler::BalanceReplicas;
 
@@ -77,10 +77,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         let voters = moved(&range.expected_voters(), from, to);
         let proposal = Proposal {
             range: range.range.id,
-            goal: Goal::Place {
-                voters,
-                learners: BTreeSet::new(),
-            },
+            goal: Goal::only_voters(voters),
             scheduler: ME,
             reason: format!("{} holds more than {}", view.name(from), view.name(to)),
         };

@@ -7,7 +7,7 @@
 
 use super::members::{is_free, Chooser};
 use super::Verdict;
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{Goal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
@@ -53,15 +53,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             format!("{names} is draining")
         };
         match chooser.replace(range, &on) {
-            Ok(voters) => verdict.proposals.push(Proposal {
-                range: range.range.id,
-                goal: Goal::Place {
-                    voters,
-                    learners: BTreeSet::new(),
-                },
-                scheduler: ME,
-                reason: why,
-            }),
+            Ok(voters) => verdict.propose(ME, range.range.id, Goal::only_voters(voters), why),
             Err(refusals) => {
                 let others = chooser.explain(&refusals);
                 let text = format!("{why}, and no store can take its place: {others}");

@@ -3,7 +3,7 @@
 //! It runs before the balancing schedulers and shares their limit of transfers. Range 1 moves too.
 
 use super::{tally, Obstacle, Verdict};
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{Goal, Scheduler};
 use crate::view::ClusterView;
 use rangekv_proto::StoreId;
 use std::collections::BTreeMap;
@@ -48,12 +48,7 @@ pub(super) fn move_off(
         match free.min_by_key(|s| (is_outside(s), leaders[s], *s)) {
             Some(to) => {
                 *leaders.get_mut(&to).expect("a target") += 1;
-                verdict.proposals.push(Proposal {
-                    range: range.range.id,
-                    goal: Goal::Lead(to),
-                    scheduler,
-                    reason: reason.clone(),
-                });
+                verdict.propose(scheduler, range.range.id, Goal::Lead(to), reason.clone());
             }
             // Report the obstacle that may go away soonest: a lagging voter rather than no voter.
             None => stuck.push(

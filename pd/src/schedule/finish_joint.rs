@@ -6,9 +6,8 @@
 
 use super::members::is_free;
 use super::Verdict;
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{Goal, Scheduler};
 use crate::view::ClusterView;
-use std::collections::BTreeSet;
 
 const ME: Scheduler = Scheduler::FinishJoint;
 
@@ -19,15 +18,9 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         if matches!(range.goal, Some(Goal::Place { .. })) || !is_free(range) {
             continue;
         }
-        verdict.proposals.push(Proposal {
-            range: range.range.id,
-            goal: Goal::Place {
-                voters: range.voters().map(|r| r.store).collect(),
-                learners: BTreeSet::new(),
-            },
-            scheduler: ME,
-            reason: "a membership change was left half done".into(),
-        });
+        let goal = Goal::only_voters(range.voters().map(|r| r.store).collect());
+        let reason = "a membership change was left half done".into();
+        verdict.propose(ME, range.range.id, goal, reason);
     }
     if verdict.proposals.is_empty() {
         verdict.because(ME, "no range was left in a joint configuration");

@@ -160,10 +160,7 @@ impl Round {
             let is_whole = voters.len() == view.target(range) && view.fits_as_well(range, &voters);
             if now != voters && is_whole && is_ready(view, range) && new.iter().all(is_taken) {
                 new.iter().for_each(|store| chooser.take(range, *store));
-                let goal = Goal::Place {
-                    voters: voters.clone(),
-                    learners: BTreeSet::new(),
-                };
+                let goal = Goal::only_voters(voters.clone());
                 proposals.push(proposal(group, range, goal));
             }
         }

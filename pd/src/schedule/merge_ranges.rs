@@ -69,10 +69,7 @@ pub fn step(
     };
     let leader = left.leader?;
     let (range, goal) = if on(left) != on(right) {
-        let place = Goal::Place {
-            voters: on(left),
-            learners: BTreeSet::new(),
-        };
+        let place = Goal::only_voters(on(left));
         (right, place)
     } else if right.leader? != leader {
         (right, Goal::Lead(leader))

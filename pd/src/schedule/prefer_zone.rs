@@ -3,7 +3,7 @@
 //! The other schedulers move no leader of data out of that zone while one of its stores can lead ([`ClusterView::can_lead_data`]).
 
 use super::{Obstacle, Verdict};
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{Goal, Scheduler};
 use crate::view::ClusterView;
 use rangekv_proto::PLACEMENT_RANGE;
 
@@ -56,12 +56,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             None if verdict.proposals.len() < proposals_max => {
                 *leaders.get_mut(&to).expect("a store") += 1;
                 let reason = format!("leader-zone is {zone}");
-                verdict.proposals.push(Proposal {
-                    range: id,
-                    goal: Goal::Lead(to),
-                    scheduler: ME,
-                    reason,
-                });
+                verdict.propose(ME, id, Goal::Lead(to), reason);
             }
             None => {}
         }

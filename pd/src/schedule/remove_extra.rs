@@ -6,7 +6,7 @@
 
 use super::members::{is_free, Chooser};
 use super::Verdict;
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{Goal, Scheduler};
 use crate::view::ClusterView;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
@@ -52,15 +52,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         } else {
             format!("{orphans} learners that nobody needs")
         };
-        verdict.proposals.push(Proposal {
-            range: range.range.id,
-            goal: Goal::Place {
-                voters,
-                learners: BTreeSet::new(),
-            },
-            scheduler: ME,
-            reason,
-        });
+        verdict.propose(ME, range.range.id, Goal::only_voters(voters), reason);
     }
     if kept > 0 {
         let text = format!("{kept} ranges keep more voters than two stores need, for a third one");

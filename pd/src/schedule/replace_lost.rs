@@ -6,7 +6,7 @@
 
 use super::members::{is_free, Chooser};
 use super::Verdict;
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{Goal, Scheduler};
 use crate::view::ClusterView;
 use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
@@ -31,15 +31,10 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         let names: Vec<String> = lost.iter().map(|s| view.name(*s)).collect();
         let names = names.join(" and ");
         match chooser.replace(range, &lost) {
-            Ok(voters) => verdict.proposals.push(Proposal {
-                range: range.range.id,
-                goal: Goal::Place {
-                    voters,
-                    learners: BTreeSet::new(),
-                },
-                scheduler: ME,
-                reason: format!("{names} is gone"),
-            }),
+            Ok(voters) => {
+                let reason = format!("{names} is gone");
+                verdict.propose(ME, range.range.id, Goal::only_voters(voters), reason);
+            }
             Err(refusals) => {
                 let others = chooser.explain(&refusals);
                 let text = format!("{names} is gone, and no store can take its place: {others}");

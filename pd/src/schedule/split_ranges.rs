@@ -10,7 +10,7 @@
 //! they are much of that load.
 
 use super::Verdict;
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{Goal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use bytes::Bytes;
 use rangekv_proto::PLACEMENT_RANGE;
@@ -129,12 +129,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
                 format!("{} requests/s", range.qps()),
             )
         };
-        verdict.proposals.push(Proposal {
-            range: id,
-            goal: Goal::Split(key),
-            scheduler: ME,
-            reason,
-        });
+        verdict.propose(ME, id, Goal::Split(key), reason);
     }
     match (waiting, verdict.proposals.len()) {
         (0, 0) => verdict.because(ME, "no range is too large, or too busy and divisible"),

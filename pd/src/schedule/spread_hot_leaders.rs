@@ -50,12 +50,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         return Verdict::quiet(ME, text);
     };
     let mut verdict = Verdict::default();
-    verdict.proposals.push(Proposal {
-        range: hot.range.id,
-        goal: Goal::Lead(to),
-        scheduler: ME,
-        reason: shown.clone(),
-    });
+    verdict.propose(ME, hot.range.id, Goal::Lead(to), shown.clone());
     verdict.proposals.extend(cold.map(|cold| Proposal {
         range: cold.range.id,
         goal: Goal::Lead(from),

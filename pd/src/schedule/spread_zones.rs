@@ -5,7 +5,7 @@
 
 use super::members::{is_free, Chooser};
 use super::Verdict;
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{Goal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use crate::zones::ZoneViolations;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
@@ -54,16 +54,8 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             ),
             _ => "too many voters lie in one zone".into(),
         };
-        let goal = Goal::Place {
-            voters: moved(&voters, from, to),
-            learners: BTreeSet::new(),
-        };
-        verdict.proposals.push(Proposal {
-            range: id,
-            goal,
-            scheduler: ME,
-            reason,
-        });
+        let goal = Goal::only_voters(moved(&voters, from, to));
+        verdict.propose(ME, id, goal, reason);
     }
     match affected {
         0 => verdict.because(ME, "every range is spread over the zones"),

@@ -92,7 +92,7 @@ pub enum Behind {
 }
 
 /// The state of one store's heartbeats.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct HeartbeatState {
     store: StoreId,
     incarnation: u64,
@@ -136,23 +136,8 @@ impl HeartbeatState {
         HeartbeatState {
             store,
             incarnation,
-            acknowledged: BTreeMap::new(),
-            placement_term: 0,
-            routes_seen: 0,
-            routes_wanted: false,
-            all_routes_at_ms: 0,
-            sent: None,
-            sent_ms: None,
-            full_ms: None,
-            urgent: false,
-            failed: false,
             full_wanted: true,
-            ticket: 0,
-            outcomes: Vec::new(),
-            stores: Vec::new(),
-            catalog_version: 0,
-            config: Config::default(),
-            slow: None,
+            ..HeartbeatState::default()
         }
     }
 

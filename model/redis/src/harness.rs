@@ -13,6 +13,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 /// Evaluates commands on database 0 in RESP2, and applies their writes.
+#[derive(Default)]
 pub(crate) struct Keyspace {
     pub records: BTreeMap<Bytes, Bytes>,
     pub now_ms: u64,
@@ -49,24 +50,13 @@ pub(crate) struct Keyspace {
 impl Keyspace {
     pub fn new() -> Self {
         Keyspace {
-            records: BTreeMap::new(),
             now_ms: 1_000_000,
-            seed: 0,
             start: keys::slot_start(0),
             end: keys::slot_start(keys::SLOTS),
-            db: 0,
             cluster: ClusterVersion::CURRENT,
             has_disk_space: true,
             steps: u64::MAX,
-            subscriptions: 0,
-            notes: Vec::new(),
-            clears_from: None,
-            clears_later: false,
-            held: Vec::new(),
-            cleared: 0,
-            reads: 0,
-            writes: 0,
-            footprint: Footprint::default(),
+            ..Keyspace::default()
         }
     }
 
@@ -92,14 +82,7 @@ impl Keyspace {
             .with_disk_space(self.has_disk_space)
             .with_steps(self.steps)
             .with_subscriptions(self.subscriptions);
-        let context = Context {
-            now_ms: self.now_ms,
-            latest_ms: self.now_ms,
-            seed: self.seed,
-            start: &self.start,
-            end: &self.end,
-            cluster: self.cluster,
-        };
+        let context = self.context();
         let command = encode_command(Protocol::Resp2, self.db, args);
         let reply = RedisModel.evaluate(&context, &command, &mut txn);
         self.footprint = txn.footprint();
@@ -146,30 +129,25 @@ impl Keyspace {
     /// Changes records as no command does.
     pub fn edit(&mut self, edit: impl FnOnce(&mut Call<'_, '_>)) {
         let mut txn = Txn::new(&self.records);
-        let context = Context {
+        let context = self.context();
+        edit(&mut Call {
+            writes: true,
+            ..Call::new(&context, Protocol::Resp2, self.db, &[], &mut txn)
+        });
+        let writes = txn.into_writes();
+        self.seed = self.seed.wrapping_add(1);
+        self.apply(writes);
+    }
+
+    fn context(&self) -> Context<'_> {
+        Context {
             now_ms: self.now_ms,
             latest_ms: self.now_ms,
             seed: self.seed,
             start: &self.start,
             end: &self.end,
             cluster: self.cluster,
-        };
-        edit(&mut Call {
-            context: &context,
-            protocol: Protocol::Resp2,
-            db: self.db,
-            name: "",
-            args: &[],
-            uploaded: &[],
-            txn: &mut txn,
-            writes: true,
-            outside: false,
-            reports_misses: true,
-            reported_if_missing: Vec::new(),
-        });
-        let writes = txn.into_writes();
-        self.seed = self.seed.wrapping_add(1);
-        self.apply(writes);
+        }
     }
 
     fn apply(&mut self, writes: BTreeMap<Bytes, Option<Bytes>>) {

@@ -19,7 +19,7 @@ const HINTS: [&str; 6] = [
     "NOOFFSETS",
 ];
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Schema {
     pub is_json: bool,
     /// Never empty.
@@ -189,15 +189,9 @@ impl Schema {
     /// `definition` has the arguments of `FT.CREATE` behind the name.
     pub fn parse(definition: &[Bytes]) -> Result<Schema> {
         let mut schema = Schema {
-            is_json: false,
-            prefixes: Vec::new(),
-            filter: None,
-            language: Language::default(),
             score: 1.0,
-            score_field: None,
             stop_words: default_stop_words(),
-            hints: Vec::new(),
-            fields: Vec::new(),
+            ..Schema::default()
         };
         let (mut args, mut score_field) = (Args(definition), None);
         while !args.take("SCHEMA") {

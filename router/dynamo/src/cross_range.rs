@@ -66,6 +66,7 @@ pub(super) async fn each<B: Backend>(
 }
 
 /// A transaction over any items.
+#[derive(Default)]
 pub struct Items {
     operations: Vec<Operation>,
     /// The keys of the items.
@@ -92,12 +93,7 @@ impl Items {
             operations,
             token,
             read_only,
-            independent: false,
-            has_remote_effects: false,
-            is_optimistic: false,
-            is_member: false,
-            groups: Vec::new(),
-            ended: None,
+            ..Items::default()
         }
     }
 

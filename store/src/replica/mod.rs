@@ -145,6 +145,7 @@ struct Sent {
 }
 
 /// State that only a leader has.
+#[derive(Default)]
 pub struct Lead {
     /// The term in which this replica leads.
     pub term: u64,
@@ -714,28 +715,8 @@ impl Replica {
                 );
                 self.lead = Some(Lead {
                     term: is.1,
-                    has_own_entry: false,
-                    ready: false,
-                    lease_from_ns: 0,
-                    lease_forbidden: false,
-                    handover: None,
-                    proposed: 0,
-                    sends: VecDeque::new(),
-                    reads: Vec::new(),
-                    rounds: VecDeque::new(),
                     active_ns: now.mono_ns,
-                    beat: beat::Beat::default(),
-                    reads_seen: 0,
-                    merge: None,
-                    memory: Memory::default(),
-                    slow: SlowWork::default(),
-                    table: LockTable::default(),
-                    txns: Transactions::default(),
-                    parked: Parked::default(),
-                    lanes: lanes::Lanes::default(),
-                    authors: Authors::default(),
-                    backlog_reads: catch_up::Reads::default(),
-                    refused: Refused::default(),
+                    ..Lead::default()
                 });
             }
             StateRole::PreCandidate if was.0 != StateRole::PreCandidate => {

@@ -44,6 +44,7 @@ const SPARES_MAX: usize = 16;
 const SPARE_ARGS_MAX: usize = 8;
 
 /// See the module's documentation. Commands are numbered from 0, in the order in which they were sent.
+#[derive(Default)]
 pub(crate) struct Pipeline {
     entries: VecDeque<Entry>,
     /// Number of the first entry.
@@ -369,19 +370,8 @@ impl Pipeline {
     /// An empty pipeline whose commands may wait for `timeout_ms`.
     pub fn new(timeout_ms: u64) -> Self {
         Pipeline {
-            entries: VecDeque::new(),
-            first: 0,
-            waiting: VecDeque::new(),
-            holders: Vec::new(),
-            alarms: VecDeque::new(),
-            paused_until_ms: None,
             timeout_ms,
-            earliest_deadline_ms: 0,
-            grouped_from: 0,
-            held_bytes: 0,
-            awaited_bytes: 0,
-            expected: Expected::default(),
-            spare_args: Vec::new(),
+            ..Pipeline::default()
         }
     }
 

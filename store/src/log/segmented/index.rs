@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// One group's part of the log. Invariants: `sizes` has one element per live entry. Runs ascend in
 /// both fields, the first begins at `first_index`, and there are runs exactly if there are entries.
 /// A segment's `live` is the number of its entries over all groups.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct GroupIndex {
     pub(super) hard_state: HardState,
     /// The segment that `hard_state` was last written to.
@@ -52,16 +52,10 @@ impl GroupIndex {
     /// A group whose first operation is in `segment`.
     pub(super) fn new(segment: u64) -> Self {
         GroupIndex {
-            hard_state: HardState::default(),
             hard_state_segment: segment,
-            truncated_index: 0,
-            truncated_term: 0,
             truncated_segment: segment,
             first_index: 1,
-            sizes: VecDeque::new(),
-            runs: VecDeque::new(),
-            bytes: 0,
-            places: Places::default(),
+            ..GroupIndex::default()
         }
     }
 

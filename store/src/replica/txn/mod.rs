@@ -66,6 +66,7 @@ pub(super) struct Transactions {
 }
 
 /// The records of one participant that lie in this range.
+#[derive(Default)]
 struct Participant {
     locked: BTreeMap<Bytes, Locked>,
     /// What it has scanned.
@@ -111,18 +112,8 @@ struct Anchor {
 impl Participant {
     fn new(now_ns: u64) -> Participant {
         Participant {
-            locked: BTreeMap::new(),
-            closed: Vec::new(),
-            anchor: None,
-            replies: None,
-            bytes: 0,
-            is_busy: false,
-            hold: None,
             since_ns: now_ns,
-            ask_ns: 0,
-            told_gone: false,
-            notes: Vec::new(),
-            author: 0,
+            ..Participant::default()
         }
     }
 

@@ -59,7 +59,7 @@ pub(super) fn after(mark: &[u8]) -> Option<Bytes> {
 }
 
 /// An opened group. Changes take effect with [`save`](Self::save).
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Group {
     pub name: Bytes,
     pub number: u64,
@@ -262,16 +262,9 @@ impl Group {
         Group {
             name,
             number,
-            consumers: 0,
-            pending: 0,
             read,
             last,
-            first: Id::ZERO,
-            top: Id::ZERO,
-            released: 0,
-            next_place: 0,
-            is_first_gone: false,
-            opened: BTreeMap::new(),
+            ..Group::default()
         }
     }
 

@@ -71,7 +71,7 @@ pub(super) use stream_type::Streams;
 type EntryVisitor<'a> = &'a mut dyn FnMut(Id, &[u8]) -> ControlFlow<()>;
 
 /// An opened stream. Changes take effect with [`Call::save_stream`].
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Stream {
     /// The record key.
     pub key: Bytes,
@@ -107,15 +107,8 @@ impl Call<'_, '_> {
     pub fn new_stream(&self, key: &Bytes) -> Stream {
         let stream = Stream {
             key: key.clone(),
-            expires_at_ms: None,
             version: self.fresh_version(),
-            length: 0,
-            added: 0,
-            groups: 0,
-            last: Id::ZERO,
-            max_deleted: Id::ZERO,
-            first: Id::ZERO,
-            idempotence: Idempotence::default(),
+            ..Stream::default()
         };
         self.txn.begin_prefix(stream.prefix());
         stream

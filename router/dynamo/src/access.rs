@@ -7,15 +7,13 @@
 //! - A restore needs its action on both tables: whoever may read the new one can read the old one.
 
 use super::api::{backups, transfers};
-use super::error::{DynamoError, Exception};
+use super::error::{DynamoError, Exception, Result};
 use super::request::{table_of_arn, Parameters};
 use super::streams::api::{parse_arn, table_of_iterator};
 use super::table::ACCOUNT;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// The groups of actions. Each has DescribeTable, because libraries call it before they use a table.
 const GROUPS: [(&str, &str); 4] = [

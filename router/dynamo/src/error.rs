@@ -4,6 +4,8 @@ use rangekv_proto::BusyReason;
 use rangekv_router::retry::DoorError;
 use serde_json::{json, Value as Json};
 
+pub(crate) type Result<T> = std::result::Result<T, DynamoError>;
+
 /// What went wrong with a request, and the HTTP status that goes with it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct DynamoError {

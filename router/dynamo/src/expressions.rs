@@ -1,6 +1,6 @@
 //! Reads the expressions of a request. The older parameters are translated into expressions first.
 
-use super::error::DynamoError;
+use super::error::{DynamoError, Result};
 use super::request::Parameters;
 use super::{json, legacy};
 use rangekv_model_dynamo::command::Expressions;
@@ -11,8 +11,6 @@ use rangekv_model_dynamo::expr::{
 };
 use rangekv_model_dynamo::schema::KeySchema;
 use std::collections::BTreeMap;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Most bytes of a placeholder, with its `#` or `:`.
 const PLACEHOLDER_BYTES_MAX: usize = 255;

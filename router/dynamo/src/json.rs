@@ -1,6 +1,6 @@
 //! Attribute values and items in JSON, and DynamoDB's errors for invalid ones.
 
-use super::error::{DynamoError, Exception};
+use super::error::{DynamoError, Exception, Result};
 use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
 use rangekv_model_dynamo::number::Number;
@@ -8,8 +8,6 @@ use rangekv_model_dynamo::value::{Item, Value, DEPTH_MAX, NAME_BYTES_MAX};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{json, Map, Value as Json};
 use std::collections::BTreeSet;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 const INVALID: &str = "One or more parameter values were invalid: ";
 

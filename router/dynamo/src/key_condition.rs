@@ -1,6 +1,6 @@
 //! Translates a key condition into bounds of the keys that match it.
 
-use super::error::DynamoError;
+use super::error::{DynamoError, Result};
 use bytes::Bytes;
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model_dynamo::keys;
@@ -8,8 +8,6 @@ use rangekv_model_dynamo::schema::{check_key_sizes, KeyAttribute, EMPTY_KEY};
 use rangekv_model_dynamo::value::Value;
 use std::collections::BTreeMap;
 use std::ops::Range;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 const INVALID: &str = "Invalid KeyConditionExpression: ";
 

@@ -4,15 +4,13 @@
 //!
 //! ("Legacy conditional parameters", Amazon DynamoDB Developer Guide.)
 
-use super::error::DynamoError;
+use super::error::{DynamoError, Result};
 use super::json;
 use super::request::{constraint, Parameters};
 use rangekv_model_dynamo::expr::{ExpressionKind, Placeholders};
 use rangekv_model_dynamo::value::Value;
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 const INVALID: &str = "One or more parameter values were invalid: ";
 /// Most conditions of one parameter: as many as an expression may have operators ("Service,

@@ -7,7 +7,7 @@
 
 use super::backend::{not_understood, Backend, Destination};
 use super::capacity::{self, Units, Wanted};
-use super::error::DynamoError;
+use super::error::Result;
 use super::request::check_table_name;
 use super::Caller;
 use crate::api::batch;
@@ -21,8 +21,6 @@ use rangekv_model_dynamo::value::ITEM_BYTES_MAX;
 use serde::de::{Deserializer, Error};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]

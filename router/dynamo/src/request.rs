@@ -1,12 +1,10 @@
 //! Parameters of a request, by name and type.
 
-use super::error::DynamoError;
+use super::error::{DynamoError, Result};
 use super::json;
 use rangekv_model_dynamo::value::Item;
 use serde_json::{Map, Value as Json};
 use std::collections::BTreeMap;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// The members of a JSON object. `null` counts as absent.
 #[derive(Clone, Copy, Debug)]

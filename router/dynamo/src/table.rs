@@ -1,6 +1,6 @@
 //! A table's catalog record, as evaluation sees it and as clients see it.
 
-use super::error::{DynamoError, Exception};
+use super::error::{DynamoError, Exception, Result};
 use super::{indexes, streams};
 use crate::api::{backups, throughput};
 use rangekv_model_dynamo::command::Table;
@@ -10,8 +10,6 @@ use rangekv_model_dynamo::schema::{check_key_sizes, KeyAttribute, KeySchema, Key
 use rangekv_model_dynamo::value::{Item, Value};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// There are no accounts. ARNs name this one.
 pub const ACCOUNT: &str = "000000000000";

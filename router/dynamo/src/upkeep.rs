@@ -9,7 +9,7 @@
 //! - published-before-dropped: the entries of an index are removed when no range has a plan with the index.
 
 use super::backend::{not_understood, Backend};
-use super::error::DynamoError;
+use super::error::Result;
 use super::{streams, table};
 use crate::api::{items, pages, tables};
 use bytes::Bytes;
@@ -21,8 +21,6 @@ use rangekv_model_dynamo::value::Value;
 use rangekv_model_dynamo::{keys, EXPIRY_AGE_MAX_SECONDS};
 use rangekv_proto::internal::placement_command::{Kind, RemoveTable};
 use rangekv_proto::internal::TableRecord;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Records that one command removes at most.
 pub(super) const DROP_MAX: u32 = 1_000;

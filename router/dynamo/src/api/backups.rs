@@ -6,7 +6,7 @@
 use super::tables::{self, latest, read_billing};
 use super::throughput;
 use crate::backend::Backend;
-use crate::error::{DynamoError, Exception};
+use crate::error::{DynamoError, Exception, Result};
 use crate::indexes::define;
 use crate::request::{check_table_name, constraint, missing, Parameters};
 use crate::table::{self, describe, seconds};
@@ -16,8 +16,6 @@ use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
 use rangekv_proto::internal::{TableRecord, TableRestore};
 use serde_json::{json, Map, Value as Json};
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Most backups of all tables. Their records are in range 1.
 const BACKUPS_MAX: usize = 10_000;

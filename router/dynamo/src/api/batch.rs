@@ -7,7 +7,7 @@ use super::items::{about, key_of, usable};
 use crate::backend::{not_understood, Backend, Destination};
 use crate::capacity::{self, Units, Wanted};
 use crate::cross_range;
-use crate::error::{DynamoError, Exception};
+use crate::error::{DynamoError, Exception, Result};
 use crate::indexes;
 use crate::json::{self, item_json};
 use crate::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
@@ -21,8 +21,6 @@ use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Map, Value as Json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Most keys of a BatchGetItem.
 const GETS_MAX: usize = 100;

@@ -3,7 +3,7 @@
 use crate::backend::{not_understood, try_in_range, Backend, Destination};
 use crate::capacity::{self, Units, Wanted};
 use crate::cross_range;
-use crate::error::{DynamoError, Exception};
+use crate::error::{DynamoError, Exception, Result};
 use crate::expressions::{self, check_update_keys, Parsed};
 use crate::indexes;
 use crate::json::{body, item_json, ItemText};
@@ -18,8 +18,6 @@ use rangekv_proto::internal::TableRecord;
 use serde::Serialize;
 use serde_json::{json, Value as Json};
 use std::sync::Arc;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// An operation on one item, read from a request and not yet checked against its table.
 pub struct Draft {

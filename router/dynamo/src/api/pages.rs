@@ -4,7 +4,7 @@ use super::items::usable;
 use super::items_text;
 use crate::backend::{not_understood, Backend};
 use crate::capacity::{self, Units, Wanted};
-use crate::error::DynamoError;
+use crate::error::{DynamoError, Result};
 use crate::expressions::{self, Parsed};
 use crate::indexes;
 use crate::json::{body, ItemText};
@@ -24,8 +24,6 @@ use serde::Serialize;
 use serde_json::Value as Json;
 use std::ops::Range;
 use std::sync::Arc;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Most bytes that one page reads ("Paginating table query results", Developer Guide).
 pub const PAGE_BYTES_MAX: u32 = 1 << 20;

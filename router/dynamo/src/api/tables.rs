@@ -2,7 +2,7 @@
 
 use super::{tags, throughput};
 use crate::backend::Backend;
-use crate::error::{DynamoError, Exception};
+use crate::error::{DynamoError, Exception, Result};
 use crate::indexes::define;
 use crate::json;
 use crate::request::{check_table_name, constraint, missing, Parameters};
@@ -13,8 +13,6 @@ use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable}
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
 use std::sync::Arc;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 pub(crate) const INVALID: &str = "One or more parameter values were invalid: ";
 /// How often a change is tried while other requests change the table.

@@ -4,13 +4,11 @@
 
 use super::tables::{change, latest};
 use crate::backend::Backend;
-use crate::error::{DynamoError, Exception};
+use crate::error::{DynamoError, Exception, Result};
 use crate::request::{check_table_name, missing, table_of_arn, Parameters};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Most tags of a table.
 const TAGS_MAX: usize = 50;

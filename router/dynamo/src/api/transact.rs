@@ -11,7 +11,7 @@ use super::items::{self, key_of, usable, Draft};
 use crate::backend::{not_understood, try_in_range, Backend};
 use crate::capacity::{self, Units, Wanted};
 use crate::cross_range::{self, Items};
-use crate::error::{DynamoError, Exception};
+use crate::error::{DynamoError, Exception, Result};
 use crate::indexes;
 use crate::json::item_json;
 use crate::request::{constraint, missing, Parameters};
@@ -25,8 +25,6 @@ use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Most items of a transaction.
 const ITEMS_MAX: usize = 100;

@@ -6,7 +6,7 @@
 use super::backups::{members, read_time, recoverable_time, usable};
 use super::tables::{add_to_catalog, define_table};
 use crate::backend::Backend;
-use crate::error::{DynamoError, Exception};
+use crate::error::{DynamoError, Exception, Result};
 use crate::request::{constraint, missing, table_of_arn, Parameters};
 use crate::table::{arn_of_name, seconds};
 use crate::{upkeep, Caller};
@@ -15,8 +15,6 @@ use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::ClusterVersion;
 use serde_json::{json, Value as Json};
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Most records of imports and exports. They are in range 1, and the oldest one that has ended makes room.
 const TRANSFERS_MAX: usize = 500;

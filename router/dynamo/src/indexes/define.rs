@@ -4,15 +4,13 @@
 
 use crate::api::tables::{in_use, read_units, unchanged, INVALID};
 use crate::api::throughput;
-use crate::error::{DynamoError, Exception};
+use crate::error::{DynamoError, Exception, Result};
 use crate::refused;
 use crate::request::{check_table_name, constraint, missing, Parameters};
 use rangekv_model_dynamo::restored::is_defined_as;
 use rangekv_model_dynamo::schema::KeyType;
 use rangekv_proto::internal::{Backfill, IndexRecord, KeyRecord, TableRecord};
 use std::collections::{BTreeMap, BTreeSet};
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Most global indexes of a table.
 const GLOBAL_MAX: usize = 20;

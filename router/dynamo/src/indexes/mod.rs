@@ -7,7 +7,7 @@ pub(super) mod define;
 pub(super) mod read;
 
 use super::backend::Backend;
-use super::error::DynamoError;
+use super::error::Result;
 use super::json::item_json;
 use super::table::{self, attribute};
 use crate::api::throughput;
@@ -16,8 +16,6 @@ use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::value::Item;
 use rangekv_proto::internal::{Backfill, IndexRecord, KeyRecord, TableRecord};
 use serde_json::{json, Value as Json};
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// The index, as evaluation sees it.
 pub fn model(record: &IndexRecord) -> Result<Index> {

@@ -7,7 +7,7 @@ use crate::api::items;
 use crate::api::pages::{after, damaged, scan_ranges, PAGE_BYTES_MAX};
 use crate::api::tables::{current, INVALID};
 use crate::backend::{not_understood, Backend};
-use crate::error::{DynamoError, Exception};
+use crate::error::{DynamoError, Exception, Result};
 use rangekv_model_dynamo::command::{Ended, Page, PageFound, Reply, Verb};
 use rangekv_model_dynamo::expr::ast::Condition;
 use rangekv_model_dynamo::expr::path::{project, Path};
@@ -17,8 +17,6 @@ use rangekv_model_dynamo::value::{item_size, Item};
 use rangekv_proto::internal::{IndexRecord, TableRecord};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Items that are fetched at once. A page may be larger than its bound by so many.
 const FETCHED_MAX: u32 = 25;

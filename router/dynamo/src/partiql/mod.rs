@@ -21,15 +21,13 @@ mod writer;
 pub use many::{batch, transaction};
 
 use super::backend::Backend;
-use super::error::{DynamoError, Exception};
+use super::error::{DynamoError, Exception, Result};
 use super::json;
 use super::request::{constraint, missing, Parameters};
 use super::Caller;
 use serde_json::{json, Value as Json};
 use single::Single;
 use statement::{Action, Statement};
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Most characters of a statement.
 const STATEMENT_MAX: usize = 8192;

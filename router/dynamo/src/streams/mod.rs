@@ -9,7 +9,7 @@
 pub mod api;
 
 use super::backend::{not_understood, Backend, Destination};
-use super::error::DynamoError;
+use super::error::{DynamoError, Result};
 use super::request::{missing, Parameters};
 use super::{table, upkeep};
 use crate::api::tables::INVALID;
@@ -19,8 +19,6 @@ use rangekv_model_dynamo::stream::{self, Shard, Stream};
 use rangekv_proto::internal::{Generation, StreamRecord, TableRecord};
 use serde_json::{json, Value as Json};
 use std::collections::BTreeSet;
-
-type Result<T> = std::result::Result<T, DynamoError>;
 
 const HOUR_MS: u64 = 3_600_000;
 /// A generation is open for so long at most.

@@ -280,9 +280,7 @@ impl Writer {
             "NOT_CONTAINS",
             "BEGINS_WITH",
         ];
-        if !condition.has("ComparisonOperator") {
-            return Err(super::request::missing("ComparisonOperator"));
-        }
+        condition.required("ComparisonOperator")?;
         let operator = condition.choice("ComparisonOperator", &OPERATORS)?;
         let values = match condition.array("AttributeValueList")? {
             Some(list) => list

@@ -26,6 +26,21 @@ impl<'a> Parameters<'a> {
         self.get(name).is_some()
     }
 
+    /// The value of `name`, which must be there.
+    pub fn required(&self, name: &str) -> Result<&'a Json> {
+        self.get(name).ok_or_else(|| missing(name))
+    }
+
+    /// A string that must be there.
+    pub fn required_text(&self, name: &str) -> Result<&'a str> {
+        json::text(self.required(name)?)
+    }
+
+    /// An array that must be there.
+    pub fn required_array(&self, name: &str) -> Result<&'a Vec<Json>> {
+        json::array(self.required(name)?)
+    }
+
     /// A parameter that must be a string; `None` if absent.
     pub fn text(&self, name: &str) -> Result<Option<&'a str>> {
         self.get(name).map(json::text).transpose()
@@ -33,11 +48,7 @@ impl<'a> Parameters<'a> {
 
     /// A boolean; false if absent.
     pub fn flag(&self, name: &str) -> Result<bool> {
-        Ok(self
-            .get(name)
-            .map(json::boolean)
-            .transpose()?
-            .unwrap_or(false))
+        self.get(name).map_or(Ok(false), json::boolean)
     }
 
     /// A parameter that must be an integer; `None` if absent.
@@ -98,14 +109,9 @@ impl<'a> Parameters<'a> {
         };
         let found = allowed.iter().find(|choice| **choice == text);
         found.copied().ok_or_else(|| {
-            constraint(
-                text,
-                name,
-                &format!(
-                    "Member must satisfy enum value set: [{}]",
-                    allowed.join(", ")
-                ),
-            )
+            let allowed = allowed.join(", ");
+            let rule = format!("Member must satisfy enum value set: [{allowed}]");
+            constraint(text, name, &rule)
         })
     }
 

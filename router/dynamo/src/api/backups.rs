@@ -8,7 +8,7 @@ use super::throughput;
 use crate::backend::Backend;
 use crate::error::{DynamoError, Exception, Result};
 use crate::indexes::define;
-use crate::request::{check_table_name, constraint, missing, Parameters};
+use crate::request::{check_table_name, constraint, Parameters};
 use crate::table::{self, describe, seconds};
 use crate::{refused, upkeep, Caller};
 use rangekv_model_dynamo::restored::{copy_of, is_loading};
@@ -104,9 +104,7 @@ fn arn(table: &str, id: &str, region: &str) -> String {
 
 /// The backup that the parameter `BackupArn` names.
 async fn named<B: Backend>(backend: &B, request: &Parameters<'_>) -> Result<TableBackup> {
-    let arn = request
-        .text("BackupArn")?
-        .ok_or_else(|| missing("BackupArn"))?;
+    let arn = request.required_text("BackupArn")?;
     let (table, id) = parse_arn(arn)?;
     let mut all = backend.table_backups().await?.into_iter();
     // Access is granted by the table in the ARN.
@@ -204,9 +202,7 @@ pub async fn create<B: Backend>(
     request: Parameters<'_>,
 ) -> Result<Json> {
     let table = request.table_name()?;
-    let name = request
-        .text("BackupName")?
-        .ok_or_else(|| missing("BackupName"))?;
+    let name = request.required_text("BackupName")?;
     if check_table_name(name).is_err() {
         let rule = "Member must have 3 to 255 characters of [a-zA-Z0-9_.-]";
         return Err(constraint(name, "BackupName", rule));
@@ -361,12 +357,8 @@ pub async fn update_recovery<B: Backend>(backend: &B, request: Parameters<'_>) -
     const SPECIFICATION: &str = "PointInTimeRecoverySpecification";
     const ENABLED: &str = "PointInTimeRecoveryEnabled";
     let name = request.table_name()?;
-    let wanted = Parameters::of(
-        request
-            .get(SPECIFICATION)
-            .ok_or_else(|| missing(SPECIFICATION))?,
-    )?;
-    wanted.get(ENABLED).ok_or_else(|| missing(ENABLED))?;
+    let wanted = Parameters::of(request.required(SPECIFICATION)?)?;
+    wanted.required(ENABLED)?;
     let days = wanted.bounded("RecoveryPeriodInDays", 1, RECOVERY_DAYS_MAX)?;
     let (record, since_ms) = if wanted.flag(ENABLED)? {
         stored(backend, name).await?

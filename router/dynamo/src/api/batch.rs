@@ -54,7 +54,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     for (name, body) in tables {
         let body = Parameters::of(body)?;
         let parsed = crate::expressions::read(&body, &[crate::ExpressionKind::Projection])?;
-        let keys = body.array("Keys")?.ok_or_else(|| missing("Keys"))?;
+        let keys = body.required_array("Keys")?;
         if keys.is_empty() {
             let rule = "Member must have length greater than or equal to 1";
             return Err(constraint(

@@ -430,22 +430,14 @@ pub(crate) async fn change<B: Backend>(
 /// UpdateTimeToLive.
 pub async fn update_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
     let name = request.table_name()?;
-    let specification = request
-        .get("TimeToLiveSpecification")
-        .ok_or_else(|| missing("TimeToLiveSpecification"))?;
+    let specification = request.required("TimeToLiveSpecification")?;
     let specification = Parameters::of(specification)?;
-    let attribute = specification
-        .text("AttributeName")?
-        .ok_or_else(|| missing("AttributeName"))?;
+    let attribute = specification.required_text("AttributeName")?;
     if attribute.is_empty() || attribute.len() > 255 {
         let rule = "Member must have length between 1 and 255";
         return Err(constraint(attribute, "AttributeName", rule));
     }
-    let enabled = json::boolean(
-        specification
-            .get("Enabled")
-            .ok_or_else(|| missing("Enabled"))?,
-    )?;
+    let enabled = json::boolean(specification.required("Enabled")?)?;
     change(backend, name, || table_not_found(name), |record| {
         check_not_loading(record)?;
         let was = !record.ttl_attribute.is_empty();

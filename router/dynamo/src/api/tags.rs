@@ -74,9 +74,7 @@ fn check_count(tags: usize) -> Result<()> {
 
 /// The ARN of a request about tags, and the name of its table.
 fn tagged<'a>(request: &Parameters<'a>) -> Result<(&'a str, &'a str)> {
-    let text = request
-        .text("ResourceArn")?
-        .ok_or_else(|| missing("ResourceArn"))?;
+    let text = request.required_text("ResourceArn")?;
     let name = table_of_arn(text);
     if !text.starts_with("arn:") || check_table_name(name).is_err() {
         return Err(DynamoError::validation(format!("Invalid TableArn: {text}")));

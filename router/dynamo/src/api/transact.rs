@@ -39,7 +39,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     let mut drafts = Vec::new();
     for entry in entries(&request)? {
         let body = Parameters::of(entry)?;
-        let body = body.get("Get").ok_or_else(|| missing("Get"))?;
+        let body = body.required("Get")?;
         drafts.push(Draft::read(&Parameters::of(body)?, Verb::Get)?);
     }
     let (operations, records) = operations(backend, &drafts).await?;
@@ -165,9 +165,7 @@ fn token<'a>(request: &Parameters<'a>) -> Result<Option<&'a str>> {
 }
 
 fn entries<'a>(request: &Parameters<'a>) -> Result<&'a Vec<Json>> {
-    let entries = request
-        .array("TransactItems")?
-        .ok_or_else(|| missing("TransactItems"))?;
+    let entries = request.required_array("TransactItems")?;
     if entries.is_empty() {
         let rule = "Member must have length greater than or equal to 1";
         return Err(constraint("[]", "TransactItems", rule));

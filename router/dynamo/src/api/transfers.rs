@@ -176,9 +176,7 @@ fn object<'a>(request: &Parameters<'a>, name: &str) -> Result<Option<Parameters<
 
 /// A bucket's name, and the beginning of keys in the parameter `prefix`. That can't lead out of a directory.
 fn place(request: &Parameters<'_>, prefix: &str) -> Result<(String, String)> {
-    let bucket = request
-        .text("S3Bucket")?
-        .ok_or_else(|| missing("S3Bucket"))?;
+    let bucket = request.required_text("S3Bucket")?;
     let text = request.text(prefix)?.unwrap_or_default();
     let inner = text.strip_suffix('/').unwrap_or(text);
     let is_odd = |part: &str| matches!(part, "" | "." | "..") || part.contains(char::is_control);
@@ -194,9 +192,7 @@ impl Input {
     pub fn of(request: &Parameters<'_>) -> Result<Input> {
         let source = object(request, "S3BucketSource")?.ok_or_else(|| missing("S3BucketSource"))?;
         let (bucket, prefix) = place(&source, "S3KeyPrefix")?;
-        request
-            .get("InputFormat")
-            .ok_or_else(|| missing("InputFormat"))?;
+        request.required("InputFormat")?;
         let csv =
             object(request, "InputFormatOptions")?.map_or(Ok(None), |it| object(&it, "Csv"))?;
         let format = match request.choice("InputFormat", &["DYNAMODB_JSON", "ION", "CSV"])? {

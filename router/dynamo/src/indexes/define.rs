@@ -279,19 +279,13 @@ fn list<'a>(names: impl Iterator<Item = &'a str>) -> String {
 }
 
 fn read_name<'a>(body: &Parameters<'a>) -> Result<&'a str> {
-    check_table_name(
-        body.text("IndexName")?
-            .ok_or_else(|| missing("IndexName"))?,
-    )
+    check_table_name(body.required_text("IndexName")?)
 }
 
 fn read_index(body: &Parameters<'_>, types: &Types<'_>, local: bool) -> Result<IndexRecord> {
     let name = read_name(body)?.to_owned();
     let (partition, sort) = read_keys(body, types, if local { 1 } else { KEY_ATTRIBUTES_MAX })?;
-    let projection = Parameters::of(
-        body.get("Projection")
-            .ok_or_else(|| missing("Projection"))?,
-    )?;
+    let projection = Parameters::of(body.required("Projection")?)?;
     if !projection.has("ProjectionType") {
         return Err(invalid("Unknown ProjectionType: null"));
     }
@@ -342,12 +336,8 @@ fn read_types<'a>(request: &Parameters<'a>) -> Result<Types<'a>> {
     let mut types = Types::new();
     for definition in definitions.ok_or_else(|| missing("AttributeDefinitions"))? {
         let definition = Parameters::of(definition)?;
-        let name = definition
-            .text("AttributeName")?
-            .ok_or_else(|| missing("AttributeName"))?;
-        if !definition.has("AttributeType") {
-            return Err(missing("AttributeType"));
-        }
+        let name = definition.required_text("AttributeName")?;
+        definition.required("AttributeType")?;
         let kind = definition.choice("AttributeType", &["B", "N", "S"])?;
         if types.insert(name, kind).is_some() {
             return Err(invalid(format!(
@@ -364,21 +354,15 @@ fn read_keys(
     types: &Types<'_>,
     max: usize,
 ) -> Result<(Vec<KeyRecord>, Vec<KeyRecord>)> {
-    let schema = body
-        .array("KeySchema")?
-        .ok_or_else(|| missing("KeySchema"))?;
+    let schema = body.required_array("KeySchema")?;
     let length_max = if max == 1 { 2 } else { usize::MAX };
     check_length(schema.len(), "KeySchema", length_max)?;
     let (mut names, mut hashes) = (Vec::new(), 0);
     for (at, key) in schema.iter().enumerate() {
         let key = Parameters::of(key)?;
-        let name = key
-            .text("AttributeName")?
-            .ok_or_else(|| missing("AttributeName"))?;
+        let name = key.required_text("AttributeName")?;
         check_attribute_name(name)?;
-        if !key.has("KeyType") {
-            return Err(missing("KeyType"));
-        }
+        key.required("KeyType")?;
         let is_hash = key.choice("KeyType", &["HASH", "RANGE"])? == "HASH";
         hashes += usize::from(is_hash);
         let why = if hashes == 0 {

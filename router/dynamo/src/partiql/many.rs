@@ -7,7 +7,7 @@ use crate::api::transact;
 use crate::backend::Backend;
 use crate::capacity::Wanted;
 use crate::error::{DynamoError, Exception};
-use crate::request::{missing, Parameters};
+use crate::request::Parameters;
 use crate::Caller;
 use futures::future::join_all;
 use rangekv_model_dynamo::command::Verb;
@@ -213,7 +213,7 @@ fn reason(error: DynamoError) -> Json {
 }
 
 fn entries<'a>(request: &Parameters<'a>, name: &str, most: usize) -> Result<Vec<Parameters<'a>>> {
-    let entries = request.array(name)?.ok_or_else(|| missing(name))?;
+    let entries = request.required_array(name)?;
     check_length(name, entries.len(), most)?;
     entries.iter().map(Parameters::of).collect()
 }

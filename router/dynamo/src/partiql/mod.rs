@@ -23,7 +23,7 @@ pub use many::{batch, transaction};
 use super::backend::Backend;
 use super::error::{DynamoError, Exception, Result};
 use super::json;
-use super::request::{constraint, missing, Parameters};
+use super::request::{constraint, Parameters};
 use super::Caller;
 use serde_json::{json, Value as Json};
 use single::Single;
@@ -57,9 +57,7 @@ pub async fn execute<B: Backend>(
 
 /// Parses `Statement` with its `Parameters`, and refuses it unless the caller may execute it.
 fn read(caller: &Caller, request: &Parameters<'_>) -> Result<Statement> {
-    let text = request
-        .text("Statement")?
-        .ok_or_else(|| missing("Statement"))?;
+    let text = request.required_text("Statement")?;
     check_length("Statement", text.chars().count(), STATEMENT_MAX)?;
     let parameters = request.array("Parameters")?;
     if let Some(parameters) = parameters {

@@ -138,7 +138,7 @@ pub async fn describe<B: Backend>(
             return Err(missing("ShardFilter.type"));
         }
         filter.choice("Type", &["CHILD_SHARDS"])?;
-        parent = Some(filter.text("ShardId")?.ok_or_else(|| missing("ShardId"))?);
+        parent = Some(filter.required_text("ShardId")?);
     }
     let (record, stream) = find(backend, &request).await?;
     let mut shards = shards(&record, &stream, backend.now_ms());
@@ -194,10 +194,8 @@ fn shards(record: &TableRecord, stream: &StreamRecord, now_ms: u64) -> Vec<Json>
 
 /// GetShardIterator.
 pub async fn iterator<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
-    let id = request.text("ShardId")?.ok_or_else(|| missing("ShardId"))?;
-    if !request.has("ShardIteratorType") {
-        return Err(missing("ShardIteratorType"));
-    }
+    let id = request.required_text("ShardId")?;
+    request.required("ShardIteratorType")?;
     let kinds = [
         "TRIM_HORIZON",
         "LATEST",
@@ -263,9 +261,7 @@ pub async fn records<B: Backend>(
     let limit = request
         .bounded("Limit", 1, RECORDS_MAX)?
         .unwrap_or(RECORDS_MAX) as usize;
-    let text = request
-        .text("ShardIterator")?
-        .ok_or_else(|| missing("ShardIterator"))?;
+    let text = request.required_text("ShardIterator")?;
     let mut cursor = Cursor::parse(text)
         .ok_or_else(|| DynamoError::validation(format!("Invalid ShardIterator: {text}")))?;
     if backend.now_ms() > cursor.issued_ms.saturating_add(ITERATOR_MS) {
@@ -386,9 +382,7 @@ async fn find<B: Backend>(
     backend: &B,
     request: &Parameters<'_>,
 ) -> Result<(TableRecord, StreamRecord)> {
-    let text = request
-        .text("StreamArn")?
-        .ok_or_else(|| missing("StreamArn"))?;
+    let text = request.required_text("StreamArn")?;
     let (name, wanted) = parse_arn(text)?;
     let mut tables = backend
         .tables()

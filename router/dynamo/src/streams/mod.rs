@@ -10,7 +10,7 @@ pub mod api;
 
 use super::backend::{not_understood, Backend, Destination};
 use super::error::{DynamoError, Result};
-use super::request::{missing, Parameters};
+use super::request::Parameters;
 use super::{table, upkeep};
 use crate::api::tables::INVALID;
 use rangekv_model_dynamo::command::{Command, Reply};
@@ -44,9 +44,7 @@ pub(super) fn specify(
     else {
         return Ok(());
     };
-    if !wanted.has("StreamEnabled") {
-        return Err(missing("StreamEnabled"));
-    }
+    wanted.required("StreamEnabled")?;
     let views = ["OLD_IMAGE", "KEYS_ONLY", "NEW_AND_OLD_IMAGES", "NEW_IMAGE"];
     let view = wanted.choice("StreamViewType", &views)?.to_owned();
     let refuse = |why: &str| {

@@ -205,6 +205,14 @@ impl CommandError {
         CommandError::UnknownCommand { name, args: quoted }
     }
 
+    /// For a subcommand that `command` does not have.
+    pub fn unknown_subcommand(command: &'static str, subcommand: &[u8]) -> Self {
+        CommandError::UnknownSubcommand {
+            command,
+            subcommand: printable(subcommand),
+        }
+    }
+
     /// For a subcommand with wrong options.
     pub fn subcommand_syntax(command: &'static str, subcommand: &[u8]) -> Self {
         CommandError::SubcommandSyntax {

@@ -79,7 +79,7 @@ pub(crate) fn double(protocol: Protocol, value: f64) -> Bytes {
 }
 
 /// An array of statuses, such as the lines of a help text.
-pub(crate) fn lines(protocol: Protocol, lines: &[&str]) -> Bytes {
+pub fn lines(protocol: Protocol, lines: &[&str]) -> Bytes {
     let mut reply = Reply::new(protocol);
     reply.array(lines.len());
     for line in lines {
@@ -195,10 +195,7 @@ impl Reply {
     pub fn simple(&mut self, text: &str) -> &mut Self {
         debug_assert!(!text.contains(['\r', '\n']));
         self.reserve(text.len());
-        self.out.push(b'+');
-        self.out.extend_from_slice(text.as_bytes());
-        self.out.extend_from_slice(b"\r\n");
-        self
+        self.line(b'+', text)
     }
 
     /// An integer.
@@ -248,12 +245,7 @@ impl Reply {
     pub(crate) fn number(&mut self, text: &str) -> &mut Self {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text.as_bytes()),
-            Protocol::Resp3 => {
-                self.out.push(b',');
-                self.out.extend_from_slice(text.as_bytes());
-                self.out.extend_from_slice(b"\r\n");
-                self
-            }
+            Protocol::Resp3 => self.line(b',', text),
         }
     }
 
@@ -261,12 +253,7 @@ impl Reply {
     pub fn big_number(&mut self, digits: &str) -> &mut Self {
         match self.protocol {
             Protocol::Resp2 => self.bulk(digits.as_bytes()),
-            Protocol::Resp3 => {
-                self.out.push(b'(');
-                self.out.extend_from_slice(digits.as_bytes());
-                self.out.extend_from_slice(b"\r\n");
-                self
-            }
+            Protocol::Resp3 => self.line(b'(', digits),
         }
     }
 
@@ -315,6 +302,13 @@ impl Reply {
         if self.out.capacity() - self.out.len() < bytes + FRAME_BYTES {
             make(self.out.len() + bytes);
         }
+    }
+
+    fn line(&mut self, kind: u8, text: &str) -> &mut Self {
+        self.out.push(kind);
+        self.out.extend_from_slice(text.as_bytes());
+        self.out.extend_from_slice(b"\r\n");
+        self
     }
 
     fn header(&mut self, kind: u8, length: usize) -> &mut Self {

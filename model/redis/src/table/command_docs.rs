@@ -8,7 +8,7 @@ use super::spec::{self, Flags, Group, Spec};
 use super::subcommands::{self, Subcommand};
 use crate::call::Outcome;
 use crate::codec::Protocol;
-use crate::error::{printable, CommandError};
+use crate::error::CommandError;
 use crate::glob;
 use crate::number::parse_int;
 use crate::reply::{self, Reply};
@@ -68,10 +68,7 @@ fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> Outcome {
         }
         b"list" => list(rest, protocol),
         b"help" => Ok(reply::lines(protocol, HELP)),
-        _ => Err(CommandError::UnknownSubcommand {
-            command: "COMMAND",
-            subcommand: printable(subcommand),
-        }),
+        _ => Err(CommandError::unknown_subcommand("COMMAND", subcommand)),
     }
 }
 

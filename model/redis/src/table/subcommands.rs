@@ -9,7 +9,7 @@ use super::action::{Action, Broadcast, Local, NodeCommand};
 use super::key_specs::{Use, DELETES, INSERTS, LOOKS, READS, UPDATES};
 use super::row::{in_router, NONE};
 use super::spec::{Flags, Group, Spec};
-use crate::error::{printable, CommandError};
+use crate::error::CommandError;
 use crate::left_out;
 use bytes::Bytes;
 
@@ -427,14 +427,8 @@ pub fn check(spec: &Spec, args: &[Bytes]) -> Result<(), CommandError> {
     match named(spec, args) {
         Some(sub) if sub.accepts(args.len()) => Ok(()),
         Some(sub) => Err(CommandError::Arity(sub.name.to_owned())),
-        None => Err(
-            left_out::subcommand(spec.name, &args[1]).unwrap_or_else(|| {
-                CommandError::UnknownSubcommand {
-                    command: spec.name,
-                    subcommand: printable(&args[1]),
-                }
-            }),
-        ),
+        None => Err(left_out::subcommand(spec.name, &args[1])
+            .unwrap_or_else(|| CommandError::unknown_subcommand(spec.name, &args[1]))),
     }
 }
 

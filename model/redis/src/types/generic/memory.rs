@@ -5,7 +5,7 @@
 //! never more than [`RECORDS_MAX`]. The others are assumed to have the same size.
 
 use crate::call::{Call, Outcome};
-use crate::error::{printable, CommandError};
+use crate::error::CommandError;
 use crate::number::parse_int;
 use crate::{reply, types};
 
@@ -40,10 +40,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
             let name = String::from_utf8_lossy(&subcommand);
             Err(CommandError::Arity(format!("memory|{name}")))
         }
-        _ => Err(CommandError::UnknownSubcommand {
-            command: "MEMORY",
-            subcommand: printable(&call.args[1]),
-        }),
+        _ => Err(CommandError::unknown_subcommand("MEMORY", &call.args[1])),
     }
 }
 

@@ -6,7 +6,7 @@
 use super::dump;
 use crate::cache;
 use crate::call::{Call, Outcome};
-use crate::error::{printable, CommandError};
+use crate::error::CommandError;
 use crate::layout::value::{Value, ValueKind};
 use crate::number::parse_int;
 use crate::reply::{self, Reply};
@@ -53,12 +53,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     let argc = match &subcommand[..] {
         b"encoding" | b"freq" | b"idletime" | b"refcount" => 3,
         b"help" => 2,
-        _ => {
-            return Err(CommandError::UnknownSubcommand {
-                command: "OBJECT",
-                subcommand: printable(&call.args[1]),
-            })
-        }
+        _ => return Err(CommandError::unknown_subcommand("OBJECT", &call.args[1])),
     };
     if call.args.len() != argc {
         let name = String::from_utf8_lossy(&subcommand);

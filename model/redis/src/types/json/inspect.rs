@@ -240,10 +240,10 @@ pub(crate) fn debug(call: &mut Call<'_, '_>) -> Outcome {
             )))
         }
         _ => {
-            return Err(CommandError::UnknownSubcommand {
-                command: "JSON.DEBUG",
-                subcommand: printable(&call.args[1]),
-            })
+            return Err(CommandError::unknown_subcommand(
+                "JSON.DEBUG",
+                &call.args[1],
+            ))
         }
     }
     inspect(

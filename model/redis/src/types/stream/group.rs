@@ -610,12 +610,7 @@ pub(crate) fn xgroup(call: &mut Call<'_, '_>) -> Outcome {
         b"delconsumer" => (Action::DeleteConsumer, argc == 5),
         b"help" if argc == 2 => return Ok(reply::lines(call.protocol, HELP)),
         b"help" => return Err(CommandError::Arity("xgroup|help".to_owned())),
-        _ => {
-            return Err(CommandError::UnknownSubcommand {
-                command: "XGROUP",
-                subcommand: printable(&call.args[1]),
-            })
-        }
+        _ => return Err(CommandError::unknown_subcommand("XGROUP", &call.args[1])),
     };
     if !is_right {
         let name = String::from_utf8_lossy(&name);

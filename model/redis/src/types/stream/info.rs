@@ -7,7 +7,7 @@ use super::read::FoundEntries;
 use super::write::NODE_ENTRIES;
 use super::{limit_of, reply_entry, Id, Stream};
 use crate::call::{Call, Outcome};
-use crate::error::{printable, CommandError};
+use crate::error::CommandError;
 use crate::number::integer;
 use crate::reply::{self, Reply};
 use bytes::Bytes;
@@ -38,12 +38,7 @@ pub(crate) fn xinfo(call: &mut Call<'_, '_>) -> Outcome {
         b"groups" => argc == 3,
         b"consumers" => argc == 4,
         b"help" => argc == 2,
-        _ => {
-            return Err(CommandError::UnknownSubcommand {
-                command: "XINFO",
-                subcommand: printable(&call.args[1]),
-            })
-        }
+        _ => return Err(CommandError::unknown_subcommand("XINFO", &call.args[1])),
     };
     if !is_right {
         let name = String::from_utf8_lossy(&name);
@@ -132,13 +127,7 @@ fn groups(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
         reply.map(6).bulk(b"name").bulk(&group.name);
         reply.bulk(b"consumers").int(group.consumers as i64);
         reply.bulk(b"pending").int(group.pending as i64);
-        push_id(&mut reply, b"last-delivered-id", group.last);
-        push_known(
-            &mut reply,
-            b"entries-read",
-            group.read.map(|read| read as i64),
-        );
-        push_known(&mut reply, b"lag", stream.lag(&group));
+        push_progress(&mut reply, stream, &group);
     }
     Ok(reply.finish())
 }
@@ -176,13 +165,7 @@ fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
             .map(7 + usize::from(group.released > 0))
             .bulk(b"name")
             .bulk(&group.name);
-        push_id(&mut reply, b"last-delivered-id", group.last);
-        push_known(
-            &mut reply,
-            b"entries-read",
-            group.read.map(|read| read as i64),
-        );
-        push_known(&mut reply, b"lag", stream.lag(&group));
+        push_progress(&mut reply, stream, &group);
         reply.bulk(b"pel-count").int(group.pending as i64);
         if group.released > 0 {
             reply.bulk(b"nacked-count").int(group.released as i64);
@@ -216,6 +199,13 @@ fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
         }
     }
     Ok(reply.finish())
+}
+
+/// How far `group` has read.
+fn push_progress(reply: &mut Reply, stream: &Stream, group: &Group) {
+    push_id(reply, b"last-delivered-id", group.last);
+    push_known(reply, b"entries-read", group.read.map(|read| read as i64));
+    push_known(reply, b"lag", stream.lag(group));
 }
 
 fn push_consumer(

@@ -1,7 +1,7 @@
 //! `ACL`: shows and changes the [users](crate::users).
 
 use crate::session::commands::cluster::NodeRequest;
-use crate::session::commands::connection::{help, unknown_subcommand};
+use crate::session::commands::connection::unknown_subcommand;
 use crate::session::jobs::keyspace_scan::integer;
 use crate::session::pipeline::Pending;
 use crate::session::Session;
@@ -96,7 +96,7 @@ impl Session {
                     .reply(count.max(0) as usize, unix_ms, protocol));
             }
             (b"load" | b"save", _) => return Err(reply::error(NO_FILE)),
-            (b"help", _) => return Ok(help(HELP, protocol)),
+            (b"help", _) => return Ok(reply::lines(protocol, HELP)),
             (b"cat" | b"genpass" | b"log", _) => return wrong(),
             _ => return Err(unknown_subcommand("ACL", &args[1])),
         };

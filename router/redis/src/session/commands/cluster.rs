@@ -327,7 +327,7 @@ impl Session {
                 let map = self.slot_map(stores);
                 map.replicas(master, &self.here(), protocol).finish()
             }
-            ("help", []) => super::connection::help(HELP, protocol),
+            ("help", []) => reply::lines(protocol, HELP),
             ("keyslot", [key]) => reply::int(i64::from(keys::slot(key))),
             ("countkeysinslot", [slot]) => {
                 let slot = slot_number(slot)?.ok_or_else(|| reply::error("ERR Invalid slot"))?;

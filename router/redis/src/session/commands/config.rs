@@ -4,7 +4,7 @@
 //! Errors are those of Redis.
 
 use super::cluster::{NodeRequest, Start};
-use super::connection::{arity, help, unknown_subcommand};
+use super::connection::{arity, unknown_subcommand};
 use crate::session::pipeline::Pending;
 use crate::session::{ClusterMode, Config, Door, Session};
 use crate::settings::{self, Change, Scope, Setting, Values};
@@ -230,7 +230,7 @@ impl Session {
                 let text = "ERR The server is running without a config file";
                 Err(reply::error(text))
             }
-            ("help", []) => Ok(help(HELP, self.state.protocol)),
+            ("help", []) => Ok(reply::lines(self.state.protocol, HELP)),
             _ => Err(unknown_subcommand("CONFIG", &args[1])),
         }
     }

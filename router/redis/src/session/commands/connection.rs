@@ -224,7 +224,7 @@ impl Session {
                 Ok(self.text(&format!("{}\n", self.client.line(now_ms))))
             }
             ("list", filter) => self.client_list(filter, now_ms),
-            ("help", []) => Ok(help(CLIENT_HELP, self.state.protocol)),
+            ("help", []) => Ok(reply::lines(self.state.protocol, CLIENT_HELP)),
             ("getredir", []) => Ok(self.client_redirect()),
             ("tracking", options @ [_, ..]) => self.client_tracking(options),
             ("trackinginfo", []) => Ok(self.tracking_info()),
@@ -305,25 +305,10 @@ pub(crate) fn on_or_off(switch: &[u8]) -> Result<bool, Bytes> {
     }
 }
 
-/// The reply to `HELP` of a command.
-pub(crate) fn help(lines: &[&str], protocol: Protocol) -> Bytes {
-    let mut reply = Reply::new(protocol);
-    reply.array(lines.len());
-    for line in lines {
-        reply.simple(line);
-    }
-    reply.finish()
-}
-
 pub(crate) fn arity(name: &str) -> Bytes {
     CommandError::Arity(name.to_owned()).to_reply()
 }
 
 pub(crate) fn unknown_subcommand(command: &'static str, typed: &[u8]) -> Bytes {
-    let subcommand = String::from_utf8_lossy(&typed[..typed.len().min(128)]).into_owned();
-    CommandError::UnknownSubcommand {
-        command,
-        subcommand,
-    }
-    .to_reply()
+    CommandError::unknown_subcommand(command, typed).to_reply()
 }

@@ -3,7 +3,6 @@
 //! `DEBUG SLEEP` lets the client wait for its reply. In Redis all clients wait: see `CLIENT PAUSE` for that.
 
 use super::cluster::{NodeRequest, Start};
-use super::connection::help;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
@@ -47,7 +46,7 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> 
         (b"error", [text]) => Start::Reply(reply::error(&String::from_utf8_lossy(text))),
         (b"protocol", [kind]) => Start::Reply(sample(kind, protocol)?),
         (b"set-active-expire", [_]) => Start::Reply(reply::ok()),
-        (b"help", []) => Start::Reply(help(HELP, protocol)),
+        (b"help", []) => Start::Reply(reply::lines(protocol, HELP)),
         _ => return Err(wrong()),
     })
 }

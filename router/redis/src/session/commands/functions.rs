@@ -1,7 +1,7 @@
 //! `FUNCTION`, and the functions that `FCALL` runs. This node may have to [read](crate::functions) them first.
 
 use super::cluster::{NodeRequest, Start};
-use super::connection::{help, unknown_subcommand};
+use super::connection::unknown_subcommand;
 use crate::functions::{Functions, Reading};
 use crate::reply as parse;
 use crate::session::jobs::cross_range::{is_exec, is_or_has};
@@ -47,7 +47,7 @@ pub(crate) struct Learning {
 pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> {
     let name = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
     let changes = match &name[..] {
-        "help" => return Ok(Start::Reply(help(HELP, protocol))),
+        "help" => return Ok(Start::Reply(reply::lines(protocol, HELP))),
         "load" | "delete" | "flush" | "restore" => true,
         "list" | "stats" | "dump" => false,
         _ => return Err(unknown_subcommand("FUNCTION", &args[1])),

@@ -4,7 +4,7 @@
 //! There are two kinds of events, as in Redis: `fast-command` for commands that take constant or
 //! logarithmic time, and `command` for the others. [`super::slowlog`] says how commands are timed.
 
-use super::connection::{help, unknown_subcommand};
+use super::connection::unknown_subcommand;
 use crate::metrics::LATENCY_BOUNDS_US;
 use crate::session::{tally, Session};
 use bytes::Bytes;
@@ -109,7 +109,7 @@ impl Session {
                 events.retain(|event, _| !names.is_empty() && !is_named(event));
                 return Ok(reply::int((before - events.len()) as i64));
             }
-            ("help", []) => return Ok(help(HELP, self.state.protocol)),
+            ("help", []) => return Ok(reply::lines(self.state.protocol, HELP)),
             _ => return Err(unknown_subcommand("LATENCY", &args[1])),
         }
         Ok(reply.finish())

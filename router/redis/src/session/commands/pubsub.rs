@@ -11,7 +11,6 @@
 //!   ([`super::transaction`]).
 //! - No message is written into a reply that has begun, or before that of a transaction that has taken effect.
 
-use super::connection::help;
 use super::kill::{self, KillCount};
 use super::scripting;
 use crate::pubsub::wire::{bulk, header};
@@ -561,7 +560,7 @@ pub(crate) fn introspection(args: &[Bytes], protocol: Protocol) -> Result<(Ask, 
             Ok((Ask::Subscribers { shard, channels }, shape))
         }
         (b"numpat", _) => Ok((Ask::Patterns, Shape::HowManyNames)),
-        _ => Err(help(HELP, protocol)),
+        _ => Err(reply::lines(protocol, HELP)),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `EVALSHA`, `SCRIPT`, what scripts ask about nodes, and what others hear of scripts: messages, and for `MONITOR` the commands that they call.
 
-use super::connection::{arity, help, unknown_subcommand};
+use super::connection::{arity, unknown_subcommand};
 use super::info;
 use super::pubsub::{introspection, Shape};
 use crate::pubsub::{Answer, Ask, Hub};
@@ -109,7 +109,7 @@ pub(crate) fn question(
         (b"debug", [_]) => Err(reply::error(
             "ERR there is no debugger for scripts in this version",
         )),
-        (b"help", []) => Err(help(HELP, protocol)),
+        (b"help", []) => Err(reply::lines(protocol, HELP)),
         (b"flush", _) => Err(arity("script|flush")),
         _ => Err(unknown_subcommand("SCRIPT", &args[1])),
     }

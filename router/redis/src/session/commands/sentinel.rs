@@ -3,7 +3,7 @@
 //! The *master* is the node that clients should use, and all others are its replicas. Every node takes writes, so sentinels that disagree
 //! do no harm, and they need no vote. A node that is cut off names no master. Its clients then ask the next sentinel.
 
-use super::connection::{help, unknown_subcommand};
+use super::connection::unknown_subcommand;
 use super::slots::{ClusterView, StoreView};
 use crate::session::{Door, Session};
 use crate::settings::MASTER_NAMES;
@@ -214,7 +214,7 @@ reply.array(2).bulk(master.host(here).as_bytes()).bulk(master.port.to_string().a
             b"failover" => {
                 return Err(reply::error("ERR SENTINEL FAILOVER is not supported. Clients leave a node that is stopped, or after `rangekv ctl store drain`"))
             }
-            b"help" => return Ok(help(HELP, self.state.protocol)),
+            b"help" => return Ok(reply::lines(self.state.protocol, HELP)),
             _ => return Err(unknown_subcommand("SENTINEL", &args[1])),
         }
         Ok(reply.finish())

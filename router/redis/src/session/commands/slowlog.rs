@@ -6,7 +6,7 @@
 //! answered on the connection's own thread is timed alone.
 
 use super::clients::Client;
-use super::connection::{help, unknown_subcommand};
+use super::connection::unknown_subcommand;
 use crate::session::acl::secrets;
 use crate::session::Session;
 use bytes::Bytes;
@@ -167,7 +167,7 @@ impl Session {
                 self.door.slow.trim(0);
                 Ok(reply::ok())
             }
-            ("help", []) => Ok(help(HELP, self.state.protocol)),
+            ("help", []) => Ok(reply::lines(self.state.protocol, HELP)),
             ("get", [_, _, ..]) => {
                 Err(CommandError::subcommand_syntax("SLOWLOG", &args[1]).to_reply())
             }
@@ -178,7 +178,7 @@ impl Session {
     /// `COMMANDLOG` has the subcommands of `SLOWLOG`, with the type of the log as their last argument.
     pub(crate) fn commandlog_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
         let [_, _, .., kind] = args else {
-            return Ok(help(COMMANDLOG_HELP, self.state.protocol));
+            return Ok(reply::lines(self.state.protocol, COMMANDLOG_HELP));
         };
         match String::from_utf8_lossy(kind).to_ascii_lowercase().as_str() {
             "slow" => self.slowlog_command(&args[..args.len() - 1]),

@@ -3,7 +3,6 @@
 //! - Every answered write is on the disks of a majority. So `BGSAVE` and `LASTSAVE` are about the restore points of backups.
 //! - Every node is a master. The cluster places replicas by itself, and no Redis can follow it.
 
-use super::connection::help;
 use super::info::REDIS_VERSION;
 use crate::session::jobs::keyspace_scan::integer;
 use crate::session::jobs::snapshot::NO_STREAM;
@@ -87,7 +86,7 @@ impl Session {
                     modules::list(&mut reply);
                     Ok(reply.finish())
                 }
-                b"help" => Ok(help(MODULE_HELP, self.state.protocol)),
+                b"help" => Ok(reply::lines(self.state.protocol, MODULE_HELP)),
                 _ => refused("can't load or unload anything: search and JSON are built in, and there are no other modules"),
             },
             Upkeep::Lolwut => self.lolwut(args),

@@ -30,6 +30,16 @@ use std::ops::{Bound, ControlFlow};
 /// Called with the key and value of each record that a scan meets, until it breaks.
 pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
+/// The answer of a [`Visitor`] that wants more records only if `goes_on`.
+#[inline]
+pub fn continue_if(goes_on: bool) -> ControlFlow<()> {
+    if goes_on {
+        ControlFlow::Continue(())
+    } else {
+        ControlFlow::Break(())
+    }
+}
+
 /// An ordered map of byte strings: applied state, or applied state below an overlay.
 ///
 /// Reading never fails: a storage error is a fault of this store alone and ends the process.
@@ -50,6 +60,35 @@ pub trait View {
 
     /// As [`scan`](Self::scan), in descending order.
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>);
+
+    /// [`scan_reverse`](Self::scan_reverse) if `reverse`, otherwise [`scan`](Self::scan).
+    fn scan_directed(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
+        if reverse {
+            self.scan_reverse(start, end, visit);
+        } else {
+            self.scan(start, end, visit);
+        }
+    }
+
+    /// The least key of `[start, end)`.
+    fn first_key(&self, start: &[u8], end: &[u8]) -> Option<Bytes> {
+        let mut found = None;
+        self.scan(start, end, &mut |key, _| {
+            found = Some(Bytes::copy_from_slice(key));
+            ControlFlow::Break(())
+        });
+        found
+    }
+
+    /// The greatest key of `[start, end)`.
+    fn last_key(&self, start: &[u8], end: &[u8]) -> Option<Bytes> {
+        let mut found = None;
+        self.scan_reverse(start, end, &mut |key, _| {
+            found = Some(Bytes::copy_from_slice(key));
+            ControlFlow::Break(())
+        });
+        found
+    }
 
     /// Says that the evaluation depends on all of `[start, end)`, but reads it from a [journal](crate::journal)'s state. It then waits for
     /// locks as a scan does. `ahead` gets the keys of the records that this view has and the applied state may not have yet.

@@ -14,7 +14,6 @@ use crate::payload::Writes;
 use bytes::Bytes;
 use rangekv_model::eval::{keys_within, merge_scan, View, Visitor};
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 #[derive(Clone, Debug)]
 struct Written {
@@ -173,6 +172,13 @@ pub struct OverlayView<'a> {
 /// The overlay without the batch, over the applied state.
 struct ProposedView<'a>(&'a OverlayView<'a>);
 
+impl ProposedView<'_> {
+    fn merge(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
+        let (map, below) = (&self.0.overlay.proposed, self.0.below);
+        merge_scan(map, |w| w.value.as_ref(), below, start, end, reverse, visit);
+    }
+}
+
 impl View for ProposedView<'_> {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         match self.0.overlay.proposed.get(key) {
@@ -180,37 +186,11 @@ impl View for ProposedView<'_> {
             None => self.0.below.get(key),
         }
     }
-    fn scan(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) {
-        merge_scan(
-            &self.0.overlay.proposed,
-            |w| w.value.as_ref(),
-            self.0.below,
-            start,
-            end,
-            false,
-            visit,
-        );
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.merge(start, end, false, visit);
     }
-    fn scan_reverse(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) {
-        merge_scan(
-            &self.0.overlay.proposed,
-            |w| w.value.as_ref(),
-            self.0.below,
-            start,
-            end,
-            true,
-            visit,
-        );
+    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.merge(start, end, true, visit);
     }
 }
 

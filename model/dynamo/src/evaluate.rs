@@ -22,7 +22,7 @@ use super::stream::{self, Shard};
 use super::token::{self, Token};
 use super::value::{item_size, Item, DEPTH_MAX, ITEM_BYTES_MAX};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor};
+use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View, Visitor};
 use rangekv_model::quarantine;
 use std::ops::{ControlFlow, Range};
 
@@ -466,11 +466,7 @@ fn scan_items(txn: &Txn<'_>, start: &[u8], end: &[u8], reverse: bool, visit: Vis
         }
         visit(key, record)
     };
-    if reverse {
-        txn.scan_reverse(start, end, &mut step)
-    } else {
-        txn.scan(start, end, &mut step)
-    }
+    txn.scan_directed(start, end, reverse, &mut step);
 }
 
 /// The part of `[start, end)` that lies within the range.
@@ -586,11 +582,7 @@ fn clear(start: &[u8], end: &[u8], txn: &mut Txn<'_>) -> Option<Reply> {
         txn.scan(start, end, &mut |key, _| {
             first.get_or_insert_with(|| Bytes::copy_from_slice(DynamoModel.unit(key)));
             seen += 1;
-            if seen < least {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
+            continue_if(seen < least)
         });
     }
     let first = first.filter(|_| seen >= least)?;

@@ -24,7 +24,7 @@ use super::evaluate::{clip, is_inside, unreadable, Stop};
 use super::keys;
 use super::value::Item;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Txn, View};
+use rangekv_model::eval::{continue_if, Context, Txn, View};
 use std::ops::{ControlFlow, Range};
 
 /// First byte of the keys of all shards.
@@ -258,13 +258,7 @@ pub(super) fn seal(
 ) -> Result<Reply, Stop> {
     let before = sealed_ms(context, shard, txn)?;
     let open = shard.key(position_at(before)).slice(..TIME_END);
-    let mut has_news = &open[..] < context.start;
-    if !has_news {
-        txn.scan(&open, &shard.seal(), &mut |_, _| {
-            has_news = true;
-            ControlFlow::Break(())
-        });
-    }
+    let has_news = &open[..] < context.start || txn.first_key(&open, &shard.seal()).is_some();
     let after = match (closes, has_news) {
         (true, _) => CLOSED_MS,
         (_, true) => CLOSED_MS.min(before.max(context.latest_ms) + 1),
@@ -295,11 +289,7 @@ pub(super) fn read(
             bytes += record.len();
             found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(record)));
         }
-        if found.len() < max as usize && bytes < bytes_max as usize {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
+        continue_if(found.len() < max as usize && bytes < bytes_max as usize)
     });
     Ok(Reply::Changes(found, Bytes::copy_from_slice(end)))
 }

@@ -59,9 +59,8 @@ use call::{Call, Outcome};
 use error::CommandError;
 use internal::migrate;
 use layout::keys;
-use rangekv_model::eval::{Context, Evaluator, Txn, UNITS};
+use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, UNITS};
 use rangekv_model::quarantine;
-use std::ops::ControlFlow;
 use table::plan::Plan;
 use table::spec::{Flags, Spec};
 use table::{spec, subcommands};
@@ -247,15 +246,6 @@ fn dispatch(call: &mut Call<'_, '_>) -> Outcome {
         call.reported_if_missing = table::key_specs::read_keys(spec, call.db, call.args);
     }
     (spec.evaluate)(call)
-}
-
-/// What a visitor of records returns if it goes on only under a condition.
-fn continue_if(goes_on: bool) -> ControlFlow<()> {
-    if goes_on {
-        ControlFlow::Continue(())
-    } else {
-        ControlFlow::Break(())
-    }
 }
 
 /// Where to cut `[start, end)` (`end` empty = the end of the keyspace) close to `near`. The cut is

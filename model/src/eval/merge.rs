@@ -77,11 +77,7 @@ pub fn merge_records<'r, T: 'r>(
             stopped = flow.is_break();
             flow
         };
-        if reverse {
-            below.scan_reverse(start, end, &mut step);
-        } else {
-            below.scan(start, end, &mut step);
-        }
+        below.scan_directed(start, end, reverse, &mut step);
     }
     if stopped {
         return;

@@ -12,10 +12,9 @@ use super::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
 use bytes::Bytes;
 use cow::CowMap;
 use parking_lot::RwLock;
-use rangekv_model::eval::View;
+use rangekv_model::eval::{View, Visitor};
 use std::any::Any;
 use std::io;
-use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
@@ -131,21 +130,11 @@ impl View for MemEngine {
         self.state.read().newest.get(key)
     }
 
-    fn scan(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) {
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
         self.newest().scan(start, end, visit);
     }
 
-    fn scan_reverse(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) {
+    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
         self.newest().scan_reverse(start, end, visit);
     }
 }

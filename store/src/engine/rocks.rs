@@ -26,7 +26,7 @@ use crate::fatal;
 use crate::metrics::Family;
 use bytes::Bytes;
 use compaction_throttle::CompactionThrottle;
-use rangekv_model::eval::{View, Visitor};
+use rangekv_model::eval::{continue_if, View, Visitor};
 use reclaim::Cleared;
 use rocksdb::{
     properties, BottommostLevelCompaction, CompactOptions, FlushOptions, Range, ReadOptions,
@@ -149,11 +149,7 @@ impl RocksEngine {
             let (key, value) = record.unwrap_or_default();
             bytes += (key.len() + value.len()) as u64;
             records += 1;
-            if records < SIZE_RECORDS_MAX {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
+            continue_if(records < SIZE_RECORDS_MAX)
         });
         bytes
     }

@@ -6,9 +6,8 @@
 use crate::engine::StateEngine;
 use crate::meta;
 use bytes::Bytes;
-use rangekv_model::eval::Evaluator;
+use rangekv_model::eval::{continue_if, Evaluator};
 use rangekv_proto::{RangeDescriptor, PLACEMENT_RANGE};
-use std::ops::ControlFlow;
 
 /// Bytes of a key that the bisection uses, after the common prefix of the bounds.
 const LOOKED_AT: usize = 16;
@@ -25,9 +24,9 @@ pub fn split_key(
     if range.id == PLACEMENT_RANGE || engine.approximate_size(&start, &end) <= bytes_max {
         return None;
     }
-    let first = first_key(engine, &start, &end)?;
-    let last = last_key(engine, &start, &end)?;
-    let near = first_key(engine, &middle(engine, &first, &last), &end)?;
+    let first = engine.first_key(&start, &end)?;
+    let last = engine.last_key(&start, &end)?;
+    let near = engine.first_key(&middle(engine, &first, &last), &end)?;
     let cut = |model: &&dyn Evaluator| model.split_key(&range.start, &range.end, &near);
     let key = models.iter().find_map(cut)?;
     (range.contains(&key) && key != range.start).then_some(key)
@@ -42,11 +41,7 @@ pub fn approximate_keys(engine: &dyn StateEngine, range: &RangeDescriptor) -> u6
     engine.scan(&start, &end, &mut |k, v| {
         records += 1;
         bytes += (k.len() + v.len()) as u64;
-        if records < LOOKED_AT {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
+        continue_if(records < LOOKED_AT)
     });
     if records < LOOKED_AT {
         records
@@ -77,24 +72,6 @@ fn middle(engine: &dyn StateEngine, first: &[u8], last: &[u8]) -> Bytes {
         }
     }
     key(high).into()
-}
-
-fn first_key(engine: &dyn StateEngine, start: &[u8], end: &[u8]) -> Option<Bytes> {
-    let mut found = None;
-    engine.scan(start, end, &mut |k, _| {
-        found = Some(Bytes::copy_from_slice(k));
-        ControlFlow::Break(())
-    });
-    found
-}
-
-fn last_key(engine: &dyn StateEngine, start: &[u8], end: &[u8]) -> Option<Bytes> {
-    let mut found = None;
-    engine.scan_reverse(start, end, &mut |k, _| {
-        found = Some(Bytes::copy_from_slice(k));
-        ControlFlow::Break(())
-    });
-    found
 }
 
 #[cfg(test)]

@@ -172,11 +172,7 @@ mod tests {
                             found.push((key.to_vec(), value.to_vec()));
                             ControlFlow::Continue(())
                         };
-                        if reverse {
-                            view.scan_reverse(&key(n), &end, &mut visit)
-                        } else {
-                            view.scan(&key(n), &end, &mut visit)
-                        }
+                        view.scan_directed(&key(n), &end, reverse, &mut visit);
                         found
                     };
                     for reverse in [false, true] {

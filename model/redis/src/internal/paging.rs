@@ -167,11 +167,7 @@ fn point_in_slot(call: &Call<'_, '_>, first: &Bytes) -> Bytes {
     };
     let (_, end) = bounds(call.context, b"");
     let end = end.min(keys::database_start(slot, db + 1));
-    let mut last = first.clone();
-    call.txn.scan_reverse(first, &end, &mut |key, _| {
-        last = Bytes::copy_from_slice(key);
-        ControlFlow::Break(())
-    });
+    let last = call.txn.last_key(first, &end).unwrap_or(first.clone());
     let common = first.iter().zip(&last).take_while(|(a, b)| a == b).count();
     let window = |key: &[u8]| {
         let mut bytes = [0u8; 8];

@@ -4,8 +4,7 @@
 //! chunk. Invariants: no chunk is empty; keys ascend strictly within and across chunks.
 
 use bytes::Bytes;
-use rangekv_model::eval::View;
-use std::ops::ControlFlow;
+use rangekv_model::eval::{View, Visitor};
 use std::sync::Arc;
 
 const CHUNK_RECORDS_MAX: usize = 64;
@@ -155,12 +154,7 @@ impl View for CowMap {
         chunk.find(key).ok().map(|i| chunk.records[i].1.clone())
     }
 
-    fn scan(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) {
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
         for chunk in &self.chunks[self.touched(start, end)] {
             for (key, value) in chunk.slice(start, end) {
                 if visit(key, value).is_break() {
@@ -170,12 +164,7 @@ impl View for CowMap {
         }
     }
 
-    fn scan_reverse(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) {
+    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
         for chunk in self.chunks[self.touched(start, end)].iter().rev() {
             for (key, value) in chunk.slice(start, end).iter().rev() {
                 if visit(key, value).is_break() {
@@ -190,6 +179,7 @@ impl View for CowMap {
 mod tests {
     use super::*;
     use std::collections::BTreeMap;
+    use std::ops::ControlFlow;
 
     fn key(n: u64) -> Bytes {
         Bytes::from(format!("{n:04}"))

@@ -20,7 +20,6 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::OnceLock;
@@ -195,12 +194,7 @@ impl RocksEngine {
     }
 
     fn has_records(&self, start: &[u8], end: &[u8]) -> bool {
-        let mut has = false;
-        self.scan(start, end, &mut |_, _| {
-            has = true;
-            ControlFlow::Break(())
-        });
-        has
+        self.first_key(start, end).is_some()
     }
 
     pub(super) fn install_staged(

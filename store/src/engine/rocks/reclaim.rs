@@ -13,8 +13,8 @@
 use super::{view, RocksEngine};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rangekv_model::eval::continue_if;
 use rocksdb::{LiveFile, Range, ReadOptions};
-use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// RocksDB itself compacts what lies under a tombstone if it has more bytes.
@@ -176,11 +176,7 @@ impl RocksEngine {
         view::walk(&self.db, options, bounds, false, &mut |record, _| {
             let (key, value) = record.unwrap_or_default();
             found += (key.len() + value.len()) as u64;
-            if found > bytes_max {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
+            continue_if(found <= bytes_max)
         });
         found <= bytes_max
     }

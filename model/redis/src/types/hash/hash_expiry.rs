@@ -28,7 +28,6 @@ use crate::types::hash;
 use crate::types::string::set_options::expiry_option;
 use bytes::Bytes;
 use rangekv_model::eval::{Lookups, View};
-use std::ops::ControlFlow;
 
 /// Redis refuses later moments, in milliseconds since the Unix epoch.
 const EXPIRY_MAX: u64 = (1 << 46) - 1;
@@ -88,15 +87,8 @@ pub(crate) fn forget(call: &mut Call<'_, '_>, hash: &mut Collection, field: &[u8
 /// When the first field expires. The hash has a record per field.
 pub(crate) fn next_expiry(hash: &Collection, view: &dyn View) -> Option<u64> {
     let (start, end) = (hash.sub_key(DUE, &[]), hash.sub_key(DUE + 1, &[]));
-    let mut next = None;
-    view.scan(&start, &end, &mut |key, _| {
-        next = hash
-            .tail(key)
-            .first_chunk()
-            .map(|at| u64::from_be_bytes(*at));
-        ControlFlow::Break(())
-    });
-    next
+    let key = view.first_key(&start, &end)?;
+    Some(u64::from_be_bytes(*hash.tail(&key).first_chunk()?))
 }
 
 /// Whether fields of a hash are due.

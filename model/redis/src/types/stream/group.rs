@@ -368,11 +368,7 @@ impl Group {
             left -= 1;
             super::continue_if(left > 0)
         };
-        if reverse {
-            view.scan_reverse(&start, &end, visit);
-        } else {
-            view.scan(&start, &end, visit);
-        }
+        view.scan_directed(&start, &end, reverse, visit);
     }
 
     /// The ids of a consumer's pending entries from one id on, at most so many.

@@ -207,11 +207,7 @@ impl Stream {
             Some(id) => visit(id, record),
             None => ControlFlow::Continue(()),
         };
-        if reverse {
-            view.scan_reverse(&start, &end, visit);
-        } else {
-            view.scan(&start, &end, visit);
-        }
+        view.scan_directed(&start, &end, reverse, visit);
     }
 
     /// The id of the first entry from `from` on; in reverse, of the last entry up to there.

@@ -146,11 +146,7 @@ pub(crate) fn visit(
         };
         visit(member, score)
     };
-    if reverse {
-        view.scan_reverse(&start, &end, &mut visit);
-    } else {
-        view.scan(&start, &end, &mut visit);
-    }
+    view.scan_directed(&start, &end, reverse, &mut visit);
 }
 
 /// A place after all others.

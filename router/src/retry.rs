@@ -162,6 +162,10 @@ impl Policy {
 
     fn decide(&self, error: &RequestError, attempt: &Attempt, may_skip_wait: bool) -> Action {
         let now = attempt.now_ms;
+        let back_off = || {
+            let when_ms = now + self.backoff_ms(attempt.tries);
+            self.at(when_ms, Ask::Another, error, attempt)
+        };
         match error {
             RequestError::NotLeader {
                 leader: Some(hint), ..
@@ -170,40 +174,20 @@ impl Policy {
                 if elsewhere && may_skip_wait {
                     self.at(now, Ask::Route, error, attempt)
                 } else {
-                    self.at(
-                        now + self.backoff_ms(attempt.tries),
-                        Ask::Another,
-                        error,
-                        attempt,
-                    )
+                    back_off()
                 }
             }
             RequestError::EpochNotMatch { .. } => {
                 if attempt.news && may_skip_wait {
                     self.at(now, Ask::Route, error, attempt)
                 } else {
-                    self.at(
-                        now + self.backoff_ms(attempt.tries),
-                        Ask::Another,
-                        error,
-                        attempt,
-                    )
+                    back_off()
                 }
             }
             RequestError::NotLeader { leader: None, .. }
             | RequestError::RangeNotFound { .. }
-            | RequestError::Unavailable(_) => self.at(
-                now + self.backoff_ms(attempt.tries),
-                Ask::Another,
-                error,
-                attempt,
-            ),
-            RequestError::OutcomeUnknown(_) if attempt.read_only => self.at(
-                now + self.backoff_ms(attempt.tries),
-                Ask::Another,
-                error,
-                attempt,
-            ),
+            | RequestError::Unavailable(_) => back_off(),
+            RequestError::OutcomeUnknown(_) if attempt.read_only => back_off(),
             RequestError::OutcomeUnknown(why) => {
                 Action::GiveUp(DoorError::OutcomeUnknown(why.clone()))
             }

@@ -470,14 +470,18 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// The refusal of a request whose reply does not fit into memory. Nothing was proposed.
-    pub fn no_memory(reason: String) -> Self {
-        // Doors don't wait so long, so they don't repeat the command.
-        let retry_after_ms = 1000;
+    /// A refusal that the sender may retry after `retry_after_ms`. Nothing was proposed.
+    pub fn busy(reason: impl Into<BusyReason>, retry_after_ms: u32) -> Self {
         RequestError::Busy {
             reason: reason.into(),
             retry_after_ms,
         }
+    }
+
+    /// The refusal of a request whose reply does not fit into memory. Nothing was proposed.
+    pub fn no_memory(reason: String) -> Self {
+        // Doors don't wait so long, so they don't repeat the command.
+        RequestError::busy(reason, 1000)
     }
 }
 

@@ -2,21 +2,13 @@
 
 use bytes::Bytes;
 use rangekv_proto::varint;
-use std::fmt;
 
 pub use varint::put as put_varint;
 
 /// Bytes that the codec can't have written.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("malformed {0}")]
 pub struct Corrupt(pub &'static str);
-
-impl fmt::Display for Corrupt {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "malformed {}", self.0)
-    }
-}
-
-impl std::error::Error for Corrupt {}
 
 /// Appends a length and the bytes.
 pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {

@@ -48,19 +48,15 @@ impl Replica {
             );
         }
         if self.raw.raft.has_pending_conf() {
-            return waiter.complete(Err(RequestError::Busy {
-                reason: format!("range {} is changing its members", d.id).into(),
-                retry_after_ms: 100,
-            }));
+            let why = format!("range {} is changing its members", d.id);
+            return waiter.complete(Err(RequestError::busy(why, 100)));
         }
         if self.is_writing_chunks() {
             return self.change_after_slow_writes(ctx, waiter, false);
         }
         if self.is_pinned() {
-            return waiter.complete(Err(RequestError::Busy {
-                reason: format!("range {} is part of a merge", d.id).into(),
-                retry_after_ms: 100,
-            }));
+            let why = format!("range {} is part of a merge", d.id);
+            return waiter.complete(Err(RequestError::busy(why, 100)));
         }
         if let Err(why) = self.check_change(ctx, &d, &change) {
             return invalid(waiter, why);

@@ -93,10 +93,7 @@ fn invalid(why: String) -> Result<(), Obstacle> {
 }
 
 fn busy(reason: String) -> Result<(), Obstacle> {
-    Err(Obstacle::Refused(RequestError::Busy {
-        reason: reason.into(),
-        retry_after_ms: 100,
-    }))
+    Err(Obstacle::Refused(RequestError::busy(reason, 100)))
 }
 
 fn stores(d: &RangeDescriptor) -> BTreeSet<StoreId> {
@@ -477,10 +474,7 @@ impl Replica {
                  the leader of range {source}, was not there in time",
                 self.range
             );
-            let error = RequestError::Busy {
-                reason: why.into(),
-                retry_after_ms: 500,
-            };
+            let error = RequestError::busy(why, 500);
             round
                 .completions
                 .push((waiter.sink, waiter.token, Err(error)));

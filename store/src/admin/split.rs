@@ -67,19 +67,15 @@ impl Replica {
             );
         }
         if d.is_joint() || self.raw.raft.has_pending_conf() {
-            return waiter.complete(Err(RequestError::Busy {
-                reason: format!("range {} is changing its members", d.id).into(),
-                retry_after_ms: 100,
-            }));
+            let why = format!("range {} is changing its members", d.id);
+            return waiter.complete(Err(RequestError::busy(why, 100)));
         }
         if self.has_slow_writes() {
             return self.change_after_slow_writes(ctx, waiter, true);
         }
         if self.is_pinned() {
-            return waiter.complete(Err(RequestError::Busy {
-                reason: format!("range {} is part of a merge", d.id).into(),
-                retry_after_ms: 100,
-            }));
+            let why = format!("range {} is part of a merge", d.id);
+            return waiter.complete(Err(RequestError::busy(why, 100)));
         }
         let data = payload::encode_split(&split);
         let (left, right) = divide(d, &split);

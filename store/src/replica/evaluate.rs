@@ -154,10 +154,8 @@ impl Replica {
     }
 
     pub(super) fn refuse_crowded(&self, waiter: Waiter, waiting: usize) {
-        let error = RequestError::Busy {
-            reason: format!("{waiting} requests wait in range {}", self.range).into(),
-            retry_after_ms: 50,
-        };
+        let why = format!("{waiting} requests wait in range {}", self.range);
+        let error = RequestError::busy(why, 50);
         self.refuse(waiter, Refusal::Blocked, error);
     }
 
@@ -254,19 +252,15 @@ impl Replica {
         may_grow: impl FnOnce() -> bool,
     ) -> Option<(Refusal, RequestError)> {
         if self.is_short_of_disk_space(ctx.full_stores) && may_grow() {
-            let error = RequestError::Busy {
-                reason: "the disk is almost full: only reads and deletions are accepted".into(),
-                retry_after_ms: 1000,
-            };
+            let why = "the disk is almost full: only reads and deletions are accepted";
+            let error = RequestError::busy(why, 1000);
             return Some((Refusal::DiskFull, error));
         }
         let in_flight = self.bytes_in_flight();
         let range = self.range;
         (in_flight > ctx.config.overlay_bytes_max).then(|| {
-            let error = RequestError::Busy {
-                reason: format!("{in_flight} bytes of writes in flight in range {range}").into(),
-                retry_after_ms: 50,
-            };
+            let why = format!("{in_flight} bytes of writes in flight in range {range}");
+            let error = RequestError::busy(why, 50);
             (Refusal::Overlay, error)
         })
     }

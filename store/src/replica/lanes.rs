@@ -155,10 +155,8 @@ impl Replica {
         if !lanes.is_broken(waiter.request.lane) {
             return Some(waiter);
         }
-        let error = RequestError::Busy {
-            reason: "an earlier command of the connection needs other ranges".into(),
-            retry_after_ms: 0,
-        };
+        let why = "an earlier command of the connection needs other ranges";
+        let error = RequestError::busy(why, 0);
         self.refuse(waiter, Refusal::Blocked, error);
         None
     }

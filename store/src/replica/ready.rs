@@ -42,7 +42,6 @@ use crate::metrics::MessageDrop;
 use crate::notices::Named;
 use crate::storage::SnapshotData;
 use crate::wire::{Envelope, Payload};
-use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use raft::{LightReady, Ready};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId};
@@ -457,12 +456,8 @@ impl Replica {
                 data.expect("this replica made it").descriptor
             });
             let envelope = Envelope {
-                range: self.range,
-                from: self.id,
-                to,
-                epoch: self.epoch(),
                 bounds,
-                payload: Payload::Raft(m),
+                ..self.say(to, Payload::Raft(m))
             };
             match prepared.zip(range) {
                 Some((state, range)) => {
@@ -478,9 +473,4 @@ impl Replica {
             }
         }
     }
-}
-
-/// Size of a raft message, bytes. Bounds what is kept.
-pub fn message_bytes(m: &Message) -> usize {
-    m.compute_size() as usize
 }

@@ -643,10 +643,8 @@ impl Replica {
     /// Refuses a participant of a transaction that would be slow while the range is about to change. Its door tries again.
     pub(super) fn turn_away(&mut self, waiter: Waiter, attempt: Attempt) {
         self.drop_steps(attempt);
-        let error = RequestError::Busy {
-            reason: format!("range {} is about to change", self.range).into(),
-            retry_after_ms: 50,
-        };
+        let why = format!("range {} is about to change", self.range);
+        let error = RequestError::busy(why, 50);
         self.refuse(waiter, Refusal::Blocked, error);
     }
 

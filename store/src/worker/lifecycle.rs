@@ -24,9 +24,7 @@ use crate::replica::{Ctx, Replica, CAMPAIGN_TRANSFER};
 use crate::storage::{GroupStorage, SnapshotData};
 use crate::wire::{Envelope, Payload};
 use raft::eraftpb::{Message, MessageType};
-use rangekv_proto::{
-    Epoch, RangeDescriptor, RangeId, ReplicaId, StoreId, INITIAL_INDEX, INITIAL_TERM,
-};
+use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, StoreId, INITIAL_INDEX, INITIAL_TERM};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica asks whether it is still a member after so long without a leader, ns. Asking disturbs no leader, and a removed replica
@@ -450,14 +448,7 @@ impl Worker {
                 .collect();
             for store in known.iter().copied().filter(|s| *s != self.config.store) {
                 let member = members.get(&store).copied().unwrap_or_default();
-                let question = Envelope {
-                    range: r.range,
-                    from: r.id,
-                    to: member,
-                    epoch: r.epoch(),
-                    bounds: None,
-                    payload: Payload::AmIMember,
-                };
+                let question = r.say(member, Payload::AmIMember);
                 self.outbox.push((store, question));
                 // A replica without a vote that missed its group's quiescence can't wake the group
                 // by a campaign.
@@ -602,10 +593,7 @@ fn reply_gone(d: &RangeDescriptor, me: ReplicaId, to: &Envelope) -> Envelope {
         range: d.id,
         from: me,
         to: to.from,
-        epoch: Epoch {
-            conf_version: d.epoch.conf_version,
-            version: d.epoch.version,
-        },
+        epoch: d.epoch,
         bounds: None,
         payload: Payload::Gone,
     }

@@ -10,7 +10,7 @@
 //! - A scheduler's proposal becomes an operator. Its steps are sent one at a time to the store that
 //!   leads the range, in the replies to that store's heartbeats. A lost step is sent again.
 //!
-//! **To drive it** (`src/node/placement/leader.rs` does, and so does the simulation): keep one [`Leader`] per
+//! **To drive it** (`node/src/placement/leader.rs` does, and so does the simulation): keep one [`Leader`] per
 //! store. For each `PeerCall::Heartbeat` that reaches the store:
 //! 1. Read the placement state through range 1 *in the term in which the store believes that it
 //!    leads range 1*. The reply proves that it does.

@@ -285,7 +285,7 @@ mod tests {
             },
         ];
         let messages = [
-            PeerCall::Heartbeat(Bytes::new()),
+            PeerCall::Heartbeat(Bytes::from_static(b"h")),
             PeerCall::Sequencer(Bytes::from_static(b"t")),
             PeerCall::PubSub(Bytes::from_static(b"p")),
             PeerCall::Metadata(Bytes::from_static(b"m")),

@@ -173,7 +173,8 @@ pub struct RangeIterator<'a, B: ?Sized> {
 
 impl<B: Backend> RangeIterator<'_, B> {
     /// Sends `command` to the first range of the [rest](Self::rest), or to the last one for a reverse scan. `None` = nothing is
-    /// left. A reply that makes no progress is an error.
+    /// left. A reply that makes no progress is an error. After [`Reply::Changes`] the rest begins at the next range, so a caller
+    /// that has reached its limit must stop.
     pub async fn next(
         &mut self,
         read_only: bool,

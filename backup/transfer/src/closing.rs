@@ -289,3 +289,9 @@ pub fn abort(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<String>> {
     };
     find(cluster, chosen)?.into_iter().map(discard).collect()
 }
+
+/// Whether a request to cut over holds at this time.
+fn is_asked(record: &Restore, now_ms: u64) -> bool {
+    let request = record.cutover.as_ref();
+    request.is_some_and(|it| it.until_ms > now_ms)
+}

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
 use rangekv_store::measure::activity::{Change, Note};
 use rangekv_store::measure::load::SAMPLED;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 /// Keys are remembered for so many columns, beside the present one.
 const KEY_COLUMNS: usize = 6;
@@ -40,7 +40,7 @@ struct Recent {
     /// Oldest first.
     columns: VecDeque<Column>,
     /// By unit, for each column; the present one first.
-    keys: VecDeque<HashMap<Bytes, Heat>>,
+    keys: VecDeque<BTreeMap<Bytes, Heat>>,
     /// This store's replicas at the last look.
     ranges: BTreeMap<RangeId, RangeDescriptor>,
 }
@@ -101,7 +101,7 @@ impl Activity {
         let start_ms = now_ms / COLUMN_MS * COLUMN_MS;
         if recent.keys.is_empty() {
             recent.present.start_ms = start_ms;
-            recent.keys.push_front(HashMap::new());
+            recent.keys.push_front(BTreeMap::new());
         }
         let before = std::mem::replace(
             &mut recent.ranges,
@@ -162,7 +162,7 @@ impl Activity {
         if recent.columns.len() > OWN_COLUMNS {
             recent.columns.pop_front();
         }
-        recent.keys.push_front(HashMap::new());
+        recent.keys.push_front(BTreeMap::new());
         recent.keys.truncate(KEY_COLUMNS + 1);
         true
     }
@@ -179,8 +179,8 @@ impl Activity {
     }
 
     /// The units that were sampled or waited for in the last minute.
-    pub fn keys(&self) -> HashMap<Bytes, Heat> {
-        let mut all = HashMap::<_, Heat>::new();
+    pub fn keys(&self) -> BTreeMap<Bytes, Heat> {
+        let mut all = BTreeMap::<_, Heat>::new();
         for (unit, heat) in self.recent.lock().keys.iter().flatten() {
             add_heat(all.entry(unit.clone()).or_default(), *heat);
         }

@@ -161,6 +161,13 @@ impl Cluster {
             .iter()
             .flat_map(|it| it.range(..=last_token))
             .count();
+        if open > 0 {
+            return Some(format!("{open} requests were never answered"));
+        }
+        self.ailment_of_ranges()
+    }
+
+    fn ailment_of_ranges(&self) -> Option<String> {
         let views = self.views();
         let mut leaders: BTreeMap<RangeId, &GroupView> = BTreeMap::new();
         for group in views
@@ -240,9 +247,7 @@ impl Cluster {
                 }
             }
         }
-        if open > 0 {
-            return Some(format!("{open} requests were never answered"));
-        }
+
         if let Some(left) = self.transactions_left() {
             return Some(left);
         }

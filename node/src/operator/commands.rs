@@ -7,6 +7,7 @@ use super::{hot_keys, jobs, Cluster};
 use crate::jobs::external;
 use crate::Node;
 use rangekv_proto::hex::unhex;
+use rangekv_proto::internal::CtlReply;
 use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
 use serde::Serialize;
 use std::future::Future;
@@ -115,4 +116,19 @@ pub async fn carry_out(
 
 fn encode(answer: Result<impl Serialize, Failure>) -> Result<String, Failure> {
     serde_json::to_string(&answer?).map_err(|e| Failure::Unavailable(e.to_string()))
+}
+
+/// An answer as it travels to the caller. The error says why another store, or a later moment, may do better.
+pub fn reply(answer: Result<String, Failure>) -> Result<CtlReply, String> {
+    let (json, error, outcome_unknown) = match answer {
+        Ok(json) => (json, String::new(), false),
+        Err(Failure::Unavailable(why)) => return Err(why),
+        Err(Failure::Unknown(why)) => (String::new(), why, true),
+        Err(refused) => (String::new(), refused.to_string(), false),
+    };
+    Ok(CtlReply {
+        json,
+        error,
+        outcome_unknown,
+    })
 }

@@ -24,7 +24,7 @@ use rangekv_net::SentCall;
 use rangekv_node::client::Target;
 use rangekv_node::identity::join;
 use rangekv_node::identity::reunion;
-use rangekv_node::operator::failure::Failure;
+use rangekv_node::operator::commands;
 use rangekv_node::operator::wire::LEADER_HINT;
 use rangekv_proto::frame::get_call;
 use rangekv_proto::internal::internal_server::Internal;
@@ -226,16 +226,7 @@ impl Internal for Service {
             &request.get_ref().json,
         )
         .await?;
-        let (json, error, outcome_unknown) = match answer {
-            Ok(json) => (json, String::new(), false),
-            Err(Failure::Unavailable(why)) => return Err(self.unavailable(why)),
-            Err(Failure::Unknown(why)) => (String::new(), why, true),
-            Err(refused) => (String::new(), refused.to_string(), false),
-        };
-        Ok(Response::new(CtlReply {
-            json,
-            error,
-            outcome_unknown,
-        }))
+        let reply = commands::reply(answer).map_err(|why| self.unavailable(why))?;
+        Ok(Response::new(reply))
     }
 }

@@ -254,6 +254,8 @@ pub struct Counts {
     pub metadata_changes: u64,
     /// Restores that have gone on where another had ended.
     pub resumed: u64,
+    /// Commands of `rangekv ctl`.
+    pub commands: u64,
     /// Stores that were told to join.
     pub joins: u64,
     /// Founders that were started again without their directories.

@@ -110,7 +110,7 @@ pub struct Front {
     sessions: SessionMail,
     sequencer: Arc<SequencerMail>,
     /// Each request that a client has left to the node holds a clone.
-    busy: Arc<()>,
+    pub(crate) busy: Arc<()>,
 }
 
 impl Front {

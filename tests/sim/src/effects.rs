@@ -12,6 +12,7 @@ use rand::Rng;
 use rangekv_model_redis::codec::decode_command;
 use rangekv_model_redis::internal::Internal;
 use rangekv_node::identity::{join, reunion};
+use rangekv_node::operator::commands;
 use rangekv_node::rpc::Rpc;
 use rangekv_node::world::World;
 use rangekv_proto::internal::{SequencerRequest, TxnReply, TxnRequest};
@@ -326,8 +327,17 @@ impl Cluster {
                 (Rpc::Join(request), Some(node)) => join::answer(&node.client, &node.book, request)
                     .await
                     .map(|it| it.encode_to_vec()),
-                (Rpc::Join(_), None) => Err(Status::unavailable("it waits to be initialised")),
-                (rpc @ (Rpc::Introduce | Rpc::Ctl(_)), _) => unreachable!("no run sends {rpc:?}"),
+                (Rpc::Ctl(json), Some(node)) => {
+                    let command = serde_json::from_str(&json).expect("a command");
+                    let reply = commands::reply(crate::ctl::answer(node, true, command).await);
+                    reply
+                        .map(|it| it.encode_to_vec())
+                        .map_err(Status::unavailable)
+                }
+                (Rpc::Join(_) | Rpc::Ctl(_), None) => {
+                    Err(Status::unavailable("it waits to be initialised"))
+                }
+                (Rpc::Introduce, _) => unreachable!("no run has placement nodes"),
             };
             world.emit(Effect::RpcReply(from, sender, reply.map(Bytes::from)));
         });

@@ -94,6 +94,10 @@ classes! {
     LinkReset = "link-reset",
     /// The machines begin empty, start at different times, and found their cluster.
     Bootstrap = "bootstrap",
+    /// An operator types commands of `rangekv ctl`.
+    Commands = "commands",
+    /// Snapshots stand still for seconds, while their ranges change.
+    SlowSnapshot = "slow-snapshot",
 }
 
 impl fmt::Display for Class {
@@ -246,7 +250,9 @@ impl Faults {
         classes.retain(|class| !without.contains(class) && Some(*class) != needed);
         classes.extend(needed);
         if !classes.contains(&Class::Placement) {
-            classes.retain(|class| ![Class::Upgrade, Class::Bootstrap].contains(class));
+            classes.retain(|class| {
+                ![Class::Upgrade, Class::Bootstrap, Class::Commands].contains(class)
+            });
         }
         let on = |class| classes.contains(&class);
         let every = |on: bool, time: Time| if on { time } else { 0 };

@@ -12,7 +12,7 @@
 //!   DynamoDB clients. [`cross_range`](workloads::cross_range), [`queues`](workloads::queues) and [`groups`](workloads::groups) are workloads of their own. [`door`] and [`streams`](world::streams) connect
 //!   the clients with the stores. `tasks` has a DynamoDB table with indexes and Redis's search, and `backups` a continuous backup.
 //! - `startup` founds, joins and upgrades. `effects` runs the tasks of the product's node. [`placement`] configures and checks the
-//!   placement driver. [`admin`] changes ranges, too.
+//!   placement driver. [`admin`] and `ctl` change ranges, too.
 //! - [`checks`] has the invariants that hold at every moment, [`ending`] those that hold at the end. [`history`] and
 //!   [`checker`] show whether clients got correct replies.
 //! - [`failover`](measures::failover) measures how soon a lost leader is replaced, [`reshape`](measures::reshape) how long clients wait while ranges change,
@@ -34,6 +34,7 @@ pub mod checks;
 pub mod client;
 pub mod cluster;
 pub mod connection;
+mod ctl;
 pub mod door;
 mod effects;
 pub mod ending;

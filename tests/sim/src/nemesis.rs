@@ -73,6 +73,8 @@ pub enum Trouble {
     Transfer,
     /// Asks for a membership change.
     Membership,
+    /// Types a command of `rangekv ctl`.
+    Command,
     /// Lets all clients pause.
     Lull,
     /// Drains a store, or uses it again.
@@ -103,6 +105,7 @@ impl Cluster {
             Trouble::Membership,
             Trouble::Lull,
             Trouble::Drain,
+            Trouble::Command,
         ];
         for trouble in all {
             self.come_again(trouble);
@@ -141,6 +144,7 @@ impl Cluster {
             Trouble::Membership => f.membership_every,
             Trouble::Lull => f.lull_every,
             Trouble::Drain => f.drain_every,
+            Trouble::Command if self.has(Class::Commands) => SEC / 2,
             _ => 0,
         }
     }
@@ -246,6 +250,7 @@ impl Cluster {
                 trace!(self, "a lull of {} ms", time / MS);
             }
             Trouble::Drain => self.drain(),
+            Trouble::Command => _ = self.type_command(),
             Trouble::Wipe => self.wipe()?,
             Trouble::Upgrade(node) => self.upgrade(node)?,
             Trouble::Restart(_) | Trouble::Repair => {}

@@ -2,6 +2,7 @@
 //! snapshot is delivered completely, or lost with its connection.
 
 use crate::cluster::{trace, Cluster, Event};
+use crate::faults::Class;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::Rng;
@@ -59,6 +60,9 @@ impl Cluster {
 
     fn next_piece(&mut self, id: u64) {
         let mut delay = self.rng.random_range(100_000..20 * MS);
+        if self.has(Class::SlowSnapshot) && !self.healed && self.rng.random_bool(0.3) {
+            delay += self.rng.random_range(0..3_000 * MS);
+        }
         if let Some(time) = self.transfers.piece_time {
             let open = &self.transfers.open;
             let sharing = open.values().filter(|other| other.from == open[&id].from);

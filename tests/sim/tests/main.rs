@@ -157,6 +157,7 @@ fn fixed_seeds() {
         ),
         ("stores that joined", sum(|r| r.counts.joins), 3),
         ("pages of the sweep", sum(|r| r.counts.sweeps), 30),
+        ("commands of rangekv ctl", sum(|r| r.counts.commands), 200),
         ("its orders", sum(|r| r.counts.orders), 500),
         ("timeouts heard", sum(|r| r.counts.timeouts_heard), 300),
         ("links that ended", sum(|r| r.counts.disconnects), 2_500),

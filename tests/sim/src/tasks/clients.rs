@@ -14,7 +14,7 @@ use super::door::Door;
 use crate::world::schedule::{MS, SEC};
 use futures::future::{join_all, select};
 use futures::join;
-use rangekv_node::operator::CALL_TIME_MAX;
+use rangekv_node::operator::{jobs, CALL_TIME_MAX};
 use rangekv_proto::internal::placement_command::{AllocateIds, Kind};
 use rangekv_proto::internal::IndexRecord;
 use rangekv_proto::internal::TableRecord;
@@ -282,6 +282,30 @@ async fn owner(door: &Door, notes: &Notes) {
             // Another change is under way.
             assert_ne!(error.kind, Exception::Validation, "{error:?}");
         }
+        if let Some(index) = door.record().indexes.pop().filter(|_| door.draw(4) == 0) {
+            cancel_backfill(door, index.id).await;
+        }
+    }
+}
+
+/// cancel-or-finish: a cancellation races with the backfill, and never takes an index that clients could use.
+async fn cancel_backfill(door: &Door, id: u32) {
+    door.rest(SEC).await;
+    let is_usable = || {
+        door.record()
+            .indexes
+            .iter()
+            .any(|it| it.id == id && it.backfill.is_none() && !it.deleting)
+    };
+    let (was_usable, job) = (is_usable(), format!("backfill-{id}"));
+    let cancel = door.on_node(None, |ranges| async move {
+        jobs::cancel(&ranges.node, &job).await
+    });
+    if let Some(Ok(_)) = cancel.await {
+        assert!(
+            !was_usable && !is_usable(),
+            "index {id} was cancelled, and usable"
+        );
     }
 }
 

@@ -147,10 +147,8 @@ async fn read(node: &Node, prefix: &str) -> Result<BTreeMap<String, Bytes>, Door
         return Ok(BTreeMap::new());
     }
     let prefix = prefix.to_owned();
-    let command = rangekv_pd::state::encode(Kind::ReadBackupRecords(ReadBackupRecords { prefix }));
-    records(decode(
-        node.client.read_placement(command, CALL_TIME_MAX).await?,
-    )?)
+    let read = Kind::ReadBackupRecords(ReadBackupRecords { prefix });
+    records(node.client.read_placement(read, CALL_TIME_MAX).await?)
 }
 
 /// Replaces the record `old` by `new`; `None` stands for no record. Returns whether the record is `new` afterwards.

@@ -10,7 +10,8 @@ use crate::world::{Machine, World};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_pd::state::encode;
-use rangekv_proto::internal::{admin_command, placement_command, AdminCommand, PlacementReply};
+use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::internal::{admin_command, AdminCommand, PlacementReply};
 use rangekv_proto::{
     Body, EvaluatorId, LaneTag, Mark, PeerCall, RangeId, ReplySink, Request, RequestError,
     Response, Route, StoreId, PLACEMENT_RANGE,
@@ -54,42 +55,31 @@ impl Client {
     /// A placement command, which may be carried out twice. A refusal is in the reply's `error`.
     pub async fn placement(
         &self,
-        kind: placement_command::Kind,
+        kind: Kind,
         within: Duration,
     ) -> Result<PlacementReply, DoorError> {
-        let body = Body::Command {
-            evaluator: EvaluatorId::PLACEMENT,
-            read_only: matches!(kind, placement_command::Kind::ReadState(_)),
-            command: encode(kind),
-        };
-        let reply = self.call(PLACEMENT_RANGE, body, true, within).await?;
-        PlacementReply::decode(reply)
-            .map_err(|e| DoorError::Invalid(format!("not a placement reply: {e}")))
+        let body = placement_body(matches!(kind, Kind::ReadState(_)), encode(kind));
+        placement_reply(self.call(PLACEMENT_RANGE, body, true, within).await?)
     }
 
     /// A placement command that must not be carried out twice: after an unknown outcome it is
     /// not sent again.
     pub async fn placement_once(
         &self,
-        kind: placement_command::Kind,
+        kind: Kind,
         within: Duration,
     ) -> Result<PlacementReply, DoorError> {
-        let body = Body::Command {
-            evaluator: EvaluatorId::PLACEMENT,
-            read_only: false,
-            command: encode(kind),
-        };
-        let reply = self.call(PLACEMENT_RANGE, body, false, within).await?;
-        PlacementReply::decode(reply)
-            .map_err(|e| DoorError::Invalid(format!("not a placement reply: {e}")))
+        let body = placement_body(false, encode(kind));
+        placement_reply(self.call(PLACEMENT_RANGE, body, false, within).await?)
     }
 
     /// A placement command that only reads. It is answered here if this store leads range 1 under a lease.
     pub async fn read_placement(
         &self,
-        command: Bytes,
+        kind: Kind,
         within: Duration,
-    ) -> Result<Bytes, DoorError> {
+    ) -> Result<PlacementReply, DoorError> {
+        let command = encode(kind);
         let (range, evaluator) = (PLACEMENT_RANGE, EvaluatorId::PLACEMENT);
         let local = self.route(Target::Placement).and_then(|route| {
             let version = route.range.epoch.version;
@@ -97,14 +87,10 @@ impl Client {
         });
         if let Some(reply) = local {
             trace::note(range, self.stores.local());
-            return Ok(reply);
+            return placement_reply(reply);
         }
-        let body = Body::Command {
-            evaluator,
-            read_only: true,
-            command,
-        };
-        self.call(range, body, true, within).await
+        let body = placement_body(true, command);
+        placement_reply(self.call(range, body, true, within).await?)
     }
 
     /// A command of a data model to a range's leader; a read is answered here if this store
@@ -124,11 +110,8 @@ impl Client {
             command,
         };
         let responses = Arc::new(Responses::default());
-        let call = SingleCall::new(
-            self.cache.clone(),
-            self.transactions.names.clone(),
-            responses.clone(),
-        );
+        let names = self.transactions.names.clone();
+        let call = SingleCall::new(self.cache.clone(), names, responses.clone());
         // Callers copy this future several times, also for local reads. So its large parts are boxed.
         let mut call = Box::new(call);
         let mark = trace::mark();
@@ -154,10 +137,8 @@ impl Client {
         responses: &Responses,
     ) -> Result<Bytes, DoorError> {
         loop {
-            let wait = call.next_timer().saturating_sub(self.world.now_ms());
-            let arrived = responses
-                .next(&*self.world, Duration::from_millis(wait))
-                .await;
+            let wait = Duration::from_millis(call.next_timer().saturating_sub(self.world.now_ms()));
+            let arrived = responses.next(&*self.world, wait).await;
             let now_ms = self.world.now_ms();
             let ended = match arrived {
                 Some((token, response)) => call.on_response(token, response, now_ms, &*self.stores),
@@ -249,17 +230,15 @@ impl Client {
         let harmless = call.is_harmless();
         let (sink, response) = once();
         self.stores.call(store, call, &sink, 0);
-        self.world
-            .timeout(TRY_TIME_MAX, response)
-            .await
-            .unwrap_or_else(|| {
-                let why = format!("no answer from store {store} within {TRY_TIME_MAX:?}");
-                Err(if harmless {
-                    RequestError::Unavailable(why)
-                } else {
-                    RequestError::OutcomeUnknown(why)
-                })
+        let response = self.world.timeout(TRY_TIME_MAX, response).await;
+        response.unwrap_or_else(|| {
+            let why = format!("no answer from store {store} within {TRY_TIME_MAX:?}");
+            Err(if harmless {
+                RequestError::Unavailable(why)
+            } else {
+                RequestError::OutcomeUnknown(why)
             })
+        })
     }
 
     async fn call(
@@ -269,7 +248,11 @@ impl Client {
         repeatable: bool,
         within: Duration,
     ) -> Result<Bytes, DoorError> {
-        let call = |asked, mark| request(asked, &body, mark).into();
+        let call = |asked: SentTo, mark| {
+            // In any term: nothing here depends on the order of calls.
+            let request = request(asked.range, asked.version, 0, body.clone());
+            Request { mark, ..request }.into()
+        };
         self.repeat(range, call, repeatable, within).await
     }
 
@@ -281,11 +264,8 @@ impl Client {
         repeatable: bool,
         within: Duration,
     ) -> Result<Bytes, DoorError> {
-        let mut tries = ControlCall::new(
-            range,
-            repeatable,
-            self.world.now_ms() + within.as_millis() as u64,
-        );
+        let deadline_ms = self.world.now_ms() + within.as_millis() as u64;
+        let mut tries = ControlCall::new(range, repeatable, deadline_ms);
         loop {
             let known = || self.book.all().into_keys().collect();
             let chosen = tries.choose(&self.cache.snapshot().cache, known);
@@ -300,23 +280,34 @@ impl Client {
                 Ok(reply) => return Ok(reply),
                 Err(error) => tries.on_error(&error, &self.cache, self.world.now_ms())?,
             };
-            self.world
-                .sleep(Duration::from_millis(
-                    when_ms.saturating_sub(self.world.now_ms()),
-                ))
-                .await;
+            let wait_ms = when_ms.saturating_sub(self.world.now_ms());
+            self.world.sleep(Duration::from_millis(wait_ms)).await;
         }
     }
 }
 
-/// In any term: nothing here depends on the order of calls.
-fn request(asked: SentTo, body: &Body, mark: Mark) -> Request {
+/// A request that is not traced, and follows no other. A `term` of 0 means any.
+pub(crate) fn request(range: RangeId, version: u64, term: u64, body: Body) -> Request {
     Request {
-        range: asked.range,
-        version: asked.version,
-        term: 0,
-        mark,
+        range,
+        version,
+        term,
+        mark: Mark::NONE,
         lane: LaneTag::NONE,
-        body: body.clone(),
+        body,
     }
+}
+
+/// The body of a request to range 1.
+pub(crate) fn placement_body(read_only: bool, command: Bytes) -> Body {
+    Body::Command {
+        evaluator: EvaluatorId::PLACEMENT,
+        read_only,
+        command,
+    }
+}
+
+fn placement_reply(reply: Bytes) -> Result<PlacementReply, DoorError> {
+    PlacementReply::decode(reply)
+        .map_err(|e| DoorError::Invalid(format!("not a placement reply: {e}")))
 }

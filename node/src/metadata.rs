@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::placement_command::{Kind, ReadMetadata, WriteMetadata};
-use rangekv_proto::internal::{MetadataCopy, MetadataSet, PlacementReply};
+use rangekv_proto::internal::{MetadataCopy, MetadataSet};
 use rangekv_proto::{PeerCall, RequestError, Response};
 use rangekv_router::retry::DoorError;
 use std::sync::Arc;
@@ -144,10 +144,8 @@ impl Metadata {
     ) -> Result<Arc<MetadataSet>, DoorError> {
         let mine = self.known().set;
         let known = mine.revision;
-        let command = rangekv_pd::state::encode(Kind::ReadMetadata(ReadMetadata { known }));
-        let reply = node.client.read_placement(command, within);
-        let reply = PlacementReply::decode(reply.await?);
-        let reply = reply.map_err(|error| DoorError::Invalid(error.to_string()))?;
+        let read = Kind::ReadMetadata(ReadMetadata { known });
+        let reply = node.client.read_placement(read, within).await?;
         let Some(stored) = reply.metadata else {
             return Err(DoorError::Invalid(reply.error));
         };

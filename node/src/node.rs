@@ -2,7 +2,7 @@
 
 use crate::activity::Activity;
 use crate::backups::{self, Backups};
-use crate::client::Client;
+use crate::client::{request, Client};
 use crate::eviction::{self, Eviction};
 use crate::identity::book::AddressBook;
 use crate::identity::membership::Membership;
@@ -19,9 +19,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rangekv_backup::closed::Closed;
 use rangekv_pd::bootstrap::preferred_leader;
-use rangekv_proto::{
-    Body, EvaluatorId, LaneTag, Mark, RangeDescriptor, RangeId, Request, Route, PLACEMENT_RANGE,
-};
+use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, RangeId, Route, PLACEMENT_RANGE};
 use rangekv_router::cache::SharedCache;
 use rangekv_router::retry::Policy;
 use rangekv_router::stores::Stores;
@@ -201,14 +199,7 @@ impl Node {
             read_only: false,
             command,
         };
-        let request = Request {
-            range: range.id,
-            version: range.epoch.version,
-            term,
-            mark: Mark::NONE,
-            lane: LaneTag::NONE,
-            body,
-        };
+        let request = request(range.id, range.epoch.version, term, body);
         self.machine.ask(request).await.ok()
     }
 

@@ -6,13 +6,12 @@ use crate::backups;
 use crate::operator::wire::JobProgress;
 use crate::operator::CALL_TIME_MAX;
 use crate::tables::Ranges;
-use prost::Message;
 use rangekv_backup::restore::table::{is_left_over, record_name};
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::{Restore, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
-use rangekv_proto::internal::{PlacementReply, TableRecord};
+use rangekv_proto::internal::TableRecord;
 use rangekv_router::retry::DoorError;
 use rangekv_router_dynamo::transfers::CANCELLED;
 use rangekv_router_dynamo::{needs_backup, streams, table};
@@ -51,9 +50,8 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, DoorError> {
     let restores = node.backups.closed.restores();
     let backups = backups::table_backups(node).await?;
     let transfers = backups::transfers(node).await?;
-    let read = rangekv_pd::state::encode(Kind::ReadTables(ReadTables {}));
-    let reply = PlacementReply::decode(node.client.read_placement(read, CALL_TIME_MAX).await?);
-    let reply = reply.map_err(|error| DoorError::Invalid(format!("the catalog: {error}")))?;
+    let read = Kind::ReadTables(ReadTables {});
+    let reply = node.client.read_placement(read, CALL_TIME_MAX).await?;
     if !reply.error.is_empty() {
         return Err(DoorError::Invalid(reply.error));
     }

@@ -6,15 +6,14 @@ use super::LOOK;
 use super::{Cluster, CALL_TIME_MAX};
 use crate::backups;
 use crate::bugs::is_planted;
-use crate::client::Target;
+use crate::client::{request, Target};
 use crate::Node;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_backup::closed::{self, CLUSTER};
 use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
 use rangekv_proto::internal::placement_command::Kind;
-use rangekv_proto::{Body, LaneTag, Mark, Request, RequestError};
-use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_proto::{Body, ClusterVersion, EvaluatorId, RequestError};
 use rangekv_router::cache::SentTo;
 use rangekv_router::dispatch::Destination;
 use std::time::Duration;
@@ -177,15 +176,7 @@ impl Cluster<'_> {
                     term: hint.term,
                 })
             });
-            if let Some(
-                asked @ SentTo {
-                    range,
-                    version,
-                    store,
-                    term,
-                },
-            ) = leader
-            {
+            if let Some(asked) = leader {
                 let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
                 if !closed::restores(&metadata.records)
                     .values()
@@ -196,15 +187,8 @@ impl Cluster<'_> {
                     ));
                 }
                 let (sink, response) = crate::responses::once();
-                let request = Request {
-                    range,
-                    version,
-                    term,
-                    mark: Mark::NONE,
-                    lane: LaneTag::NONE,
-                    body: body.clone(),
-                };
-                node.stores.send(store, request, &sink, 0);
+                let request = request(asked.range, asked.version, asked.term, body.clone());
+                node.stores.send(asked.store, request, &sink, 0);
                 match response.await {
                     Ok(reply) => return Ok(reply),
                     Err(error @ (RequestError::OutcomeUnknown(_) | RequestError::Invalid(_))) => {

@@ -3,13 +3,12 @@
 use super::failure::Failure;
 use super::stores::store_name;
 use super::{CALL_TIME_MAX, LOOK};
-use crate::client::Target;
+use crate::client::{request, Target};
 use crate::Node;
 use prost::Message;
 use rangekv_proto::internal::{admin_command, AdminCommand, AdminReply, ReplicaStatus};
 use rangekv_proto::{
-    Body, LaneTag, LeaderHint, Mark, RangeDescriptor, RangeId, ReplicaRole, Request, RequestError,
-    StoreId, PLACEMENT_RANGE,
+    Body, LeaderHint, RangeDescriptor, RangeId, ReplicaRole, RequestError, StoreId, PLACEMENT_RANGE,
 };
 use std::time::Duration;
 
@@ -33,14 +32,8 @@ pub async fn ask(
     kind: admin_command::Kind,
 ) -> Result<bytes::Bytes, RequestError> {
     let command = AdminCommand { kind: Some(kind) };
-    let request = Request {
-        range,
-        version,
-        term: 0,
-        mark: Mark::NONE,
-        lane: LaneTag::NONE,
-        body: Body::Admin(command.encode_to_vec().into()),
-    };
+    let body = Body::Admin(command.encode_to_vec().into());
+    let request = request(range, version, 0, body);
     node.client.ask(store, request.into()).await
 }
 

@@ -4,6 +4,7 @@
 //! store believes to lead. So an answer proves that it does lead. The rest is soft state of that term, which
 //! the `pd` crate keeps.
 
+use crate::client::{placement_body, request};
 use crate::world::{Machine, World};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -12,10 +13,7 @@ use rangekv_pd::leader::Leader;
 use rangekv_pd::state::encode;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::{Heartbeat, PlacementReply, PlacementState};
-use rangekv_proto::{
-    Body, EvaluatorId, LaneTag, Mark, ReplySink, Request, RequestError, Response, StoreId,
-    PLACEMENT_RANGE,
-};
+use rangekv_proto::{ReplySink, RequestError, Response, StoreId, PLACEMENT_RANGE};
 use rangekv_router::control::PLACEMENT_VERSION;
 use rangekv_store::shared::StoreShared;
 use std::sync::Arc;
@@ -139,18 +137,8 @@ impl Placement {
             Some(hint) if hint.store == self.me => hint.term,
             leader => return Err(RequestError::NotLeader { range, leader }),
         };
-        let request = Request {
-            range,
-            version: PLACEMENT_VERSION,
-            term,
-            mark: Mark::NONE,
-            lane: LaneTag::NONE,
-            body: Body::Command {
-                evaluator: EvaluatorId::PLACEMENT,
-                read_only: matches!(kind, Kind::ReadState(_)),
-                command: encode(kind),
-            },
-        };
+        let body = placement_body(matches!(kind, Kind::ReadState(_)), encode(kind));
+        let request = request(range, PLACEMENT_VERSION, term, body);
         let reply = self.machine.ask(request);
         let reply = PlacementReply::decode(reply.await?)
             .map_err(|e| RequestError::Unavailable(format!("the placement state: {e}")))?;

@@ -15,6 +15,7 @@
 use super::client::Client;
 use super::metadata::Metadata;
 use crate::bugs::is_planted;
+use crate::identity::book::store_address;
 use crate::Node;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -24,7 +25,6 @@ use rangekv_proto::backup::Description;
 use rangekv_proto::backup::{Catalog, ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_proto::internal::PlacementReply;
-use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::ClusterVersion;
 use rangekv_router::retry::DoorError;
 use rangekv_store::meta::spans;
@@ -298,15 +298,7 @@ pub fn describe(node: &Node) -> Description {
     let routes = node.shared.routes().into_iter();
     let led = routes.filter(|route| route.leader.is_some_and(|hint| hint.store == me));
     let led = led.map(|route| spans(&route.range).data);
-    let stores = node
-        .book
-        .all()
-        .into_iter()
-        .map(|(store, entry)| StoreAddress {
-            store: store.0,
-            name: entry.name,
-            grpc_address: entry.grpc,
-        });
+    let stores = node.book.all().into_iter().map(store_address);
     Description {
         cluster: node.identity.cluster,
         cluster_version: node.shared.cluster_version().0,

@@ -8,7 +8,7 @@ use super::durable::{self, DurableError};
 use crate::rpc::Peer;
 use crate::world::Files;
 use parking_lot::RwLock;
-use rangekv_proto::internal::StoreRecord;
+use rangekv_proto::internal::{StoreAddress, StoreRecord};
 use rangekv_proto::StoreId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -49,6 +49,15 @@ impl From<&StoreRecord> for StoreEntry {
             http: r.http_address.clone(),
             starts: r.starts,
         }
+    }
+}
+
+/// A store of [`AddressBook::all`], as other processes are told of it.
+pub(crate) fn store_address((store, entry): (StoreId, StoreEntry)) -> StoreAddress {
+    StoreAddress {
+        store: store.0,
+        name: entry.name,
+        grpc_address: entry.grpc,
     }
 }
 
@@ -93,10 +102,7 @@ impl AddressBook {
     /// Where other stores reach `store`.
     pub fn grpc(&self, store: StoreId) -> Option<String> {
         let entries = self.entries.read();
-        entries
-            .get(&store.0)
-            .map(|e| e.grpc.clone())
-            .filter(|a| !a.is_empty())
+        Some(entries.get(&store.0)?.grpc.clone()).filter(|a| !a.is_empty())
     }
 
     /// The address and the name of `store`.

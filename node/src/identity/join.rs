@@ -1,6 +1,6 @@
 //! How a store comes to a running cluster. A new store asks for a membership; every store registers.
 
-use super::book::{AddressBook, StoreEntry};
+use super::book::{store_address, AddressBook, StoreEntry};
 use super::membership::Membership;
 use super::Versions;
 use crate::client::Client;
@@ -35,7 +35,11 @@ pub async fn join(
     let mut turn: VecDeque<String> = addresses.iter().cloned().collect();
     loop {
         let address = turn.pop_front().ok_or("--join names no address")?;
-        let problem = match ask(world, membership, &address, data_ranges).await {
+        let request = JoinRequest {
+            identity: Some(membership.describe()),
+            data_ranges: data_ranges.unwrap_or(0) as u64,
+        };
+        let problem = match Peer::at(&address).join(world, request).await {
             Ok(JoinReply { error, .. }) if !error.is_empty() => return Err(error),
             Ok(JoinReply {
                 initialise: Some(offer),
@@ -64,19 +68,6 @@ pub async fn join(
     }
 }
 
-async fn ask(
-    world: &dyn World,
-    membership: &Membership,
-    address: &str,
-    data_ranges: Option<usize>,
-) -> Result<JoinReply, Status> {
-    let request = JoinRequest {
-        identity: Some(membership.describe()),
-        data_ranges: data_ranges.unwrap_or(0) as u64,
-    };
-    Peer::at(address).join(world, request).await
-}
-
 /// The answer to a store that asks for a membership. Asking twice gives the same membership.
 pub async fn answer(
     client: &Client,
@@ -87,19 +78,16 @@ pub async fn answer(
         .identity
         .ok_or_else(|| Status::invalid_argument("who asks?"))?;
     let record = StoreRecord {
-        store: 0,
         name: identity.name.clone(),
         incarnation: identity.incarnation,
         grpc_address: identity.grpc_address,
         redis_address: identity.redis_address,
         dynamo_address: identity.dynamo_address,
         http_address: identity.http_address,
-        state: 0,
         role: identity.role,
         starts: identity.starts,
-        removed_ms: 0,
-        // It names that when it registers.
-        zone: String::new(),
+        // It names its zone when it registers.
+        ..StoreRecord::default()
     };
     let register = Kind::RegisterStore(RegisterStore {
         record: Some(record),
@@ -109,10 +97,8 @@ pub async fn answer(
         cluster_version: 0,
         address_proven: false,
     });
-    let reply = client
-        .placement(register, REGISTER_TIME_MAX)
-        .await
-        .map_err(|e| Status::unavailable(e.to_string()))?;
+    let reply = client.placement(register, REGISTER_TIME_MAX).await;
+    let reply = reply.map_err(|e| Status::unavailable(e.to_string()))?;
     let state = match reply.state {
         Some(state) if reply.error.is_empty() => state,
         _ => {
@@ -148,32 +134,16 @@ fn addresses(
     registered: &[StoreRecord],
     known: BTreeMap<StoreId, StoreEntry>,
 ) -> Vec<StoreAddress> {
-    let known = known.into_iter().filter(|(_, e)| !e.grpc.is_empty());
-    let mut all: BTreeMap<u64, StoreAddress> = known
-        .map(|(id, e)| {
-            let address = StoreAddress {
-                store: id.0,
-                name: e.name,
-                grpc_address: e.grpc,
-            };
-            (id.0, address)
-        })
-        .collect();
+    let registered = registered.iter().map(|s| (StoreId(s.store), s.into()));
+    let all = known.into_iter().chain(registered);
     // The address of a store that is moving is unknown for a moment.
-    let registered = registered.iter().filter(|s| !s.grpc_address.is_empty());
-    all.extend(registered.map(|s| {
-        let address = StoreAddress {
-            store: s.store,
-            name: s.name.clone(),
-            grpc_address: s.grpc_address.clone(),
-        };
-        (s.store, address)
-    }));
-    all.into_values().collect()
+    let all = BTreeMap::from_iter(all.filter(|(_, entry)| !entry.grpc.is_empty()));
+    all.into_iter().map(store_address).collect()
 }
 
 /// Registers, and again whenever the placement driver says that it does not know this store. Ends if the cluster refuses it.
 pub(crate) async fn keep_registered(node: Arc<Node>) -> anyhow::Error {
+    let (metadata, standing) = (&node.metadata, &node.heartbeats.standing);
     loop {
         match register(&node).await {
             Ok(cluster) => node.learn_versions(Versions {
@@ -183,17 +153,12 @@ pub(crate) async fn keep_registered(node: Arc<Node>) -> anyhow::Error {
             Err(why) => return anyhow::anyhow!("the cluster refuses this store: {why}"),
         }
         // closed-while-loading: a new store sends no heartbeat, and so gets no replica, before it knows what is closed.
-        while node.metadata.current().is_none() {
-            if node.metadata.read(&node, REGISTER_TIME_MAX).await.is_err() {
-                node.metadata
-                    .confirmed(&*node.world, REGISTER_TIME_MAX)
-                    .await;
+        while metadata.current().is_none() {
+            if metadata.read(&node, REGISTER_TIME_MAX).await.is_err() {
+                metadata.confirmed(&*node.world, REGISTER_TIME_MAX).await;
             }
         }
-        node.heartbeats
-            .standing
-            .registered
-            .store(true, Ordering::Relaxed);
+        standing.registered.store(true, Ordering::Relaxed);
         let why = node.heartbeats.rejection().await;
         tracing::warn!(why, "the placement driver rejects this store's heartbeats");
         node.world.sleep(Duration::from_secs(1)).await;

@@ -9,11 +9,10 @@
 //! Invariant: a store's address is taken only from that store, or from the placement driver. An address that
 //! a third store names is only a place to ask at, because it may be out of date.
 
-use super::book::{AddressBook, StoreEntry};
+use super::book::{store_address, AddressBook, StoreEntry};
 use super::membership::Membership;
 use crate::identity::Contacts;
 use crate::rpc::Peer;
-use crate::world::World;
 use crate::Node;
 use rangekv_proto::internal as pb;
 use rangekv_proto::StoreId;
@@ -30,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub async fn run(node: Arc<Node>, contacts: Contacts) {
     loop {
         if node.heartbeats.silence() >= SILENCE_MAX {
-            ask_around(&*node.world, &node.membership, &node.book, &contacts).await;
+            ask_around(&node, &contacts).await;
             node.machine.connect_all();
         }
         node.world.sleep(PAUSE).await;
@@ -38,12 +37,8 @@ pub async fn run(node: Arc<Node>, contacts: Contacts) {
 }
 
 /// Asks at all known places, and at those that the answers name.
-async fn ask_around(
-    world: &dyn World,
-    membership: &Membership,
-    book: &AddressBook,
-    contacts: &Contacts,
-) {
+async fn ask_around(node: &Node, contacts: &Contacts) {
+    let (world, membership, book) = (&*node.world, &node.membership, &node.book);
     let asking = contacts.http.iter().map(|a| Peer::at(a).introduce(world));
     let told = futures::future::join_all(asking).await;
     let mut places: BTreeSet<String> = told.into_iter().flatten().map(|i| i.grpc_address).collect();
@@ -77,13 +72,7 @@ pub fn answer(
     let mut me = membership.describe();
     if caller.is_some_and(|caller| meet(membership, book, caller)) {
         let known = book.all().into_iter().filter(|(_, e)| !e.grpc.is_empty());
-        me.others = known
-            .map(|(id, entry)| pb::StoreAddress {
-                store: id.0,
-                name: entry.name,
-                grpc_address: entry.grpc,
-            })
-            .collect();
+        me.others = known.map(store_address).collect();
     }
     me
 }

@@ -5,8 +5,7 @@
 //! which nobody has sent `SENTINEL`.
 
 use crate::Node;
-use rangekv_router_redis::session::{ClusterView, StoreView};
-use rangekv_router_redis::session::{Door, SentinelView};
+use rangekv_router_redis::session::{ClusterView, Door, SentinelView, StoreView};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +21,8 @@ const DRAINED_FOR: Duration = Duration::from_millis(2_500);
 
 /// What `node` tells a client that asks it as a sentinel.
 pub fn answer(node: &Node) -> SentinelView {
-    if !node
-        .heartbeats
-        .standing
-        .has_sentinel_clients
-        .swap(true, Relaxed)
-    {
+    let standing = &node.heartbeats.standing;
+    if !standing.has_sentinel_clients.swap(true, Relaxed) {
         node.heartbeats.state.lock().changed();
     }
     view(node)
@@ -35,10 +30,9 @@ pub fn answer(node: &Node) -> SentinelView {
 
 fn view(node: &Node) -> SentinelView {
     let mut cluster = cluster_view(node);
-    cluster
-        .stores
-        .iter_mut()
-        .for_each(|store| store.is_up = node.is_usable(store.id));
+    for store in &mut cluster.stores {
+        store.is_up = node.is_usable(store.id);
+    }
     SentinelView {
         cluster,
         master: node.gateway(),
@@ -52,14 +46,10 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
     loop {
         let is_used = node.heartbeats.standing.has_sentinel_clients.load(Relaxed);
         let now = view(&node);
-        if let Some(new) = now
-            .master()
-            .filter(|it| master.is_none() || node.may_announce(it.id))
-        {
-            if let Some(old) = master
-                .replace(new.clone())
-                .filter(|old| is_used && old.id != new.id)
-            {
+        let new = now.master();
+        if let Some(new) = new.filter(|it| master.is_none() || node.may_announce(it.id)) {
+            let old = master.replace(new.clone());
+            if let Some(old) = old.filter(|old| is_used && old.id != new.id) {
                 tracing::info!(
                     from = old.id.0,
                     to = new.id.0,
@@ -69,11 +59,8 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
             }
         }
         let unfit_max = now.master.map_or(CUT_OFF_FOR, |_| DRAINED_FOR);
-        if !is_used
-            || now
-                .master
-                .is_some_and(|master| master == me || !node.is_draining(me))
-        {
+        let keeps_clients = |master| master == me || !node.is_draining(me);
+        if !is_used || now.master.is_some_and(keeps_clients) {
             (fit, has_closed) = (node.world.uptime(), false);
         } else if node.world.since(fit) >= unfit_max && !std::mem::replace(&mut has_closed, true) {
             tracing::info!(

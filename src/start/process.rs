@@ -260,12 +260,8 @@ async fn drain(node: &Running) {
     let began = Instant::now();
     node.mailbox.push(Event::Drain);
     node.heartbeats.announce_stop();
-    let is_known = || {
-        node.heartbeats
-            .standing
-            .stop_is_known
-            .load(Ordering::Relaxed)
-    };
+    let standing = &node.heartbeats.standing;
+    let is_known = || standing.stop_is_known.load(Ordering::Relaxed);
     while node.led().1 > 0 && began.elapsed() < DRAIN_MAX
         || !is_known() && began.elapsed() < NEWS_MAX
     {

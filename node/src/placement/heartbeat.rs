@@ -7,8 +7,8 @@
 use crate::client::Client;
 use crate::eviction::{self};
 use crate::identity::book::{AddressBook, StoreEntry};
-use crate::identity::Identity;
-use crate::identity::Versions;
+use crate::identity::durable::DurableError;
+use crate::identity::{Identity, Versions};
 use crate::Node;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ use rangekv_store::measure::size::approximate_keys;
 use rangekv_store::meta::spans;
 use rangekv_store::wire::{self, Envelope, Payload};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -105,7 +105,7 @@ impl Heartbeats {
 
     /// For how long the placement driver has not answered.
     pub fn silence(&self) -> Duration {
-        match self.standing.answered_ms.load(Ordering::Relaxed) {
+        match self.standing.answered_ms.load(Relaxed) {
             0 => Duration::MAX,
             answered_ms => {
                 Duration::from_millis(self.reports.world.now_ms().saturating_sub(answered_ms))
@@ -115,7 +115,7 @@ impl Heartbeats {
 
     /// Tells the placement driver, with the next heartbeat, that this process is about to stop.
     pub fn announce_stop(&self) {
-        self.standing.stopping.store(true, Ordering::Relaxed);
+        self.standing.stopping.store(true, Relaxed);
         self.state.lock().changed();
     }
 
@@ -126,11 +126,8 @@ impl Heartbeats {
 
     /// Waits until the placement driver rejects a heartbeat, and returns its reason.
     pub(crate) async fn rejection(&self) -> String {
-        self.rejected
-            .subscribe()
-            .changed()
-            .await
-            .expect("the sender lives in self");
+        let mut rejected = self.rejected.subscribe();
+        rejected.changed().await.expect("the sender lives in self");
         self.rejected.borrow().clone()
     }
 }
@@ -150,7 +147,7 @@ pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
         if node.machine.has_missed_route() {
             state.lock().want_routes();
         }
-        if standing.registered.load(Ordering::Relaxed) && state.lock().due(node.world.now_ms()) {
+        if standing.registered.load(Relaxed) && state.lock().due(node.world.now_ms()) {
             // Sizes are found by reading: not on a thread that serves connections.
             let this = node.clone();
             let measure = move || (this.vitals(&mut metrics), metrics);
@@ -174,13 +171,8 @@ pub(crate) async fn measure_round_trips(node: Arc<Node>) {
             let this = node.clone();
             node.world.spawn(async move {
                 let began = this.world.uptime();
-                if this
-                    .heartbeats
-                    .reports
-                    .ask(store, PeerCall::Ping)
-                    .await
-                    .is_ok()
-                {
+                let answer = this.heartbeats.reports.ask(store, PeerCall::Ping).await;
+                if answer.is_ok() {
                     this.machine.note_round_trip(store, this.world.since(began));
                 }
             });
@@ -194,10 +186,8 @@ impl Node {
     fn add_counts(&self, vitals: &mut Vitals) -> eviction::Report {
         let counted = self.eviction.report();
         for report in &mut vitals.led {
-            report.redis_bytes = report
-                .range
-                .as_ref()
-                .and_then(|range| counted.bytes(&range.into()));
+            let range = report.range.as_ref();
+            report.redis_bytes = range.and_then(|range| counted.bytes(&range.into()));
         }
         vitals.evicted_keys = counted.evicted_keys;
         counted
@@ -209,6 +199,7 @@ impl Node {
         heartbeat: Heartbeat,
         counted: eviction::Report,
     ) {
+        let (state, standing) = (&self.heartbeats.state, &self.heartbeats.standing);
         let stopping = heartbeat.stopping;
         let heartbeat = heartbeat.encode_to_vec().into();
         let within = Duration::from_millis(rangekv_pd::client::LOST_MS);
@@ -220,35 +211,21 @@ impl Node {
             Ok(reply) => reply,
             Err(error) => {
                 tracing::debug!(error, "heartbeat failed");
-                return self.heartbeats.state.lock().failed(ticket);
+                return state.lock().failed(ticket);
             }
         };
-        let news = self
-            .heartbeats
-            .state
-            .lock()
-            .reply(self.world.now_ms(), ticket, &reply);
+        let news = state.lock().reply(self.world.now_ms(), ticket, &reply);
         match news {
             Ok(news) => {
-                self.heartbeats
-                    .standing
-                    .answered_ms
-                    .store(self.world.now_ms(), Ordering::Relaxed);
-                self.heartbeats
-                    .standing
-                    .stop_is_known
-                    .fetch_or(stopping, Ordering::Relaxed);
+                standing.answered_ms.store(self.world.now_ms(), Relaxed);
+                standing.stop_is_known.fetch_or(stopping, Relaxed);
                 self.learn(news, &reply.stores);
                 self.eviction.hear(counted, &reply, self.world.now_ms());
-                self.heartbeats
-                    .standing
+                standing
                     .has_sentinel_clients
-                    .fetch_or(reply.has_sentinel_clients, Ordering::Relaxed);
+                    .fetch_or(reply.has_sentinel_clients, Relaxed);
                 if reply.gateway != 0 {
-                    self.heartbeats
-                        .standing
-                        .gateway
-                        .store(reply.gateway, Ordering::Relaxed);
+                    standing.gateway.store(reply.gateway, Relaxed);
                 }
             }
             // Registration finds out whether that is final; one attempt at a time is enough.
@@ -257,14 +234,9 @@ impl Node {
     }
 
     fn learn_progress(&self, behind: Behind) {
-        *self.heartbeats.standing.behind.lock() = behind;
-        if behind == Behind::Voters(0)
-            && !self
-                .heartbeats
-                .standing
-                .caught_up
-                .swap(true, Ordering::Relaxed)
-        {
+        let standing = &self.heartbeats.standing;
+        *standing.behind.lock() = behind;
+        if behind == Behind::Voters(0) && !standing.caught_up.swap(true, Relaxed) {
             tracing::info!(elapsed = ?self.world.uptime(), "all replicas of this store have caught up");
         }
     }
@@ -294,13 +266,8 @@ impl Node {
 
     fn follow_election_timeout(&self) {
         let ms = self.heartbeats.state.lock().config().election_timeout_ms;
-        if self
-            .heartbeats
-            .standing
-            .election_timeout_ms
-            .swap(ms, Ordering::Relaxed)
-            != ms
-        {
+        let standing = &self.heartbeats.standing;
+        if standing.election_timeout_ms.swap(ms, Relaxed) != ms {
             self.machine.push(Event::ElectionTimeout(ms));
         }
     }
@@ -308,15 +275,10 @@ impl Node {
     /// Registers again if the registry has another zone. A founder or an older placement driver has then written the record.
     fn check_zone(&self, stores: &[StoreRecord]) {
         let own = self.membership.record(self.identity.store_id().0);
-        if let Some(known) = stores
-            .iter()
-            .find(|it| it.store == own.store && it.zone != own.zone)
-        {
-            drop(
-                self.heartbeats
-                    .rejected
-                    .send_replace(format!("it has the zone {:?} for this store", known.zone)),
-            );
+        let differs = |it: &&StoreRecord| it.store == own.store && it.zone != own.zone;
+        if let Some(known) = stores.iter().find(differs) {
+            let why = format!("it has the zone {:?} for this store", known.zone);
+            self.heartbeats.rejected.send_replace(why);
         }
     }
 
@@ -361,10 +323,8 @@ impl Node {
                     tracing::info!(group, %operator, step, error, "order not carried out")
                 }
             }
-            node.heartbeats
-                .state
-                .lock()
-                .outcome(operator, done.err().unwrap_or_default());
+            let error = done.err().unwrap_or_default();
+            node.heartbeats.state.lock().outcome(operator, error);
         });
     }
 
@@ -433,6 +393,7 @@ impl Node {
                 is_burden,
             }
         };
+        let standing = &self.heartbeats.standing;
         Vitals {
             led: led.into_iter().map(report).collect(),
             followed,
@@ -442,12 +403,8 @@ impl Node {
                 supports: self.membership.supports,
                 sealed: self.membership.versions().sealed,
             },
-            stopping: self.heartbeats.standing.stopping.load(Ordering::Relaxed),
-            has_sentinel_clients: self
-                .heartbeats
-                .standing
-                .has_sentinel_clients
-                .load(Ordering::Relaxed),
+            stopping: standing.stopping.load(Relaxed),
+            has_sentinel_clients: standing.has_sentinel_clients.load(Relaxed),
             ..of_machine
         }
     }
@@ -462,10 +419,8 @@ impl Node {
     fn lagging(&self, d: &RangeDescriptor) -> Vec<u64> {
         let cell = self.shared.cell(d.id);
         let current = cell.map_or(Vec::new(), |cell| cell.keeping_up());
-        let others = d
-            .replicas
-            .iter()
-            .filter(|r| r.store != self.identity.store_id());
+        let me = self.identity.store_id();
+        let others = d.replicas.iter().filter(|r| r.store != me);
         let lagging = others.filter(|r| !current.contains(&r.id));
         lagging.map(|r| r.id.0).collect()
     }
@@ -504,19 +459,13 @@ fn name(step: &Step) -> &'static str {
 }
 
 /// Takes over the registry's addresses, and forgets stores that were removed.
-pub fn learn_stores(
-    book: &AddressBook,
-    stores: &[StoreRecord],
-) -> Result<bool, crate::identity::durable::DurableError> {
+pub fn learn_stores(book: &AddressBook, stores: &[StoreRecord]) -> Result<bool, DurableError> {
     let (removed, present): (Vec<_>, Vec<_>) = stores
         .iter()
         .partition(|s| StoreState::of(s) == StoreState::Removed);
     for store in removed {
         book.remove(StoreId(store.store))?;
     }
-    book.update(
-        present
-            .into_iter()
-            .map(|s| (StoreId(s.store), StoreEntry::from(s))),
-    )
+    let entry = |s: &StoreRecord| (StoreId(s.store), StoreEntry::from(s));
+    book.update(present.into_iter().map(entry))
 }

@@ -106,6 +106,15 @@ impl Cluster<'_> {
         self.forward(Duration::ZERO, here, there).await
     }
 
+    /// As [`of_leader`](Self::of_leader), where the leader answers by one call of [`inspect`].
+    pub(super) async fn inspect<T: DeserializeOwned>(
+        self,
+        command: CtlCommand,
+        look: impl Fn(&mut Leader, &PlacementState) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        self.of_leader(command, || inspect(self.node, &look)).await
+    }
+
     /// The answer of another store to a question about itself.
     pub async fn ask_store<T: DeserializeOwned>(
         self,
@@ -119,11 +128,8 @@ impl Cluster<'_> {
         }
         let ask = ask(&*self.node.world, self.peer(store)?, &command);
         let answer = self.node.world.timeout(QUESTION_TIME_MAX, ask).await;
-        answer.unwrap_or_else(|| {
-            Err(Failure::Unavailable(format!(
-                "no answer within {QUESTION_TIME_MAX:?}"
-            )))
-        })
+        let late = || Failure::Unavailable(format!("no answer within {QUESTION_TIME_MAX:?}"));
+        answer.ok_or_else(late)?
     }
 
     /// Who leads range 1 instead of this store, which does not because of `why`.
@@ -138,10 +144,8 @@ impl Cluster<'_> {
 
     fn peer(self, store: StoreId) -> Result<Peer, Failure> {
         let unknown = || format!("the address of {} is unknown", store_name(self.node, store));
-        self.node
-            .book
-            .peer(store)
-            .ok_or_else(|| Failure::Unavailable(unknown()))
+        let peer = self.node.book.peer(store);
+        peer.ok_or_else(|| Failure::Unavailable(unknown()))
     }
 }
 

@@ -5,7 +5,6 @@
 
 use super::backups::{backup_info, restore_infos};
 use super::failure::Failure;
-use super::forward::inspect;
 use super::groups::{leader_status, replica_status};
 use super::placement::{info, schedulers};
 use super::ranges::no_range;
@@ -91,12 +90,10 @@ impl Cluster<'_> {
         part: fn(Overview) -> T,
     ) -> Result<T, Failure> {
         let node = self.node;
-        let here = || {
-            inspect(node, move |leader, state| {
-                Ok(part(of_leader(node, leader, state)))
-            })
-        };
-        match self.of_leader(command, here).await {
+        let seen = self.inspect(command, |leader, state| {
+            Ok(part(of_leader(node, leader, state)))
+        });
+        match seen.await {
             Err(Failure::Unavailable(why)) => {
                 tracing::debug!(why, "the placement driver's leader does not answer");
                 Ok(part(of_node(node)))

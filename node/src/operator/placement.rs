@@ -1,11 +1,9 @@
 //! Shows what the placement driver does to ranges, and why it does no more. Orders changes of a range's members.
 
 use super::failure::Failure;
-use super::forward::{inspect, NotHere};
 use super::ranges::reported;
 use super::wire::{CtlCommand, ManualChange, OperatorInfo, OperatorStep, SchedulerInfo, WhyInfo};
 use super::Cluster;
-use crate::Node;
 use rangekv_pd::leader::{Leader, SchedulerStatus};
 use rangekv_pd::operator::{Goal, ManualOperator, Operator, OperatorId, Progress, Scheduler};
 use rangekv_pd::schedule::Reason;
@@ -24,89 +22,69 @@ impl Cluster<'_> {
             range: range.0,
             change,
         };
-        self.of_leader(command, || order(self.node, range, change))
-            .await
+        let wanted = || operator(range, change);
+        self.inspect(command, |leader, state| {
+            begin(leader, state, self.node.world.now_ms(), wanted())
+        })
+        .await
     }
 
     /// An operator of the leader's present term, under way or ended.
     pub async fn operator(self, id: u64) -> Result<Option<OperatorInfo>, Failure> {
-        let here = || {
-            inspect(self.node, |leader, _| {
-                Ok(found(leader, OperatorId(id), self.node.world.now_ms()))
-            })
-        };
-        self.of_leader(CtlCommand::OperatorShow { id }, here).await
+        self.inspect(CtlCommand::OperatorShow { id }, |leader, _| {
+            Ok(found(leader, OperatorId(id), self.node.world.now_ms()))
+        })
+        .await
     }
 
     /// Operators that are under way.
     pub async fn operators(self) -> Result<Vec<OperatorInfo>, Failure> {
-        let here = || {
-            inspect(self.node, |leader, _| {
-                Ok(leader
-                    .operators()
-                    .map(|it| info(it, self.node.world.now_ms()))
-                    .collect())
-            })
-        };
-        self.of_leader(CtlCommand::OperatorList, here).await
+        self.inspect(CtlCommand::OperatorList, |leader, _| {
+            let info = |it| info(it, self.node.world.now_ms());
+            Ok(leader.operators().map(info).collect())
+        })
+        .await
     }
 
     /// Operators that have ended in the leader's present term, the newest last.
     pub async fn history(self) -> Result<Vec<OperatorInfo>, Failure> {
-        let here = || {
-            inspect(self.node, |leader, _| {
-                Ok(leader
-                    .history()
-                    .map(|it| info(it, self.node.world.now_ms()))
-                    .collect())
-            })
-        };
-        self.of_leader(CtlCommand::OperatorHistory, here).await
+        self.inspect(CtlCommand::OperatorHistory, |leader, _| {
+            let info = |it| info(it, self.node.world.now_ms());
+            Ok(leader.history().map(info).collect())
+        })
+        .await
     }
 
     /// Stops an operator.
     pub async fn cancel(self, id: u64) -> Result<Option<OperatorInfo>, Failure> {
-        let here = || {
-            inspect(self.node, |leader, _| {
-                cancel(leader, OperatorId(id), self.node.world.now_ms())
-            })
-        };
-        self.of_leader(CtlCommand::OperatorCancel { id }, here)
-            .await
+        self.inspect(CtlCommand::OperatorCancel { id }, |leader, _| {
+            cancel(leader, OperatorId(id), self.node.world.now_ms())
+        })
+        .await
     }
 
     /// What the schedulers said in their last round, in order of urgency.
     pub async fn schedulers(self) -> Result<Vec<SchedulerInfo>, Failure> {
-        let here = || inspect(self.node, |leader, _| Ok(schedulers(leader)));
-        self.of_leader(CtlCommand::SchedulerList, here).await
+        self.inspect(CtlCommand::SchedulerList, |leader, _| {
+            Ok(schedulers(leader))
+        })
+        .await
     }
 
     /// What keeps a range where it is.
     pub async fn why(self, range: RangeId) -> Result<Vec<WhyInfo>, Failure> {
-        let here = || {
-            inspect(self.node, |leader, state| {
-                reported(leader, range)?;
-                let reason = |reason: Reason| WhyInfo {
-                    scheduler: reason.scheduler.name().into(),
-                    about_range: reason.range == Some(range),
-                    text: reason.text,
-                };
-                let reasons = leader
-                    .why(self.node.world.now_ms(), state, range)
-                    .into_iter();
-                Ok(reasons.map(reason).collect())
-            })
-        };
-        self.of_leader(CtlCommand::RangeWhy { range: range.0 }, here)
-            .await
+        self.inspect(CtlCommand::RangeWhy { range: range.0 }, |leader, state| {
+            reported(leader, range)?;
+            let reason = |reason: Reason| WhyInfo {
+                scheduler: reason.scheduler.name().into(),
+                about_range: reason.range == Some(range),
+                text: reason.text,
+            };
+            let reasons = leader.why(self.node.world.now_ms(), state, range);
+            Ok(reasons.into_iter().map(reason).collect())
+        })
+        .await
     }
-}
-
-async fn order(node: &Node, range: RangeId, change: ManualChange) -> Result<OperatorInfo, NotHere> {
-    inspect(node, |leader, state| {
-        begin(leader, state, node.world.now_ms(), operator(range, change))
-    })
-    .await
 }
 
 /// Begins a change of members, or finds the one that is under way.

@@ -40,7 +40,20 @@ impl Cluster<'_> {
         let command = CtlCommand::StoreShow {
             store: store.into(),
         };
-        self.of_leader(command, || show(self.node, store)).await
+        self.inspect(command, |leader, state| {
+            let record = find_store(state, store)?;
+            let Overview { status, ranges, .. } = of_leader(self.node, leader, state);
+            let holds = |replica: &ReplicaInfo| replica.store == record.store;
+            let ranges = ranges.into_iter().filter(|r| r.replicas.iter().any(holds));
+            let draining = StoreState::of(record) == StoreState::Draining;
+            Ok(StoreDetail {
+                store: of_status(status.stores, record)?,
+                moves: status.moves,
+                drain: draining.then(|| progress(leader, record, state)),
+                ranges: ranges.collect(),
+            })
+        })
+        .await
     }
 
     /// Has a store emptied, or used again; says how far that is.
@@ -60,7 +73,18 @@ impl Cluster<'_> {
         let command = CtlCommand::StoreCanStop {
             store: Some(store.into()),
         };
-        self.of_leader(command, || can_stop(self.node, store)).await
+        self.inspect(command, |leader, state| {
+            let record = find_store(state, store)?;
+            let id = StoreId(record.store);
+            let obstacles = leader.obstacles_to_stop(self.node.world.now_ms(), id, state);
+            Ok(Stopping {
+                store: record.store,
+                name: record.name.clone(),
+                done: obstacles.is_empty(),
+                waits_for: obstacles.join("; "),
+            })
+        })
+        .await
     }
 
     /// Takes a store out of the cluster for ever. A store that is up and holds replicas is refused.
@@ -92,14 +116,9 @@ pub fn role_name(role: ReplicaRole) -> &'static str {
 
 /// The role that [`role_name`] calls `name`.
 pub fn role_named(name: &str) -> Option<ReplicaRole> {
-    [
-        ReplicaRole::Voter,
-        ReplicaRole::Learner,
-        ReplicaRole::IncomingVoter,
-        ReplicaRole::DemotingVoter,
-    ]
-    .into_iter()
-    .find(|role| role_name(*role) == name)
+    use ReplicaRole::{DemotingVoter, IncomingVoter, Learner, Voter};
+    let all = [Voter, Learner, IncomingVoter, DemotingVoter];
+    all.into_iter().find(|role| role_name(*role) == name)
 }
 
 /// The store called `store`, or else the one with this number, be it removed.
@@ -110,38 +129,6 @@ pub fn find_store<'a>(state: &'a PlacementState, store: &str) -> Result<&'a Stor
             "there is no store {store:?}; `rangekv ctl store list` lists them"
         ))
     })
-}
-
-async fn show(node: &Node, store: &str) -> Result<StoreDetail, NotHere> {
-    inspect(node, |leader, state| {
-        let record = find_store(state, store)?;
-        let Overview { status, ranges, .. } = of_leader(node, leader, state);
-        let holds = |replica: &ReplicaInfo| replica.store == record.store;
-        let ranges = ranges.into_iter().filter(|r| r.replicas.iter().any(holds));
-        let draining = StoreState::of(record) == StoreState::Draining;
-        Ok(StoreDetail {
-            store: of_status(status.stores, record)?,
-            moves: status.moves,
-            drain: draining.then(|| progress(leader, record, state)),
-            ranges: ranges.collect(),
-        })
-    })
-    .await
-}
-
-async fn can_stop(node: &Node, store: &str) -> Result<Stopping, NotHere> {
-    inspect(node, |leader, state| {
-        let record = find_store(state, store)?;
-        let id = StoreId(record.store);
-        let obstacles = leader.obstacles_to_stop(node.world.now_ms(), id, state);
-        Ok(Stopping {
-            store: record.store,
-            name: record.name.clone(),
-            done: obstacles.is_empty(),
-            waits_for: obstacles.join("; "),
-        })
-    })
-    .await
 }
 
 async fn drain(node: &Node, store: &str, undo: bool) -> Result<Drain, NotHere> {

@@ -2,8 +2,7 @@
 
 use super::failure::Failure;
 use super::wire::{BackupInfo, ImportInfo, Promotion, RestoreInfo};
-use super::LOOK;
-use super::{Cluster, CALL_TIME_MAX};
+use super::{Cluster, CALL_TIME_MAX, LOOK};
 use crate::backups;
 use crate::bugs::is_planted;
 use crate::client::{request, Target};
@@ -28,10 +27,8 @@ impl Cluster<'_> {
     /// Has a standby load the newest restore point, and open.
     pub async fn promote(self) -> Result<Promotion, Failure> {
         let promote = |records: &mut _| {
-            Ok((
-                closed::promote(records),
-                closed::restores(records).remove(CLUSTER),
-            ))
+            let follows = closed::promote(records);
+            Ok((follows, closed::restores(records).remove(CLUSTER)))
         };
         let waits_for = match self.change_metadata(promote).await? {
             (_, None) => String::new(),
@@ -118,42 +115,27 @@ impl Cluster<'_> {
 
     async fn load(self, mut load: Load) -> Result<Loaded, Failure> {
         if is_planted("stale_load_taken") {
-            load.owner = self
-                .node
-                .backups
-                .closed
-                .restores()
-                .pop_first()
-                .map_or(0, |it| it.1.owner);
+            let first = self.node.backups.closed.restores().pop_first();
+            load.owner = first.map_or(0, |it| it.1.owner);
         }
         let reply = match load.kind {
             Some(load::Kind::Count(_) | load::Kind::Read(_) | load::Kind::Get(_)) => {
                 self.read(&load).await?
             }
             _ => {
-                let written = self
-                    .node
-                    .world
-                    .timeout(LOAD_TIME_MAX, self.write(&load))
-                    .await;
-                written.ok_or_else(|| {
-                    Failure::Unknown(format!("a load has no answer after {LOAD_TIME_MAX:?}"))
-                })??
+                let written = self.node.world.timeout(LOAD_TIME_MAX, self.write(&load));
+                let late = || format!("a load has no answer after {LOAD_TIME_MAX:?}");
+                written.await.ok_or_else(|| Failure::Unknown(late()))??
             }
         };
         Loaded::decode(reply).map_err(|error| Failure::Unknown(error.to_string()))
     }
 
     async fn read(self, load: &Load) -> Result<Bytes, Failure> {
-        let (to, command) = (
-            Destination::At(load.span.clone().unwrap_or_default().start),
-            load.encode_to_vec().into(),
-        );
-        Ok(self
-            .node
-            .client
-            .command(to, EvaluatorId::LOAD, true, command, LOAD_TIME_MAX)
-            .await?)
+        let to = Destination::At(load.span.clone().unwrap_or_default().start);
+        let (client, command) = (&self.node.client, load.encode_to_vec().into());
+        let read = client.command(to, EvaluatorId::LOAD, true, command, LOAD_TIME_MAX);
+        Ok(read.await?)
     }
 
     /// load-has-a-term: a new leader may have missed a change of the owner. So a load is valid only in a term that had begun before range 1
@@ -178,10 +160,8 @@ impl Cluster<'_> {
             });
             if let Some(asked) = leader {
                 let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
-                if !closed::restores(&metadata.records)
-                    .values()
-                    .any(|it| it.owner == load.owner)
-                {
+                let restores = closed::restores(&metadata.records);
+                if !restores.values().any(|it| it.owner == load.owner) {
                     return Err(Failure::Unavailable(
                         "the owner of this load has been replaced".into(),
                     ));
@@ -252,10 +232,6 @@ pub fn restore_infos(node: &Node) -> Vec<RestoreInfo> {
         is_standby: restore.follows,
         heard_ms_ago: node.time_ms().saturating_sub(restore.noted_ms),
     };
-    node.backups
-        .closed
-        .restores()
-        .into_iter()
-        .map(info)
-        .collect()
+    let restores = node.backups.closed.restores();
+    restores.into_iter().map(info).collect()
 }

@@ -187,9 +187,7 @@ fn cover<'a>(ranges: impl Iterator<Item = &'a RangeDescriptor>) -> bool {
         if next != Some(&range.start) {
             return false;
         }
-        next = Some(&range.end)
-            .filter(|end| !end.is_empty())
-            .map(|end| &end[..]);
+        next = (!range.end.is_empty()).then_some(&range.end[..]);
     }
     next.is_none()
 }
@@ -198,10 +196,8 @@ fn cover<'a>(ranges: impl Iterator<Item = &'a RangeDescriptor>) -> bool {
 async fn raise(node: &Node, expected: u64) -> Result<Option<u64>, Failure> {
     let bump = Kind::BumpCatalog(BumpCatalog { expected });
     let reply = node.client.placement(bump, CALL_TIME_MAX).await?;
-    Ok(reply
-        .state
-        .filter(|_| reply.error.is_empty())
-        .map(|state| state.catalog_version))
+    let state = reply.state.filter(|_| reply.error.is_empty());
+    Ok(state.map(|state| state.catalog_version))
 }
 
 #[cfg(test)]

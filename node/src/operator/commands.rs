@@ -88,11 +88,8 @@ pub async fn carry_out(
         }
         CtlCommand::PlacementRemove { store } => {
             let store = cluster.find(&store, "").await?;
-            encode(
-                cluster
-                    .change(PLACEMENT_RANGE, MembershipChange::Gone(store))
-                    .await,
-            )
+            let wanted_change = MembershipChange::Gone(store);
+            encode(cluster.change(PLACEMENT_RANGE, wanted_change).await)
         }
 
         CtlCommand::OperatorList => encode(cluster.operators().await),

@@ -63,10 +63,8 @@ pub(super) async fn transfer_leader(
     range: RangeId,
     store: StoreId,
 ) -> Result<u64, Failure> {
-    let route = node
-        .client
-        .route(Target::Range(range))
-        .ok_or_else(|| no_range(range))?;
+    let route = node.client.route(Target::Range(range));
+    let route = route.ok_or_else(|| no_range(range))?;
     let name = store_name(node, store);
     if route.range.replica_on(store).is_none() {
         return Err(Failure::Refused(format!(

@@ -82,23 +82,14 @@ impl From<Column> for Period {
 impl Cluster<'_> {
     /// The periods that begin at `since_ms` or later. It needs no other node, except for the names of tables.
     pub async fn timeline(self, since_ms: u64) -> Timeline {
-        let columns = Vec::from_iter(
-            self.node
-                .activity
-                .history
-                .lock()
-                .columns
-                .range(since_ms..)
-                .map(|it| it.1.clone()),
-        );
+        let history = &self.node.activity.history;
+        let copy = |(_, column): (_, &Column)| column.clone();
+        let columns = Vec::from_iter(history.lock().columns.range(since_ms..).map(copy));
         let names = Names::read(self.node).await;
         let bands = BTreeSet::from_iter(columns.iter().flat_map(|it| it.heat.keys()));
-        let bands = bands
-            .into_iter()
-            .map(|band| (band.clone(), names.band(band)))
-            .collect();
+        let named = |band: &String| (band.clone(), names.band(band));
         Timeline {
-            bands,
+            bands: bands.into_iter().map(named).collect(),
             periods: columns.into_iter().map(Period::from).collect(),
         }
     }
@@ -111,13 +102,10 @@ pub async fn keep(node: Arc<Node>, answered: impl Fn() -> Answered) {
         if node.activity.record(&node, node.time_ms(), &answered) {
             node.world.spawn(fetch(node.clone()));
         }
-        if tries_left > 0 {
-            tries_left = if take_over(&node).await {
-                0
-            } else {
-                tries_left - 1
-            };
+        if tries_left > 0 && take_over(&node).await {
+            tries_left = 0;
         }
+        tries_left = tries_left.saturating_sub(1);
         node.world.sleep(RECORD_EVERY).await;
     }
 }
@@ -148,18 +136,12 @@ async fn fetch(node: Arc<Node>) {
     let added_ms = history.lock().added_ms.clone();
     let after_ms = |store: u64| added_ms.get(&store).copied().unwrap_or(0);
     let ask = |store: &StoreId| {
-        cluster.ask_store::<Vec<Column>>(
-            *store,
-            CtlCommand::NodeColumns {
-                after_ms: after_ms(store.0),
-            },
-        )
+        let after_ms = after_ms(store.0);
+        cluster.ask_store::<Vec<Column>>(*store, CtlCommand::NodeColumns { after_ms })
     };
     // A store that does not answer keeps its columns for the next time.
-    let answers = join_all(others.iter().map(ask))
-        .await
-        .into_iter()
-        .map(Result::unwrap_or_default);
+    let answers = join_all(others.iter().map(ask)).await;
+    let answers = answers.into_iter().map(Result::unwrap_or_default);
     let own = node.activity.columns(after_ms(me.0));
     let mut history = history.lock();
     for (store, columns) in others.into_iter().zip(answers).chain([(me, own)]) {

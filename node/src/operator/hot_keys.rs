@@ -78,12 +78,13 @@ fn waited_us([.., waited_us]: Heat) -> u64 {
 }
 
 /// The `count` keys with the greatest weights above 0.
-fn top<K: Ord, V: Copy>(
-    all: impl IntoIterator<Item = (K, V)>,
+fn top<'a, K: Ord + 'a, V: Copy + 'a>(
+    all: impl IntoIterator<Item = (&'a K, &'a V)>,
     count: usize,
     weight: fn(V) -> u64,
-) -> impl Iterator<Item = (K, V)> {
-    let mut all = Vec::from_iter(all.into_iter().filter(|it| weight(it.1) > 0));
+) -> impl Iterator<Item = (&'a K, V)> {
+    let all = all.into_iter().map(|(key, value)| (key, *value));
+    let mut all = Vec::from_iter(all.filter(|it| weight(it.1) > 0));
     all.sort_by(|a, b| (Reverse(weight(a.1)), &a.0).cmp(&(Reverse(weight(b.1)), &b.0)));
     all.into_iter().take(count)
 }
@@ -93,11 +94,7 @@ pub async fn of_node(node: &Arc<Node>, wants_largest: bool) -> NodeKeys {
     let (all, mut keys) = (node.activity.keys(), NodeKeys::default());
     for weight in [requests, waited_us] {
         // A key may have had two leaders.
-        let best = top(
-            all.iter().map(|(unit, heat)| (unit, *heat)),
-            2 * SHOWN,
-            weight,
-        );
+        let best = top(&all, 2 * SHOWN, weight);
         keys.heat.extend(best.map(|(unit, heat)| (hex(unit), heat)));
     }
     if wants_largest {
@@ -134,21 +131,15 @@ pub async fn of_cluster(node: &Arc<Node>, largest: bool, with_names: bool) -> Ho
         all.is_scanning |= more.is_scanning;
     }
     let info = |unit: &String| {
-        let ([reads, writes, bytes, waited_us], size_bytes) = (
-            all.heat.get(unit).copied().unwrap_or_default(),
-            all.sizes.get(unit).copied(),
-        );
+        let [reads, writes, bytes, waited_us] = all.heat.get(unit).copied().unwrap_or_default();
+        let size_bytes = all.sizes.get(unit).copied();
         let unit = unhex(unit).unwrap_or_default();
-        let ((place, key), range) = (
-            names.unit(&unit),
-            node.client
-                .route(Target::Key(&unit))
-                .map(|it| it.range.id.0),
-        );
+        let (place, key) = names.unit(&unit);
+        let route = node.client.route(Target::Key(&unit));
         KeyInfo {
             place,
             key: key.filter(|_| with_names),
-            range,
+            range: route.map(|it| it.range.id.0),
             reads,
             writes,
             bytes,
@@ -156,25 +147,12 @@ pub async fn of_cluster(node: &Arc<Node>, largest: bool, with_names: bool) -> Ho
             size_bytes,
         }
     };
-    let list = |weight| {
-        top(
-            all.heat.iter().map(|(unit, heat)| (unit, *heat)),
-            SHOWN,
-            weight,
-        )
-        .map(|it| info(it.0))
-        .collect()
-    };
+    let list = |weight| Vec::from_iter(top(&all.heat, SHOWN, weight).map(|it| info(it.0)));
+    let largest = top(&all.sizes, SHOWN, |bytes| bytes);
     HotKeys {
         hottest: list(requests as fn(Heat) -> u64),
         waited_for: list(waited_us),
-        largest: top(
-            all.sizes.iter().map(|(unit, bytes)| (unit, *bytes)),
-            SHOWN,
-            |bytes| bytes,
-        )
-        .map(|it| info(it.0))
-        .collect(),
+        largest: largest.map(|it| info(it.0)).collect(),
         done: !all.is_scanning,
         waits_for: if all.is_scanning {
             "the stores are reading their data, with a tenth of a core".into()

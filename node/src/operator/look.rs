@@ -65,10 +65,8 @@ impl Cluster<'_> {
 
     /// The cluster at a glance.
     pub async fn status(self) -> Result<Status, Failure> {
-        self.look(CtlCommand::Status, |overview| {
-            without_old_stores(overview).status
-        })
-        .await
+        let status = |overview| without_old_stores(overview).status;
+        self.look(CtlCommand::Status, status).await
     }
 
     /// All stores, by id, also those that were removed long ago.
@@ -105,10 +103,8 @@ impl Cluster<'_> {
     /// A range, with what each of its replicas says of itself.
     pub async fn range(self, range: RangeId) -> Result<RangeDetail, Failure> {
         let node = self.node;
-        let route = node
-            .client
-            .route(Target::Range(range))
-            .ok_or_else(|| no_range(range))?;
+        let route = node.client.route(Target::Range(range));
+        let route = route.ok_or_else(|| no_range(range))?;
         // What the leader says is newer than what was last heard.
         let descriptor = match leader_status(node, range, LEADER_TIME_BUDGET).await {
             Ok((_, descriptor)) => descriptor,
@@ -187,14 +183,11 @@ pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) ->
     (overview.status.backup, overview.status.restores) = (backup_info(node), restore_infos(node));
     overview.status.cluster = format!("{:016x}", state.cluster);
     overview.status.cluster_version = version::of(state).0;
-    overview.status.version_held_back = leader
-        .held_back(state)
-        .into_iter()
-        .map(|held| HeldBack {
-            store: held.store.0,
-            why: held.why,
-        })
-        .collect();
+    let held_back = leader.held_back(state).into_iter().map(|held| HeldBack {
+        store: held.store.0,
+        why: held.why,
+    });
+    overview.status.version_held_back = held_back.collect();
     overview.status.catalog_version = state.catalog_version;
     // The leaders have said which replicas lag.
     overview.status.ranges_under_replicated = leader.under_replicated(now, state).len() as u64;
@@ -263,7 +256,7 @@ fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config, now: No
     let under_replicated = |known: &&KnownRange| {
         let voters = known.descriptor.replicas.iter();
         let live = voters.filter(|r| r.role == ReplicaRole::Voter && is_live(r.store));
-        live.count() < wanted
+        known.descriptor.id != PLACEMENT_RANGE && live.count() < wanted
     };
     let leaderless = |known: &&KnownRange| !known.leader.is_some_and(|hint| is_live(hint.store));
     let info = |seen: &Seen| store_info(seen, &ranges, now);
@@ -271,11 +264,7 @@ fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config, now: No
         status: Status {
             ranges: ranges.len() as u64,
             ranges_without_leader: ranges.iter().filter(leaderless).count() as u64,
-            ranges_under_replicated: ranges
-                .iter()
-                .filter(|known| known.descriptor.id != PLACEMENT_RANGE)
-                .filter(under_replicated)
-                .count() as u64,
+            ranges_under_replicated: ranges.iter().filter(under_replicated).count() as u64,
             stores: stores.iter().map(info).collect(),
             ..Status::default()
         },
@@ -285,15 +274,9 @@ fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config, now: No
 }
 
 fn store_info(seen: &Seen, ranges: &[KnownRange], now: Now) -> StoreInfo {
-    let Seen {
-        record,
-        live,
-        status,
-        behind,
-        catching_up,
-    } = seen;
+    let (record, status) = (&seen.record, &seen.status);
     let id = StoreId(record.store);
-    let state = match (StoreState::of(record), live) {
+    let state = match (StoreState::of(record), seen.live) {
         (StoreState::Removed, _) => "removed",
         (_, false) => "down",
         (StoreState::Draining, true) => "draining",
@@ -318,8 +301,8 @@ fn store_info(seen: &Seen, ranges: &[KnownRange], now: Now) -> StoreInfo {
         uptime_ms: metrics.uptime_ms,
         clock_ahead_ms: metrics.clock_ahead_ms,
         troubles: metrics.troubles,
-        replicas_behind: *behind,
-        catching_up: *catching_up,
+        replicas_behind: seen.behind,
+        catching_up: seen.catching_up,
         removed_ms_ago: (StoreState::of(record) == StoreState::Removed)
             .then(|| now.wall_ms.saturating_sub(record.removed_ms)),
         heartbeat_age_ms: status

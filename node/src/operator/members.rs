@@ -64,33 +64,33 @@ impl MembershipChange {
             let store = store.0;
             Order(ManualChange::Add { store, voter })
         };
-        match (self, range.is_joint()) {
-            (_, true) => Between,
-            (Self::Voter(store), _) => match role(store).map(is_learner) {
+        match self {
+            _ if range.is_joint() => Between,
+            Self::Voter(store) => match role(store).map(is_learner) {
                 None => add(store, true),
                 Some(true) => Order(ManualChange::Promote { store: store.0 }),
                 Some(false) => Met,
             },
-            (Self::Learner(store), _) => match role(store).map(is_learner) {
+            Self::Learner(store) => match role(store).map(is_learner) {
                 None => add(store, false),
                 Some(true) => Met,
                 Some(false) => voter_there(store),
             },
-            (Self::Promoted(store), _) => match role(store).map(is_learner) {
+            Self::Promoted(store) => match role(store).map(is_learner) {
                 None => nothing(store),
                 Some(true) => Order(ManualChange::Promote { store: store.0 }),
                 Some(false) => Met,
             },
-            (Self::Demoted(store), _) => match role(store).map(is_learner) {
+            Self::Demoted(store) => match role(store).map(is_learner) {
                 None => nothing(store),
                 Some(true) => Met,
                 Some(false) => Order(ManualChange::Demote { store: store.0 }),
             },
-            (Self::Gone(store), _) => match role(store) {
+            Self::Gone(store) => match role(store) {
                 None => Met,
                 Some(_) => Order(ManualChange::Remove { store: store.0 }),
             },
-            (Self::Moved(from, to), _) => match (role(from), role(to)) {
+            Self::Moved(from, to) => match (role(from), role(to)) {
                 (None, Some(_)) => Met,
                 (None, None) => nothing(from),
                 (Some(_), _) => {
@@ -130,10 +130,8 @@ impl Cluster<'_> {
         range: RangeId,
         wanted_change: MembershipChange,
     ) -> Result<Change, Failure> {
-        let (range, waits_for) = match self
-            .pursue(range, wanted_change, CHANGE_TIME_BUDGET)
-            .await?
-        {
+        let progress = self.pursue(range, wanted_change, CHANGE_TIME_BUDGET);
+        let (range, waits_for) = match progress.await? {
             ChangeProgress::Met(range) => (range, String::new()),
             ChangeProgress::UnderWay(what) => {
                 let (_, now) = leader_status(self.node, range, CALL_TIME_MAX).await?;

@@ -31,11 +31,9 @@ impl Cluster<'_> {
                 records: old.records.clone(),
             };
             let edited = edit(&mut new.records)?;
-            if new.records == old.records
-                || metadata
-                    .write(node, old.revision, new, CALL_TIME_MAX)
-                    .await?
-            {
+            let is_same = new.records == old.records;
+            let write = || metadata.write(node, old.revision, new, CALL_TIME_MAX);
+            if is_same || write().await? {
                 break edited;
             }
             if node.world.since(began) > CALL_TIME_MAX {

@@ -61,10 +61,7 @@ pub struct Cluster<'a> {
 impl<'a> Cluster<'a> {
     /// For a request that has come to `node` from outside the cluster.
     pub fn of(node: &'a Node) -> Self {
-        Cluster {
-            node,
-            passed_on: false,
-        }
+        Cluster::asked_by(node, false)
     }
 
     /// For a request that another store may have passed on to `node`.

@@ -29,14 +29,11 @@ impl Names {
             Some(index) => Some(format!("index {} of table {}", index.name, table.name)),
             None => (table.id == id).then(|| format!("table {}", table.name)),
         };
-        match id {
-            items::TOKENS => "tokens of transactions".into(),
-            _ => self
-                .0
-                .iter()
-                .find_map(name)
-                .unwrap_or_else(|| format!("table #{id}")),
+        if id == items::TOKENS {
+            return "tokens of transactions".into();
         }
+        let found = self.0.iter().find_map(name);
+        found.unwrap_or_else(|| format!("table #{id}"))
     }
 
     /// The name of a [band](crate::activity::history::band_of).
@@ -64,17 +61,12 @@ impl Names {
                 _ => key.escape_ascii().to_string(),
             };
             let cut_off = || format!("{}…", shown(&unit[keys::database_start(0, 0).len()..]));
-            return (
-                format!("database {db}"),
-                Some(keys::decode(unit).map_or_else(cut_off, |it| shown(&it.2))),
-            );
+            let key = keys::decode(unit).map_or_else(cut_off, |it| shown(&it.2));
+            return (format!("database {db}"), Some(key));
         }
         let id = items::table_of(unit).unwrap_or_default();
-        let schema = self
-            .0
-            .iter()
-            .find(|it| it.id == id)
-            .and_then(|it| layout(it).ok());
+        let table = self.0.iter().find(|it| it.id == id);
+        let schema = table.and_then(|it| layout(it).ok());
         let key = schema.and_then(|(schema, _)| items::decode(schema.attributes(), unit));
         (self.table(id), key.map(|it| item_json(&it).to_string()))
     }

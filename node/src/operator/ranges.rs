@@ -261,13 +261,8 @@ fn split(
             holder.id
         )));
     }
-    Ok(unless_joint(
-        holder,
-        ManualOperator::Split {
-            range: holder.id,
-            key: key.clone(),
-        },
-    ))
+    let (range, key) = (holder.id, key.clone());
+    Ok(unless_joint(holder, ManualOperator::Split { range, key }))
 }
 
 /// `store` as the leader of `range`, or what makes it so.
@@ -311,21 +306,16 @@ async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotHere> {
         Ok(right.clone())
     };
     let right = inspect(node, find).await?;
-    let change_status =
-        |leader: &Leader, _: &PlacementState| -> Result<ChangeStatus<RangeInfo>, Failure> {
-            let route = reported(leader, left)?;
-            let absorbed = leader.routes().get(right.id).is_none();
-            if absorbed && route.range.end == right.end {
-                return Ok(ChangeStatus::Met(info(route)));
-            }
-            Ok(unless_joint(
-                &route.range,
-                ManualOperator::Merge {
-                    left,
-                    right: right.id,
-                },
-            ))
-        };
+    let change_status = |leader: &Leader, _: &PlacementState| {
+        let route = reported(leader, left)?;
+        let absorbed = leader.routes().get(right.id).is_none();
+        if absorbed && route.range.end == right.end {
+            return Ok(ChangeStatus::Met(info(route)));
+        }
+        let right = right.id;
+        let wanted = ManualOperator::Merge { left, right };
+        Ok(unless_joint(&route.range, wanted))
+    };
     match see_to(node, MERGE_TIME_MAX, change_status).await {
         // Ordered once more, it would merge the range with its next neighbour.
         Err(NotHere::Leads(why)) => Err(Failure::Unknown(format!(
@@ -360,11 +350,9 @@ pub(super) fn right_neighbour<'a>(
         let why = format!("range {id} ends where the keyspace ends");
         return Err(Failure::Invalid(why));
     }
-    next.filter(|next| next.start == left.end).ok_or_else(|| {
-        Failure::Unavailable(format!(
-            "the right neighbour of range {id} is not known yet"
-        ))
-    })
+    let unknown = || format!("the right neighbour of range {id} is not known yet");
+    next.filter(|next| next.start == left.end)
+        .ok_or_else(|| Failure::Unavailable(unknown()))
 }
 
 /// A leader that has just taken over does not know all ranges yet.

@@ -79,10 +79,8 @@ impl BackupStatus {
     /// The archive of the continuous backup, or else that of the last single one; `None` = it has no point yet. So single backups
     /// don't hide a continuous one that has failed.
     pub fn newest(&self) -> Option<&StoredPoints> {
-        let points = self
-            .continuous
-            .as_ref()
-            .map_or(&self.single, |it| &it.points);
+        let continuous = self.continuous.as_ref();
+        let points = continuous.map_or(&self.single, |it| &it.points);
         points.as_ref().filter(|it| it.newest_ms != 0)
     }
 
@@ -192,10 +190,7 @@ pub async fn note_single(node: &Node, points: &StoredPoints) -> Result<(), DoorE
     }
     loop {
         let old = read_status(node).await?.single;
-        if old
-            .as_ref()
-            .is_some_and(|old| old.newest_ms >= points.newest_ms)
-        {
+        if old.iter().any(|old| old.newest_ms >= points.newest_ms) {
             return Ok(());
         }
         replace(&node.client, SINGLE, old.as_ref(), Some(points)).await?;
@@ -210,10 +205,8 @@ pub async fn restore_point(node: &Node) -> Result<Option<u64>, DoorError> {
         return Ok(None);
     }
     // If somebody else raises the number first, that was after this call began, too.
-    let (old, number) = (
-        Some(&before.requested).filter(|it| **it != 0),
-        before.requested + 1,
-    );
+    let old = Some(&before.requested).filter(|it| **it != 0);
+    let number = before.requested + 1;
     replace(&node.client, REQUESTED, old, Some(&number)).await?;
     loop {
         node.world.sleep(POINT_LOOK).await;
@@ -234,11 +227,8 @@ pub async fn restore_point(node: &Node) -> Result<Option<u64>, DoorError> {
 
 /// The backups of all tables, oldest first.
 pub async fn table_backups(node: &Node) -> Result<Vec<TableBackup>, DoorError> {
-    read(node, TABLES)
-        .await?
-        .into_values()
-        .map(decode)
-        .collect()
+    let records = read(node, TABLES).await?;
+    records.into_values().map(decode).collect()
 }
 
 /// As [`replace`], for the backup of a table.
@@ -253,11 +243,8 @@ pub async fn replace_table_backup(
 
 /// The imports and exports of all tables, oldest first.
 pub async fn transfers(node: &Node) -> Result<Vec<TableTransfer>, DoorError> {
-    read(node, TRANSFERS)
-        .await?
-        .into_values()
-        .map(decode)
-        .collect()
+    let records = read(node, TRANSFERS).await?;
+    records.into_values().map(decode).collect()
 }
 
 /// As [`replace`], for an import or export.
@@ -272,24 +259,18 @@ pub async fn replace_transfer(
 
 /// The catalog that a restore keeps here; `None` = there is none.
 pub async fn kept_catalog(node: &Node) -> Result<Option<Catalog>, DoorError> {
-    read(node, CATALOG)
-        .await?
-        .remove(CATALOG)
-        .map(decode)
-        .transpose()
+    let mut records = read(node, CATALOG).await?;
+    records.remove(CATALOG).map(decode).transpose()
 }
 
 /// Replaces that catalog.
 pub async fn keep_catalog(node: &Node, catalog: &Catalog) -> Result<(), DoorError> {
-    while !replace(
-        &node.client,
-        CATALOG,
-        kept_catalog(node).await?.as_ref(),
-        Some(catalog),
-    )
-    .await?
-    {}
-    Ok(())
+    loop {
+        let old = kept_catalog(node).await?;
+        if replace(&node.client, CATALOG, old.as_ref(), Some(catalog)).await? {
+            return Ok(());
+        }
+    }
 }
 
 /// The cluster, as a backup or a restore sees it through this node. Blocks on the disk.

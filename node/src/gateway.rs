@@ -53,10 +53,8 @@ impl Node {
     /// Whether `store` is being emptied.
     pub fn is_draining(&self, store: StoreId) -> bool {
         let state = self.heartbeats.state.lock();
-        state
-            .stores()
-            .iter()
-            .any(|it| it.store == store.0 && StoreState::of(it) != StoreState::Up)
+        let mut stores = state.stores().iter();
+        stores.any(|it| it.store == store.0 && StoreState::of(it) != StoreState::Up)
     }
 
     /// Whether clients may use `store`: it is reached, and is neither draining nor about to stop.
@@ -72,11 +70,9 @@ impl Node {
     /// The store that clients should use; `None` = this node is cut off.
     pub fn gateway(&self) -> Option<StoreId> {
         let chosen = self.chosen_gateway();
-        let stores = self
-            .stores_for_clients()
+        self.stores_for_clients()
             .into_iter()
-            .filter(|it| self.reaches(*it));
-        stores
+            .filter(|it| self.reaches(*it))
             .min_by_key(|it| (!self.is_usable(*it), *it != chosen, *it))
             .filter(|_| !self.is_cut_off())
     }

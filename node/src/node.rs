@@ -95,12 +95,7 @@ pub struct Node {
 impl Node {
     /// Reads the node's copy of the metadata. Nothing runs until the caller spawns the node's tasks.
     pub fn new(parts: Parts) -> anyhow::Result<Arc<Node>> {
-        let Parts {
-            world,
-            machine,
-            membership,
-            ..
-        } = parts;
+        let (world, machine, membership) = (parts.world, parts.machine, parts.membership);
         let identity = membership
             .identity()
             .context("a store without a membership")?;
@@ -244,22 +239,12 @@ pub fn create_initial_ranges(
     // first replica, so that leaders are spread, and in ranges of one replica that one.
     let preferred = initial.iter().filter(|d| preferred_leader(d) == me);
     let mut campaigns: Vec<RangeId> = preferred.map(|d| d.id).collect();
-    campaigns.extend(
-        shared
-            .routes()
-            .iter()
-            .map(|route| &route.range)
-            .filter_map(only_replica),
-    );
+    let all = shared.routes().into_iter().map(|route| route.range);
+    campaigns.extend(all.filter(|d| d.replicas.len() == 1).map(|d| d.id));
     for range in campaigns {
         campaign(worker, range, now());
     }
     Ok(!initial.is_empty())
-}
-
-/// The range, if it has one replica, which then is this store's.
-fn only_replica(d: &RangeDescriptor) -> Option<RangeId> {
-    (d.replicas.len() == 1).then_some(d.id)
 }
 
 fn campaign(worker: &mut Worker, range: RangeId, now: Now) {

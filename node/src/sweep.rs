@@ -94,10 +94,8 @@ pub async fn run(node: Arc<Node>) {
             let (id, now) = (range.id, node.world.now());
             let (at_ms, time_ms) = (now.mono_ms() as u64, node.shared.time_ms(now));
             let writes = cell.writes.load(Ordering::Relaxed);
-            if swept
-                .get(&id)
-                .is_some_and(|last| !last.is_due(every_ms, writes, at_ms, time_ms))
-            {
+            let last = swept.get(&id);
+            if last.is_some_and(|last| !last.is_due(every_ms, writes, at_ms, time_ms)) {
                 continue;
             }
             // A pass that was stopped begins anew with the next look.

@@ -7,6 +7,7 @@ use rangekv_model::slots;
 use rangekv_proto::hex::hex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::zip;
 
 /// The length of a new column, ms.
 pub const COLUMN_MS: u64 = 10_000;
@@ -24,9 +25,7 @@ const RANGES_MAX: usize = 32;
 pub type Heat = [u64; 4];
 
 pub fn add_heat(sums: &mut Heat, more: Heat) {
-    sums.iter_mut()
-        .zip(more)
-        .for_each(|(sum, more)| *sum += more);
+    zip(sums, more).for_each(|(sum, more)| *sum += more);
 }
 
 /// The row of the heat map for a key, as the first key of that row in hex: 256 Redis slots, or a quarter of a table or an index.
@@ -53,24 +52,17 @@ impl Answered {
         self.errors += other.errors;
         self.latencies
             .resize(self.latencies.len().max(other.latencies.len()), 0);
-        self.latencies
-            .iter_mut()
-            .zip(&other.latencies)
-            .for_each(|(sum, more)| *sum += more);
+        zip(&mut self.latencies, &other.latencies).for_each(|(sum, more)| *sum += more);
     }
 
     /// What was added since `earlier`.
     pub fn since(&self, earlier: &Answered) -> Answered {
         let before = earlier.latencies.iter().chain(std::iter::repeat(&0));
+        let added = zip(&self.latencies, before).map(|(now, before)| now.saturating_sub(*before));
         Answered {
             requests: self.requests - earlier.requests,
             errors: self.errors - earlier.errors,
-            latencies: self
-                .latencies
-                .iter()
-                .zip(before)
-                .map(|(now, before)| now.saturating_sub(*before))
-                .collect(),
+            latencies: added.collect(),
         }
     }
 }
@@ -115,10 +107,9 @@ impl Column {
 
     fn add(&mut self, other: Column) {
         self.answered.add(&other.answered);
-        other
-            .heat
-            .into_iter()
-            .for_each(|(band, heat)| self.add_heat(band, heat));
+        for (band, heat) in other.heat {
+            self.add_heat(band, heat);
+        }
         for (what, ranges) in other.events {
             ranges
                 .into_iter()
@@ -160,14 +151,12 @@ impl History {
 
     fn join(&mut self, column: Column, length_ms: u64) {
         let start_ms = column.start_ms / length_ms * length_ms;
-        self.columns
-            .entry(start_ms)
-            .or_insert_with(|| Column {
-                start_ms,
-                length_ms,
-                ..Column::default()
-            })
-            .add(column);
+        let sums = self.columns.entry(start_ms).or_insert_with(|| Column {
+            start_ms,
+            length_ms,
+            ..Column::default()
+        });
+        sums.add(column);
     }
 }
 

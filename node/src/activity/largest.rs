@@ -52,11 +52,8 @@ pub async fn find(node: &Arc<Node>, within: Duration) -> (Vec<(Bytes, u64)>, boo
 /// Begins a scan unless one runs or has just ended. Returns whether one runs.
 fn begin_scan(node: &Arc<Node>) -> bool {
     let mut state = node.activity.largest.state.lock();
-    if !state.is_scanning
-        && state
-            .fresh_until
-            .is_none_or(|until| node.world.uptime() > until)
-    {
+    let has_passed = |until| node.world.uptime() > until;
+    if !state.is_scanning && state.fresh_until.is_none_or(has_passed) {
         *state = State {
             is_scanning: true,
             ..State::default()

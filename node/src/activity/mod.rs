@@ -49,21 +49,16 @@ impl Recent {
     fn add(&mut self, unit: Bytes, heat: Heat) {
         let Some(band) = band_of(&unit) else { return };
         self.present.add_heat(band, heat);
-        if let Some(keys) = self
-            .keys
-            .front_mut()
-            .filter(|it| it.len() < KEYS_MAX || it.contains_key(&unit))
-        {
+        let present = self.keys.front_mut();
+        if let Some(keys) = present.filter(|it| it.len() < KEYS_MAX || it.contains_key(&unit)) {
             // One of many keys in a request stands for its neighbours, too. Only a second sample shows that it is used so often itself.
             let neighbours = if keys.contains_key(&unit) {
                 1
             } else {
                 ((heat[0] + heat[1]) / SAMPLED).max(1)
             };
-            add_heat(
-                keys.entry(unit).or_default(),
-                heat.map(|it| it / neighbours),
-            );
+            let own = heat.map(|it| it / neighbours);
+            add_heat(keys.entry(unit).or_default(), own);
         }
     }
 }
@@ -80,12 +75,9 @@ fn events_between(
         RangeEvent::Merge
     });
     let voters = |it: &RangeDescriptor| {
-        Vec::from_iter(
-            it.replicas
-                .iter()
-                .filter(|it| it.role != ReplicaRole::Learner)
-                .map(|it| it.id),
-        )
+        let all = it.replicas.iter();
+        let voters = all.filter(|it| it.role != ReplicaRole::Learner);
+        Vec::from_iter(voters.map(|it| it.id))
     };
     reshaped
         .into_iter()
@@ -103,13 +95,8 @@ impl Activity {
             recent.present.start_ms = start_ms;
             recent.keys.push_front(BTreeMap::new());
         }
-        let before = std::mem::replace(
-            &mut recent.ranges,
-            routes
-                .into_iter()
-                .map(|it| (it.range.id, it.range))
-                .collect(),
-        );
+        let ranges = routes.into_iter().map(|it| (it.range.id, it.range));
+        let before = std::mem::replace(&mut recent.ranges, ranges.collect());
         for note in notes {
             match note {
                 Note::Access {
@@ -144,19 +131,11 @@ impl Activity {
         if start_ms <= recent.present.start_ms {
             return false;
         }
-        let ended = std::mem::replace(
-            &mut recent.present,
-            Column {
-                start_ms,
-                ..Column::default()
-            },
-        );
+        let mut ended = std::mem::take(&mut recent.present);
+        recent.present.start_ms = start_ms;
         let answered = answered();
-        let ended = Column {
-            length_ms: COLUMN_MS,
-            answered: answered.since(&recent.answered),
-            ..ended
-        };
+        ended.length_ms = COLUMN_MS;
+        ended.answered = answered.since(&recent.answered);
         recent.answered = answered;
         recent.columns.push_back(ended);
         if recent.columns.len() > OWN_COLUMNS {
@@ -169,13 +148,9 @@ impl Activity {
 
     /// This store's columns that began after `after_ms`, oldest first.
     pub fn columns(&self, after_ms: u64) -> Vec<Column> {
-        self.recent
-            .lock()
-            .columns
-            .iter()
-            .filter(|it| it.start_ms > after_ms)
-            .cloned()
-            .collect()
+        let recent = self.recent.lock();
+        let later = recent.columns.iter().filter(|it| it.start_ms > after_ms);
+        later.cloned().collect()
     }
 
     /// The units that were sampled or waited for in the last minute.
@@ -190,12 +165,8 @@ impl Activity {
     /// About how many requests have used `unit` in the last minute. One sample alone says nothing.
     pub fn accesses(&self, unit: &[u8]) -> u64 {
         let recent = self.recent.lock();
-        let accesses = recent
-            .keys
-            .iter()
-            .filter_map(|it| it.get(unit))
-            .map(|[reads, writes, ..]| reads + writes)
-            .sum();
+        let samples = recent.keys.iter().filter_map(|it| it.get(unit));
+        let accesses = samples.map(|[reads, writes, ..]| reads + writes).sum();
         Some(accesses).filter(|it| *it > SAMPLED).unwrap_or(0)
     }
 }

@@ -97,10 +97,8 @@ pub struct Report {
 impl Report {
     /// The bytes of `range`, if it is counted within these bounds.
     pub fn bytes(&self, range: &RangeDescriptor) -> Option<u64> {
-        self.ranges
-            .get(&range.id)
-            .filter(|it| it.0 == range.epoch.version)
-            .map(|it| it.1)
+        let (version, bytes) = *self.ranges.get(&range.id)?;
+        (version == range.epoch.version).then_some(bytes)
     }
 }
 
@@ -135,12 +133,9 @@ impl Count {
     /// Reads the whole span, unless the count is dropped by all others first. Blocks.
     fn measure(self: &Arc<Self>, node: &Node) {
         let (mut next, end) = (Some(self.span.0.clone()), &self.span.1);
-        let ((snapshot, growth), mut bytes) = (
-            node.shared
-                .counted
-                .begin(&*node.engine, self.span.0.clone(), end.clone()),
-            0,
-        );
+        let counted = &node.shared.counted;
+        let (snapshot, growth) = counted.begin(&*node.engine, self.span.0.clone(), end.clone());
+        let mut bytes = 0;
         while let Some(start) = next.take() {
             if Arc::strong_count(self) == 1 {
                 return;
@@ -192,10 +187,8 @@ impl Eviction {
         let this = eviction.clone();
         metadata.watch(Box::new(move |set, _| {
             let values = Values::new(&set.records);
-            let (limit, policy) = (
-                values.number(&MEMORY_MAX) as u64,
-                Policy::named(values.text(&POLICY)),
-            );
+            let limit = values.number(&MEMORY_MAX) as u64;
+            let policy = Policy::named(values.text(&POLICY));
             let mut state = this.state.lock();
             if (state.limit, state.policy) != (limit, policy) {
                 (state.limit, state.policy, state.is_stuck) = (limit, policy, false);
@@ -250,10 +243,8 @@ impl Eviction {
 
     /// Whether more than half of `maxmemory` is used.
     pub fn is_half_full(&self) -> bool {
-        self.state
-            .lock()
-            .balance()
-            .is_some_and(|it| it.estimate() > it.limit / 2)
+        let balance = self.state.lock().balance();
+        balance.is_some_and(|it| it.estimate() > it.limit / 2)
     }
 
     /// The keys that the running processes of the cluster have evicted.
@@ -323,21 +314,14 @@ impl Evictor {
                 (it.range.epoch.version, it.term) == (range.epoch.version, term) && !it.is_lost()
             };
             let count = earlier.remove(&range.id).filter(is_current);
-            state.counts.insert(
-                range.id,
-                count.unwrap_or_else(|| Arc::new(Count::new(range, term))),
-            );
+            let count = count.unwrap_or_else(|| Arc::new(Count::new(range, term)));
+            state.counts.insert(count.range.id, count);
         }
         if state.limit == 0 {
             state.heard = None;
         }
-        let new = Vec::from_iter(
-            state
-                .counts
-                .values()
-                .filter(|it| it.bytes().is_none())
-                .cloned(),
-        );
+        let uncounted = state.counts.values().filter(|it| it.bytes().is_none());
+        let new = Vec::from_iter(uncounted.cloned());
         if !new.is_empty() && !self.is_counting.swap(true, Ordering::AcqRel) {
             let is_counting = self.is_counting.clone();
             self.node.world.spawn_blocking(Box::new(move || {
@@ -354,12 +338,8 @@ impl Evictor {
         let eviction = &node.eviction;
         let (balance, policy, may_refuse, mut counts) = {
             let state = eviction.state.lock();
-            (
-                state.balance(),
-                state.policy,
-                state.may_refuse(),
-                Vec::from_iter(state.counts.values().cloned()),
-            )
+            let counts = Vec::from_iter(state.counts.values().cloned());
+            (state.balance(), state.policy, state.may_refuse(), counts)
         };
         node.machine.set_may_be_full(
             may_refuse && balance.is_some_and(|it| it.estimate() + NEAR_BYTES > it.limit),
@@ -390,10 +370,8 @@ impl Evictor {
         let victims;
         (victims, self.hand) = node.world.blocking(choose).await.unwrap_or_default();
         let count_of = |victim: &Victim| {
-            counts
-                .iter()
-                .find(|it| it.range.contains(&victim.key))
-                .expect("it was found there")
+            let count = counts.iter().find(|it| it.range.contains(&victim.key));
+            count.expect("it was found there")
         };
         let by_range = victims.chunk_by(|a, b| count_of(a).range.contains(&b.key));
         let removals = by_range
@@ -417,35 +395,23 @@ async fn remove(
     policy: Policy,
     victims: &[Victim],
 ) -> Option<(u64, u64)> {
-    let existing = victims
-        .iter()
-        .filter(|it| it.exists)
-        .map(|it| it.key.clone());
-    let reply = node
-        .write_redis(&count.range, count.term, cache::command(policy, existing))
-        .await?;
+    let existing = victims.iter().filter(|it| it.exists);
+    let command = cache::command(policy, existing.map(|it| it.key.clone()));
+    let reply = node.write_redis(&count.range, count.term, command).await?;
     let evicted = cache::Evicted::parse(&reply)?.keys;
     let (mut next, mut swept) = (Bytes::new(), 0);
     for victim in victims.iter().filter(|it| it.leaves_garbage()) {
         next = next.max(victim.key.clone());
         while next < keys::after_user_key(&victim.key) {
             let page = sweep::page(node, &count.range, count.term, &next).await?;
-            (next, swept) = (
-                if page.next.is_empty() {
-                    count.span.1.clone()
-                } else {
-                    page.next
-                },
-                swept + page.removed,
-            );
+            swept += page.removed;
+            next = if page.next.is_empty() {
+                count.span.1.clone()
+            } else {
+                page.next
+            };
         }
     }
-    Some((
-        evicted,
-        if evicted + swept > 0 {
-            victims.iter().map(|it| it.bytes).sum()
-        } else {
-            0
-        },
-    ))
+    let bytes = victims.iter().map(|it| it.bytes).sum();
+    Some((evicted, if evicted + swept > 0 { bytes } else { 0 }))
 }

@@ -85,17 +85,13 @@ impl Sample {
 
     /// Takes in a record. Returns where to go on, if not with the next one.
     fn visit(&mut self, search: &Search, key: &[u8], record: &[u8]) -> Option<Bytes> {
-        let (prefix, bytes) = (
-            keys::user_key_prefix(key)?,
-            (key.len() + record.len()) as u64,
-        );
+        let prefix = keys::user_key_prefix(key)?;
+        let bytes = (key.len() + record.len()) as u64;
         if let Some(victim) = self.candidates.last_mut().filter(|it| it.key == prefix) {
             (victim.bytes, victim.records) = (victim.bytes + bytes, victim.records + 1);
-            (self.records, self.bytes, self.candidate_bytes) = (
-                self.records + 1,
-                self.bytes + bytes,
-                self.candidate_bytes + bytes,
-            );
+            self.records += 1;
+            self.bytes += bytes;
+            self.candidate_bytes += bytes;
             return victim.is_large().then(|| keys::after_user_key(prefix));
         }
         if self.is_enough(search) {

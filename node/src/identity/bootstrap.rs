@@ -13,8 +13,7 @@
 use super::durable::{self, DurableError};
 use super::membership::{Founding, Membership};
 use crate::bugs::is_planted;
-use crate::identity::wiped;
-use crate::identity::Member;
+use crate::identity::{wiped, Member};
 use crate::rpc::Peer;
 use crate::world::World;
 use crate::Node;
@@ -148,14 +147,11 @@ async fn found_by(
             });
         }
     }
-    let planned: Vec<Planned> = members
-        .iter()
-        .map(|m| Planned {
-            name: m.name.clone(),
-            grpc_address: m.address.clone(),
-        })
-        .collect();
-    let plan = plan(&planned)?;
+    let planned = members.iter().map(|m| Planned {
+        name: m.name.clone(),
+        grpc_address: m.address.clone(),
+    });
+    let plan = plan(&Vec::from_iter(planned))?;
     let cluster = world.random().max(1);
     let invited = |(store, member): &(StoreId, Planned)| Invited {
         store: store.0,
@@ -293,11 +289,8 @@ impl Founder {
     async fn offer(&self, i: usize, member: &Invited, me: &Membership) -> Result<(), String> {
         let (world, version) = (&*self.node.world, me.versions().cluster);
         let peer = Peer::named(&member.name, &member.address);
-        let other = peer
-            .clone()
-            .identify(world, None)
-            .await
-            .map_err(|e| e.message().to_string())?;
+        let other = peer.clone().identify(world, None).await;
+        let other = other.map_err(|e| e.message().to_string())?;
         let cluster = self.record.lock().cluster;
         if other.cluster != 0 {
             if (other.cluster, other.store) != (cluster, member.store) {

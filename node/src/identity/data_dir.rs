@@ -127,10 +127,7 @@ impl DataDir {
         supports: ClusterVersion,
         random: u64,
     ) -> Result<Self, DataDirError> {
-        let (identity, versions) = match read_owner(&*files, supports)? {
-            Some((identity, versions)) => (Some(identity), versions),
-            None => (None, Versions::default()),
-        };
+        let (identity, versions) = read_owner(&*files, supports)?.unzip();
         let incarnation = match &identity {
             Some(identity) => identity.incarnation,
             None => draw_incarnation(&*files, random)?,
@@ -139,7 +136,7 @@ impl DataDir {
             files,
             supports,
             identity,
-            versions,
+            versions: versions.unwrap_or_default(),
             incarnation,
         })
     }
@@ -288,10 +285,8 @@ fn read_owner(
     let Some((format, owner)): Option<(u32, Owner)> = owner else {
         return Ok(None);
     };
-    let (cluster, sealed) = (
-        ClusterVersion(owner.cluster_version),
-        ClusterVersion(format),
-    );
+    let cluster = ClusterVersion(owner.cluster_version);
+    let sealed = ClusterVersion(format);
     if cluster < ClusterVersion::OLDEST {
         return Err(DataDirError::TooOld {
             path: path.to_path_buf(),

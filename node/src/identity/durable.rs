@@ -104,10 +104,8 @@ pub fn read_with_format<T: DeserializeOwned>(
     let text = String::from_utf8(text).map_err(|_| damaged("not text"))?;
     let end = text.rfind("crc32 ").ok_or_else(|| damaged("no checksum"))?;
     let (body, sum) = text.split_at(end);
-    let sum = sum
-        .trim_end()
-        .strip_prefix("crc32 ")
-        .and_then(|s| u32::from_str_radix(s, 16).ok());
+    let sum = sum.trim_end().strip_prefix("crc32 ");
+    let sum = sum.and_then(|s| u32::from_str_radix(s, 16).ok());
     if sum != Some(crc32fast::hash(body.as_bytes())) {
         return Err(damaged("its checksum does not match"));
     }
@@ -121,11 +119,8 @@ pub fn read_with_format<T: DeserializeOwned>(
         _ => return Err(damaged(&format!("not a {kind} file"))),
     };
     if found > known {
-        return Err(DurableError::Newer {
-            path: path.to_path_buf(),
-            found,
-            known,
-        });
+        let path = path.clone();
+        return Err(DurableError::Newer { path, found, known });
     }
     serde_json::from_str(json)
         .map(|value| Some((found, value)))

@@ -7,8 +7,7 @@
 //!   have voted, and this one does not have its votes.
 
 use super::book::{AddressBook, StoreEntry};
-use crate::identity::wiped;
-use crate::identity::{DataDir, DataDirError, Identity, Versions, FORMAT};
+use crate::identity::{wiped, DataDir, DataDirError, Identity, Versions, FORMAT};
 use crate::world::Files;
 use parking_lot::Mutex;
 use rangekv_net::greeting::Greeting;
@@ -247,11 +246,8 @@ impl Membership {
         if offer.cluster == 0 || offer.store == 0 {
             return Err("the offer names no cluster or no store".into());
         }
-        if let Some(why) = unjoinable(
-            &offer.name,
-            self.supports,
-            ClusterVersion(offer.cluster_version),
-        ) {
+        let version = ClusterVersion(offer.cluster_version);
+        if let Some(why) = unjoinable(&offer.name, self.supports, version) {
             return Err(why);
         }
         self.persist(&mut data, offer).map_err(|e| e.to_string())

@@ -123,11 +123,7 @@ fn next(me: &Introduction, answers: Vec<Result<Introduction, String>>) -> anyhow
             peer.grpc_address
         );
     }
-    let seated: Vec<&Introduction> = answers
-        .iter()
-        .flatten()
-        .filter(|a| a.cluster.is_some())
-        .collect();
+    let seated = Vec::from_iter(answers.iter().flatten().filter(|a| a.cluster.is_some()));
     if let Some(one) = seated.first() {
         return Ok(if seated.iter().any(|a| a.members.contains(&me.name)) {
             Next::Wait(format!(
@@ -143,20 +139,15 @@ fn next(me: &Introduction, answers: Vec<Result<Introduction, String>>) -> anyhow
     for answer in answers {
         match answer {
             // An address of this process itself.
-            Ok(peer)
-                if all
-                    .iter()
-                    .any(|known| known.incarnation == peer.incarnation) => {}
+            Ok(peer) if all.iter().any(|it| it.incarnation == peer.incarnation) => {}
             Ok(peer) => all.push(peer),
             Err(problem) => return Ok(Next::Wait(problem)),
         }
     }
     all.sort_by_cached_key(|a| (a.name.parse::<u64>().unwrap_or(u64::MAX), a.name.clone()));
     let wanted: BTreeSet<&String> = all.iter().map(|a| &a.incarnation).collect();
-    if let Some(other) = all
-        .iter()
-        .find(|a| !a.met.iter().eq(wanted.iter().copied()))
-    {
+    let has_met_all = |a: &Introduction| a.met.iter().eq(wanted.iter().copied());
+    if let Some(other) = all.iter().find(|a| !has_met_all(a)) {
         return Ok(Next::Wait(format!(
             "{} has met {} of the {} placement nodes; each must name all others in its --peers",
             other.name,

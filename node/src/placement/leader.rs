@@ -16,6 +16,7 @@ use rangekv_proto::internal::{Heartbeat, PlacementReply, PlacementState};
 use rangekv_proto::{ReplySink, RequestError, Response, StoreId, PLACEMENT_RANGE};
 use rangekv_router::control::PLACEMENT_VERSION;
 use rangekv_store::shared::StoreShared;
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -67,7 +68,7 @@ impl Placement {
         &self,
         look: impl FnOnce(&mut Leader, u64, &PlacementState) -> T,
     ) -> Result<T, RequestError> {
-        let (term, state) = self.state().await?;
+        let (term, state) = self.command(Kind::ReadState(ReadState {})).await?;
         let mut leader = self.leader.lock();
         leader.enter(self.world.now_ms(), term);
         Ok(look(&mut leader, term, &state))
@@ -75,10 +76,7 @@ impl Placement {
 
     /// Ends when a heartbeat has changed the soft state after this call, or at `deadline`. A store that no longer leads gets none, so
     /// it ends after [`DEPOSED_WITHIN`] at the latest.
-    pub fn changed(
-        &self,
-        deadline: Duration,
-    ) -> impl std::future::Future<Output = Option<()>> + '_ {
+    pub fn changed(&self, deadline: Duration) -> impl Future<Output = Option<()>> + '_ {
         let deadline = deadline.min(self.world.uptime() + DEPOSED_WITHIN);
         self.world.timeout_at(deadline, self.heard.notified())
     }
@@ -86,16 +84,12 @@ impl Placement {
     async fn heartbeat(&self, heartbeat: Bytes) -> Response {
         let invalid = |e| RequestError::Invalid(format!("not a heartbeat: {e}"));
         let heartbeat = Heartbeat::decode(heartbeat).map_err(invalid)?;
-        let (mut reply, raise, note) = self
-            .inspect(|leader, term, state| {
-                let reply = leader.heartbeat(self.world.now_ms(), term, &heartbeat, state);
-                (
-                    reply,
-                    leader.version_to_raise(state),
-                    leader.transactions_to_note(),
-                )
-            })
-            .await?;
+        let heard = self.inspect(|leader, term, state| {
+            let reply = leader.heartbeat(self.world.now_ms(), term, &heartbeat, state);
+            let raise = leader.version_to_raise(state);
+            (reply, raise, leader.transactions_to_note())
+        });
+        let (mut reply, raise, note) = heard.await?;
         self.heard.notify_waiters();
         if let Some(raise) = raise {
             match self.command(Kind::RaiseVersion(raise)).await {
@@ -118,21 +112,11 @@ impl Placement {
         Ok(reply.encode_to_vec().into())
     }
 
-    /// The replicated state, and the term in which this store leads range 1.
-    async fn state(&self) -> Result<(u64, PlacementState), RequestError> {
-        self.command(Kind::ReadState(ReadState {})).await
-    }
-
     /// The replicated state after a command to it, and the term in which this store leads range 1.
     async fn command(&self, kind: Kind) -> Result<(u64, PlacementState), RequestError> {
-        let range = PLACEMENT_RANGE;
+        let (range, store) = (PLACEMENT_RANGE, self.me);
         let route = self.shared.cell(range).and_then(|cell| cell.route());
-        let Some(route) = route else {
-            return Err(RequestError::RangeNotFound {
-                range,
-                store: self.me,
-            });
-        };
+        let route = route.ok_or(RequestError::RangeNotFound { range, store })?;
         let term = match route.leader {
             Some(hint) if hint.store == self.me => hint.term,
             leader => return Err(RequestError::NotLeader { range, leader }),

@@ -47,11 +47,8 @@ async fn find(node: &Node, store: &str, address: &str) -> Result<StoreId, Failur
 }
 
 async fn change(node: &Node, wanted_change: MembershipChange) -> Result<Bytes, Failure> {
-    let cluster = Cluster::of(node);
-    match cluster
-        .pursue(PLACEMENT_RANGE, wanted_change, CHANGE_TIME_BUDGET)
-        .await?
-    {
+    let progress = Cluster::of(node).pursue(PLACEMENT_RANGE, wanted_change, CHANGE_TIME_BUDGET);
+    match progress.await? {
         ChangeProgress::Met(_) => Ok(reply::ok()),
         ChangeProgress::UnderWay(waits_for) => Ok(reply::error(&format!(
             "TRYAGAIN the change is under way: {waits_for}"

@@ -100,12 +100,8 @@ async fn count(node: &Node, key: &[u8], target: &mut Option<(RangeId, u64)>) -> 
         _ => status.last_index,
     };
     *target = Some((range, index));
-    let has = |peer: &&rangekv_proto::internal::PeerProgress| peer.matched >= index;
-    let (own, others): (Vec<_>, Vec<_>) = status
-        .peers
-        .iter()
-        .filter(has)
-        .partition(|peer| peer.replica == status.replica);
+    let holders = status.peers.iter().filter(|peer| peer.matched >= index);
+    let (own, others): (Vec<_>, Vec<_>) = holders.partition(|peer| peer.replica == status.replica);
     Some(Held {
         local: own.len() as u64,
         replicas: others.len() as u64,

@@ -68,9 +68,7 @@ impl Catalog {
     /// All tables, by name, as they are now.
     pub async fn read(&self, client: &Client) -> Result<Vec<TableRecord>, DynamoError> {
         let tables = self.refresh(client).await?;
-        let mut tables: Vec<_> = tables.values().map(|t| TableRecord::clone(t)).collect();
-        tables.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(tables)
+        Ok(tables.values().map(|t| TableRecord::clone(t)).collect())
     }
 
     /// Changes the catalog, and forgets what was known of it.
@@ -110,10 +108,8 @@ impl Catalog {
         let read = Kind::ReadTables(ReadTables {});
         let reply = client.placement(read, READ_TIME_MAX).await;
         let reply = reply.map_err(DynamoError::from);
-        *self.failed.lock() = reply
-            .as_ref()
-            .err()
-            .map(|error| (client.world.uptime(), error.clone()));
+        let error = reply.as_ref().err().cloned();
+        *self.failed.lock() = error.map(|error| (client.world.uptime(), error));
         let reply = reply?;
         if !reply.error.is_empty() {
             return Err(DynamoError::new(Exception::Internal, reply.error));

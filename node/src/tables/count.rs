@@ -70,10 +70,8 @@ impl Counts {
                     tracing::debug!(table = table.name, ?error, "the items were not counted");
                 });
                 let mut counts = ranges.counts.0.lock();
-                counts
-                    .entry(id)
-                    .or_default()
-                    .end(began, ranges.node.world.uptime(), found.ok());
+                let count = counts.entry(id).or_default();
+                count.end(began, ranges.node.world.uptime(), found.ok());
             });
         }
         known

@@ -57,11 +57,8 @@ impl Backend for Ranges {
         read_only: bool,
         command: Bytes,
     ) -> Result<Bytes, DynamoError> {
-        let evaluator = EvaluatorId::DYNAMO;
-        let call = self
-            .node
-            .client
-            .command(place, evaluator, read_only, command, REQUEST_TIME_MAX);
+        let (client, evaluator) = (&self.node.client, EvaluatorId::DYNAMO);
+        let call = client.command(place, evaluator, read_only, command, REQUEST_TIME_MAX);
         Ok(call.await?)
     }
 

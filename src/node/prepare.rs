@@ -44,7 +44,6 @@ use rangekv_store::event::{Offloaded, SnapshotToSend};
 use rangekv_store::metrics::{MessageDrop, Metrics};
 use rangekv_store::reader::LocalReader;
 use rangekv_store::replica::txn::Orphan;
-use rangekv_store::shared::StoreShared;
 use rangekv_store::trace::{Election, Traced};
 use rangekv_store::wire::{self, Envelope};
 use rangekv_store::worker::Worker;
@@ -86,20 +85,13 @@ impl Prepared {
         }
         let pulse = self.running.pulse.clone();
         let stores = self.running.stores.clone();
-        let Prepared {
-            mut worker,
-            inbox,
-            ports,
-            syncers,
-            workers,
-            post,
-            ..
-        } = self;
+        let (mut worker, post, syncers) = (self.worker, self.post, self.syncers);
+        let workers = self.workers;
         let metrics = stores.shared.metrics.clone();
         let warming = Warming::start(&stores.reader, &stores.disk_waits, &stores.mailbox, metrics);
         let sources = Sources {
-            inbox,
-            ports,
+            inbox: self.inbox,
+            ports: self.ports,
             warming: warming.context("the threads that read the disk")?,
         };
         worker.measure_with(Box::new(clock::mono_ns));
@@ -156,13 +148,9 @@ pub async fn prepare(
         has_own_keys: options.dynamo_credentials_file.is_some(),
     })?;
     super::access_statistics::start(&node, memory.cache);
-    sequencer::start(
-        node.transactions.clone(),
-        stores.clone(),
-        sequencer_mail,
-        process.started,
-    )
-    .context("the thread of the sequencer")?;
+    let (transactions, started) = (node.transactions.clone(), process.started);
+    sequencer::start(transactions, stores.clone(), sequencer_mail, started)
+        .context("the thread of the sequencer")?;
     let (pulse, syncers) = helpers_of_worker(options, &mailbox)?;
     let rate_limiter = |most| RateLimiter::new(RATE_MIN..=most, mailbox.clone());
     let compactions = rate_limiter(RATE_MAX);
@@ -177,8 +165,8 @@ pub async fn prepare(
         options.disk_reserve_bytes,
         options.log_history_bytes,
     )));
-    let (hub, pubsub) = publish(&stores, &node.shared, &node.metadata)?;
-    let running = Running {
+    let (hub, pubsub) = publish(&stores, &node.metadata)?;
+    let running = Arc::new(Running {
         snapshots: SnapshotReceiver::new(options, &node, &machine, snapshots.clone()),
         process: process.clone(),
         disk: machine.disk.clone(),
@@ -195,10 +183,17 @@ pub async fn prepare(
         mailbox,
         stores,
         pulse,
+    });
+    let post = StorePost {
+        node: running.clone(),
+        snapshots: SnapshotSender::spawn(options.snapshots_max, snapshots, &running)
+            .context("the snapshot threads")?,
+        for_replicas: CatchUp::start(&running.mailbox, running.shared.metrics.clone())
+            .context("the threads for replicas that lag")?,
     };
     Ok(Prepared {
-        post: StorePost::start(options, &running, snapshots)?,
-        running: Arc::new(running),
+        post,
+        running,
         worker: opened.worker,
         workers: options.workers(),
         is_new: opened.is_new,
@@ -270,7 +265,6 @@ fn post_office(
 /// Starts what tells this node's clients of messages, and of written keys.
 fn publish(
     stores: &Arc<NodeStores>,
-    shared: &Arc<StoreShared>,
     metadata: &Arc<Metadata>,
 ) -> anyhow::Result<(Arc<Hub>, Inbound)> {
     let hub = Arc::<Hub>::default();
@@ -283,7 +277,7 @@ fn publish(
     let pubsub = Inbound::start(hub.clone(), metadata.clone()).context("the Pub/Sub thread")?;
     // The clock may have gone back since the last start. Then others take this process for another one a little later.
     hub.news.introduce(stores.me, clock::wall_ms());
-    notices::start(&hub, stores.clone(), shared).context("the thread for notices")?;
+    notices::start(&hub, stores.clone(), &stores.shared).context("the thread for notices")?;
     Ok((hub, pubsub))
 }
 
@@ -312,18 +306,14 @@ fn transports(
         .identity()
         .context("a store without a membership")?;
     let (me, shared) = (identity.store_id(), &opened.shared);
-    let tracer = options
-        .trace
-        .as_ref()
-        .map(|it| Tracer::start(it, &identity));
+    let trace = options.trace.as_ref();
+    let tracer = trace.map(|it| Tracer::start(it, &identity));
     let doors = match options.role {
         StoreRole::Store => options.redis_threads().get(),
         StoreRole::Placement => 0,
     };
-    let ports: Vec<Ports> = (0..doors)
-        .map(|_| Ports::new())
-        .collect::<Result<_, _>>()
-        .context("the Redis door's epolls")?;
+    let ports: Result<Vec<_>, _> = (0..doors).map(|_| Ports::new()).collect();
+    let ports = ports.context("the Redis door's epolls")?;
     let reports = Ports::new().context("the heartbeats' epoll")?;
     let readers = [worker, &reports].into_iter().chain(&ports);
     let readers = readers.map(|ports| ports.entrance().clone()).collect();
@@ -412,47 +402,16 @@ async fn meet_others(node: &Running) {
 
 /// The worker's messages, to streams and snapshot threads.
 struct StorePost {
-    transport: Arc<Transport>,
+    node: Arc<Running>,
     snapshots: SnapshotSender,
-    evaluations: Evaluations,
     for_replicas: CatchUp,
-    memory: Arc<MemoryWatch>,
-    mailbox: Arc<Mailbox>,
-    node: Arc<Node>,
-    metrics: Arc<Metrics>,
-    tracer: Option<Arc<Tracer>>,
-}
-
-impl StorePost {
-    /// Starts the threads that send snapshots.
-    fn start(
-        options: &NodeOptions,
-        running: &Running,
-        rate_limiter: Arc<RateLimiter>,
-    ) -> anyhow::Result<Self> {
-        let Running { stores, tracer, .. } = running;
-        let (mailbox, metrics) = (&stores.mailbox, &stores.shared.metrics);
-        Ok(StorePost {
-            transport: stores.transport.clone(),
-            snapshots: SnapshotSender::spawn(options.snapshots_max, rate_limiter, running)
-                .context("the snapshot threads")?,
-            evaluations: stores.evaluations.clone(),
-            for_replicas: CatchUp::start(mailbox, metrics.clone())
-                .context("the threads for replicas that lag")?,
-            memory: stores.memory.clone(),
-            mailbox: mailbox.clone(),
-            node: running.node.clone(),
-            metrics: metrics.clone(),
-            tracer: tracer.clone(),
-        })
-    }
 }
 
 impl Post for StorePost {
     fn envelopes(&self, store: StoreId, envelopes: Vec<Envelope>) {
-        let sent = self.transport.send_raft(store, wire::encode(&envelopes));
-        if !sent {
-            let drops = &self.metrics.messages_dropped;
+        let transport = &self.node.stores.transport;
+        if !transport.send_raft(store, wire::encode(&envelopes)) {
+            let drops = &self.node.shared.metrics.messages_dropped;
             let dropped = drops.of(MessageDrop::Unsendable);
             dropped.add(envelopes.len() as u64);
         }
@@ -468,9 +427,9 @@ impl Post for StorePost {
             Offloaded::Install(installation) => return self.for_replicas.install(installation),
             Offloaded::Evaluate(_) => work,
         };
-        let (mailbox, memory) = (self.mailbox.clone(), self.memory.clone());
+        let (mailbox, memory) = (self.node.mailbox.clone(), self.node.stores.memory.clone());
         let job = move || mailbox.push(work.run_while(&memory.guard()));
-        self.evaluations.submit(Box::new(job));
+        self.node.stores.evaluations.submit(Box::new(job));
     }
 
     fn orphan(&self, orphan: Orphan) {
@@ -478,7 +437,7 @@ impl Post for StorePost {
     }
 
     fn telemetry(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>) {
-        if let Some(tracer) = &self.tracer {
+        if let Some(tracer) = &self.node.tracer {
             tracer.worker(traced, elections);
         }
     }

@@ -84,10 +84,7 @@ impl SnapshotReceiver {
             return Ok(refused("other snapshots are being received"));
         };
         let (this, runtime) = (self.clone(), Handle::current());
-        let work = self
-            .tracer
-            .as_ref()
-            .map(|tracer| tracer.begin("snapshot receive"));
+        let work = self.tracer.as_ref().map(|it| it.begin("snapshot receive"));
         let (done, staging) = oneshot::channel();
         let receive = move || {
             let _slot = slot;

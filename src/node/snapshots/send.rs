@@ -9,21 +9,14 @@ use super::chunks::Encoder;
 use super::queue::Queue;
 use crate::node::rate_limiter::{least_rate, RateLimiter};
 use crate::node::running::Running;
-use crate::node::worker::mailbox::Mailbox;
-use crate::trace::Tracer;
-use rangekv_net::dial::Dialer;
-use rangekv_node::identity::book::AddressBook;
-use rangekv_node::identity::Identity;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
-use rangekv_store::engine::StateEngine;
 use rangekv_store::event::{Event, SnapshotToSend};
-use rangekv_store::metrics::{Direction, Metrics};
+use rangekv_store::metrics::Direction;
 use rangekv_store::{meta, wire};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -41,22 +34,12 @@ const WAITING_PER_THREAD: usize = 2;
 const PUT_OFF: Duration = Duration::from_secs(3);
 
 /// Hands snapshots to the threads.
-pub struct SnapshotSender {
-    queue: Arc<Queue<SnapshotToSend>>,
-    mailbox: Arc<Mailbox>,
-    runtime: Handle,
-}
+pub struct SnapshotSender(Arc<Shared>);
 
 /// What the threads share.
 struct Shared {
-    me: Identity,
-    book: Arc<AddressBook>,
-    dialer: Dialer,
-    engine: Arc<dyn StateEngine>,
-    mailbox: Arc<Mailbox>,
-    metrics: Arc<Metrics>,
-    tracer: Option<Arc<Tracer>>,
-    runtime: Handle,
+    node: Arc<Running>,
+    queue: Queue<SnapshotToSend>,
     rate_limiter: Arc<RateLimiter>,
 }
 
@@ -65,45 +48,32 @@ impl SnapshotSender {
     pub fn spawn(
         threads: usize,
         rate_limiter: Arc<RateLimiter>,
-        node: &Running,
+        node: &Arc<Running>,
     ) -> std::io::Result<Self> {
-        let runtime = node.process.runtime.clone();
-        let queue = Arc::new(Queue::new(threads * WAITING_PER_THREAD));
-        let mailbox = node.stores.mailbox.clone();
         let shared = Arc::new(Shared {
-            me: node.identity.clone(),
-            dialer: node.process.dialer.clone(),
-            book: node.book.clone(),
-            engine: node.engine.clone(),
-            mailbox: mailbox.clone(),
-            metrics: node.stores.shared.metrics.clone(),
-            tracer: node.tracer.clone(),
-            runtime: runtime.clone(),
+            node: node.clone(),
+            queue: Queue::new(threads * WAITING_PER_THREAD),
             rate_limiter,
         });
         for n in 0..threads {
-            let (shared, queue) = (shared.clone(), queue.clone());
-            crate::node::spawn_thread(&format!("snapshots-{n}"), move || shared.run(&queue))?;
+            let shared = shared.clone();
+            crate::node::spawn_thread(&format!("snapshots-{n}"), move || shared.run())?;
         }
-        Ok(SnapshotSender {
-            queue,
-            mailbox,
-            runtime,
-        })
+        Ok(SnapshotSender(shared))
     }
 
     /// Streams `snapshot` when a thread is free. If too many wait, one of them is put off. Never blocks.
     pub fn send(&self, snapshot: SnapshotToSend) {
         let is_urgent = snapshot.is_urgent;
-        if let Some(refused) = self.queue.push(snapshot, is_urgent) {
-            put_off(&refused, &self.mailbox, &self.runtime);
+        if let Some(refused) = self.0.queue.push(snapshot, is_urgent) {
+            put_off(&refused, &self.0.node);
         }
     }
 }
 
 impl Drop for SnapshotSender {
     fn drop(&mut self) {
-        self.queue.close();
+        self.0.queue.close();
     }
 }
 
@@ -116,9 +86,9 @@ fn outcome(snapshot: &SnapshotToSend, ok: bool) -> Event {
 }
 
 /// Lets a snapshot fail after [`PUT_OFF`].
-fn put_off(snapshot: &SnapshotToSend, mailbox: &Arc<Mailbox>, runtime: &Handle) {
-    let (mailbox, failed) = (mailbox.clone(), outcome(snapshot, false));
-    runtime.spawn(async move {
+fn put_off(snapshot: &SnapshotToSend, node: &Running) {
+    let (mailbox, failed) = (node.mailbox.clone(), outcome(snapshot, false));
+    node.process.runtime.spawn(async move {
         tokio::time::sleep(PUT_OFF).await;
         mailbox.push(failed);
     });
@@ -134,15 +104,13 @@ enum NotSent {
 }
 
 impl Shared {
-    fn run(&self, queue: &Queue<SnapshotToSend>) {
+    fn run(&self) {
+        let node = &self.node;
         lower_priority(BACKGROUND);
-        while let Some(snapshot) = queue.take() {
+        while let Some(snapshot) = self.queue.take() {
             let (group, to) = (snapshot.range.id.0, snapshot.to.0);
             let began = Instant::now();
-            let work = self
-                .tracer
-                .as_ref()
-                .map(|tracer| tracer.begin("snapshot send"));
+            let work = node.tracer.as_ref().map(|it| it.begin("snapshot send"));
             let sent = self.stream(&snapshot);
             if let Some(work) = work {
                 work.with("rangekv.range", group as i64)
@@ -157,48 +125,46 @@ impl Shared {
                 Err(error) => tracing::warn!(group, to, %error, "snapshot not sent"),
             }
             match sent {
-                Err(NotSent::Refused(_)) => put_off(&snapshot, &self.mailbox, &self.runtime),
-                sent => self.mailbox.push(outcome(&snapshot, sent.is_ok())),
+                Err(NotSent::Refused(_)) => put_off(&snapshot, node),
+                sent => node.mailbox.push(outcome(&snapshot, sent.is_ok())),
             }
         }
     }
 
     /// Sends all chunks and waits for the receiver's word; the bytes sent.
     fn stream(&self, snapshot: &SnapshotToSend) -> Result<u64, NotSent> {
-        let entry = self.book.get(snapshot.to).filter(|e| !e.grpc.is_empty());
+        let (node, runtime) = (&self.node, &self.node.process.runtime);
+        let entry = node.book.get(snapshot.to).filter(|e| !e.grpc.is_empty());
         let entry =
             entry.ok_or_else(|| NotSent::Broken("the receiver's address is unknown".into()))?;
-        let greeting = self.me.greeting(snapshot.to, entry.incarnation);
+        let greeting = node.identity.greeting(snapshot.to, entry.incarnation);
         // Two chunks under way: one is read from disk while the other travels.
         let (chunks, stream) = mpsc::channel::<SnapshotChunk>(2);
-        let name = self.book.get(snapshot.to).unwrap_or_default().name;
-        let dialer = self.dialer.expecting(&name);
-        let call = self.runtime.spawn(async move {
+        let dialer = node.process.dialer.expecting(&entry.name);
+        let call = runtime.spawn(async move {
             let mut request = tonic::Request::new(ReceiverStream::new(stream));
             greeting.put(request.metadata_mut());
             let mut client = dialer.dial(&entry.grpc).await?;
-            client
-                .send_snapshot(request)
-                .await
-                .map(tonic::Response::into_inner)
+            let ack = client.send_snapshot(request).await;
+            ack.map(tonic::Response::into_inner)
         });
 
         let began = Instant::now();
         let mut encoder = Encoder::new(wire::encode([&snapshot.envelope]));
         let (start, end) = meta::spans(&snapshot.range).data;
-        let mut size_bytes = self.engine.approximate_size(&start, &end);
+        let mut size_bytes = node.engine.approximate_size(&start, &end);
         let mut bytes = 0;
         let mut push = |mut chunk: SnapshotChunk| {
             chunk.size_bytes = std::mem::take(&mut size_bytes);
             chunk.may_wait = !snapshot.is_urgent && began.elapsed() < SLOW_MAX;
             let rate_min = least_rate(chunk.may_wait);
             bytes += chunk.records.len() as u64;
-            let sent = self.metrics.snapshot_bytes.of(Direction::Sent);
+            let sent = node.shared.metrics.snapshot_bytes.of(Direction::Sent);
             sent.add(chunk.records.len() as u64);
             self.rate_limiter.wait(chunk.records.len() as u64, rate_min);
             // The timer is made inside: this is no thread of the runtime.
             let send = async { tokio::time::timeout(STALL_MAX, chunks.send(chunk)).await };
-            matches!(self.runtime.block_on(send), Ok(Ok(())))
+            matches!(runtime.block_on(send), Ok(Ok(())))
         };
         let mut taken = true;
         snapshot.scan(&[], &mut |key, value| {
@@ -213,7 +179,7 @@ impl Shared {
         drop(chunks);
         let abort = call.abort_handle();
         let ended = async { tokio::time::timeout(FINISH_MAX, call).await };
-        let ended = self.runtime.block_on(ended);
+        let ended = runtime.block_on(ended);
         abort.abort();
         match ended {
             Ok(Ok(Ok(SnapshotAck { accepted: true, .. }))) if taken => Ok(bytes),

@@ -72,11 +72,7 @@ impl Barriers {
 
     /// Ends a barrier. Returns whether the worker has stood still from its report until now.
     pub fn release(&self, id: u64) -> bool {
-        let ended = self
-            .state
-            .lock()
-            .current
-            .take_if(|(current, _)| *current == id);
+        let ended = self.state.lock().current.take_if(|it| it.0 == id);
         self.released.notify_one();
         ended == Some((id, true))
     }

@@ -94,31 +94,21 @@ impl Exports {
         };
         // It is this program, even if an upgrade has replaced the file.
         let mut command = Command::new("/proc/self/exe");
-        command.args([
-            "export",
-            "--json",
-            "--of-node",
-            &node.identity.name,
-            "--endpoints",
-            &node.membership.addresses().grpc,
-        ]);
+        command.args(["export", "--json", "--of-node", &node.identity.name]);
+        command.args(["--endpoints", &node.membership.addresses().grpc]);
         command
             .arg("--scratch")
             .arg(&*directory)
             .env_remove("RANGEKV_TOKEN")
             .env_remove("RANGEKV_SECURE");
-        command.args(
-            self.certificates
-                .iter()
-                .flat_map(|it| ["--secure".as_ref(), it.as_os_str()]),
-        );
+        if let Some(certificates) = &self.certificates {
+            command.arg("--secure").arg(certificates);
+        }
         flags(&mut command, &directory.join(FILE));
-        let done = self
-            .watch(command, &directory, is_wanted)
-            .map_err(|error| error.to_string());
+        let done = self.watch(command, &directory, is_wanted);
         let file = File::open(directory.join(FILE)).ok();
         remove(&directory);
-        Ok((done?, file))
+        Ok((done.map_err(|error| error.to_string())?, file))
     }
 
     fn watch(
@@ -152,13 +142,9 @@ impl Exports {
             return Ok(serde_json::from_slice(&fs::read(result)?)?);
         }
         let log = fs::read_to_string(log)?;
-        let why = log
-            .lines()
-            .rev()
-            .find_map(|line| line.strip_prefix("rangekv: "));
-        Err(io::Error::other(why.map_or_else(
-            || format!("its process has ended with {status}"),
-            str::to_owned,
-        )))
+        let mut lines = log.lines().rev();
+        let why = lines.find_map(|line| line.strip_prefix("rangekv: "));
+        let ended = format!("its process has ended with {status}");
+        Err(io::Error::other(why.unwrap_or(&ended)))
     }
 }

@@ -58,11 +58,8 @@ pub fn start(node: &Arc<Running>) -> io::Result<()> {
         if !list.is_empty() {
             let Some(node) = node.upgrade() else { return };
             // Heartbeats have links of their own, which don't need the worker.
-            let ask = |store| {
-                node.heartbeats
-                    .reports
-                    .ask(store, PeerCall::Quarantine(list.clone().into()))
-            };
+            let reports = &node.heartbeats.reports;
+            let ask = |store| reports.ask(store, PeerCall::Quarantine(list.clone().into()));
             let asked = node.stores.others().into_iter().map(ask);
             runtime.block_on(join_all(asked));
         }

@@ -49,11 +49,8 @@ impl Search {
     pub fn new(journals: StoreJournals, memory_bytes: usize) -> Search {
         let used = Arc::<Notify>::default();
         let on_use = used.clone();
-        let indexes = Indexes::new(
-            Box::new(journals),
-            memory_bytes,
-            Box::new(move || on_use.notify_one()),
-        );
+        let on_use = Box::new(move || on_use.notify_one());
+        let indexes = Indexes::new(Box::new(journals), memory_bytes, on_use);
         Search {
             indexes: Arc::new(indexes),
             door: Door::new(rand::random()),
@@ -110,11 +107,8 @@ impl Cluster for Running {
     }
 
     fn starts(&self) -> Vec<Bytes> {
-        self.client
-            .routes()
-            .iter()
-            .map(|route| route.range.start.clone())
-            .collect()
+        let routes = self.client.routes().into_iter();
+        routes.map(|route| route.range.start.clone()).collect()
     }
 
     fn reservation(&self) -> Reservation {

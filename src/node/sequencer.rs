@@ -38,10 +38,8 @@ impl SequencerMailbox {
     pub fn request(&self, request: Bytes, sink: Arc<dyn ReplySink>, token: u64) {
         let sent = self.0.send(Mail::Request(request, sink.clone(), token));
         if sent.is_err() {
-            sink.complete(
-                token,
-                Err(RequestError::Unavailable("the node stops".into())),
-            );
+            let stops = RequestError::Unavailable("the node stops".into());
+            sink.complete(token, Err(stops));
         }
     }
 }
@@ -70,11 +68,8 @@ pub fn start(
         (EvaluatorId::DYNAMO, Items::decode),
     ];
     let clock = stores.clone();
-    let sequencer = Sequencer::new(
-        transactions,
-        decoders,
-        Box::new(move || clock.unix_micros()),
-    );
+    let clock = Box::new(move || clock.unix_micros());
+    let sequencer = Sequencer::new(transactions, decoders, clock);
     super::spawn_thread("sequencer", move || run(sequencer, &stores, &mail, started))
 }
 

@@ -145,22 +145,15 @@ impl Transport {
 
     /// Opens links to all stores of the address book, so that none waits for the first use.
     pub fn connect_all(self: &Arc<Self>) {
-        for store in self
-            .book
-            .all()
-            .into_keys()
-            .filter(|s| *s != self.me.store_id())
-        {
+        for store in self.others() {
             self.peer(store);
         }
     }
 
     /// Whether the worker's link to `store` is up.
     pub fn is_connected(&self, store: StoreId) -> bool {
-        self.peers
-            .read()
-            .get(&store)
-            .is_some_and(|p| p.lanes[MAIN].is_open())
+        let peers = self.peers.read();
+        peers.get(&store).is_some_and(|p| p.lanes[MAIN].is_open())
     }
 
     /// A store has opened a stream to this one.

@@ -214,11 +214,8 @@ impl Machine for RealMachine {
         range: RangeId,
         attributes: &[(&'static str, String)],
     ) -> Option<Span> {
-        let mut work = self
-            .tracer
-            .as_ref()?
-            .begin(name)
-            .with("rangekv.range", range.0 as i64);
+        let work = self.tracer.as_ref()?.begin(name);
+        let mut work = work.with("rangekv.range", range.0 as i64);
         for (name, value) in attributes {
             work = work.with(name, value.clone());
         }

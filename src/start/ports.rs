@@ -69,23 +69,17 @@ impl OpenPorts {
             };
             kv = door.bind(&options.kv_http).await?;
         }
-        let told = |listener: &Option<TcpListener>, listen: &Listen| {
-            let listener = listener.as_ref()?;
-            Some(advertised(listener, listen, remote))
+        let told = |listener: &Option<TcpListener>, listen: &Listen| match listener {
+            Some(listener) => advertised(listener, listen, remote),
+            None => Ok(String::new()),
         };
         let addresses = Addresses {
             zone: options.zone.clone(),
             grpc: advertised(&grpc, &options.grpc, remote)?,
-            redis: told(&redis, &options.redis)
-                .transpose()?
-                .unwrap_or_default(),
-            dynamo: told(&dynamo, &options.dynamo)
-                .transpose()?
-                .unwrap_or_default(),
+            redis: told(&redis, &options.redis)?,
+            dynamo: told(&dynamo, &options.dynamo)?,
             // Status that is served to this machine alone has no address to tell others.
-            http: told(&http, &options.http)
-                .and_then(Result::ok)
-                .unwrap_or_default(),
+            http: told(&http, &options.http).unwrap_or_default(),
         };
         let kv_address = kv.as_ref().and_then(|listener| {
             let told = advertised(listener, &options.kv_http, remote).ok();
@@ -109,10 +103,7 @@ fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [Rules; 5] {
     // The unauthenticated connections of all ports together leave most file descriptors to others.
     let unauthenticated_max =
         (files::clients_possible() / 16).clamp(1, Rules::default().unauthenticated_max);
-    let needs_certificate = options
-        .secure
-        .as_ref()
-        .is_some_and(|s| s.client_certificates);
+    let needs_certificate = options.secure.iter().any(|s| s.client_certificates);
     let usual = |door| Rules {
         door,
         tls: tls.clone(),

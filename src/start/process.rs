@@ -27,8 +27,7 @@ use rangekv_net::gate::Gate;
 use rangekv_node::identity;
 use rangekv_node::identity::book::AddressBook;
 use rangekv_node::identity::membership::{Addresses, Membership};
-use rangekv_node::identity::FirstStart;
-use rangekv_node::identity::{DataDir, Identity};
+use rangekv_node::identity::{DataDir, FirstStart, Identity};
 use rangekv_node::operator::history;
 use rangekv_proto::StoreId;
 use rangekv_store::event::Event;
@@ -84,7 +83,6 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
         runtime: tokio::runtime::Handle::current(),
         dialer: Dialer::new(access.tls.clone()),
     });
-    let book = Arc::new(book);
     super::audit::keep(&options)?;
     let password = super::password::required(&options)?;
     let backup = options.backup.as_ref().map(Continuous::new).transpose()?;
@@ -92,7 +90,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     let mut ports = OpenPorts::open(&options, access.tls.clone(), remote).await?;
     security::warn_if_open(&options, &ports)?;
     let here = Here {
-        membership: membership(data, &options, &ports, &book),
+        membership: membership(data, &options, &ports, Arc::new(book)),
         access,
         running: Arc::default(),
     };
@@ -105,15 +103,10 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
         background.spawn(http::door::serve(listener, site.clone()));
     }
     let verifier = dynamo::Verifier::new(options.dynamo_credentials_file.as_deref())?;
-    let mut doors = Doors::over_http(
-        ports
-            .dynamo
-            .take()
-            .map(|listener| (listener, options.dynamo_pages.clone(), verifier)),
-        ports.kv.take().map(|gate| (gate, password.is_some())),
-        &here,
-        &site,
-    );
+    let pages = options.dynamo_pages.clone();
+    let dynamo = ports.dynamo.take().map(|gate| (gate, pages, verifier));
+    let kv = ports.kv.take().map(|gate| (gate, password.is_some()));
+    let mut doors = Doors::over_http(dynamo, kv, &here, &site);
 
     if membership.identity().is_none() {
         tokio::select! {
@@ -202,21 +195,14 @@ fn membership(
     data: DataDir,
     options: &NodeOptions,
     ports: &OpenPorts,
-    book: &Arc<AddressBook>,
+    book: Arc<AddressBook>,
 ) -> Arc<Membership> {
     let default_name = match options.first_start {
         FirstStart::Single => SINGLE_NAME.to_string(),
         _ => ports.addresses.grpc.clone(),
     };
     let (name, addresses) = (options.name.clone(), ports.addresses.clone());
-    Membership::new(
-        data,
-        name,
-        default_name,
-        options.role,
-        addresses,
-        book.clone(),
-    )
+    Membership::new(data, name, default_name, options.role, addresses, book)
 }
 
 /// Waits for a matching request to stop. A process that nobody can ask to stop runs for ever.
@@ -312,12 +298,8 @@ fn announce(node: &Running, access: &Access, kv: Option<&str>) {
         "started"
     );
     let me = &node.identity;
-    let mut lines = vec![format!(
-        "{} ({} {}) is up",
-        me.name,
-        me.role().name(),
-        me.store
-    )];
+    let role = me.role().name();
+    let mut lines = vec![format!("{} ({role} {}) is up", me.name, me.store)];
     if !redis.is_empty() {
         lines.push(format!("  redis  {redis}{tls}"));
     }
@@ -347,16 +329,9 @@ pub fn has_remote_members(options: &NodeOptions, data: &DataDir, book: &AddressB
     let me = data.identity().map(Identity::store_id);
     let known = book.all();
     let others = known.iter().filter(|(store, _)| Some(**store) != me);
-    let mut addresses: Vec<&str> = others.map(|(_, e)| e.grpc.as_str()).collect();
-    let contacts = &options.contacts;
-    addresses.extend(
-        contacts
-            .grpc
-            .iter()
-            .chain(&contacts.http)
-            .map(String::as_str),
-    );
-    addresses.iter().any(|a| !is_loopback(a))
+    let contacts = options.contacts.grpc.iter().chain(&options.contacts.http);
+    let mut addresses = others.map(|(_, e)| &e.grpc).chain(contacts);
+    addresses.any(|a| !is_loopback(a))
 }
 
 fn is_loopback(address: &str) -> bool {

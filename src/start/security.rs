@@ -15,11 +15,8 @@ use rangekv_pd::state::StoreRole;
 /// Makes a store ask for the password and the access key in its directory, unless it was given others.
 pub fn use_secrets(options: &mut NodeOptions) {
     let is_store = options.role == StoreRole::Store;
-    let Some(secure) = options
-        .secure
-        .as_ref()
-        .filter(|secure| is_store && !secure.allow_plain)
-    else {
+    let secure = options.secure.as_ref();
+    let Some(secure) = secure.filter(|secure| is_store && !secure.allow_plain) else {
         return;
     };
     if std::env::var_os(super::password::VARIABLE).is_none() {

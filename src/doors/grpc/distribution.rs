@@ -76,11 +76,8 @@ impl DistributionService {
         let (node, there) = (self.here.running()?, &there);
         let here = || async { Ok::<_, NotHere>(Ok(Response::new(here().await?))) };
         let there = |leader| async move {
-            let connected = node
-                .process
-                .dialer_of(&leader)
-                .connect(&leader.address)
-                .await;
+            let dialer = node.process.dialer_of(&leader);
+            let connected = dialer.connect(&leader.address).await;
             let channel =
                 connected.map_err(|error| Failure::Unavailable(error.message().into()))?;
             let leader = DistributionClient::new(channel);
@@ -265,10 +262,7 @@ fn delta(node: &Running, before: &Table, after: &Table) -> Option<pb::CatalogDel
     Some(pb::CatalogDelta {
         previous_version: before.version,
         catalog_version: after.version,
-        changed: changed
-            .into_iter()
-            .map(|entry| route(node, entry))
-            .collect(),
+        changed: changed.into_iter().map(|e| route(node, e)).collect(),
         removed,
     })
 }
@@ -301,6 +295,12 @@ fn route(node: &Running, entry: &Entry) -> pb::RouteDescriptor {
         Some(_) if range.is_joint() => pb::RouteState::ChangingMembers,
         Some(_) => pb::RouteState::Active,
     };
+    let replicas = range.replicas.iter().map(|replica| pb::RouteReplica {
+        replica_id: replica.id.0,
+        id: store_name(node, replica.store),
+        address: address(replica.store),
+        role: role_name(replica.role).into(),
+    });
     pb::RouteDescriptor {
         route_id: range.id.0,
         start: range.start.clone(),
@@ -314,16 +314,7 @@ fn route(node: &Running, entry: &Entry) -> pb::RouteDescriptor {
             address: address(hint.store),
             term: hint.term,
         }),
-        replicas: range
-            .replicas
-            .iter()
-            .map(|replica| pb::RouteReplica {
-                replica_id: replica.id.0,
-                id: store_name(node, replica.store),
-                address: address(replica.store),
-                role: role_name(replica.role).into(),
-            })
-            .collect(),
+        replicas: replicas.collect(),
         size_bytes: entry.size_bytes,
     }
 }

@@ -12,10 +12,8 @@ pub fn group(metadata: &MetadataMap, field: u64) -> Result<RangeId, Status> {
     let header = match metadata.get(HEADER) {
         None => 0,
         Some(value) => {
-            let number = value
-                .to_str()
-                .ok()
-                .and_then(|text| text.trim().parse().ok());
+            let text = value.to_str().ok();
+            let number = text.and_then(|text| text.trim().parse().ok());
             number.ok_or_else(|| {
                 Status::invalid_argument(format!("{HEADER}: {value:?} is no group's number"))
             })?

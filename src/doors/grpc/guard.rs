@@ -79,10 +79,8 @@ pub fn guarded(routes: Routes, access: Arc<Access>) -> Routes {
             .await
             .unwrap_or_else(Status::into_http)
     };
-    routes
-        .into_axum_router()
-        .layer(from_fn_with_state(access, guard))
-        .into()
+    let guard = from_fn_with_state(access, guard);
+    routes.into_axum_router().layer(guard).into()
 }
 
 /// Who makes a call that has passed the guard.

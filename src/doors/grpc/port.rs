@@ -20,6 +20,7 @@ use rangekv_proto::admin::raft_admin_server::RaftAdminServer;
 use rangekv_proto::backup::backup_server::BackupServer;
 use rangekv_proto::internal::internal_server::InternalServer;
 use rangekv_proto::FILE_DESCRIPTOR_SET;
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -56,10 +57,7 @@ pub async fn serve(
     gate: Gate,
     here: Here,
     http: &str,
-) -> anyhow::Result<(
-    HealthReporter,
-    impl std::future::Future<Output = anyhow::Result<()>>,
-)> {
+) -> anyhow::Result<(HealthReporter, impl Future<Output = anyhow::Result<()>>)> {
     let (reporter, health) = tonic_health::server::health_reporter();
     report(&reporter, ServingStatus::NotServing).await;
     // Each version of the reflection lists the other one, too.
@@ -88,11 +86,8 @@ pub async fn serve(
         .add_service(health.max_decoding_message_size(HEALTH_BYTES_MAX))
         .add_service(reflection().build_v1().context("gRPC reflection")?)
         .add_service(reflection().build_v1alpha().context("gRPC reflection")?);
-    let routes = tell_http_clients(
-        bounded(guarded(routes, access.clone())),
-        access.scheme(),
-        http,
-    );
+    let routes = bounded(guarded(routes, access.clone()));
+    let routes = tell_http_clients(routes, access.scheme(), http);
     let server = Server::builder()
         .max_concurrent_streams(CALLS_MAX)
         .initial_stream_window_size(STREAM_WINDOW)

@@ -89,10 +89,8 @@ impl Groups {
         let wanted_change = wanted_change(store);
         self.begin(async move {
             let cluster = Cluster::of(&group.node);
-            match cluster
-                .pursue(group.range, wanted_change, CHANGE_TIME_MAX)
-                .await?
-            {
+            let progress = cluster.pursue(group.range, wanted_change, CHANGE_TIME_MAX);
+            match progress.await? {
                 ChangeProgress::Met(range) => Ok(range.epoch.conf_version),
                 ChangeProgress::UnderWay(what) => Err(Failure::Unknown(format!(
                     "not done after {CHANGE_TIME_MAX:?}: {what}"
@@ -270,19 +268,15 @@ impl RaftAdmin for Groups {
     }
 
     async fn verify_leader(&self, request: Request<VerifyLeaderRequest>) -> Answer<Begun> {
-        let group = self.asked(&request, request.get_ref().group_id)?;
-        self.begin(async move {
-            ask_leader_here(&group.node, group.range, Kind::VerifyLeader(true)).await
-        })
-        .await
+        let Group { node, range } = self.asked(&request, request.get_ref().group_id)?;
+        let work = async move { ask_leader_here(&node, range, Kind::VerifyLeader(true)).await };
+        self.begin(work).await
     }
 
     async fn barrier(&self, request: Request<BarrierRequest>) -> Answer<Begun> {
-        let group = self.asked(&request, request.get_ref().group_id)?;
-        self.begin(
-            async move { ask_leader_here(&group.node, group.range, Kind::Barrier(true)).await },
-        )
-        .await
+        let Group { node, range } = self.asked(&request, request.get_ref().group_id)?;
+        let work = async move { ask_leader_here(&node, range, Kind::Barrier(true)).await };
+        self.begin(work).await
     }
 
     async fn add_voter(&self, request: Request<AddVoterRequest>) -> Answer<Begun> {
@@ -468,10 +462,8 @@ fn stats(
         (_, None) => "never".into(),
         (_, Some(_)) => format!("{}ms", replica.last_contact_ms),
     };
-    let voters = range
-        .replicas
-        .iter()
-        .filter(|r| r.role != ReplicaRole::Learner);
+    let members = range.replicas.iter();
+    let voters = members.filter(|r| r.role != ReplicaRole::Learner);
     vec![
         ("state", replica.role.clone()),
         ("term", status.term.to_string()),
@@ -480,10 +472,7 @@ fn stats(
         ("fsm_pending", status.fsm_pending.to_string()),
         ("last_log_index", status.last_log_index.to_string()),
         ("last_log_term", status.last_log_term.to_string()),
-        (
-            "last_snapshot_index",
-            status.last_snapshot_index.to_string(),
-        ),
+        ("last_snapshot_index", replica.truncated.to_string()),
         ("last_snapshot_term", replica.truncated_term.to_string()),
         (
             "latest_configuration_index",

@@ -54,11 +54,8 @@ impl Node for NodeInfo {
     }
 
     fn restore_point_ms(&self) -> u64 {
-        self.node
-            .backups
-            .status()
-            .newest()
-            .map_or(0, |points| points.newest_ms)
+        let status = self.node.backups.status();
+        status.newest().map_or(0, |points| points.newest_ms)
     }
 
     fn ask_for_restore_point(&self) -> bool {
@@ -129,9 +126,7 @@ impl Node for NodeInfo {
                 line("rangekv_node", node.identity.name.clone());
                 line("rangekv_grpc", node.membership.addresses().grpc.clone());
             }
-            "memory" => {
-                memory(lines, node.eviction.used_bytes());
-            }
+            "memory" => memory(lines, node.eviction.used_bytes()),
             "cpu" => {
                 if let Some(stat) = procfs::stat() {
                     line("used_cpu_sys", format!("{:.6}", stat.system_seconds));
@@ -158,18 +153,12 @@ impl Node for NodeInfo {
                 }
             }
             "cluster" => {
-                line(
-                    "rangekv_cluster_version",
-                    node.shared.cluster_version().to_string(),
-                );
-                line(
-                    "rangekv_ranges",
-                    node.cache.snapshot().cache.routes().len().to_string(),
-                );
-                line(
-                    "rangekv_replicas_here",
-                    node.shared.routes().len().to_string(),
-                );
+                let version = node.shared.cluster_version();
+                let ranges = node.cache.snapshot().cache.routes().len();
+                let replicas = node.shared.routes().len();
+                line("rangekv_cluster_version", version.to_string());
+                line("rangekv_ranges", ranges.to_string());
+                line("rangekv_replicas_here", replicas.to_string());
                 line("rangekv_leaders_here", node.led().0.to_string());
             }
             _ => {}

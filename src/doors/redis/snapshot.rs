@@ -35,30 +35,24 @@ pub fn begin(node: Arc<Running>, is_only_functions: bool) -> Receiver<Bytes> {
 fn send(node: &Running, is_only_functions: bool, chunks: &SyncSender<Bytes>) -> io::Result<()> {
     let mut sent = Instant::now();
     let mut is_wanted = || {
-        let is_due = sent.elapsed() >= EMPTY_LINE_EVERY;
-        sent = if is_due { Instant::now() } else { sent };
-        !(is_due
-            && matches!(
-                chunks.try_send("\n".into()),
-                Err(TrySendError::Disconnected(_))
-            ))
+        if sent.elapsed() < EMPTY_LINE_EVERY {
+            return true;
+        }
+        sent = Instant::now();
+        let tried = chunks.try_send("\n".into());
+        !matches!(tried, Err(TrySendError::Disconnected(_)))
     };
     let flags = |command: &mut std::process::Command, file: &std::path::Path| {
         command.args(["--for", "redis-8.8", "--rdb"]).arg(file);
         command.args(is_only_functions.then_some("--only-functions"));
     };
-    let send = |bytes: Bytes| {
-        chunks
-            .send(bytes)
-            .map_err(|_| io::Error::other("it has hung up"))
-    };
+    let hung_up = |_| io::Error::other("it has hung up");
+    let send = |bytes: Bytes| chunks.send(bytes).map_err(hung_up);
     let mut file = match node.exports.run(node, flags, &mut is_wanted) {
         Ok((_, Some(file))) => file,
         failed => {
-            return send(reply::error(&format!(
-                "ERR no RDB file: {}",
-                failed.err().unwrap_or_default()
-            )))
+            let why = failed.err().unwrap_or_default();
+            return send(reply::error(&format!("ERR no RDB file: {why}")));
         }
     };
     let mut chunk = format!("${}\r\n", file.metadata()?.len()).into_bytes();

@@ -256,11 +256,8 @@ impl Moving<'_> {
             return Ok(false);
         };
         // A leader of version 0.1 does not know the second command.
-        match replies
-            .into_iter()
-            .next()
-            .filter(|reply| parse::is_error(reply))
-        {
+        let deleted = replies.into_iter().next();
+        match deleted.filter(|reply| parse::is_error(reply)) {
             Some(error) => Err(Refusal::Key(error)),
             None => Ok(true),
         }

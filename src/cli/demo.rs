@@ -190,20 +190,13 @@ fn choose_ports(args: &DemoArgs, dir: &Path) -> anyhow::Result<Vec<Ports>> {
     let http = choose(args.http_port, "HTTP", "--http-port")?;
     let dynamo = choose(args.dynamo_port, "DynamoDB", "--dynamo-port")?;
     let kv_http = choose(args.kv_http_port, "KV", "--kv-http-port")?;
-    let ports: Vec<Ports> = redis
-        .into_iter()
-        .zip(grpc)
-        .zip(http)
-        .zip(dynamo)
-        .zip(kv_http)
-        .map(|((((redis, grpc), http), dynamo), kv_http)| Ports {
-            redis,
-            grpc,
-            http,
-            dynamo,
-            kv_http,
-        })
-        .collect();
+    let ports = Vec::from_iter((0..nodes).map(|i| Ports {
+        redis: redis[i],
+        grpc: grpc[i],
+        http: http[i],
+        dynamo: dynamo[i],
+        kv_http: kv_http[i],
+    }));
     fs::write(&file, serde_json::to_vec(&ports)?)
         .with_context(|| format!("{} can't be written", file.display()))?;
     Ok(ports)

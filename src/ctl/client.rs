@@ -298,12 +298,8 @@ fn print(args: &CtlArgs, command: &CtlCommand, json: &str, names: &Names) -> Res
 async fn identify(login: &Login, address: &str, timeout: Duration) -> Result<pb::Identity, String> {
     let asking = async {
         let mut client = login.dialer.dial(address).await?;
-        Ok::<_, Status>(
-            client
-                .identify(login.request(pb::ProbeRequest::default()))
-                .await?
-                .into_inner(),
-        )
+        let request = login.request(pb::ProbeRequest::default());
+        Ok::<_, Status>(client.identify(request).await?.into_inner())
     };
     match tokio::time::timeout(timeout, asking).await {
         Ok(Ok(identity)) => Ok(identity),

@@ -71,10 +71,6 @@ impl KeyCommand {
 
 /// A random id for a key: 20 capitals and digits, as AWS's ids have.
 fn new_id() -> String {
-    format!(
-        "RKV{}",
-        Alphanumeric
-            .sample_string(&mut rand::rng(), 17)
-            .to_uppercase()
-    )
+    let random = Alphanumeric.sample_string(&mut rand::rng(), 17);
+    format!("RKV{}", random.to_uppercase())
 }

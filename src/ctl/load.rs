@@ -8,10 +8,8 @@ use rangekv_node::operator::hot_keys::{HotKeys, KeyInfo};
 /// `largest`: those were asked for.
 pub fn hot_keys(keys: &HotKeys, largest: bool) -> String {
     let row = |it: &KeyInfo| {
-        let key = it
-            .key
-            .clone()
-            .unwrap_or_else(|| if keys.has_names { "-" } else { "(hidden)" }.into());
+        let unnamed = if keys.has_names { "-" } else { "(hidden)" };
+        let key = it.key.clone().unwrap_or_else(|| unnamed.into());
         let range = it.range.map_or("?".into(), |it| it.to_string());
         let size = it.size_bytes.map_or("-".into(), bytes);
         [
@@ -43,20 +41,14 @@ pub fn hot_keys(keys: &HotKeys, largest: bool) -> String {
         ),
         list("waited for in the last minute", &keys.waited_for),
     ];
-    parts.extend(largest.then(|| {
-        list(
-            if keys.done {
-                "largest"
-            } else {
-                "largest so far"
-            },
-            &keys.largest,
-        )
-    }));
-    parts.extend(
-        (!keys.missing.is_empty())
-            .then(|| format!("without the keys of {}: no answer", keys.missing.join(", "))),
-    );
+    if largest {
+        let so_far = if keys.done { "" } else { " so far" };
+        parts.push(list(&format!("largest{so_far}"), &keys.largest));
+    }
+    if !keys.missing.is_empty() {
+        let missing = keys.missing.join(", ");
+        parts.push(format!("without the keys of {missing}: no answer"));
+    }
     parts.extend((!keys.has_names).then(|| "The names of keys need the role operator.".into()));
     parts.join("\n\n")
 }
@@ -66,14 +58,9 @@ pub fn timeline(timeline: &Timeline) -> String {
         let rate = |count: u64| format!("{:.1}", count as f64 * 1_000.0 / it.length_ms as f64);
         let latency =
             |us: Option<u64>| us.map_or("-".into(), |us| format!("{} ms", us as f64 / 1_000.0));
-        let hottest = it
-            .heat
-            .iter()
-            .max_by_key(|(_, [reads, writes, ..])| reads + writes);
-        let hottest = hottest
-            .and_then(|(band, _)| timeline.bands.get(band))
-            .cloned()
-            .unwrap_or_default();
+        let bands = it.heat.iter();
+        let hottest = bands.max_by_key(|(_, [reads, writes, ..])| reads + writes);
+        let hottest = hottest.and_then(|(band, _)| timeline.bands.get(band));
         let events = it
             .events
             .iter()
@@ -84,21 +71,18 @@ pub fn timeline(timeline: &Timeline) -> String {
             rate(it.errors),
             latency(it.p50_us),
             latency(it.p99_us),
-            hottest,
+            hottest.cloned().unwrap_or_default(),
             Vec::from_iter(events).join(", "),
         ]
     };
-    table(
-        [
-            "FROM",
-            "REQUESTS/S",
-            "ERRORS/S",
-            "P50",
-            "P99",
-            "BUSIEST KEYS",
-            "EVENTS {RANGES}",
-        ],
-        &[1, 2, 3, 4],
-        timeline.periods.iter().map(row),
-    )
+    let header = [
+        "FROM",
+        "REQUESTS/S",
+        "ERRORS/S",
+        "P50",
+        "P99",
+        "BUSIEST KEYS",
+        "EVENTS {RANGES}",
+    ];
+    table(header, &[1, 2, 3, 4], timeline.periods.iter().map(row))
 }

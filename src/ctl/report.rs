@@ -23,58 +23,34 @@ where
     let unexpected =
         |error: serde_json::Error| format!("the store's answer is not understood: {error}");
     let overview: Overview = serde_json::from_str(overview_json).map_err(unexpected)?;
-    let stores = Vec::from_iter(
-        overview
-            .status
-            .stores
-            .iter()
-            .filter(|it| it.state != "removed"),
-    );
+    let stores = overview.status.stores.iter();
+    let stores = Vec::from_iter(stores.filter(|it| it.state != "removed"));
     let names = Names::from_iter(stores.iter().map(|it| (it.id, it.name.clone())));
     let settings = serde_json::to_string(&overview.settings).map_err(unexpected)?;
+    let status = table::render(&CtlCommand::Overview, overview_json, &names).map_err(unexpected)?;
+    let settings = table::render(&CtlCommand::ConfigList, &settings, &names).map_err(unexpected)?;
+    let pretty = serde_json::to_string_pretty(&overview).map_err(unexpected)?;
     let mut files = vec![
-        (
-            "status.txt".to_owned(),
-            table::render(&CtlCommand::Overview, overview_json, &names).map_err(unexpected)?,
-        ),
-        (
-            "settings.txt".into(),
-            table::render(&CtlCommand::ConfigList, &settings, &names).map_err(unexpected)?,
-        ),
-        (
-            "overview.json".into(),
-            serde_json::to_string_pretty(&overview).map_err(unexpected)?,
-        ),
+        ("status.txt".to_owned(), status),
+        ("settings.txt".into(), settings),
+        ("overview.json".into(), pretty),
         ask(CtlCommand::Timeline).await.map_or_else(
             |why| ("timeline.error".into(), why),
             |json| ("timeline.json".into(), json),
         ),
     ];
-    let reports = join_all(
-        stores
-            .iter()
-            .map(|it| ask(CtlCommand::NodeReport { store: it.id })),
-    )
-    .await;
+    let report_of = |store| ask(CtlCommand::NodeReport { store });
+    let reports = join_all(stores.iter().map(|it| report_of(it.id))).await;
     let mut missing = Vec::new();
     for (store, report) in stores.iter().zip(reports) {
-        let folder = format!(
-            "{}-{}",
-            store.id,
-            store
-                .name
-                .replace(|it: char| !it.is_ascii_alphanumeric(), "_")
-        );
-        match report.and_then(|json| serde_json::from_str(&json).map_err(unexpected)) {
-            Ok(NodeReport {
-                about,
-                log,
-                metrics,
-            }) => {
-                files.extend(
-                    [("about", about), ("log", log), ("metrics", metrics)]
-                        .map(|(name, text)| (format!("{folder}/{name}.txt"), text)),
-                );
+        let is_special = |it: char| !it.is_ascii_alphanumeric();
+        let folder = format!("{}-{}", store.id, store.name.replace(is_special, "_"));
+        match report.and_then(|json| serde_json::from_str::<NodeReport>(&json).map_err(unexpected))
+        {
+            Ok(report) => {
+                files.push((format!("{folder}/about.txt"), report.about));
+                files.push((format!("{folder}/log.txt"), report.log));
+                files.push((format!("{folder}/metrics.txt"), report.metrics));
             }
             Err(why) => {
                 missing.push(format!("{}: {why}", store.name));
@@ -85,10 +61,8 @@ where
     if missing.len() == stores.len() && !missing.is_empty() {
         return Err(missing.join("; "));
     }
-    let name = format!(
-        "rangekv-report-{}",
-        chrono::Utc::now().format("%Y%m%dT%H%M%SZ")
-    );
+    let time = chrono::Utc::now().format("%Y%m%dT%H%M%SZ");
+    let name = format!("rangekv-report-{time}");
     let path = path.map_or_else(|| format!("{name}.tar.gz").into(), Path::to_owned);
     let written = pack(&name, &files).and_then(|archive| std::fs::write(&path, archive));
     written.map_err(|error| format!("'{}': {error}", path.display()))?;

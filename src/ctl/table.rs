@@ -58,12 +58,8 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         CtlCommand::RangeSplit { .. } => split(&parse(json)?, names),
         CtlCommand::RangeTransferLeader { .. } => {
             let done: TransferDone = parse(json)?;
-            format!(
-                "{} leads range {} in term {}",
-                name(names, done.leader),
-                done.range,
-                done.term
-            )
+            let leader = name(names, done.leader);
+            format!("{leader} leads range {} in term {}", done.range, done.term)
         }
         CtlCommand::RangeMerge { .. } => ranges([&parse::<RangeInfo>(json)?], names),
         CtlCommand::RangeMove { .. }
@@ -158,28 +154,21 @@ fn notes(moving: Option<MovesInfo>, stores: &[StoreInfo]) -> String {
 /// A line with the stores of each zone, and one for each warning; nothing if there are no zones.
 fn zones(status: &Status) -> String {
     let mut zones = BTreeMap::<_, Vec<_>>::new();
-    for store in status
-        .stores
-        .iter()
-        .filter(|it| !it.zone.is_empty() && it.state != "removed")
-    {
+    let present = status.stores.iter().filter(|it| it.state != "removed");
+    for store in present.filter(|it| !it.zone.is_empty()) {
         zones.entry(&store.zone).or_default().push(&store.name[..]);
     }
-    let zones = Vec::from_iter(
-        zones
+    let mut text = String::new();
+    if !zones.is_empty() {
+        let members = zones
             .iter()
-            .map(|(zone, names)| format!("{zone}: {}", names.join(", "))),
-    );
-    let members = (!zones.is_empty()).then(|| format!("zones             {}\n", zones.join("; ")));
-    members
-        .into_iter()
-        .chain(
-            status
-                .zone_warnings
-                .iter()
-                .map(|it| format!("zones at risk     {it}\n")),
-        )
-        .collect()
+            .map(|(zone, names)| format!("{zone}: {}", names.join(", ")));
+        text += &format!("zones             {}\n", Vec::from_iter(members).join("; "));
+    }
+    for warning in &status.zone_warnings {
+        text += &format!("zones at risk     {warning}\n");
+    }
+    text
 }
 
 /// A line about transactions across ranges; nothing if there are none.
@@ -207,17 +196,13 @@ fn backups(status: &Status, names: &Names) -> String {
             ),
             None => format!("no restore point after {age}\n"),
         };
-        text.extend(
-            backup
-                .trouble
-                .iter()
-                .map(|why| format!("backup in trouble: {why}\n")),
-        );
+        if let Some(why) = &backup.trouble {
+            text += &format!("backup in trouble: {why}\n");
+        }
     }
     for restore in &status.restores {
+        let (into, source, heard) = (&restore.into, &restore.what, duration(restore.heard_ms_ago));
         if let Some(import) = &restore.import {
-            let (into, source, heard) =
-                (&restore.into, &restore.what, duration(restore.heard_ms_ago));
             let phase = &import.phase;
             let keys = import.keys;
             let lag = duration(import.lag_ms);
@@ -226,18 +211,12 @@ fn backups(status: &Status, names: &Names) -> String {
                 "{into} is closed for an import from {source}: {phase}, {keys} keys or items, {lag} and {lag_bytes} behind; its process was \
                  heard {heard} ago\n"
             );
-            text.extend((import.differences > 0).then(|| {
-                format!(
-                    "import in trouble: {} keys or items differ\n",
-                    import.differences
-                )
-            }));
-            text.extend(
-                import
-                    .trouble
-                    .iter()
-                    .map(|why| format!("import in trouble: {why}\n")),
-            );
+            if let count @ 1.. = import.differences {
+                text += &format!("import in trouble: {count} keys or items differ\n");
+            }
+            if let Some(why) = &import.trouble {
+                text += &format!("import in trouble: {why}\n");
+            }
             continue;
         }
         let how = if restore.is_standby {
@@ -245,12 +224,9 @@ fn backups(status: &Status, names: &Names) -> String {
         } else {
             "for a restore to"
         };
+        let point = time_text(restore.point_ms);
         text += &format!(
-            "{} is closed {how} {} ({}); its process was heard {} ago\n",
-            restore.into,
-            time_text(restore.point_ms),
-            restore.what,
-            duration(restore.heard_ms_ago)
+            "{into} is closed {how} {point} ({source}); its process was heard {heard} ago\n"
         );
     }
     text
@@ -489,12 +465,7 @@ fn replicas(range: &RangeInfo, names: &Names) -> String {
             if replica.lagging { " lagging" } else { "" }
         )
     };
-    range
-        .replicas
-        .iter()
-        .map(replica)
-        .collect::<Vec<_>>()
-        .join(", ")
+    Vec::from_iter(range.replicas.iter().map(replica)).join(", ")
 }
 
 fn detail(detail: &RangeDetail, names: &Names) -> String {

@@ -137,11 +137,8 @@ const IDS_FORGOTTEN_MAX: u64 = 1_000_000;
 /// counters, so that no id is assigned twice, even if the registry has lost the first assignment.
 fn forget_lost(plan: &Plan, store: &Stopped, survivor: &Survivor) -> anyhow::Result<Vec<u8>> {
     let mut clock_ms = survivor.applied.clock_ms;
-    let mut records: BTreeMap<u64, StoreRecord> = store
-        .registered()
-        .into_iter()
-        .map(|r| (r.store, r))
-        .collect();
+    let registered = store.registered().into_iter();
+    let mut records: BTreeMap<u64, StoreRecord> = registered.map(|r| (r.store, r)).collect();
     let mut counters = [keys::NEXT_ID, keys::CATALOG_VERSION].map(|key| {
         let value = store.engine.get(key);
         (

@@ -108,13 +108,7 @@ impl Stopped {
             let all = [Some(survivor.descriptor.clone()), last]
                 .into_iter()
                 .flatten();
-            all.flat_map(|d| {
-                d.replicas
-                    .iter()
-                    .map(|r| r.id.0)
-                    .chain([d.id.0])
-                    .collect::<Vec<_>>()
-            })
+            all.flat_map(|d| Vec::from_iter(d.replicas.iter().map(|r| r.id.0).chain([d.id.0])))
         });
         let stores = stores.keys().copied();
         buried.chain(ranges).chain(stores).max().unwrap_or(0)

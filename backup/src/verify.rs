@@ -99,11 +99,7 @@ pub async fn verify_deep(
     progress: Progress<'_>,
 ) -> Result<Checked, Error> {
     let point = archive.point(&contents.listing, None).await?;
-    let mut full_backups = contents
-        .windows
-        .iter()
-        .rev()
-        .map(|window| window.full_backup);
+    let mut full_backups = contents.windows.iter().rev().map(|it| it.full_backup);
     let earlier = full_backups.find(|full_backup| *full_backup < point.start.object);
     let bytes = |first: u64| bytes_of(&contents.listing, first..=point.end.object);
     let (mut done, total) = (0, bytes(point.start.object) + earlier.map_or(0, bytes));

@@ -271,11 +271,7 @@ impl Writer {
             it.full_backup + u64::from(bugs::active(Bug::BaseRemovedEarly))
         });
         let (archive, next) = (self.archive.clone(), self.number());
-        let full_backups: Vec<u64> = self
-            .stored
-            .iter()
-            .map(|window| window.full_backup)
-            .collect();
+        let full_backups = Vec::from_iter(self.stored.iter().map(|window| window.full_backup));
         Box::pin(async move {
             let listing = match archive.list(0).await {
                 Ok(listing) => listing,

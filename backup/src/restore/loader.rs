@@ -80,12 +80,8 @@ impl Site<'_> {
 
     /// Gives an order once.
     pub(super) async fn order_once(self, order: order::Kind) -> Result<Outcome, Error> {
-        match self
-            .destination
-            .order(order)
-            .await
-            .map_err(Error::Cluster)?
-        {
+        let outcome = self.destination.order(order).await;
+        match outcome.map_err(Error::Cluster)? {
             outcome if outcome.refusal.is_empty() => Ok(outcome),
             refused => Err(Error::Refused(refused.refusal)),
         }
@@ -107,11 +103,8 @@ impl Site<'_> {
         self,
         record: &Restore,
     ) -> Result<Option<RestorePoint>, Error> {
-        let catalog = self
-            .order(order::Kind::ReadCatalog(true))
-            .await?
-            .catalog
-            .unwrap_or_default();
+        let outcome = self.order(order::Kind::ReadCatalog(true)).await?;
+        let catalog = outcome.catalog.unwrap_or_default();
         let position = record.loaded.unwrap_or_default();
         Ok(
             (checksum(&catalog) == record.catalog_checksum).then_some(RestorePoint {
@@ -317,11 +310,8 @@ impl<'a> Loader<'a> {
     async fn wait_for_stores(&self, closed: bool) -> Result<Option<StoreAddress>, Error> {
         let Site { destination, world } = self.site;
         let until_us = world.now_us() + CONFIRM_FOR_US;
-        let mut stores = self
-            .site
-            .persist(|| tailer::describe(destination))
-            .await?
-            .stores;
+        let described = self.site.persist(|| tailer::describe(destination)).await?;
+        let mut stores = described.stores;
         loop {
             let ask =
                 |store| destination.ask(StoreId(store), question::Kind::Describe(Describe {}));

@@ -75,12 +75,8 @@ pub async fn restore(
     let table = match existing {
         Some(table) => table,
         None => {
-            let mut table = copy_of(
-                source(&point, name, |it| it.name == name)?,
-                new_name,
-                uuid,
-                now_ms,
-            );
+            let original = source(&point, name, |it| it.name == name)?;
+            let mut table = copy_of(original, new_name, uuid, now_ms);
             table
                 .restore
                 .iter_mut()
@@ -195,12 +191,8 @@ pub async fn create(site: Site<'_>, table: TableRecord) -> Result<TableRecord, E
     let create = command(Kind::CreateTable(CreateTable {
         record: Some(table),
     }));
-    Ok(site
-        .order_once(create)
-        .await?
-        .tables
-        .pop()
-        .unwrap_or_default())
+    let mut created = site.order_once(create).await?.tables;
+    Ok(created.pop().unwrap_or_default())
 }
 
 /// The record of the table with this id; `None` if it was deleted.

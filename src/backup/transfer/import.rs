@@ -195,11 +195,8 @@ fn end(cluster: Cluster<'_>, command: &ImportCommand) -> Result<Report> {
             source_lost: true,
             ..
         } => {
-            let sources = Vec::from_iter(
-                cutover::open_without_source(cluster, &chosen(which))?
-                    .into_iter()
-                    .map(|it| it.source),
-            );
+            let opened = cutover::open_without_source(cluster, &chosen(which))?;
+            let sources = Vec::from_iter(opened.into_iter().map(|it| it.source));
             let text = format!(
                 "RangeKV is open with its copy of {}. The source's last writes may be missing, also a part of its last transaction.",
                 sources.join(" and ")

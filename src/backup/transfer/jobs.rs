@@ -76,24 +76,13 @@ pub fn export(
     let scratch = OnceCell::new();
     let flags = |command: &mut Command, file: &Path| {
         scratch.get_or_init(|| file.to_owned());
-        command.args([
-            "--table",
-            &job.table_name,
-            "--to",
-            target,
-            "--from",
-            &backup.options.target,
-            "--at",
-            &time_text(job.export_ms),
-        ]);
+        command.args(["--table", &job.table_name, "--to", target]);
+        command.args(["--from", &backup.options.target]);
+        command.args(["--at", &time_text(job.export_ms)]);
         command.args(["--job", &BASE64_STANDARD.encode(job.encode_to_vec())]);
-        command.args(
-            backup
-                .options
-                .key_file
-                .iter()
-                .flat_map(|file| ["--backup-key".as_ref(), file.as_os_str()]),
-        );
+        if let Some(file) = &backup.options.key_file {
+            command.arg("--backup-key").arg(file);
+        }
     };
     let mut watch = || {
         let now = scratch.get().and_then(|file| exports::progress(file));

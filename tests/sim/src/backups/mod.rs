@@ -320,9 +320,9 @@ impl Cluster {
         let backups = self.backups.as_mut().expect("a run with a backup");
         {
             let mut shared = backups.shared.borrow_mut();
-            (shared.now, shared.is_healed, shared.stores) =
-                (self.schedule.now(), self.healed, self.nodes.len() as u64);
-        }
+            (shared.now, shared.is_healed) = (self.schedule.now(), self.healed);
+shared.stores = self.nodes.iter().map(|it| it.store.0).filter(|id| *id != 0).collect();
+}
         backups.pool.run_until_stalled();
         let calls = std::mem::take(&mut backups.shared.borrow_mut().calls);
         let mut late = 0;

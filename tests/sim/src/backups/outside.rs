@@ -32,8 +32,8 @@ pub(super) enum Call {
 pub(super) struct OutsideState {
     pub now: Time,
     pub is_healed: bool,
-    /// Their ids count from 1.
-    pub stores: u64,
+    /// The ids of all stores that were ever members.
+pub stores: Vec<u64>,
     pub calls: Vec<(Call, Sender<Answer>)>,
     pub rng: SmallRng,
     /// The objects of the target.
@@ -54,7 +54,7 @@ pub(super) fn shared(seed: u64) -> Shared {
     Rc::new(RefCell::new(OutsideState {
         now: 0,
         is_healed: false,
-        stores: 0,
+        stores: Vec::new(),
         calls: Vec::new(),
         rng: stream(seed, "backups"),
         objects: BTreeMap::new(),
@@ -137,7 +137,7 @@ impl Source for Outside {
         Box::pin(ready(Ok(Description {
             cluster: 1,
             cluster_version: ClusterVersion::CURRENT.0,
-            stores: (1..=self.shared.borrow().stores).map(address).collect(),
+            stores: self.shared.borrow().stores.iter().copied().map(address).collect(),
             ..Description::default()
         })))
     }

@@ -3,6 +3,7 @@
 //!
 //! The store that leads most ranges is stopped, and all of its ranges count. [`Case::ALL`] lists what is measured.
 
+use rangekv_proto::PLACEMENT_RANGE;
 use crate::cluster::Cluster;
 use crate::faults::Faults;
 use crate::world::random::stream;
@@ -72,7 +73,13 @@ pub fn failover(seed: u64, case: Case) -> Result<Time, String> {
 
 impl Cluster {
     fn time_without_leader(&mut self, case: Case) -> Result<Time, String> {
-        let views = self.views();
+// The sweep wakes a range now and then. Range 1 never rests, since all nodes read it.
+let deadline = self.schedule.now() + 5 * SEC;
+while let Some(group) = self.views().into_iter().flat_map(|it| it.into_values()).find(|it| it.range != PLACEMENT_RANGE && it.quiesced != case.quiesced) {
+if self.schedule.now() > deadline { return Err(format!("range {} is quiesced: {}", group.range, group.quiesced)); }
+self.run_until(self.schedule.now() + 100 * MS)?;
+}
+let views = self.views();
         let led = |node: &usize| views[*node].values().filter(|g| g.is_leader).count();
         let victim = (0..views.len()).max_by_key(led).expect("there are stores");
         let ranges: Vec<(RangeId, u64)> = views[victim]
@@ -80,10 +87,6 @@ impl Cluster {
             .filter(|g| g.is_leader)
             .map(|g| (g.range, g.term))
             .collect();
-        if let Some(group) = views[victim].values().find(|g| g.quiesced != case.quiesced) {
-            let range = group.range;
-            return Err(format!("range {range} is quiesced: {}", group.quiesced));
-        }
         let died = self.schedule.now();
         self.crash_node(victim, case.power_cut);
         loop {

@@ -45,7 +45,7 @@ impl Cluster {
         if !std::mem::replace(&mut stream.turning, true) {
             let delay = 20_000
                 + exponential(&mut self.rng, 200_000)
-                + self.net.detour_of(from)
+                
                 + self.stall();
             self.turn_after(delay, from, to, call.stream);
         }

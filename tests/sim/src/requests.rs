@@ -137,7 +137,12 @@ impl Cluster {
             let delay = match call.stream {
                 0 => self.rng.random_range(500..20_000),
                 // A stream delivers its requests in batches, so the response takes the detours of both ways.
-_ => 20_000 + self.net.detour_of(call.node) + self.net.detour_of(node) + exponential(&mut self.rng, 200_000),
+                _ => {
+                    20_000
+                        + self.net.detour_of(call.node)
+                        + self.net.detour_of(node)
+                        + exponential(&mut self.rng, 200_000)
+                }
             };
             self.schedule.after(
                 delay,

@@ -33,6 +33,31 @@ pub struct Server {
 trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
+/// Gives out the data that has arrived intact before it reports a record that has not. A child process of Redis 8 sends the snapshot, and
+/// its parent then closes the connection with a record that nobody can decrypt.
+struct Tls(StreamOwned<ClientConnection, TcpStream>);
+
+impl Read for Tls {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.0
+            .read(out)
+            .or_else(|error| match self.0.conn.reader().read(out) {
+                Ok(read @ 1..) => Ok(read),
+                _ => Err(error),
+            })
+    }
+}
+
+impl Write for Tls {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// Makes the bytes that a connection sends while it reads; none = nothing is due.
 pub type Heartbeat = Box<dyn FnMut() -> Vec<u8> + Send>;
 
@@ -152,7 +177,7 @@ impl Server {
                 })?;
         }
         socket.set_read_timeout(Some(TICK))?;
-        Ok(Box::new(StreamOwned::new(tls, socket)))
+        Ok(Box::new(Tls(StreamOwned::new(tls, socket))))
     }
 
     /// Connects to a server at `host`, and logs in.

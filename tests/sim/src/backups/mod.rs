@@ -321,8 +321,13 @@ impl Cluster {
         {
             let mut shared = backups.shared.borrow_mut();
             (shared.now, shared.is_healed) = (self.schedule.now(), self.healed);
-shared.stores = self.nodes.iter().map(|it| it.store.0).filter(|id| *id != 0).collect();
-}
+            shared.stores = self
+                .nodes
+                .iter()
+                .map(|it| it.store.0)
+                .filter(|id| *id != 0)
+                .collect();
+        }
         backups.pool.run_until_stalled();
         let calls = std::mem::take(&mut backups.shared.borrow_mut().calls);
         let mut late = 0;

@@ -33,7 +33,7 @@ pub(super) struct OutsideState {
     pub now: Time,
     pub is_healed: bool,
     /// The ids of all stores that were ever members.
-pub stores: Vec<u64>,
+    pub stores: Vec<u64>,
     pub calls: Vec<(Call, Sender<Answer>)>,
     pub rng: SmallRng,
     /// The objects of the target.
@@ -137,7 +137,14 @@ impl Source for Outside {
         Box::pin(ready(Ok(Description {
             cluster: 1,
             cluster_version: ClusterVersion::CURRENT.0,
-            stores: self.shared.borrow().stores.iter().copied().map(address).collect(),
+            stores: self
+                .shared
+                .borrow()
+                .stores
+                .iter()
+                .copied()
+                .map(address)
+                .collect(),
             ..Description::default()
         })))
     }

@@ -3,13 +3,13 @@
 //!
 //! The store that leads most ranges is stopped, and all of its ranges count. [`Case::ALL`] lists what is measured.
 
-use rangekv_proto::PLACEMENT_RANGE;
 use crate::cluster::Cluster;
 use crate::faults::Faults;
 use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
 use rand::Rng;
 use rangekv_proto::RangeId;
+use rangekv_proto::PLACEMENT_RANGE;
 
 /// How often the ranges are checked.
 const STEP: Time = MS;
@@ -73,13 +73,23 @@ pub fn failover(seed: u64, case: Case) -> Result<Time, String> {
 
 impl Cluster {
     fn time_without_leader(&mut self, case: Case) -> Result<Time, String> {
-// The sweep wakes a range now and then. Range 1 never rests, since all nodes read it.
-let deadline = self.schedule.now() + 5 * SEC;
-while let Some(group) = self.views().into_iter().flat_map(|it| it.into_values()).find(|it| it.range != PLACEMENT_RANGE && it.quiesced != case.quiesced) {
-if self.schedule.now() > deadline { return Err(format!("range {} is quiesced: {}", group.range, group.quiesced)); }
-self.run_until(self.schedule.now() + 100 * MS)?;
-}
-let views = self.views();
+        // The sweep wakes a range now and then. Range 1 never rests, since all nodes read it.
+        let deadline = self.schedule.now() + 5 * SEC;
+        while let Some(group) = self
+            .views()
+            .into_iter()
+            .flat_map(|it| it.into_values())
+            .find(|it| it.range != PLACEMENT_RANGE && it.quiesced != case.quiesced)
+        {
+            if self.schedule.now() > deadline {
+                return Err(format!(
+                    "range {} is quiesced: {}",
+                    group.range, group.quiesced
+                ));
+            }
+            self.run_until(self.schedule.now() + 100 * MS)?;
+        }
+        let views = self.views();
         let led = |node: &usize| views[*node].values().filter(|g| g.is_leader).count();
         let victim = (0..views.len()).max_by_key(led).expect("there are stores");
         let ranges: Vec<(RangeId, u64)> = views[victim]

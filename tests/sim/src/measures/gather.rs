@@ -39,8 +39,8 @@ pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
     }
     (faults.stores, faults.sync_mean) = (5, MS / 2);
     (faults.duration, faults.idle) = (3_600 * SEC, 3_600 * SEC);
-// Well above the 20 transactions a second at which ranges are gathered, wherever they are split.
-let mut workload = Workload::even(60, 8, 30 * MS);
+    // Well above the 20 transactions a second at which ranges are gathered, wherever they are split.
+    let mut workload = Workload::even(60, 8, 30 * MS);
     if steady != Steady::SingleKeys {
         workload.cross_range = Workload::cross_range(seed).cross_range;
     }

@@ -43,10 +43,7 @@ impl Cluster {
         stream.open.insert(token, (call, sent.is_harmless()));
         stream.queue.push_back((token, sent));
         if !std::mem::replace(&mut stream.turning, true) {
-            let delay = 20_000
-                + exponential(&mut self.rng, 200_000)
-                
-                + self.stall();
+            let delay = 20_000 + exponential(&mut self.rng, 200_000) + self.stall();
             self.turn_after(delay, from, to, call.stream);
         }
     }

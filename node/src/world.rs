@@ -136,7 +136,7 @@ impl dyn World + '_ {
         }
     }
 
-    /// As [`timeout`](Self::timeout), until this [`uptime`](World::uptime).
+    /// As `timeout`, until this [`uptime`](World::uptime).
     pub async fn timeout_at<T>(
         &self,
         deadline: Duration,

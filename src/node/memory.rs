@@ -10,7 +10,7 @@
 //!
 //! Work that has begun can still grow. So it asks first. A connection with large buffers asks before each step
 //! ([`MemoryWatch::has_memory_for`]). Work that runs beside other work holds a [`Reservation`], so that no two count on the same
-//! free bytes: a slow evaluation, a large reply on a link, a transaction across ranges, a [request] over HTTP.
+//! free bytes: a slow evaluation, a large reply on a link, a transaction across ranges, a [request](rangekv_node::request_memory) over HTTP.
 
 use super::options::CACHE_BYTES_MIN;
 use crate::clock;

@@ -28,7 +28,7 @@ pub enum CtlCommand {
         /// Have all stores look for their largest keys, too.
         largest: bool,
     },
-    /// The log and metrics of one node. → [`NodeReport`](super::report::NodeReport)
+    /// The log and metrics of one node. → [`NodeReport`]
     NodeReport { store: u64 },
     /// One node asks another for its part of `HotKeys`,
     NodeKeys { largest: bool },

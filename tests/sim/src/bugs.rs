@@ -8,7 +8,7 @@ use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::RedisModel;
 pub(crate) use rangekv_node::bugs::is_planted;
-use rangekv_proto::{Body, EvaluatorId, PeerCall, Request};
+use rangekv_proto::{Body, EvaluatorId, PeerCall};
 use rangekv_router::bugs::Bug as RouterBug;
 use rangekv_store::bugs::Bug as StoreBug;
 use std::ops::ControlFlow;
@@ -81,7 +81,8 @@ pub fn plant(name: Option<&str>) -> Result<(), String> {
         ));
     }
     let mut of_stores = StoreBug::ALL.into_iter().chain(StoreBug::OF_BACKUPS);
-    rangekv_store::bugs::set(of_stores.find(|it| Some(it.name()) == name));
+    let needed = (name == Some(EVICTION)).then_some(StoreBug::ExpiryOverLocks);
+    rangekv_store::bugs::set(of_stores.find(|it| Some(it.name()) == name).or(needed));
     rangekv_router::bugs::set(
         RouterBug::ALL
             .into_iter()
@@ -99,56 +100,54 @@ pub fn plant(name: Option<&str>) -> Result<(), String> {
     })
 }
 
-/// Evaluates the commands of the sweep and of eviction while one of their bugs is planted.
+/// Evaluates the commands of the sweep while its bug is planted.
 pub(crate) struct FaultyCollector;
 
 impl FaultyCollector {
     /// No model of the product has this id.
     pub const ID: EvaluatorId = EvaluatorId(7);
 
-    /// Addresses `call` to this model, if it is such a command.
+    /// Addresses `call` to this model, if it is a page of the sweep. For the bug of eviction, removals pose as reads instead, which
+    /// [`StoreBug::ExpiryOverLocks`] lets pass all locks.
     pub fn divert(call: &mut PeerCall) {
-        let PeerCall::Range(Request {
-            body: Body::Command {
-                evaluator, command, ..
-            },
-            ..
-        }) = call
+        let PeerCall::Range(request) = call else {
+            return;
+        };
+        let Body::Command {
+            evaluator,
+            read_only,
+            command,
+        } = &mut request.body
         else {
             return;
         };
         let name = || Internal::parse(decode_command(command).ok()?.args.first()?);
-        if (is_planted(SWEEP) || is_planted(EVICTION))
-            && matches!(name(), Some(Internal::Sweep | Internal::Evict))
-        {
+        if is_planted(SWEEP) && matches!(name(), Some(Internal::Sweep)) {
             *evaluator = Self::ID;
         }
+        *read_only |=
+            is_planted(EVICTION) && matches!(name(), Some(Internal::Sweep | Internal::Evict));
     }
 }
 
 impl Evaluator for FaultyCollector {
     fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let reply = RedisModel.evaluate(context, command, txn);
-        // With the records of a dead version go those of the key's later versions.
+        // With the records of a dead version go those of the key's other versions.
         let dead = txn.written().find(|key| !keys::is_metadata(key)).cloned();
-        if let Some(dead) = dead.filter(|_| is_planted(SWEEP)) {
+        if let Some(dead) = dead {
             let (end, mut live) = (keys::after_user_key(RedisModel.unit(&dead)), Vec::new());
-            txn.scan(&dead, &end, &mut |key, _| {
-                live.push(Bytes::copy_from_slice(key));
-                ControlFlow::Continue(())
-            });
+            txn.scan(
+                &[RedisModel.unit(&dead), &[0]].concat(),
+                &end,
+                &mut |key, _| {
+                    live.push(Bytes::copy_from_slice(key));
+                    ControlFlow::Continue(())
+                },
+            );
             live.into_iter().for_each(|key| txn.delete(key));
         }
         reply
-    }
-
-    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
-        // No transaction locks the empty unit.
-        if is_planted(EVICTION) {
-            &[]
-        } else {
-            RedisModel.unit(record)
-        }
     }
 
     fn split_key(&self, _: &[u8], _: &[u8], _: &[u8]) -> Option<Bytes> {

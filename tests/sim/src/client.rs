@@ -6,7 +6,7 @@
 //! gives up, and the outcome is unknown. Reads are retried, and so are operations that take effect only once however often
 //! they are sent. An operation counts as not executed only if every attempt was refused.
 //!
-//! Some clients leave their operations on items to a door instead ([`crate::workloads::once`]).
+//! Some clients leave their operations on items to a door instead ([`crate::door`]).
 
 use crate::door::DoorRequest;
 use crate::history::{Op, OpId, Reply};

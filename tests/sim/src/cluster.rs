@@ -256,6 +256,8 @@ pub struct Counts {
     pub resumed: u64,
     /// Commands of `rangekv ctl`.
     pub commands: u64,
+    /// Loads of restores while the faults lasted.
+    pub loads: u64,
     /// Stores that were told to join.
     pub joins: u64,
     /// Founders that were started again without their directories.

@@ -31,7 +31,7 @@ pub(crate) async fn answer(
 impl Cluster {
     /// Gives a random command to a random node. Returns `None` if no node runs, or no range has a leader.
     pub(crate) fn type_command(&mut self) -> Option<()> {
-        let (led, stores) = (self.led(), self.lasting_stores());
+        let led = self.led();
         let (descriptor, _) = led.choose(&mut self.rng)?;
         let range = descriptor.id.0;
         let member = descriptor
@@ -50,11 +50,7 @@ impl Cluster {
                 range,
                 store: member,
             },
-            3 => CtlCommand::RangeMove {
-                range,
-                from: member,
-                to: stores.choose(&mut self.rng)?.0.to_string(),
-            },
+            3 => CtlCommand::RangeWhy { range },
             4 => CtlCommand::RangeShow { range },
             5 => CtlCommand::StoreCanStop { store: None },
             6 => CtlCommand::JobList,

@@ -144,6 +144,8 @@ pub struct Faults {
     pub stores: usize,
     /// Time until all faults end.
     pub duration: Time,
+    /// The nemesis begins after this time.
+    pub calm: Time,
     /// Share of messages lost.
     pub loss: f64,
     /// Share of messages duplicated.
@@ -288,6 +290,7 @@ impl Faults {
             wrong_clock: (on(Class::WrongClock) && !is_undecidable).then_some(wrong_clock),
             stores,
             duration,
+            calm: 0,
             loss: share(on(Class::Loss), loss),
             duplicate: share(on(Class::Duplicate), duplicate),
             delay_mean: if on(Class::Delay) {

@@ -120,8 +120,10 @@ impl Cluster {
             None => {}
         }
         if self.faults.wipe_at > 0 {
-            self.schedule
-                .at(self.faults.wipe_at, Event::Trouble(Trouble::Wipe));
+            self.schedule.at(
+                self.faults.calm + self.faults.wipe_at,
+                Event::Trouble(Trouble::Wipe),
+            );
         }
     }
 
@@ -153,7 +155,10 @@ impl Cluster {
         let every = self.interval(&trouble);
         if every > 0 {
             let delay = exponential(&mut self.rng, every) + MS;
-            self.schedule.after(delay, Event::Trouble(trouble));
+            self.schedule.at(
+                self.schedule.now().max(self.faults.calm) + delay,
+                Event::Trouble(trouble),
+            );
         }
     }
 

@@ -108,6 +108,11 @@ impl RunParameters {
             // In one range, no write is a transaction and no shard closes.
             faults.split_every = SEC;
         }
+        if self.clients == Clients::Restore {
+            // A restore begins only when all stores answer. Most seeds let it, so that their faults meet its loads.
+            faults.calm = self.seed % 4 * SEC;
+            faults.duration += 10 * SEC;
+        }
         faults.duration = faults.duration.min(self.duration.unwrap_or(Time::MAX));
         faults
     }

@@ -120,7 +120,14 @@ impl Clients<'_> {
                 hash.saw(door.redis(&format!("DEL {name}")).await? == ":1\r\n");
                 hash.clear();
             }
-            1..4 => {
+            1 => {
+                // Unlike the deletion of a small hash, this leaves its fields to the sweep, beside those of the next version.
+                door.redis(&format!("SET {name} replaced")).await?;
+                let deleted = door.redis(&format!("DEL {name}")).await;
+                deleted.map_err(|error| RequestError::OutcomeUnknown(error.to_string()))?;
+                hash.clear();
+            }
+            2..4 => {
                 let found = door.redis(&format!("HKEYS {name}")).await?;
                 let number = |it: &Bytes| str::from_utf8(&reply::bulk(it)??).ok()?.parse().ok();
                 let found: Option<BTreeSet<u64>> =

@@ -48,6 +48,7 @@ pub(super) struct World {
     pub calls: Vec<(Call, Sender<Response>)>,
     pub led: Vec<Led>,
     pub is_healed: bool,
+    pub loads_under_faults: u64,
     /// Lines for the trace; `None` = there is none.
     pub trace: Option<Vec<String>>,
     /// The catalog, as range 1 has last applied it.
@@ -72,6 +73,7 @@ impl Door {
             calls: Vec::new(),
             led: Vec::new(),
             is_healed: false,
+            loads_under_faults: 0,
             trace: None,
             tables: Vec::new(),
             rng: stream(seed, "tables"),

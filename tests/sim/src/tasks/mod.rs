@@ -129,6 +129,10 @@ impl Cluster {
             }
             self.run_until(self.schedule.now() + 100 * MS)?;
         }
+        self.counts.loads = self
+            .tasks
+            .as_ref()
+            .map_or(0, |it| it.door.world().loads_under_faults);
         self.counts.resumed = notes.resumed.get();
         self.counts.metadata_changes = notes.metadata_changes.get();
         self.counts.changes = notes.changes.get();

@@ -89,7 +89,7 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
         "the source".into(),
     );
     let (mut writer, mut full_backup) = (open.await.expect("an empty bucket").0, 0);
-    for _ in 0..=door.draw(12) {
+    for _ in 0..=door.draw(20) {
         it.add_point(&mut writer, &mut full_backup).await;
     }
     it.least.set(it.stored.get());
@@ -208,7 +208,7 @@ impl Scenario<'_> {
         );
         let killed = async {
             self.door
-                .rest([SEC / 2, 10 * SEC][self.door.draw(2) as usize])
+                .rest([SEC, 5 * SEC, 30 * SEC][self.door.draw(3) as usize])
                 .await;
             if self.notes.stop.get() {
                 std::future::pending::<()>().await;
@@ -237,7 +237,7 @@ impl Scenario<'_> {
         if self.wanted.1 != When::Promoted {
             return;
         }
-        self.door.rest(14 * SEC).await;
+        self.door.rest(20 * SEC).await;
         self.least.set(self.stored.get());
         while !self.is_restored.get() {
             self.door
@@ -328,11 +328,12 @@ impl Destination for Door {
     fn order(&self, order: order::Kind) -> outside::Call<Outcome> {
         let writes = matches!(&order, order::Kind::Load(it) if matches!(it.kind, Some(load::Kind::Put(_) | load::Kind::Clear(_))));
         let is_healed = self.world().is_healed;
-        let late = (writes && !is_healed && self.draw(20) == 0)
+        let late = (writes && !is_healed && self.draw(10) == 0)
             .then(|| Duration::from_nanos(self.draw(4 * SEC)));
         self.trace(format_args!(
             "the restore orders, late by {late:?}: {order:?}"
         ));
+        self.world().loads_under_faults += u64::from(writes && !is_healed);
         let serve = move |ranges: Ranges| async move {
             let world = ranges.node.world.clone();
             let served = async move { Cluster::of(&ranges.node).answer_restore(order).await };
@@ -362,7 +363,7 @@ impl Bucket {
     ) -> outside::Call<T> {
         let (door, objects, name) = (self.0.clone(), self.1.clone(), name.to_owned());
         Box::pin(async move {
-            door.rest(40 * MS).await;
+            door.rest(10 * MS).await;
             let mut objects = objects.borrow_mut();
             Ok(work(&mut objects, name))
         })

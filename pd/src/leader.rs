@@ -10,7 +10,7 @@
 //! - A scheduler's proposal becomes an operator. Its steps are sent one at a time to the store that
 //!   leads the range, in the replies to that store's heartbeats. A lost step is sent again.
 //!
-//! **To drive it** (`node/src/placement/leader.rs` does, and so does the simulation): keep one [`Leader`] per
+//! **To drive it** (`node/src/placement/leader.rs` does): keep one [`Leader`] per
 //! store. For each `PeerCall::Heartbeat` that reaches the store:
 //! 1. Read the placement state through range 1 *in the term in which the store believes that it
 //!    leads range 1*. The reply proves that it does.
@@ -416,7 +416,8 @@ impl Leader {
             cooling: moved.is_some(),
             led_by_hand: moved.is_some_and(|(_, by)| by == Scheduler::Manual),
             backing_off: self.operators.is_backing_off(now_ms, id),
-            held: self.held.get(&id).is_some_and(|until| now_ms < *until),
+            held: self.held.get(&id).is_some_and(|until| now_ms < *until)
+                || self.awaits_neighbour(id),
             reshaped: since(status.reshaped_ms) < config.range_merge_after_ms,
             lagging: status.lagging,
             size_bytes: status.size_bytes,

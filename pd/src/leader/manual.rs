@@ -113,6 +113,14 @@ impl Leader {
         self.merge_wanted.map(|(left, right, _)| (left, right))
     }
 
+    /// Whether the right neighbour of `range` is being moved to its stores, for a requested merge. The balancer must not move `range` away
+    /// meanwhile, or the two chase each other.
+    pub(super) fn awaits_neighbour(&self, range: RangeId) -> bool {
+        self.merging().is_some_and(|(left, right)| {
+            left == range && self.operators.running().any(|it| it.range == right)
+        })
+    }
+
     /// Starts the next operator of a requested merge.
     pub(super) fn continue_merge(&mut self, now_ms: u64, state: &PlacementState) {
         let Some((left, right, until_ms)) = self.merge_wanted else {

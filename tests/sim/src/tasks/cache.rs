@@ -56,7 +56,7 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
         // Else the sweep comes every ten seconds.
         set(door, "notify-keyspace-events", "Ex".into()).await;
         let limit = if clients.is_tight {
-            1 + door.draw(6_000)
+            1 + door.draw(80_000)
         } else {
             1 << 24
         };
@@ -121,7 +121,7 @@ impl Clients<'_> {
                 hash.clear();
             }
             1 => {
-                // Unlike the deletion of a small hash, this leaves its fields to the sweep, beside those of the next version.
+                // This blind write leaves the fields to the sweep, beside those of the next version.
                 door.redis(&format!("SET {name} replaced")).await?;
                 let deleted = door.redis(&format!("DEL {name}")).await;
                 deleted.map_err(|error| RequestError::OutcomeUnknown(error.to_string()))?;
@@ -159,9 +159,9 @@ impl Clients<'_> {
                 (hash.has_ttl, hash.may_vanish) = (true, self.is_tight || ttl < LONG_TTL);
             }
             _ => {
-                // A long value gives each field a record of its own.
+                // A hash of more than 4 KiB has a record for each field.
                 let fields = BTreeSet::from_iter((0..=door.draw(5)).map(|_| door.draw(12)));
-                let pairs = String::from_iter(fields.iter().map(|n| format!(" {n} {n:070}")));
+                let pairs = String::from_iter(fields.iter().map(|n| format!(" {n} {n:01400}")));
                 let added = reply::int(&door.redis(&format!("HSET {name}{pairs}")).await?);
                 assert_eq!(
                     added,

@@ -155,9 +155,9 @@ impl Clients {
     }
 
     fn set(&self, hash: usize, number: u64) -> Vec<Bytes> {
-        // A long value gives each field a record of its own.
+        // A hash of more than 4 KiB has a record for each field.
         let others = if self.door.draw(4) == 0 { 12 } else { 0 };
-        let others = String::from_iter((0..others).map(|n| format!(" g{n} {number:070}")));
+        let others = String::from_iter((0..others).map(|n| format!(" g{n} {number:0350}")));
         let (key, parity) = (name(hash), number % 2);
         words(&format!(
             "HSET {key} first {number} parity p{parity}{others} last {number}"

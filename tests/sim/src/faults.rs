@@ -252,9 +252,8 @@ impl Faults {
         classes.retain(|class| !without.contains(class) && Some(*class) != needed);
         classes.extend(needed);
         if !classes.contains(&Class::Placement) {
-            classes.retain(|class| {
-                ![Class::Upgrade, Class::Bootstrap, Class::Commands].contains(class)
-            });
+            let need_it = [Class::Upgrade, Class::Bootstrap, Class::Commands];
+            classes.retain(|class| !need_it.contains(class));
         }
         let on = |class| classes.contains(&class);
         let every = |on: bool, time: Time| if on { time } else { 0 };

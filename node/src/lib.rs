@@ -50,4 +50,4 @@ pub mod request_memory;
 pub mod responses;
 pub mod trace;
 
-pub use node::{create_initial_ranges, Node, Parts, Task};
+pub use node::{create_initial_ranges, Node, NodeParts, Task};

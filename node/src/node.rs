@@ -36,7 +36,7 @@ use std::sync::Arc;
 pub type Task = BoxFuture<'static, anyhow::Error>;
 
 /// What a [`Node`] is made of. Fields without a comment are as in that.
-pub struct Parts {
+pub struct NodeParts {
     pub world: Arc<dyn World>,
     pub machine: Arc<dyn Machine>,
     pub membership: Arc<Membership>,
@@ -94,7 +94,7 @@ pub struct Node {
 
 impl Node {
     /// Reads the node's copy of the metadata. Nothing runs until the caller spawns the node's tasks.
-    pub fn new(parts: Parts) -> anyhow::Result<Arc<Node>> {
+    pub fn new(parts: NodeParts) -> anyhow::Result<Arc<Node>> {
         let (world, machine, membership) = (parts.world, parts.machine, parts.membership);
         let identity = membership
             .identity()

@@ -5,9 +5,9 @@
 //! transaction or in a range form a group, and all their ranges belong to it. So do small and quiet ranges between them,
 //! such as those of a table that was made between another table and its index.
 //!
-//! - A group is gathered when many transactions cross its ranges for a while, and one store could serve its requests on
+//! - A group is co-located when many transactions cross its ranges for a while, and one store could serve its requests on
 //!   single keys with ease. If it can't become one range, the transactions must also meet on hot keys.
-//!   [`gather_ranges`] then moves leaders and merges.
+//!   [`colocate_ranges`] then moves leaders and merges.
 //! - It is spread when single keys are too much for that store, or when the transactions have stopped. Then the
 //!   balancers move its leaders like all others.
 //!
@@ -19,7 +19,7 @@ mod overloads;
 pub use load::Load;
 
 use crate::leader::HOT_MS;
-use crate::schedule::gather_ranges;
+use crate::schedule::colocate_ranges;
 use crate::schedule::split_ranges::BURDEN_QPS_MIN;
 use crate::view::{ClusterView, RangeView};
 use overloads::Overloads;
@@ -27,17 +27,17 @@ use rangekv_model::keyspace::Keyspace;
 use rangekv_proto::{RangeId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// So many transactions across ranges per second gather a group. Half as many keep it gathered.
-pub const GATHER_QPS_MIN: u64 = 20;
+/// So many transactions across ranges per second co-locate a group. Half as many keep it co-located.
+pub const COLOCATE_QPS_MIN: u64 = 20;
 /// Fewer do if they wait so long for keys in each second: then it is the waiting that keeps them few.
-const GATHER_WAITING_MS_MIN: u64 = 1_000;
-/// A group that can't become one range is gathered only if its transactions wait so long in each second, as those of a
+const COLOCATE_WAITING_MS_MIN: u64 = 1_000;
+/// A group that can't become one range is co-located only if its transactions wait so long in each second, as those of a
 /// queue do. Others gain nothing from one leader, and would leave the other stores without any.
 const HOT_WAITING_MS_MIN: u64 = 200;
-/// A group is gathered when its transactions have lasted so long.
-pub const GATHER_AFTER_MS: u64 = 5_000;
-/// A group is gathered only if requests on one key would take less of a core on its preferred store.
-pub const GATHER_BUSY_PERCENT_MAX: u64 = 40;
+/// A group is co-located when its transactions have lasted so long.
+pub const COLOCATE_AFTER_MS: u64 = 5_000;
+/// A group is co-located only if requests on one key would take less of a core on its preferred store.
+pub const COLOCATE_BUSY_PERCENT_MAX: u64 = 40;
 /// A group stays as it is for so long after its transactions have stopped. Reports have gaps while leaders move.
 pub const QUIET_MS: u64 = 30_000;
 
@@ -48,24 +48,24 @@ pub struct AffinityGroup {
     pub ranges: BTreeSet<RangeId>,
     /// Their load.
     pub load: Load,
-    /// Whether they are gathered.
+    /// Whether they are co-located.
     pub standing: Standing,
 }
 
-/// Whether a group is gathered, and why not.
+/// Whether a group is co-located, and why not.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Standing {
     /// Its leaders belong on this store.
-    Gathered(StoreId),
+    Colocated(StoreId),
     /// Its leaders may be anywhere, for this reason.
     Spread(String),
 }
 
 impl AffinityGroup {
-    /// The store on which the group is gathered.
+    /// The store on which the group is co-located.
     pub fn preferred_store(&self) -> Option<StoreId> {
         match self.standing {
-            Standing::Gathered(preferred_store) => Some(preferred_store),
+            Standing::Colocated(preferred_store) => Some(preferred_store),
             Standing::Spread(_) => None,
         }
     }
@@ -79,10 +79,10 @@ impl AffinityGroup {
     /// One sentence for people.
     pub fn describe(&self, view: &ClusterView) -> String {
         let standing = match &self.standing {
-            Standing::Gathered(preferred_store) => {
-                format!("gathered on {}", view.name(*preferred_store))
+            Standing::Colocated(preferred_store) => {
+                format!("co-located on {}", view.name(*preferred_store))
             }
-            Standing::Spread(why) => format!("not gathered: {why}"),
+            Standing::Spread(why) => format!("not co-located: {why}"),
         };
         format!(
             "{} transactions/s cross {} ranges, {:.1} % of their requests; {standing}",
@@ -96,9 +96,9 @@ impl AffinityGroup {
 /// What is remembered of a group. Each of its keyspaces has a copy, because groups join and part.
 #[derive(Clone, Copy, Debug, Default)]
 struct Phase {
-    /// The group is gathered until then.
-    gathered_until_ms: u64,
-    /// Since when the group should change: be gathered if it is not, or be spread if it is.
+    /// The group is co-located until then.
+    colocated_until_ms: u64,
+    /// Since when the group should change: be co-located if it is not, or be spread if it is.
     due_since_ms: Option<u64>,
 }
 
@@ -122,7 +122,7 @@ impl Affinity {
         for (keyspaces, indexes) in self.components(view) {
             let ranges = with_gaps(view, &indexes);
             let known = keyspaces.iter().filter_map(|keyspace| phases.get(keyspace));
-            let newest = known.max_by_key(|phase| (phase.gathered_until_ms, phase.due_since_ms));
+            let newest = known.max_by_key(|phase| (phase.colocated_until_ms, phase.due_since_ms));
             let mut phase = newest.copied().unwrap_or_default();
             let load = Load::of(view, &ranges);
             let standing = self.decide(now_ms, view, &ranges, &load, &mut phase);
@@ -146,7 +146,7 @@ impl Affinity {
         view.with_groups(self.groups.clone())
     }
 
-    /// `range` is split because of its load. Its group must not be gathered for that same load.
+    /// `range` is split because of its load. Its group must not be co-located for that same load.
     pub fn split_by_load(&mut self, now_ms: u64, view: &ClusterView, range: &RangeView) {
         self.overloads.spread(now_ms, view, &[range]);
         self.phases
@@ -193,18 +193,18 @@ impl Affinity {
         load: &Load,
         phase: &mut Phase,
     ) -> Standing {
-        let Some(preferred_store) = gather_ranges::preferred_store(view, ranges) else {
+        let Some(preferred_store) = colocate_ranges::preferred_store(view, ranges) else {
             return Standing::Spread("no store can lead them".into());
         };
         if !view.config.is_on("range-gather") {
             *phase = Phase::default();
             return Standing::Spread("range-gather is off".into());
         }
-        let gathered = Phase {
-            gathered_until_ms: now_ms + QUIET_MS,
+        let colocated = Phase {
+            colocated_until_ms: now_ms + QUIET_MS,
             due_since_ms: None,
         };
-        if now_ms < phase.gathered_until_ms {
+        if now_ms < phase.colocated_until_ms {
             let may_spread =
                 ranges.len() > 1 && !ranges.iter().any(|r| self.overloads.keeps_whole(r));
             if !phase.has_lasted(
@@ -212,37 +212,38 @@ impl Affinity {
                 may_spread && load.overloads(view, preferred_store),
                 HOT_MS,
             ) {
-                let is_wanted = gather_ranges::may_unite(view, ranges)
+                let is_wanted = colocate_ranges::may_unite(view, ranges)
                     || load.waiting_ms >= HOT_WAITING_MS_MIN / 4;
-                if is_wanted && are_many(load, GATHER_QPS_MIN / 2) {
-                    phase.gathered_until_ms = gathered.gathered_until_ms;
+                if is_wanted && are_many(load, COLOCATE_QPS_MIN / 2) {
+                    phase.colocated_until_ms = colocated.colocated_until_ms;
                 }
-                return Standing::Gathered(preferred_store);
+                return Standing::Colocated(preferred_store);
             }
             self.overloads.spread(now_ms, view, ranges);
             *phase = Phase::default();
         }
         let obstacle = self.obstacle(view, ranges, load);
-        if !phase.has_lasted(now_ms, obstacle.is_none(), GATHER_AFTER_MS) {
-            let young = format!("they have not lasted {} s", GATHER_AFTER_MS / 1_000);
+        if !phase.has_lasted(now_ms, obstacle.is_none(), COLOCATE_AFTER_MS) {
+            let young = format!("they have not lasted {} s", COLOCATE_AFTER_MS / 1_000);
             return Standing::Spread(obstacle.unwrap_or(young));
         }
-        self.overloads.gathered(now_ms, ranges);
-        *phase = gathered;
-        Standing::Gathered(preferred_store)
+        self.overloads.colocated(now_ms, ranges);
+        *phase = colocated;
+        Standing::Colocated(preferred_store)
     }
 
-    /// Why `ranges` should not be gathered now.
+    /// Why `ranges` should not be co-located now.
     fn obstacle(&self, view: &ClusterView, ranges: &[&RangeView], load: &Load) -> Option<String> {
         let (qps, busy_percent) = (load.single_key_qps, load.single_key_busy_percent);
-        if !are_many(load, GATHER_QPS_MIN) {
-            Some(format!("that begins at {GATHER_QPS_MIN} a second"))
-        } else if load.waiting_ms < HOT_WAITING_MS_MIN && !gather_ranges::may_unite(view, ranges) {
+        if !are_many(load, COLOCATE_QPS_MIN) {
+            Some(format!("that begins at {COLOCATE_QPS_MIN} a second"))
+        } else if load.waiting_ms < HOT_WAITING_MS_MIN && !colocate_ranges::may_unite(view, ranges)
+        {
             Some(
                 "they can't become one range, and their transactions hardly wait for each other"
                     .into(),
             )
-        } else if busy_percent >= GATHER_BUSY_PERCENT_MAX && qps >= BURDEN_QPS_MIN {
+        } else if busy_percent >= COLOCATE_BUSY_PERCENT_MAX && qps >= BURDEN_QPS_MIN {
             Some(format!(
                 "single keys would keep one store {busy_percent} % busy"
             ))
@@ -268,7 +269,7 @@ impl Phase {
 }
 
 fn are_many(load: &Load, qps_min: u64) -> bool {
-    let wait_long = load.cross_range_per_minute > 0 && load.waiting_ms >= GATHER_WAITING_MS_MIN;
+    let wait_long = load.cross_range_per_minute > 0 && load.waiting_ms >= COLOCATE_WAITING_MS_MIN;
     load.cross_range_per_minute >= qps_min * 60 || wait_long
 }
 
@@ -283,7 +284,7 @@ fn with_gaps<'a>(view: &'a ClusterView, indexes: &BTreeSet<usize>) -> Vec<&'a Ra
             let is_quiet = gap.iter().map(RangeView::qps).sum::<u64>() < BURDEN_QPS_MIN;
             // Such a range belongs to another group.
             let has_participants = gap.iter().any(|r| r.transactions.parts > 0);
-            if size_bytes < view.config.gathered_merge_bytes && is_quiet && !has_participants {
+            if size_bytes < view.config.colocated_merge_bytes && is_quiet && !has_participants {
                 ranges.extend(gap);
             }
         }

@@ -43,9 +43,9 @@ const TRANSACTING_SPLIT_BYTES: u64 = 4 * 1024 * MIB;
 pub struct Config {
     /// `election-timeout`.
     pub election_timeout_ms: u64,
-    /// Size below which two gathered neighbours together are merged: half of the size at which they would be split again,
+    /// Size below which two co-located neighbours together are merged: half of the size at which they would be split again,
     /// or `range-merge-size` if that is set and less.
-    pub gathered_merge_bytes: u64,
+    pub colocated_merge_bytes: u64,
     /// `heartbeat-interval`.
     pub heartbeat_interval_ms: u64,
     /// `leader-balance-tolerance`.
@@ -96,7 +96,7 @@ impl Config {
         let transacting_split_bytes = if_set(&RANGE_SPLIT_SIZE).unwrap_or(TRANSACTING_SPLIT_BYTES);
         let merge_bytes = if_set(&RANGE_MERGE_SIZE).unwrap_or(u64::MAX);
         Config {
-            gathered_merge_bytes: merge_bytes.min(transacting_split_bytes / 2),
+            colocated_merge_bytes: merge_bytes.min(transacting_split_bytes / 2),
             transacting_split_bytes,
             election_timeout_ms: number(&ELECTION_TIMEOUT),
             leader_zone: values.text(&LEADER_ZONE).into(),
@@ -213,7 +213,7 @@ mod tests {
             let config = Config::from_pairs(set.iter().map(|(name, value)| (name, value)));
             (
                 config.transacting_split_bytes / MIB,
-                config.gathered_merge_bytes / MIB,
+                config.colocated_merge_bytes / MIB,
             )
         };
         assert_eq!(sizes(&[]), (4_096, 2_048));

@@ -115,7 +115,7 @@ pub enum Scheduler {
     /// Splits ranges that are too large or too busy.
     SplitRanges,
     /// Moves the leaders of ranges that transact together to one store, and merges the ranges.
-    GatherRanges,
+    ColocateRanges,
     /// Merges small cold neighbours.
     MergeRanges,
     /// Evens out the number of leaders per store.
@@ -139,7 +139,7 @@ impl Scheduler {
         Self::SpreadZones,
         Self::PreferZone,
         Self::SplitRanges,
-        Self::GatherRanges,
+        Self::ColocateRanges,
         Self::MergeRanges,
         Self::BalanceLeaders,
         Self::BalanceReplicas,
@@ -160,7 +160,7 @@ impl Scheduler {
             Self::SpreadZones => "spread-zones",
             Self::PreferZone => "prefer-zone",
             Self::SplitRanges => "split-ranges",
-            Self::GatherRanges => "gather-ranges",
+            Self::ColocateRanges => "gather-ranges",
             Self::BalanceLeaders => "balance-leaders",
             Self::BalanceReplicas => "balance-replicas",
             Self::SpreadHotLeaders => "spread-hot-leaders",
@@ -180,7 +180,7 @@ impl Scheduler {
             Self::RelieveSlow => "slow-store-relief",
             Self::EvictLeaders | Self::DrainReplicas => "store-drain",
             Self::SplitRanges => "range-split",
-            Self::GatherRanges => "range-gather",
+            Self::ColocateRanges => "range-gather",
             Self::PreferZone | Self::BalanceLeaders => "leader-balance",
             Self::BalanceReplicas => "replica-balance",
             Self::SpreadHotLeaders => "hot-leader-spread",
@@ -199,7 +199,7 @@ impl Scheduler {
                 | Self::BalanceLeaders
                 | Self::BalanceReplicas
                 | Self::SpreadHotLeaders
-                | Self::GatherRanges
+                | Self::ColocateRanges
                 | Self::MergeRanges
         )
     }

@@ -9,7 +9,7 @@
 //! - A replica moves only to a store that is live, isn't draining, has disk space, and isn't receiving
 //!   its maximum number of replicas already.
 //! - While a range needs repair, nothing is moved to even out.
-//! - Nothing that is gathered for transactions is moved to even out. Such leaders count as one.
+//! - Nothing that is co-located for transactions is moved to even out. Such leaders count as one.
 //! - Only a repair or a drain makes a range lie worse in the [zones](crate::zones).
 //! - The same view always gives the same result. Ties go to the lower id.
 
@@ -27,7 +27,7 @@ pub mod relieve_slow;
 pub mod prefer_zone;
 pub mod spread_zones;
 
-pub mod gather_ranges;
+pub mod colocate_ranges;
 pub mod merge_ranges;
 pub mod split_ranges;
 
@@ -95,7 +95,7 @@ fn run(scheduler: Scheduler, view: &ClusterView) -> Verdict {
         Scheduler::SpreadZones => spread_zones::schedule(view),
         Scheduler::PreferZone => prefer_zone::schedule(view),
         Scheduler::SplitRanges => split_ranges::schedule(view),
-        Scheduler::GatherRanges => gather_ranges::schedule(view),
+        Scheduler::ColocateRanges => colocate_ranges::schedule(view),
         Scheduler::MergeRanges => merge_ranges::schedule(view),
         Scheduler::BalanceLeaders => balance_leaders::schedule(view),
         Scheduler::BalanceReplicas => balance_replicas::schedule(view),
@@ -154,7 +154,7 @@ pub enum Obstacle {
     /// The voter on the store lags or is down.
     Lagging,
     /// The leader belongs with those of the ranges that it transacts with.
-    Gathered,
+    Colocated,
     /// Range 1 isn't moved for balance, because its new leader would start without any soft state.
     Placement,
 }
@@ -167,7 +167,7 @@ impl fmt::Display for Obstacle {
             Self::Cooling => "cooling down",
             Self::NoVoter => "without a voter there",
             Self::Lagging => "lagging there",
-            Self::Gathered => "gathered for transactions",
+            Self::Colocated => "co-located for transactions",
             Self::Placement => "the placement driver's own",
         })
     }
@@ -175,15 +175,15 @@ impl fmt::Display for Obstacle {
 
 impl RangeView {
     /// What prevents the leader from moving to `store` to even out the cluster. Such a move also
-    /// waits while the range is as a person arranged it or is gathered, and after an earlier move of the leader.
+    /// waits while the range is as a person arranged it or is co-located, and after an earlier move of the leader.
     /// The store must be one that can lead.
     pub fn balance_obstacle(&self, store: StoreId) -> Option<Obstacle> {
         let cooling = (self.cooling || self.held).then_some(Obstacle::Cooling);
         let preferred_store = self
             .preferred_store
             .and_then(|preferred_store| self.range.replica_on(preferred_store));
-        let gathered = preferred_store.map(|_| Obstacle::Gathered);
-        [self.obstacle(store), cooling, gathered]
+        let colocated = preferred_store.map(|_| Obstacle::Colocated);
+        [self.obstacle(store), cooling, colocated]
             .into_iter()
             .flatten()
             .min()

@@ -107,7 +107,7 @@ pub struct RangeView {
     pub has_transacted: bool,
     /// Splits by load have been undone twice just now, because they slowed its clients down.
     pub is_kept_whole: bool,
-    /// The store on which the leaders of the range's [group](AffinityGroup) are gathered.
+    /// The store on which the leaders of the range's [group](AffinityGroup) are co-located.
     pub preferred_store: Option<StoreId>,
 }
 
@@ -215,7 +215,7 @@ impl ClusterView {
         stores.filter(move |s| all || self.belongs(id, s.id))
     }
 
-    /// Leaders per store, counting running operators as finished. A store without leaders has 0. The gathered leaders of
+    /// Leaders per store, counting running operators as finished. A store without leaders has 0. The co-located leaders of
     /// a group count as one.
     pub fn leaders(&self) -> BTreeMap<StoreId, u64> {
         let mut leaders = self.count(|range| {

@@ -1,4 +1,4 @@
-//! Splits, gathering and merges under steady loads, in the [model of a loaded cluster](crate::loaded): what each kind of
+//! Splits, co-locating and merges under steady loads, in the [model of a loaded cluster](crate::loaded): what each kind of
 //! load leads to, and that every load leads to rest.
 
 use crate::loaded::{Cluster, Demand, Machine};
@@ -115,7 +115,7 @@ fn a_large_keyspace_is_merged_up_to_two_gib_and_a_new_store_gets_its_share() {
         (8..=12).contains(&ranges) && leading == 1,
         "{ranges} on {leading}"
     );
-    cluster.assert_why("of their requests; gathered on");
+    cluster.assert_why("of their requests; co-located on");
     cluster.add_store();
     assert_eq!(cluster.shape_after(QUEUE, 120), (ranges, 1));
     let held = cluster
@@ -139,7 +139,7 @@ fn leaders_spread_when_the_queue_stops_or_single_keys_need_them() {
 }
 
 #[test]
-fn a_queue_beside_many_sets_is_not_gathered() {
+fn a_queue_beside_many_sets_is_not_colocated() {
     let mut cluster = after(sets(60_000.0), 0);
     let ranges = cluster.data().len();
     let both = Demand {
@@ -148,7 +148,7 @@ fn a_queue_beside_many_sets_is_not_gathered() {
     };
     let shape = cluster.shape_after(both, 300);
     assert!(shape.0 >= ranges && shape.1 == 5, "{shape:?}");
-    cluster.assert_why("not gathered: single keys would keep one store");
+    cluster.assert_why("not co-located: single keys would keep one store");
 }
 
 #[test]
@@ -172,18 +172,18 @@ fn a_split_that_slows_its_clients_down_is_undone_and_then_left_out() {
 }
 
 #[test]
-fn few_transactions_gather_nothing() {
+fn few_transactions_colocate_nothing() {
     let mut cluster = after(sets(10.0), GIB);
     let few = Demand {
         jobs: 15.0,
         ..QUEUE
     };
     assert_eq!(cluster.shape_after(few, 120).0, 8);
-    cluster.assert_why("not gathered: that begins at 20 a second");
+    cluster.assert_why("not co-located: that begins at 20 a second");
 }
 
 #[test]
-fn transactions_without_hot_keys_are_gathered_only_into_one_range() {
+fn transactions_without_hot_keys_are_colocated_only_into_one_range() {
     let scattered = Demand {
         jobs: 100.0,
         crossing_max: None,
@@ -192,7 +192,7 @@ fn transactions_without_hot_keys_are_gathered_only_into_one_range() {
     assert_eq!(after(sets(10.0), GIB).shape_after(scattered, 60), (1, 1));
     let mut cluster = after(sets(10.0), 3 * GIB);
     assert_eq!(cluster.shape_after(scattered, 120), (16, 5));
-    cluster.assert_why("not gathered: they can't become one range");
+    cluster.assert_why("not co-located: they can't become one range");
 }
 
 #[test]
@@ -213,7 +213,7 @@ fn boundaries_that_a_person_has_made_stay_for_their_time_under_any_leader() {
         starts(&mut cluster, 0),
         [slot_start(1_000), slot_start(8_192)]
     );
-    cluster.assert_why("gathered on");
+    cluster.assert_why("co-located on");
     assert_eq!(starts(&mut cluster, HOUR / 2), [slot_start(1_000)]);
     assert!(starts(&mut cluster, HOUR / 2).is_empty());
 }

@@ -89,11 +89,11 @@ settings! {
     RANGE_GATHER = Placement, "range-gather", "on", Word(ON_OFF),
         "whether ranges with many transactions between them get their leaders on one store, and are merged";
     RANGE_MERGE = Placement, "range-merge", "on", Word(ON_OFF),
-        "whether neighbours are merged: small cold ones, and gathered ones";
+        "whether neighbours are merged: small cold ones, and co-located ones";
     RANGE_MERGE_AFTER = Placement, "range-merge-after", "3600000", Millis(SECOND, 30 * 24 * HOUR),
         "how long the bounds of a cold range must have been the same before it is merged, and how long a manual split stays";
     RANGE_MERGE_SIZE = Placement, "range-merge-size", "16777216", Bytes(0, 1024 * MIB),
-        "size below which two neighbours together are merged; unless it is set, gathered ones are merged up to half of their split size";
+        "size below which two neighbours together are merged; unless it is set, co-located ones are merged up to half of their split size";
     RANGE_SPLIT = Placement, "range-split", "on", Word(ON_OFF),
         "whether ranges that are too large or too busy are split";
     RANGE_SPLIT_QPS = Placement, "range-split-qps", "50000", Count(10, 100_000_000),

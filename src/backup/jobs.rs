@@ -11,7 +11,7 @@ use rangekv_backup::archive::Archive;
 use rangekv_backup::restore::{everything, table, Loader, Observer, Site};
 use rangekv_backup::time_text;
 use rangekv_node::backups::replace_table_backup;
-use rangekv_node::jobs::external::{Executor, External, ProgressCell};
+use rangekv_node::jobs::external::{Executor, ExternalJob, ProgressCell};
 use rangekv_node::operator::wire::JobProgress;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
@@ -44,10 +44,10 @@ pub fn register(node: &Arc<Running>, backup: Option<Arc<Continuous>>) {
 }
 
 impl Executor for Threads {
-    fn can_run(&self, job: &External) -> bool {
+    fn can_run(&self, job: &ExternalJob) -> bool {
         let mut backup = self.backup.iter();
         match job {
-            External::Import(job) => transfer::jobs::source(&self.node, job).is_ok(),
+            ExternalJob::Import(job) => transfer::jobs::source(&self.node, job).is_ok(),
             // Only the node that writes the archive is known to reach it.
             _ => backup.any(|it| it.is_chosen.load(Ordering::Relaxed)),
         }
@@ -55,17 +55,17 @@ impl Executor for Threads {
 
     fn run(
         self: Arc<Self>,
-        job: External,
+        job: ExternalJob,
         progress: ProgressCell,
     ) -> BoxFuture<'static, Result<(), String>> {
         let attempt = async move {
             let turn = match job {
-                External::Import(_) | External::Export(_) => self.transfer_turn.clone(),
+                ExternalJob::Import(_) | ExternalJob::Export(_) => self.transfer_turn.clone(),
                 _ => self.archive_turn.clone(),
             };
             let (turn, (mut reply, result)) = (turn.lock_owned().await, oneshot::channel());
             crate::node::spawn_thread("job", move || {
-                let done = self.execute(&job, &Reporter(progress), &mut reply);
+                let done = self.execute(&job, &ProgressReporter(progress), &mut reply);
                 if let Err(Err(error)) = reply.send(done) {
                     tracing::warn!(%error, "a job has failed while it was being stopped");
                 }
@@ -80,8 +80,8 @@ impl Executor for Threads {
 impl Threads {
     fn execute(
         &self,
-        job: &External,
-        reporter: &Reporter,
+        job: &ExternalJob,
+        reporter: &ProgressReporter,
         reply: &mut Reply,
     ) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -95,17 +95,17 @@ impl Threads {
             world: &Process,
         };
         match job {
-            External::Backup(record) => runtime.block_on(self.copy(record, reply)),
-            External::Remove(record) => runtime.block_on(async {
+            ExternalJob::Backup(record) => runtime.block_on(self.copy(record, reply)),
+            ExternalJob::Remove(record) => runtime.block_on(async {
                 self.archive(&record.id)?.remove().await?;
                 replace_table_backup(&node.client, Some(record), None).await?;
                 Ok(())
             }),
-            External::Restore(table) => {
+            ExternalJob::Restore(table) => {
                 runtime.block_on(self.restore(site, table, reporter, reply))
             }
-            External::Import(job) => transfer::jobs::import(node, &runtime, site, job),
-            External::Export(job) => {
+            ExternalJob::Import(job) => transfer::jobs::import(node, &runtime, site, job),
+            ExternalJob::Export(job) => {
                 let is_wanted = || !reply.is_closed();
                 transfer::jobs::export(node, &runtime, self.backup()?, job, &reporter.0, is_wanted)
             }
@@ -144,7 +144,7 @@ impl Threads {
         &self,
         site: Site<'_>,
         record: &TableRecord,
-        reporter: &Reporter,
+        reporter: &ProgressReporter,
         reply: &mut Reply,
     ) -> anyhow::Result<()> {
         let archive = self.archive(record.restore.as_ref().map_or("", |it| &it.backup))?;
@@ -167,9 +167,9 @@ impl Threads {
     }
 }
 
-struct Reporter(ProgressCell);
+struct ProgressReporter(ProgressCell);
 
-impl Observer for Reporter {
+impl Observer for ProgressReporter {
     fn chosen(&self, time_ms: u64, resumes: bool) {
         let point = time_text(time_ms);
         tracing::info!(point, resumes, "a table is being restored");

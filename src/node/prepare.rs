@@ -34,7 +34,7 @@ use rangekv_net::poll::ports::Ports;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::metadata::Metadata;
 use rangekv_node::placement::Placement;
-use rangekv_node::{Node, Parts, Task};
+use rangekv_node::{Node, NodeParts, Task};
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::StoreId;
 use rangekv_router_redis::pubsub::Hub;
@@ -133,7 +133,7 @@ pub async fn prepare(
         places,
         sequencer_mail,
     } = transports(options, membership, process, &opened, (&ports, &mailbox))?;
-    let node = Node::new(Parts {
+    let node = Node::new(NodeParts {
         world: process.clone(),
         machine: machine.clone(),
         membership: membership.clone(),

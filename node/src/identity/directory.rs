@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-struct Directory {
+struct DataDirectory {
     path: PathBuf,
     /// Released by the system when the process ends, however it ends.
     _lock: File,
@@ -39,7 +39,7 @@ impl DataDir {
                 }
             }
         }
-        let directory = Directory {
+        let directory = DataDirectory {
             path: path.to_path_buf(),
             _lock: lock,
         };
@@ -47,7 +47,7 @@ impl DataDir {
     }
 }
 
-impl Files for Directory {
+impl Files for DataDirectory {
     fn path(&self) -> &Path {
         &self.path
     }

@@ -32,7 +32,7 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 
 /// See the module's documentation.
 #[derive(Clone)]
-pub enum External {
+pub enum ExternalJob {
     /// Copies a table from the cluster's archive to an archive of its own.
     Backup(TableBackup),
     /// Removes that archive.
@@ -48,19 +48,19 @@ pub type ProgressCell = Arc<Mutex<Option<JobProgress>>>;
 /// Carries out external jobs.
 pub trait Executor: Send + Sync {
     /// Whether this store has the archive or the bucket that `job` needs.
-    fn can_run(&self, job: &External) -> bool;
+    fn can_run(&self, job: &ExternalJob) -> bool;
 
     /// Makes one attempt, and updates the job's record. Dropping the future asks the work to stop. The error is for people.
     fn run(
         self: Arc<Self>,
-        job: External,
+        job: ExternalJob,
         progress: ProgressCell,
     ) -> BoxFuture<'static, Result<(), String>>;
 }
 
 /// The executions of one store.
 #[derive(Default)]
-pub struct Executions {
+pub struct JobExecutions {
     /// A store without one runs no external jobs.
     pub executor: OnceLock<Arc<dyn Executor>>,
     /// By the ids of their jobs. Held for a moment, never while waiting.
@@ -69,7 +69,7 @@ pub struct Executions {
 
 #[derive(Clone)]
 struct Execution {
-    job: External,
+    job: ExternalJob,
     /// The uptime at which it is stopped, unless an owner asks about it.
     expires: Duration,
     result: Shared<RemoteHandle<Result<(), String>>>,
@@ -88,7 +88,7 @@ pub enum ExecutionState {
     Ended(Result<(), String>),
 }
 
-impl Executions {
+impl JobExecutions {
     pub(super) fn expire(&self, now: Duration) {
         self.all.lock().retain(|job, execution| {
             // A store whose mount hangs loses the continuous backup, and with it these jobs.

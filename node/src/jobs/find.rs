@@ -1,6 +1,6 @@
 //! Derives the jobs from the records of range 1 (jobs-follow-records).
 
-use super::external::External;
+use super::external::ExternalJob;
 use super::upkeep::Upkeep;
 use crate::backups;
 use crate::operator::wire::JobProgress;
@@ -35,7 +35,7 @@ pub struct Job {
 /// How a job is carried out.
 pub enum Work {
     Upkeep(Upkeep),
-    External(External),
+    External(ExternalJob),
     /// By a process of `rangekv restore` or `rangekv import`. `abort` is the command that gives it up.
     Command {
         abort: String,
@@ -126,7 +126,7 @@ impl JobList {
         }
         let mut restore = table.restore.iter();
         if restore.any(|it| it.in_progress && it.is_job && it.import.is_empty()) {
-            let work = Work::External(External::Restore(table.clone()));
+            let work = Work::External(ExternalJob::Restore(table.clone()));
             let what = format!("restoring the table {name}");
             let mut needed = backups.iter().filter(|it| needs_backup(table, it));
             let job = self.add("restore", table.id, what, work);
@@ -137,8 +137,12 @@ impl JobList {
     fn of_backup(&mut self, backup: TableBackup, tables: &[TableRecord]) {
         let (kind, doing, work) = match backup.state() {
             State::Available => return,
-            State::Creating => ("backup", "creating", External::Backup(backup.clone())),
-            State::Deleted => ("drop-backup", "removing", External::Remove(backup.clone())),
+            State::Creating => ("backup", "creating", ExternalJob::Backup(backup.clone())),
+            State::Deleted => (
+                "drop-backup",
+                "removing",
+                ExternalJob::Remove(backup.clone()),
+            ),
         };
         let is_needed = tables.iter().any(|table| needs_backup(table, &backup));
         let what = format!("{doing} the backup {}", backup.name);
@@ -149,13 +153,13 @@ impl JobList {
     fn of_transfer(&mut self, loading: Option<&Restore>, transfer: TableTransfer) {
         let (id, name) = (transfer.id.clone(), transfer.table_name.clone());
         let (kind, doing, work) = if transfer.is_export {
-            let work = Work::External(External::Export(transfer));
+            let work = Work::External(ExternalJob::Export(transfer));
             ("export", "exporting", work)
         } else if transfer.failure_code == CANCELLED {
             let work = Work::Upkeep(Upkeep::EndImport(transfer));
             ("end-import", "cancelling the import of", work)
         } else {
-            let work = Work::External(External::Import(transfer));
+            let work = Work::External(ExternalJob::Import(transfer));
             ("import", "importing", work)
         };
         let job = self.add(kind, id, format!("{doing} the table {name}"), work);

@@ -40,16 +40,16 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub struct Jobs {
     /// By id; empty unless this store leads range 1. Held for a moment, never while waiting.
-    owned: Mutex<BTreeMap<String, Owned>>,
+    owned: Mutex<BTreeMap<String, OwnedJob>>,
     /// One table at a time is scanned for expired items.
     expiry_turn: tokio::sync::Mutex<()>,
     /// The external jobs that this store executes for their owner.
-    pub executions: external::Executions,
+    pub executions: external::JobExecutions,
 }
 
 /// What the owner remembers of a job.
 #[derive(Default)]
-struct Owned {
+struct OwnedJob {
     is_external: bool,
     /// No attempt begins before this uptime.
     due: Duration,
@@ -85,7 +85,7 @@ pub async fn run(node: Arc<Node>) {
 impl Jobs {
     /// A job as operators see it. Only the owner knows of attempts.
     pub(crate) fn describe(&self, job: Job) -> JobInfo {
-        let (all, unknown) = (self.owned.lock(), Owned::default());
+        let (all, unknown) = (self.owned.lock(), OwnedJob::default());
         let owned = all.get(&job.id).unwrap_or(&unknown);
         let state = match job.work {
             Work::Command {
@@ -157,10 +157,10 @@ impl Jobs {
             };
             let owned = all
                 .entry(job.id.clone())
-                .or_insert(earlier.unwrap_or(Owned {
+                .or_insert(earlier.unwrap_or(OwnedJob {
                     due: now + delay,
                     is_external: matches!(job.work, Work::External(_)),
-                    ..Owned::default()
+                    ..OwnedJob::default()
                 }));
             let due = owned.due + (backoff * owned.failures).min(RETRY_AFTER_MAX);
             if owned.attempt.is_none() && now >= due {

@@ -5,7 +5,7 @@ use super::forward::inspect;
 use super::wire::{CtlCommand, JobInfo, JobOrder};
 use super::{Cluster, CALL_TIME_MAX};
 use crate::backups::{replace_table_backup, replace_transfer};
-use crate::jobs::external::{self, External};
+use crate::jobs::external::{self, ExternalJob};
 use crate::jobs::find::{self, Job, Work};
 use crate::jobs::upkeep::Upkeep;
 use crate::tables::Ranges;
@@ -75,12 +75,12 @@ async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
             table.plan_version += 1;
             replace_table(node, table).await
         }
-        Work::External(External::Restore(table)) => {
+        Work::External(ExternalJob::Restore(table)) => {
             let mut table = table.clone();
             table.deleting = true;
             replace_table(node, table).await
         }
-        Work::External(External::Backup(old)) => {
+        Work::External(ExternalJob::Backup(old)) => {
             let read = Kind::ReadTables(ReadTables {});
             let tables = node.client.placement(read, CALL_TIME_MAX).await?.tables;
             if let Some(table) = tables.iter().find(|it| needs_backup(it, old)) {
@@ -91,7 +91,7 @@ async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
             new.set_state(State::Deleted);
             Ok(replace_table_backup(&node.client, Some(old), Some(&new)).await?)
         }
-        Work::External(External::Import(old) | External::Export(old)) => {
+        Work::External(ExternalJob::Import(old) | ExternalJob::Export(old)) => {
             // An import notes its result before it opens its table.
             if old.items > 0 || !old.failure_code.is_empty() {
                 let delete = format!("aws dynamodb delete-table --table-name {}", old.table_name);
@@ -107,7 +107,7 @@ async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
         }
         Work::Command { abort, .. } => refuse(&format!("no node runs it. Run `{abort}`")),
         Work::Upkeep(Upkeep::Expire(_)) => refuse("`aws dynamodb update-time-to-live` ends it"),
-        Work::Upkeep(_) | Work::External(External::Remove(_)) => {
+        Work::Upkeep(_) | Work::External(ExternalJob::Remove(_)) => {
             refuse("it is maintenance that the cluster needs")
         }
     }

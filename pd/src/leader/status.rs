@@ -188,7 +188,7 @@ impl Leader {
         reasons.extend(self.reasons.iter().filter(about).cloned());
         let has_own = !reasons.is_empty();
         reasons.extend(transactions(&cluster, view).map(|text| Reason {
-            scheduler: Scheduler::GatherRanges,
+            scheduler: Scheduler::ColocateRanges,
             range: Some(range),
             text,
         }));

@@ -9,7 +9,7 @@
 //!
 //! Load doesn't matter here. It is spread by splits, and by moving leaders (spread_hot_leaders.rs),
 //! which costs nothing. Range 1 counts but stays, because its members are not chosen for balance.
-//! Placement nodes take no part. A range that is gathered keeps the replica of its leader.
+//! Placement nodes take no part. A range that is co-located keeps the replica of its leader.
 
 use super::members::Chooser;
 use super::spread_zones::moved;
@@ -32,9 +32,9 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         let text = format!("range {} is to be repaired first", range.range.id);
         return Verdict::quiet(ME, text);
     }
-    let is_gathered = |r: &RangeView| r.goal_of == Some(Scheduler::GatherRanges);
-    if view.ranges.iter().any(is_gathered) {
-        return Verdict::quiet(ME, "ranges are gathered first");
+    let is_colocated = |r: &RangeView| r.goal_of == Some(Scheduler::ColocateRanges);
+    if view.ranges.iter().any(is_colocated) {
+        return Verdict::quiet(ME, "ranges are co-located first");
     }
     let mut held = weights(view);
     if held.len() < 2 {

@@ -14,7 +14,7 @@ use rangekv_store::{locks, meta};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// Time limit for recovery: until all ranges serve requests and all replicas are equal. Leaders that were gathered spread
+/// Time limit for recovery: until all ranges serve requests and all replicas are equal. Leaders that were co-located spread
 /// again after about 40 s. Each new leader then keeps the marks of forgotten transactions for 30 s.
 const WELL_WITHIN: Time = 90 * SEC;
 /// If the placement driver has no operator for this long, it has finished. Its schedulers run every second, and

@@ -16,7 +16,7 @@
 //! - [`checks`] has the invariants that hold at every moment, [`ending`] those that hold at the end. [`history`] and
 //!   [`checker`] show whether clients got correct replies.
 //! - [`failover`](measures::failover) measures how soon a lost leader is replaced, [`reshape`](measures::reshape) how long clients wait while ranges change,
-//!   and [`limp`](measures::limp) how soon a slow store leads no data. [`narrow`](measures::narrow) gives snapshots little bandwidth. [`gather`](measures::gather) shows that
+//!   and [`limp`](measures::limp) how soon a slow store leads no data. [`narrow`](measures::narrow) gives snapshots little bandwidth. [`colocate`](measures::colocate) shows that
 //!   the placement comes to rest, with transactions across ranges and without. [`zones`](measures::zones) loses whole zones.
 //! - [`run`] runs seeds, and reduces failing ones.
 //!

@@ -24,7 +24,7 @@ use rangekv_model::eval::View;
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_node::identity::{Contacts, FirstStart};
 use rangekv_node::placement::Placement;
-use rangekv_node::{create_initial_ranges, Parts};
+use rangekv_node::{create_initial_ranges, NodeParts};
 use rangekv_pd::state::PlacementModel;
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, RangeId, ReplySink, RequestError, Response, StoreId,
@@ -361,7 +361,7 @@ impl Node {
         sends_heartbeats: bool,
     ) -> Result<Arc<rangekv_node::Node>, String> {
         let (world, shared) = (Arc::new(machine.world.clone()), machine.shared.clone());
-        let parts = Parts {
+        let parts = NodeParts {
             placement: Placement::new(self.store, shared.clone(), machine.clone(), world.clone()),
             machine: machine.clone(),
             membership: self.program.as_ref().expect("it runs").membership.clone(),

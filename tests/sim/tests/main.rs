@@ -7,8 +7,8 @@ mod checker;
 
 use rangekv_sim::cluster::Cluster;
 use rangekv_sim::faults::{Class, Faults};
+use rangekv_sim::measures::colocate::{settle, Steady};
 use rangekv_sim::measures::failover::{failover, Case};
-use rangekv_sim::measures::gather::{settle, Steady};
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
 use rangekv_sim::measures::narrow::drain_slowly;
 use rangekv_sim::measures::zones::lose_zones;
@@ -438,7 +438,7 @@ fn limp_in_each_way(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn ranges_are_gathered_for_queues_and_the_placement_comes_to_rest() {
+fn ranges_are_colocated_for_queues_and_the_placement_comes_to_rest() {
     settle_under_each_load(1..2);
 }
 

@@ -28,8 +28,8 @@ pub(super) struct Facts {
     pub(super) catching_up: (u64, u64),
     /// The part of all requests that are transactions across ranges.
     pub(super) cross_range_share: f64,
-    /// Number of ranges that are gathered for transactions.
-    pub(super) gathered: u64,
+    /// Number of ranges that are co-located for transactions.
+    pub(super) colocated: u64,
     /// The reason of each range that is large or busy, and stays whole.
     pub(super) split_veto: Vec<SplitVeto>,
 }
@@ -57,7 +57,7 @@ impl Facts {
         let ranges = || view.ranges.iter();
         Facts {
             cross_range_share: Load::of_cluster(&view).cross_range_share(),
-            gathered: ranges()
+            colocated: ranges()
                 .filter(|r| r.preferred_store.is_some() && r.preferred_store == r.leader)
                 .count() as u64,
             split_veto: ranges().filter_map(|r| SplitVeto::of(&view, r)).collect(),
@@ -135,7 +135,7 @@ fn of_transactions(facts: &Facts) -> [Family; 3] {
         "rangekv_placement_cross_range_ratio",
         "The part of the cluster's requests that are transactions across ranges, from 0 to 1, over the last few seconds.",
     );
-    let gathered = gauge(
+    let colocated = gauge(
         "rangekv_placement_ranges_gathered",
         "Ranges whose leaders are kept on one store, because transactions cross them.",
     );
@@ -154,7 +154,7 @@ fn of_transactions(facts: &Facts) -> [Family; 3] {
     }
     [
         share.with(Value::Number(facts.cross_range_share)),
-        gathered.with(Value::Whole(facts.gathered)),
+        colocated.with(Value::Whole(facts.colocated)),
         split_veto,
     ]
 }

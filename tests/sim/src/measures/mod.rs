@@ -1,7 +1,7 @@
 //! Runs that measure one thing in virtual time, such as how soon a lost leader is replaced.
 
+pub mod colocate;
 pub mod failover;
-pub mod gather;
 pub mod limp;
 pub mod narrow;
 pub mod reshape;

@@ -89,7 +89,7 @@ pub fn reshape(seed: u64, change: Change) -> Result<Longest, String> {
     if change == Change::Merge {
         cluster.reshape(Change::Split)?;
         cluster.run_until(cluster.schedule.now() + rng.random_range(SEC..2 * SEC))?;
-        cluster.gather_leaders()?;
+        cluster.colocate_leaders()?;
         cluster.run_until(cluster.schedule.now() + 2 * SEC)?;
     }
     let began = cluster.schedule.now();
@@ -179,7 +179,7 @@ impl Cluster {
     }
 
     /// Moves leaders until neighbours on the same stores have the same leader store, as a merge requires.
-    fn gather_leaders(&mut self) -> Result<(), String> {
+    fn colocate_leaders(&mut self) -> Result<(), String> {
         let until = self.schedule.now() + CHANGE_MAX;
         while self.schedule.now() < until {
             let all = self.led();

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 /// The placement is at rest after this time.
 const SETTLED_MAX: Time = 60 * SEC;
-/// It is at rest if it has begun no operator for so long. That is longer than a group stays gathered without reason.
+/// It is at rest if it has begun no operator for so long. That is longer than a group stays co-located without reason.
 const REST: Time = 40 * SEC;
 
 /// A steady load, and what the placement driver may do about it.
@@ -39,7 +39,7 @@ pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
     }
     (faults.stores, faults.sync_mean) = (5, MS / 2);
     (faults.duration, faults.idle) = (3_600 * SEC, 3_600 * SEC);
-    // Well above the 20 transactions a second at which ranges are gathered, wherever they are split.
+    // Well above the 20 transactions a second at which ranges are co-located, wherever they are split.
     let mut workload = Workload::even(60, 8, 30 * MS);
     if steady != Steady::SingleKeys {
         workload.cross_range = Workload::cross_range(seed).cross_range;
@@ -69,11 +69,11 @@ impl Cluster {
     fn check_outcome(&self, steady: Steady) -> Result<(), String> {
         let leaders = self.data_leaders();
         let stores: BTreeSet<StoreId> = leaders.iter().copied().collect();
-        let gathered = self.proposed(|scheduler| scheduler == Scheduler::GatherRanges);
+        let colocated = self.proposed(|scheduler| scheduler == Scheduler::ColocateRanges);
         let is_right = match steady {
             Steady::Queues => leaders.len() == 1,
             Steady::QueuesWithoutMerges => leaders.len() >= 5,
-            Steady::SingleKeys => gathered == 0 && stores.len() >= 3,
+            Steady::SingleKeys => colocated == 0 && stores.len() >= 3,
         };
         let why = || self.placement_history() + &self.placement_reasons();
         is_right

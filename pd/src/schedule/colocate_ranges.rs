@@ -16,13 +16,13 @@ use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{RangeId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-const ME: Scheduler = Scheduler::GatherRanges;
+const ME: Scheduler = Scheduler::ColocateRanges;
 
 /// Maximum number of merges that a round begins for one group.
 const MERGES_MAX: usize = 4;
 const MIB: f64 = (1 << 20) as f64;
 
-/// Proposes the next operators for each group that is gathered.
+/// Proposes the next operators for each group that is co-located.
 pub fn schedule(view: &ClusterView) -> Verdict {
     if view.groups.is_empty() {
         return Verdict::quiet(ME, "no transactions cross ranges");
@@ -35,7 +35,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         round.verdict.because(ME, group.describe(view));
     }
     for group in &view.groups {
-        if let Standing::Gathered(preferred_store) = group.standing {
+        if let Standing::Colocated(preferred_store) = group.standing {
             round.move_leaders(group, preferred_store);
             round.move_replicas(group);
             round.merge(group, preferred_store);
@@ -44,7 +44,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     round.verdict
 }
 
-/// The store on which the leaders of `ranges` are gathered: the one that leads most of them. So the choice does not
+/// The store on which the leaders of `ranges` are co-located: the one that leads most of them. So the choice does not
 /// change while they move. `None` = no store can lead them.
 pub fn preferred_store(view: &ClusterView, ranges: &[&RangeView]) -> Option<StoreId> {
     let union = stores_of_union(view, ranges);
@@ -62,7 +62,7 @@ pub fn preferred_store(view: &ClusterView, ranges: &[&RangeView]) -> Option<Stor
 pub fn may_unite(view: &ClusterView, ranges: &[&RangeView]) -> bool {
     let size_bytes: u64 = ranges.iter().map(|r| r.size_bytes).sum();
     let may_join = |pair: &[&RangeView]| boundary_stays(view, pair[0], pair[1]).is_none();
-    size_bytes < view.config.gathered_merge_bytes && ranges.windows(2).all(may_join)
+    size_bytes < view.config.colocated_merge_bytes && ranges.windows(2).all(may_join)
 }
 
 /// If all `ranges` may become one: the stores on which most of their data lies already.
@@ -83,7 +83,7 @@ fn stores_of_union(view: &ClusterView, ranges: &[&RangeView]) -> Option<BTreeSet
 fn boundary_stays(view: &ClusterView, left: &RangeView, right: &RangeView) -> Option<String> {
     let (size_bytes, most) = (
         left.size_bytes + right.size_bytes,
-        view.config.gathered_merge_bytes,
+        view.config.colocated_merge_bytes,
     );
     Some(match () {
         () if left.range.end != right.range.start => "other ranges lie between them".into(),

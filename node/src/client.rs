@@ -1,4 +1,4 @@
-//! The async client of the cluster, like CockroachDB's `kv.DB`. All code but the Redis door reaches ranges through it.
+//! The node's [`ClusterClient`]. All code but the Redis door reaches ranges through it.
 //!
 //! This file only sends, waits and reads the clock. The router decides on retries: [`SingleCall`] for a client's command,
 //! which takes effect at most once, and [`ControlCall`] for heartbeats, placement commands and admin commands.
@@ -17,8 +17,9 @@ use rangekv_proto::{
     Response, Route, StoreId, PLACEMENT_RANGE,
 };
 use rangekv_router::cache::{SentTo, SharedCache};
+use rangekv_router::client::ClusterClient;
 use rangekv_router::control::ControlCall;
-use rangekv_router::dispatch::{Destination, RangeCommand, SingleCall};
+use rangekv_router::dispatch::{RangeCommand, SingleCall};
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::{Ended, Io};
@@ -27,6 +28,8 @@ use rangekv_router::txn::{Transactions, TxnRun};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A command or a transaction has its answer within this time.
+pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// One store has this long to answer one of the node's own calls.
 const TRY_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -39,6 +42,7 @@ pub struct Client {
     pub(crate) cache: Arc<SharedCache>,
     pub(crate) book: Arc<AddressBook>,
     pub(crate) transactions: Arc<Transactions>,
+    pub(crate) time_budget: Duration,
 }
 
 /// A range whose route is looked up.
@@ -51,7 +55,73 @@ pub enum Target<'a> {
     Key(&'a [u8]),
 }
 
+impl ClusterClient for Client {
+    /// A read is answered here if this store leads the range under a lease.
+    async fn command(&self, command: RangeCommand) -> Result<Bytes, DoorError> {
+        let responses = Arc::new(Responses::default());
+        let names = self.transactions.names.clone();
+        let call = SingleCall::new(self.cache.clone(), names, responses.clone());
+        // Callers copy this future several times, also for local reads. So its large parts are boxed.
+        let mut call = Box::new(call);
+        let mark = trace::mark();
+        if mark != Mark::NONE {
+            call.trace(mark);
+        }
+        let began_ms = self.world.now_ms();
+        let deadline_ms = began_ms + self.time_budget.as_millis() as u64;
+        let ended = match call.begin(command, deadline_ms, began_ms, &*self.stores) {
+            Some(ended) => ended,
+            None => Box::pin(self.finish(&mut call, &responses)).await,
+        };
+        if let Some(asked) = call.end_trace() {
+            trace::note_all(&asked);
+        }
+        ended
+    }
+
+    async fn transact(&self, work: Box<dyn Work>) -> Ended {
+        let responses = Arc::new(Responses::default());
+        let sink: Arc<dyn ReplySink> = responses.clone();
+        let io = || Io {
+            now_ms: self.world.uptime().as_millis() as u64,
+            stores: &*self.stores,
+            sink: &sink,
+        };
+        let deadline_ms = io().now_ms + self.time_budget.as_millis() as u64;
+        let mut run = TxnRun::new(self.transactions.clone(), work, deadline_ms);
+        run.trace(trace::mark());
+        let mut ended = run.begin(io());
+        loop {
+            if let Some(ended) = ended {
+                trace::note_all(run.asked());
+                return ended;
+            }
+            let wait = Duration::from_millis(run.next_timer()).saturating_sub(self.world.uptime());
+            ended = match responses.next(&*self.world, wait).await {
+                Some((token, response)) => run.on_response(token, response, io()),
+                None => run.on_timer(io()),
+            };
+        }
+    }
+
+    fn range_of(&self, key: &[u8]) -> Option<RangeId> {
+        Some(self.route(Target::Key(key))?.range.id)
+    }
+
+    fn range_starts(&self) -> Vec<Bytes> {
+        Vec::from_iter(self.routes().iter().map(|it| it.range.start.clone()))
+    }
+}
+
 impl Client {
+    /// The same client, whose commands and transactions are tried for this time instead of [`REQUEST_TIME_MAX`].
+    pub fn within(&self, time_budget: Duration) -> Client {
+        Client {
+            time_budget,
+            ..self.clone()
+        }
+    }
+
     /// A placement command, which may be carried out twice. A refusal is in the reply's `error`.
     pub async fn placement(
         &self,
@@ -93,43 +163,6 @@ impl Client {
         placement_reply(self.call(range, body, true, within).await?)
     }
 
-    /// A command of a data model to a range's leader; a read is answered here if this store
-    /// leads the range under a lease.
-    pub async fn command(
-        &self,
-        to: Destination,
-        evaluator: EvaluatorId,
-        read_only: bool,
-        command: Bytes,
-        within: Duration,
-    ) -> Result<Bytes, DoorError> {
-        let command = RangeCommand {
-            to,
-            evaluator,
-            read_only,
-            command,
-        };
-        let responses = Arc::new(Responses::default());
-        let names = self.transactions.names.clone();
-        let call = SingleCall::new(self.cache.clone(), names, responses.clone());
-        // Callers copy this future several times, also for local reads. So its large parts are boxed.
-        let mut call = Box::new(call);
-        let mark = trace::mark();
-        if mark != Mark::NONE {
-            call.trace(mark);
-        }
-        let began_ms = self.world.now_ms();
-        let deadline_ms = began_ms + within.as_millis() as u64;
-        let ended = match call.begin(command, deadline_ms, began_ms, &*self.stores) {
-            Some(ended) => ended,
-            None => Box::pin(self.finish(&mut call, &responses)).await,
-        };
-        if let Some(asked) = call.end_trace() {
-            trace::note_all(&asked);
-        }
-        ended
-    }
-
     /// Passes responses and timers to a call until it ends.
     async fn finish(
         &self,
@@ -147,32 +180,6 @@ impl Client {
             if let Some(ended) = ended {
                 return ended;
             }
-        }
-    }
-
-    /// Runs a transaction across ranges.
-    pub async fn transact(&self, work: Box<dyn Work>, within: Duration) -> Ended {
-        let responses = Arc::new(Responses::default());
-        let sink: Arc<dyn ReplySink> = responses.clone();
-        let io = || Io {
-            now_ms: self.world.uptime().as_millis() as u64,
-            stores: &*self.stores,
-            sink: &sink,
-        };
-        let deadline_ms = io().now_ms + within.as_millis() as u64;
-        let mut run = TxnRun::new(self.transactions.clone(), work, deadline_ms);
-        run.trace(trace::mark());
-        let mut ended = run.begin(io());
-        loop {
-            if let Some(ended) = ended {
-                trace::note_all(run.asked());
-                return ended;
-            }
-            let wait = Duration::from_millis(run.next_timer()).saturating_sub(self.world.uptime());
-            ended = match responses.next(&*self.world, wait).await {
-                Some((token, response)) => run.on_response(token, response, io()),
-                None => run.on_timer(io()),
-            };
         }
     }
 

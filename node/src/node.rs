@@ -2,7 +2,7 @@
 
 use crate::activity::Activity;
 use crate::backups::{self, Backups};
-use crate::client::{request, Client};
+use crate::client::{request, Client, REQUEST_TIME_MAX};
 use crate::eviction::{self, Eviction};
 use crate::identity::book::AddressBook;
 use crate::identity::membership::Membership;
@@ -114,6 +114,7 @@ impl Node {
             cache: cache.clone(),
             book: membership.book.clone(),
             transactions: transactions.clone(),
+            time_budget: REQUEST_TIME_MAX,
         };
         let reports = Client {
             stores: parts.heartbeat_stores,

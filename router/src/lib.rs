@@ -3,13 +3,14 @@
 //! In reading order: [`stores`] is how a request leaves this crate, [`cache`] knows which range holds a key and which
 //! store leads it, [`retry`] decides what an error means, [`ambiguous_result`] finds out what became of a write, [`dispatch`] sends
 //! calls to ranges and keeps their order, [`control`] retries a node's own calls, and [`txn`] coordinates transactions
-//! across ranges.
+//! across ranges. [`client`] is all of that for async code.
 //!
 //! **Architecture Invariant:** everything here is sans-IO: no tokio, no clock, no randomness. It knows no data model.
 
 pub mod ambiguous_result;
 pub mod bugs;
 pub mod cache;
+pub mod client;
 pub mod control;
 pub mod dispatch;
 pub mod retry;

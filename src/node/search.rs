@@ -5,20 +5,16 @@ use crate::clock;
 use bytes::Bytes;
 use rangekv_backup::closed::Closed;
 use rangekv_model_redis::search::Command;
-use rangekv_model_search::door::{self, Cluster, Door};
+use rangekv_model_search::door::{self, Door, SearchNode};
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_proto::reservation::Reservation;
-use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::Destination;
+use rangekv_router::client::ClusterClient;
 use rangekv_router_redis::session::door_error;
 use rangekv_store::engine::rocks::threads::lower_priority;
 use rangekv_store::journal::StoreJournals;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-
-/// A range has this long to answer, or to say that it is at work.
-const TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The pause between two rounds of each thread.
 const TICK: Duration = Duration::from_millis(100);
@@ -70,7 +66,8 @@ impl Search {
 /// The reply to a client's command.
 pub async fn answer(node: &Running, command: &Command) -> Bytes {
     node.search.used.notify_one();
-    node.search.door.run(node, command).await
+    let reply = node.search.door.run(node, command).await;
+    reply.unwrap_or_else(|error| door_error(&error))
 }
 
 /// Does nothing until an index is used. Then it keeps shards and cursors for as long as the process lives.
@@ -92,23 +89,9 @@ pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
     }
 }
 
-impl Cluster for Running {
-    async fn evaluate(
-        &self,
-        at: Bytes,
-        evaluator: EvaluatorId,
-        read_only: bool,
-        command: Bytes,
-    ) -> Result<Bytes, Bytes> {
-        self.client
-            .command(Destination::At(at), evaluator, read_only, command, TIME_MAX)
-            .await
-            .map_err(|error| door_error(&error))
-    }
-
-    fn starts(&self) -> Vec<Bytes> {
-        let routes = self.client.routes().into_iter();
-        routes.map(|route| route.range.start.clone()).collect()
+impl SearchNode for Running {
+    fn client(&self) -> &impl ClusterClient {
+        &self.client
     }
 
     fn reservation(&self) -> Reservation {

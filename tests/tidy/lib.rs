@@ -18,7 +18,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ("model", &["proto"]),
     ("model/redis", &["proto", "model"]),
     ("model/dynamo", &["proto", "model"]),
-    ("model/search", &["proto", "model", "model/redis"]),
+    // It has a door of its own.
+    ("model/search", &["proto", "model", "model/redis", "router"]),
     ("store", &["proto", "model"]),
     ("pd", &["proto", "model"]),
     ("net", &["proto"]),
@@ -40,6 +41,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "model/dynamo",
             "store",
             "pd",
+            "router",
         ],
     ),
     (
@@ -50,6 +52,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "model/redis",
             "model/dynamo",
             "store",
+            "router",
             "router/dynamo",
             "backup",
         ],

@@ -26,6 +26,7 @@ use rangekv_model_redis::layout::keys;
 use rangekv_pd::keys::PLACEMENT_END;
 use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::StoreId;
+use rangekv_router::client::{each_range, RangeIterator};
 use rangekv_store::meta::USER_END;
 use ring::digest::{digest, SHA256};
 use std::future::Future;
@@ -119,42 +120,44 @@ impl Site<'_> {
         )
     }
 
-    /// Sends a load to the range in which `span` begins.
-    async fn load(self, owner: u64, span: &Span, kind: &Kind) -> Result<Loaded, Error> {
+    /// Sends a load to the next of `ranges`.
+    async fn load(self, owner: u64, ranges: &RangeIterator, kind: &Kind) -> Result<Loaded, Error> {
         let load = Load {
             owner,
-            span: Some(span.clone()),
+            span: Some(span(ranges.rest.start.clone(), ranges.rest.end.clone())),
             kind: Some(kind.clone()),
         };
         let loaded = self.order_once(order::Kind::Load(load)).await?.loaded;
         match loaded.unwrap_or_default() {
-            loaded if loaded.end > span.start => Ok(loaded),
+            loaded if loaded.end > ranges.rest.start => Ok(loaded),
             // The leader hears of the owner in a moment.
             refused => Err(Error::Cluster(refused.refusal)),
         }
     }
 
-    /// Reads the first records of `span`, as `kind` says. Returns them, and the key up to which that is done.
-    pub async fn read(self, span: &Span, kind: &Kind) -> Result<(Vec<Write>, Bytes), Error> {
-        let (loaded, mut records) = (self.persist(|| self.load(0, span, kind)).await?, Vec::new());
+    /// Reads the next records of `ranges`, as `kind` says.
+    pub async fn read(self, ranges: &mut RangeIterator, kind: &Kind) -> Result<Vec<Write>, Error> {
+        let loaded = self.persist(|| self.load(0, ranges, kind)).await?;
+        let mut records = Vec::new();
         let decoded = writes::decode(loaded.records, |write| records.push(write));
         decoded.ok_or_else(|| Error::Cluster("a store's answer is cut short".into()))?;
-        Ok((records, loaded.end))
+        ranges.advance(loaded.end).map_err(Error::Cluster)?;
+        Ok(records)
+    }
+
+    /// As [`read`](Self::read), for all of `span`.
+    pub async fn read_all(self, span: Span, kind: Kind) -> Result<Vec<Write>, Error> {
+        let (mut ranges, mut all) = (each_range(span.start..span.end), Vec::new());
+        while !ranges.is_done() {
+            all.extend(self.read(&mut ranges, &kind).await?);
+        }
+        Ok(all)
     }
 
     /// Reads the records with the keys of these writes, which are in key order and have no values.
     pub async fn get(self, keys: &[Write]) -> Result<Vec<Write>, Error> {
-        let get = |(mut span, keys): (Span, Bytes)| async move {
-            let (kind, mut all) = (Kind::Get(keys), Vec::new());
-            while span.start < span.end {
-                let (records, end) = self.read(&span, &kind).await?;
-                all.extend(records);
-                span.start = end;
-            }
-            Ok(all)
-        };
         stream::iter(pieces(keys))
-            .map(get)
+            .map(|(span, keys)| self.read_all(span, Kind::Get(keys)))
             .buffered(LOADS_MAX)
             .try_concat()
             .await
@@ -173,9 +176,11 @@ impl Site<'_> {
     }
 
     /// Sends a load to all ranges of `span`.
-    async fn load_all(self, owner: u64, mut span: Span, kind: Kind) -> Result<(), Error> {
-        while span.start < span.end {
-            span.start = self.load(owner, &span, &kind).await?.end;
+    async fn load_all(self, owner: u64, span: Span, kind: Kind) -> Result<(), Error> {
+        let mut ranges = each_range(span.start..span.end);
+        while !ranges.is_done() {
+            let loaded = self.load(owner, &ranges, &kind).await?;
+            ranges.advance(loaded.end).map_err(Error::Cluster)?;
         }
         Ok(())
     }
@@ -183,11 +188,13 @@ impl Site<'_> {
     /// Counts the Redis keys of `scope`. Unless `all`, it ends soon after the first one.
     pub(super) async fn count(self, scope: &Scope, all: bool) -> Result<Loaded, Error> {
         let end = rangekv_model::keyspace::TABLE_TAG;
-        let (mut span, kind) = (span(PLACEMENT_END, vec![end]), Kind::Count(scope.clone()));
-        let mut sum = Loaded::default();
-        while span.start < span.end && (all || sum.keys == 0) {
-            let counted = self.persist(|| self.load(0, &span, &kind)).await?;
-            span.start = counted.end.clone();
+        let mut ranges = each_range(PLACEMENT_END.into()..vec![end].into());
+        let (mut sum, kind) = (Loaded::default(), Kind::Count(scope.clone()));
+        while !ranges.is_done() && (all || sum.keys == 0) {
+            let counted = self.persist(|| self.load(0, &ranges, &kind)).await?;
+            ranges
+                .advance(counted.end.clone())
+                .map_err(Error::Cluster)?;
             sum = Loaded {
                 keys: sum.keys + counted.keys,
                 expired: sum.expired + counted.expired,

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_backup::replay::Changes;
 use rangekv_backup::restore::{everything, table, Loader};
-use rangekv_backup::spans::span;
 use rangekv_backup::writes::Write;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::load::Kind;
 use rangekv_proto::backup::{Cutover, Import, Scope};
+use rangekv_router::client::each_range;
 use std::cell::Cell;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::Arc;
@@ -298,7 +298,9 @@ impl Server<'_, '_> {
         match request {
             Request::Read(start) => {
                 let kind = Kind::Read(self.scope.clone());
-                process.wait(site.read(&span(start.clone(), everything().end), &kind))
+                let mut ranges = each_range(start.clone()..everything().end);
+                let records = process.wait(site.read(&mut ranges, &kind))?;
+                Ok((records, ranges.rest.start))
             }
             Request::Get(keys) => Ok((process.wait(site.get(keys))?, Bytes::new())),
             Request::Note => self.note().map(|()| Page::default()),

@@ -14,9 +14,14 @@ use rangekv_model_redis::RedisModel;
 use rangekv_model_search::door::{self, Door};
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_proto::reservation::{Pool, Reservation};
+use rangekv_proto::RangeId;
 use rangekv_proto::{ClusterVersion, EvaluatorId};
-use std::cell::Cell;
+use rangekv_router::client::ClusterClient;
+use rangekv_router::dispatch::{Destination, RangeCommand};
+use rangekv_router::retry::DoorError;
+use rangekv_router::txn::{run::Ended, work::Work};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 
@@ -112,8 +117,8 @@ pub struct Cluster {
     pub rights: Option<Rights>,
     pub reply_bytes_max: usize,
     /// How often requests were sent while no other was under way.
-    pub round_trips: Cell<usize>,
-    under_way: Cell<usize>,
+    pub round_trips: AtomicUsize,
+    under_way: AtomicUsize,
 }
 
 /// The words of a line. Backticks enclose one that has blanks.
@@ -184,8 +189,8 @@ impl Cluster {
             protocol: Protocol::Resp2,
             rights: None,
             reply_bytes_max: usize::MAX,
-            round_trips: Cell::new(0),
-            under_way: Cell::new(0),
+            round_trips: AtomicUsize::new(0),
+            under_way: AtomicUsize::new(0),
         }
     }
 
@@ -203,7 +208,7 @@ impl Cluster {
                     protocol: self.protocol,
                     rights: self.rights.clone(),
                 };
-                futures::executor::block_on(self.door.run(self, &command))
+                futures::executor::block_on(self.door.run(self, &command)).unwrap()
             }
             _ => self.evaluate_in(
                 &(keys::slot_start(0), Bytes::new()),
@@ -270,19 +275,17 @@ async fn take_turns() {
     .await
 }
 
-impl door::Cluster for Cluster {
-    async fn evaluate(
-        &self,
-        at: Bytes,
-        evaluator: EvaluatorId,
-        _: bool,
-        command: Bytes,
-    ) -> Result<Bytes, Bytes> {
-        let others = self.under_way.replace(self.under_way.get() + 1);
+impl ClusterClient for Cluster {
+    async fn command(&self, sent: RangeCommand) -> Result<Bytes, DoorError> {
+        let (Destination::At(at), evaluator, command) = (sent.to, sent.evaluator, sent.command)
+        else {
+            panic!("search scans from right to left")
+        };
+        let others = self.under_way.fetch_add(1, Relaxed);
         self.round_trips
-            .set(self.round_trips.get() + usize::from(others == 0));
+            .fetch_add(usize::from(others == 0), Relaxed);
         take_turns().await;
-        self.under_way.set(self.under_way.get() - 1);
+        self.under_way.fetch_sub(1, Relaxed);
         let range = self
             .store
             .led()
@@ -300,7 +303,15 @@ impl door::Cluster for Cluster {
         ))
     }
 
-    fn starts(&self) -> Vec<Bytes> {
+    async fn transact(&self, _: Box<dyn Work>) -> Ended {
+        panic!("search runs a transaction")
+    }
+
+    fn range_of(&self, _: &[u8]) -> Option<RangeId> {
+        None
+    }
+
+    fn range_starts(&self) -> Vec<Bytes> {
         self.store
             .0
             .lock()
@@ -309,6 +320,12 @@ impl door::Cluster for Cluster {
             .copied()
             .map(keys::slot_start)
             .collect()
+    }
+}
+
+impl door::SearchNode for Cluster {
+    fn client(&self) -> &impl ClusterClient {
+        self
     }
 
     fn reservation(&self) -> Reservation {

@@ -4,6 +4,7 @@ use crate::cluster::Cluster;
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_search::door::{forget_dropped, Door};
+use std::sync::atomic::Ordering::Relaxed;
 
 fn check(cluster: &Cluster, script: &str) {
     let lines = script
@@ -150,9 +151,9 @@ fn a_search_takes_one_round_trip_and_never_answers_by_an_old_definition() {
     let cuts = cluster.store.0.lock().cuts.clone();
     cluster.store.0.lock().known_cuts = cuts;
     let round_trips = |cluster: &Cluster, script: &str| {
-        cluster.round_trips.set(0);
+        cluster.round_trips.store(0, Relaxed);
         check(cluster, script);
-        cluster.round_trips.get()
+        cluster.round_trips.load(Relaxed)
     };
     let elsewhere = |cluster: &mut Cluster, script: &str| {
         let here = std::mem::replace(&mut cluster.door, Door::new(1));

@@ -14,7 +14,8 @@ use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::{Body, ClusterVersion, EvaluatorId, RequestError};
 use rangekv_router::cache::SentTo;
-use rangekv_router::dispatch::Destination;
+use rangekv_router::client::ClusterClient;
+use rangekv_router::dispatch::RangeCommand;
 use std::time::Duration;
 
 /// A load has this long. It may wait for a split, or for a new leader.
@@ -132,10 +133,9 @@ impl Cluster<'_> {
     }
 
     async fn read(self, load: &Load) -> Result<Bytes, Failure> {
-        let to = Destination::At(load.span.clone().unwrap_or_default().start);
-        let (client, command) = (&self.node.client, load.encode_to_vec().into());
-        let read = client.command(to, EvaluatorId::LOAD, true, command, LOAD_TIME_MAX);
-        Ok(read.await?)
+        let start = load.span.clone().unwrap_or_default().start;
+        let read = RangeCommand::at(start, EvaluatorId::LOAD, true, load.encode_to_vec().into());
+        Ok(self.node.client.within(LOAD_TIME_MAX).command(read).await?)
     }
 
     /// load-has-a-term: a new leader may have missed a change of the owner. So a load is valid only in a term that had begun before range 1

@@ -1,6 +1,6 @@
 //! Reads and writes strings of Redis's database 0 in the ranges that hold them.
 
-use crate::client::Target;
+use crate::client::{Target, REQUEST_TIME_MAX};
 use crate::request_memory as request;
 use crate::Node;
 use bytes::Bytes;
@@ -10,15 +10,14 @@ use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::reservation::copies;
 use rangekv_proto::{EvaluatorId, Route};
-use rangekv_router::dispatch::Destination;
+use rangekv_router::client::{each_range, ClusterClient};
+use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::DoorError;
 use rangekv_router_redis::reply;
 use serde_json::{json, Value};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A request has its answer within this time.
-const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// Records that a page of a list visits at most: bounds how long a worker is kept.
 const PAGE_RECORDS: usize = 2_000;
 
@@ -68,8 +67,9 @@ pub async fn list(node: &Node, cursor: Option<Bytes>, limit: usize) -> Result<Pa
         keys: Vec::new(),
         next: None,
     };
-    let mut at = cursor.unwrap_or_else(|| keys::slot_start(0));
-    while !at.is_empty() && at < end {
+    let mut ranges = each_range(cursor.unwrap_or_default().max(keys::slot_start(0))..end);
+    while !ranges.is_done() {
+        let at = ranges.rest.start.clone();
         let late = node.world.since(began) > REQUEST_TIME_MAX / 2 && !page.keys.is_empty();
         if page.keys.len() >= limit || late {
             page.next = Some(at);
@@ -84,8 +84,9 @@ pub async fn list(node: &Node, cursor: Option<Bytes>, limit: usize) -> Result<Pa
                 "this node does not know the cluster's ranges yet",
             ));
         };
+        let range_end = route.range.end.clone();
         if route.range.replica_on(me).is_none() {
-            at = route.range.end.clone();
+            ranges.advance(range_end).map_err(unavailable)?;
             continue;
         }
         // A page has no more keys than it visits records.
@@ -104,11 +105,8 @@ pub async fn list(node: &Node, cursor: Option<Bytes>, limit: usize) -> Result<Pa
         }
         let (next, keys) = parse(&checked(found)?).ok_or_else(strange)?;
         page.keys.extend(keys);
-        at = if next.is_empty() {
-            route.range.end.clone()
-        } else {
-            next
-        };
+        let covered_to = if next.is_empty() { range_end } else { next };
+        ranges.advance(covered_to).map_err(unavailable)?;
     }
     Ok(page)
 }
@@ -147,15 +145,13 @@ async fn evaluate(
     words: &[Bytes],
     began: Duration,
 ) -> Result<Bytes, Failure> {
-    let to = Destination::At(record.clone());
     // Who does not answer is forgotten as leader; whom it was asked of is worth telling.
     let leader = leader(node, Target::Key(record));
     let command = encode_command(Protocol::Resp2, 0, words);
     let within = REQUEST_TIME_MAX.saturating_sub(node.world.since(began));
-    let asked = node
-        .client
-        .command(to, EvaluatorId::REDIS, read_only, command, within);
-    let reply = asked.await.map_err(|error| {
+    let command = RangeCommand::at(record.clone(), EvaluatorId::REDIS, read_only, command);
+    let asked = node.client.within(within).command(command).await;
+    let reply = asked.map_err(|error| {
         let why = match error {
             DoorError::Invalid(why) => return Failure::Invalid(why),
             DoorError::OutcomeUnknown(why) => {

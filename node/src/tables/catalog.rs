@@ -5,7 +5,7 @@
 //! deleted table keeps its name until no node that hears the placement driver can take the table for alive
 //! (`jobs/upkeep.rs`).
 
-use crate::client::Client;
+use crate::client::{Client, REQUEST_TIME_MAX};
 use parking_lot::Mutex;
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::TableRecord;
@@ -77,7 +77,7 @@ impl Catalog {
         client: &Client,
         kind: Kind,
     ) -> Result<Result<TableRecord, String>, DynamoError> {
-        let reply = client.placement_once(kind, super::REQUEST_TIME_MAX).await;
+        let reply = client.placement_once(kind, REQUEST_TIME_MAX).await;
         *self.known.lock() = None;
         let mut reply = reply?;
         if !reply.error.is_empty() {

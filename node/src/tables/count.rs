@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use rangekv_model_dynamo::command::{Expressions, Page};
 use rangekv_model_dynamo::keys;
 use rangekv_proto::internal::TableRecord;
-use rangekv_router_dynamo::backend::Backend;
+use rangekv_router::client::each_range;
+use rangekv_router_dynamo::backend::{next_page, Backend};
 use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::table;
 use std::collections::BTreeMap;
@@ -90,8 +91,8 @@ async fn scan(ranges: &Ranges, record: &TableRecord, id: u32) -> Result<(u64, u6
         count_only: true,
     };
     let (mut items, mut bytes) = (0, 0);
-    let mut each = ranges.each_range(page.start.clone()..page.end.clone());
-    while let Some(found) = each.next_page(&page).await? {
+    let mut each = each_range(page.start.clone()..page.end.clone());
+    while let Some(found) = next_page(ranges, &mut each, &page).await? {
         items += u64::from(found.count);
         bytes += u64::from(found.bytes);
         ranges.pause().await;

@@ -5,7 +5,6 @@ mod count;
 pub mod memory_budget;
 
 use crate::backups;
-use crate::client::Target;
 use crate::request_memory as request;
 use crate::Node;
 use bytes::Bytes;
@@ -15,17 +14,16 @@ use rangekv_model_dynamo::command::{Ended, Reply};
 use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
+use rangekv_proto::ClusterVersion;
+use rangekv_router::client::ClusterClient;
 use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
-use rangekv_router_dynamo::backend::{self, Backend, CrossRangeItems, Destination};
+use rangekv_router_dynamo::backend::{self, Backend, CrossRangeItems};
 use rangekv_router_dynamo::error::DynamoError;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A request has its answer within this time.
-pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// Between two steps of work in the background, so that it takes nobody's place.
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -51,15 +49,8 @@ impl Ranges {
 }
 
 impl Backend for Ranges {
-    async fn encoded_command(
-        &self,
-        place: Destination,
-        read_only: bool,
-        command: Bytes,
-    ) -> Result<Bytes, DynamoError> {
-        let (client, evaluator) = (&self.node.client, EvaluatorId::DYNAMO);
-        let call = client.command(place, evaluator, read_only, command, REQUEST_TIME_MAX);
-        Ok(call.await?)
+    fn client(&self) -> &impl ClusterClient {
+        &self.node.client
     }
 
     fn decode(&self, reply: &[u8], read_only: bool) -> Result<Reply, DynamoError> {
@@ -77,7 +68,7 @@ impl Backend for Ranges {
 
     async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
         let read_only = work.is_read_only();
-        let reply = self.node.client.transact(work, REQUEST_TIME_MAX).await?;
+        let reply = self.node.client.transact(work).await?;
         let long = Some(&reply).filter(|reply| reply.len() >= request::FREE_BYTES);
         let decoded = long.and_then(|reply| Reply::decode(reply));
         match decoded.filter(|decoded| !memory_budget::reserve_for_items(decoded, reply.len())) {
@@ -88,11 +79,6 @@ impl Backend for Ranges {
 
     fn cross_range_items(&self) -> &CrossRangeItems {
         &self.cross_range_items
-    }
-
-    fn range_of(&self, key: &[u8]) -> Option<RangeId> {
-        let route = self.node.client.route(Target::Key(key))?;
-        Some(route.range.id)
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<TableRecord>>, DynamoError> {

@@ -1,5 +1,4 @@
-//! The trait through which the door reaches the cluster. The binary implements it with ranges,
-//! tests with a map.
+//! What the door needs from its node: the client of the cluster, the catalog, and memory.
 
 use super::error::{DynamoError, Exception};
 use bytes::Bytes;
@@ -8,7 +7,10 @@ use rangekv_model_dynamo::keys;
 use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::{ClusterVersion, RangeId};
+use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_router::client::{ClusterClient, RangeIterator};
+use rangekv_router::dispatch::RangeCommand;
+use rangekv_router::retry::DoorError;
 use rangekv_router::txn::expiring_set::ExpiringSet;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
@@ -18,7 +20,7 @@ use std::sync::Arc;
 
 pub use rangekv_router::dispatch::Destination;
 
-/// How often a [`RangeIterator`] may reach a range that is not the expected one.
+/// How often [`ask_next`] may reach a range that is not the expected one.
 const ASTRAY_MAX: u32 = 16;
 
 /// The items whose writes have turned out to have effects in other ranges, within the last second. Their next writes begin as
@@ -33,6 +35,9 @@ impl Default for CrossRangeItems {
 
 /// See the module's documentation.
 pub trait Backend: Send + Sync + 'static {
+    /// The way to the ranges.
+    fn client(&self) -> &impl ClusterClient;
+
     /// Evaluates a command on the leader of a range, with the door's retry policy.
     fn command(
         &self,
@@ -50,10 +55,18 @@ pub trait Backend: Send + Sync + 'static {
     /// As [`command`](Self::command), with the encodings of the command and the reply.
     fn encoded_command(
         &self,
-        place: Destination,
+        to: Destination,
         read_only: bool,
         command: Bytes,
-    ) -> impl Future<Output = Result<Bytes, DynamoError>> + Send;
+    ) -> impl Future<Output = Result<Bytes, DoorError>> + Send {
+        let evaluator = EvaluatorId::DYNAMO;
+        self.client().command(RangeCommand {
+            to,
+            evaluator,
+            read_only,
+            command,
+        })
+    }
 
     /// Decodes the reply to a command. Fails as well if there is too little memory for an answer with its items.
     fn decode(&self, reply: &[u8], _read_only: bool) -> Result<Reply, DynamoError> {
@@ -66,19 +79,9 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Runs a transaction whose items lie in several ranges. Returns the reply that `work` makes.
-    fn transact(&self, work: Box<dyn Work>) -> impl Future<Output = Result<Bytes, Failure>> + Send;
-
-    /// Visits the ranges of `span`.
-    fn each_range(&self, span: Range<Bytes>) -> RangeIterator<'_, Self> {
-        RangeIterator {
-            backend: self,
-            rest: span,
-            astray: 0,
-        }
+    fn transact(&self, work: Box<dyn Work>) -> impl Future<Output = Result<Bytes, Failure>> + Send {
+        self.client().transact(work)
     }
-
-    /// The range that holds `key`, as far as is known. A hint for grouping.
-    fn range_of(&self, key: &[u8]) -> Option<RangeId>;
 
     /// What the door remembers of recent writes.
     fn cross_range_items(&self) -> &CrossRangeItems;
@@ -162,68 +165,56 @@ pub trait Backend: Send + Sync + 'static {
     fn uuid(&self) -> String;
 }
 
-/// Sends commands to the ranges of a span in turn, like CockroachDB's iterator of this name. Each reply says where the next
-/// command begins, so no key is left out when ranges split or merge meanwhile.
-pub struct RangeIterator<'a, B: ?Sized> {
-    backend: &'a B,
-    /// The keys that no reply has covered yet.
-    pub rest: Range<Bytes>,
-    astray: u32,
+/// Sends `command` to the next of `ranges`, and moves them on by the reply. `None` = nothing is left. After [`Reply::Changes`] the rest
+/// begins at the next range, so a caller that has reached its limit must stop.
+pub async fn ask_next<B: Backend>(
+    backend: &B,
+    ranges: &mut RangeIterator,
+    read_only: bool,
+    command: impl FnOnce(Range<Bytes>) -> Command,
+) -> Result<Option<Reply>, DynamoError> {
+    if ranges.is_done() {
+        return Ok(None);
+    }
+    let (command, mut astray) = (command(ranges.rest.clone()), 0);
+    let reply = loop {
+        let reply = backend.command(ranges.destination(), read_only, &command);
+        match reply.await? {
+            Reply::OutsideRange if astray < ASTRAY_MAX => astray += 1,
+            reply => break reply,
+        }
+    };
+    let to = match &reply {
+        Reply::Page(found) => match &found.stopped_at {
+            Some(last) if ranges.is_reverse => last.clone(),
+            Some(last) => keys::after_prefix(last),
+            None => found.covered_to.clone(),
+        },
+        // A removal begins at the start of its range, where it may find late writes.
+        Reply::Removed(1.., to) => {
+            ranges.rest.start = to.clone();
+            return Ok(Some(reply));
+        }
+        Reply::Published(to) | Reply::Removed(_, to) | Reply::Changes(_, to) => to.clone(),
+        other => return Err(not_understood(other)),
+    };
+    let stuck = |why| DynamoError::new(Exception::Internal, why);
+    ranges.advance(to).map(|()| Some(reply)).map_err(stuck)
 }
 
-impl<B: Backend> RangeIterator<'_, B> {
-    /// Sends `command` to the first range of the [rest](Self::rest), or to the last one for a reverse scan. `None` = nothing is
-    /// left. A reply that makes no progress is an error. After [`Reply::Changes`] the rest begins at the next range, so a caller
-    /// that has reached its limit must stop.
-    pub async fn next(
-        &mut self,
-        read_only: bool,
-        command: impl FnOnce(Range<Bytes>) -> Command,
-    ) -> Result<Option<Reply>, DynamoError> {
-        if self.rest.is_empty() {
-            return Ok(None);
-        }
-        let command = command(self.rest.clone());
-        let reverse = matches!(&command, Command::Page(page) if page.reverse);
-        let (place, bound) = match &mut self.rest {
-            Range { end, .. } if reverse => (Destination::Before(end.clone()), end),
-            Range { start, .. } => (Destination::At(start.clone()), start),
-        };
-        let reply = loop {
-            let reply = self.backend.command(place.clone(), read_only, &command);
-            match reply.await? {
-                Reply::OutsideRange if self.astray < ASTRAY_MAX => self.astray += 1,
-                reply => break reply,
-            }
-        };
-        let to = match &reply {
-            Reply::Page(found) => match &found.stopped_at {
-                Some(last) if reverse => last.clone(),
-                Some(last) => keys::after_prefix(last),
-                None => found.covered_to.clone(),
-            },
-            Reply::Published(to) | Reply::Removed(_, to) | Reply::Changes(_, to) => to.clone(),
-            other => return Err(not_understood(other)),
-        };
-        let has_advanced = if reverse { to < *bound } else { to > *bound };
-        // A removal begins at the start of its range, where it may find late writes.
-        if !has_advanced && !matches!(reply, Reply::Removed(1.., _)) {
-            let why = format!("a range has made no progress at {bound:?}");
-            return Err(DynamoError::new(Exception::Internal, why));
-        }
-        *bound = to;
-        Ok(Some(reply))
-    }
-
-    /// As [`next`](Self::next), for a scan. The rest takes the place of the bounds of `page`.
-    pub async fn next_page(&mut self, page: &Page) -> Result<Option<PageFound>, DynamoError> {
-        let within = |start, end, page| Command::Page(Page { start, end, ..page });
-        let command = |Range { start, end }| within(start, end, page.clone());
-        match self.next(true, command).await? {
-            Some(Reply::Page(found)) => Ok(Some(found)),
-            Some(other) => Err(not_understood(&other)),
-            None => Ok(None),
-        }
+/// As [`ask_next`], for a scan in the direction of `page`. The rest of `ranges` takes the place of its bounds.
+pub async fn next_page<B: Backend>(
+    backend: &B,
+    ranges: &mut RangeIterator,
+    page: &Page,
+) -> Result<Option<PageFound>, DynamoError> {
+    let within = |start, end, page| Command::Page(Page { start, end, ..page });
+    let command = |Range { start, end }| within(start, end, page.clone());
+    ranges.is_reverse = page.reverse;
+    match ask_next(backend, ranges, true, command).await? {
+        Some(Reply::Page(found)) => Ok(Some(found)),
+        Some(other) => Err(not_understood(&other)),
+        None => Ok(None),
     }
 }
 

@@ -8,7 +8,7 @@
 //!   its own entry.
 //! - published-before-dropped: the entries of an index are removed when no range has a plan with the index.
 
-use super::backend::{not_understood, Backend};
+use super::backend::{ask_next, next_page, not_understood, Backend};
 use super::error::Result;
 use super::{streams, table};
 use crate::api::{items, pages, tables};
@@ -21,6 +21,7 @@ use rangekv_model_dynamo::value::Value;
 use rangekv_model_dynamo::{keys, EXPIRY_AGE_MAX_SECONDS};
 use rangekv_proto::internal::placement_command::{Kind, RemoveTable};
 use rangekv_proto::internal::TableRecord;
+use rangekv_router::client::each_range;
 
 /// Records that one command removes at most.
 pub(super) const DROP_MAX: u32 = 1_000;
@@ -36,8 +37,11 @@ pub async fn publish<B: Backend>(backend: &B, record: &TableRecord) -> Result<Ta
     }
     let command = Command::Publish(record.id, table::plan(record)?);
     // plan-never-goes-back: from left to right.
-    let mut ranges = backend.each_range(keys::table_start(record.id)..keys::table_end(record.id));
-    while ranges.next(false, |_| command.clone()).await?.is_some() {}
+    let mut ranges = each_range(keys::table_start(record.id)..keys::table_end(record.id));
+    while ask_next(backend, &mut ranges, false, |_| command.clone())
+        .await?
+        .is_some()
+    {}
     let closed = streams::close(backend, record).await?;
     amend(backend, record, |current| {
         current.published_version = current.published_version.max(record.plan_version);
@@ -142,10 +146,10 @@ async fn visit<B: Backend>(
         expressions,
         count_only: false,
     };
-    let mut ranges = backend.each_range(page.start.clone()..page.end.clone());
+    let mut ranges = each_range(page.start.clone()..page.end.clone());
     let mut done = 0;
     for _ in 0..steps_max {
-        let Some(found) = ranges.next_page(&page).await? else {
+        let Some(found) = next_page(backend, &mut ranges, &page).await? else {
             break;
         };
         // An item may change meanwhile. So its leader reads it again, and checks the condition again.
@@ -210,8 +214,10 @@ pub async fn remove<B: Backend>(
     read_only: bool,
     command: impl Fn(Bytes) -> Command,
 ) -> Result<u64> {
-    let (mut ranges, mut removed) = (backend.each_range(span), 0);
-    while let Some(reply) = ranges.next(read_only, |rest| command(rest.start)).await? {
+    let (mut ranges, mut removed) = (each_range(span), 0);
+    while let Some(reply) =
+        ask_next(backend, &mut ranges, read_only, |rest| command(rest.start)).await?
+    {
         match reply {
             Reply::Removed(count, _) => removed += u64::from(count),
             other => return Err(not_understood(&other)),

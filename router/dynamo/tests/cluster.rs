@@ -11,6 +11,9 @@ use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::{PlacementReply, TableRecord};
 use rangekv_proto::*;
+use rangekv_router::client::ClusterClient;
+use rangekv_router::dispatch::RangeCommand;
+use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
 use rangekv_router_dynamo::access::Access;
@@ -263,13 +266,9 @@ pub fn create(name: &str, partition: &str, sort: Option<&str>) -> Json {
     })
 }
 
-impl Backend for Cluster {
-    async fn encoded_command(
-        &self,
-        place: Destination,
-        _: bool,
-        command: Bytes,
-    ) -> Result<Bytes, DynamoError> {
+impl ClusterClient for Cluster {
+    async fn command(&self, sent: RangeCommand) -> Result<Bytes, DoorError> {
+        let (place, command) = (sent.to, sent.command);
         *self.commands.lock() += 1;
         self.travel().await;
         let (range, start, end) = match &place {
@@ -289,10 +288,10 @@ impl Backend for Cluster {
         };
         if *self.away.lock() == Some(range) {
             let why = "no leader".to_string();
-            return Err(rangekv_router::retry::DoorError::Unavailable(why).into());
+            return Err(DoorError::Unavailable(why));
         }
         if *self.full.lock() && DynamoModel.may_grow(&command) {
-            return Err(rangekv_router::retry::DoorError::Busy("full".into()).into());
+            return Err(DoorError::Busy("full".into()));
         }
         let records = &mut *self.records.lock();
         let reply = evaluate(&DynamoModel, records, &command, &start, &end, self.now_ms());
@@ -304,12 +303,22 @@ impl Backend for Cluster {
         super::leaders::transact(self, work)
     }
 
-    fn cross_range_items(&self) -> &CrossRangeItems {
-        &self.cross_range_items
-    }
-
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {
         Some(self.range_at(key).0)
+    }
+
+    fn range_starts(&self) -> Vec<Bytes> {
+        self.cuts.lock().clone()
+    }
+}
+
+impl Backend for Cluster {
+    fn client(&self) -> &impl ClusterClient {
+        self
+    }
+
+    fn cross_range_items(&self) -> &CrossRangeItems {
+        &self.cross_range_items
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<TableRecord>>, DynamoError> {

@@ -6,6 +6,7 @@ use futures::executor::block_on;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::value::Value;
+use rangekv_router::client::ClusterClient;
 use rangekv_router_dynamo::backend::Backend;
 use serde_json::{json, Value as Json};
 

@@ -3,6 +3,7 @@
 use super::cluster::{create, Cluster};
 use futures::executor::block_on;
 use rangekv_model_dynamo::keys;
+use rangekv_router::client::ClusterClient;
 use rangekv_router_dynamo::backend::Backend;
 use rangekv_router_dynamo::upkeep;
 use serde_json::{json, Value as Json};

@@ -4,7 +4,8 @@ use super::cluster::{create, Cluster};
 use super::indexes::{put, refuses};
 use futures::executor::block_on;
 use rangekv_model_dynamo::{command::Command, keys};
-use rangekv_router_dynamo::backend::Backend;
+use rangekv_router::client::each_range;
+use rangekv_router_dynamo::backend::{ask_next, Backend};
 use serde_json::{json, Value as Json};
 
 fn filled() -> Cluster {
@@ -307,11 +308,11 @@ fn a_query_of_a_table_without_a_sort_key_has_one_page() {
 #[test]
 fn a_reply_that_makes_no_progress_is_an_error() {
     let cluster = Cluster::default();
-    let mut ranges = cluster.each_range(keys::table_start(7)..keys::table_end(8));
+    let mut ranges = each_range(keys::table_start(7)..keys::table_end(8));
     // Its replies never pass the end of the first table.
     let command = |_| Command::Drop { table: 7, max: 1 };
-    block_on(ranges.next(false, command)).unwrap();
+    block_on(ask_next(&cluster, &mut ranges, false, command)).unwrap();
     assert_eq!(ranges.rest.start, keys::table_end(7));
-    let error = block_on(ranges.next(false, command)).unwrap_err();
+    let error = block_on(ask_next(&cluster, &mut ranges, false, command)).unwrap_err();
     assert!(error.message.contains("no progress"), "{error:?}");
 }

@@ -41,6 +41,19 @@ pub struct RangeCommand {
     pub command: Bytes,
 }
 
+impl RangeCommand {
+    /// A command for the range that holds `key`.
+    pub fn at(key: Bytes, evaluator: EvaluatorId, read_only: bool, command: Bytes) -> Self {
+        let to = Destination::At(key);
+        RangeCommand {
+            to,
+            evaluator,
+            read_only,
+            command,
+        }
+    }
+}
+
 /// See the module's documentation. The first input that returns a result is the last.
 pub struct SingleCall {
     dispatcher: Dispatcher,

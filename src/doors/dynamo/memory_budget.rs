@@ -5,7 +5,7 @@
 
 use rangekv_node::request_memory::{self as request, tree_bytes, FREE_BYTES};
 use rangekv_node::tables::memory_budget::no_memory;
-use rangekv_node::tables::REQUEST_TIME_MAX;
+use rangekv_node::client::REQUEST_TIME_MAX;
 use rangekv_proto::reservation::copies;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use tokio::sync::{Semaphore, SemaphorePermit};

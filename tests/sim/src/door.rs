@@ -17,6 +17,7 @@ use rangekv_node::sentinel;
 use rangekv_node::tables::Ranges;
 use rangekv_proto::{ClusterVersion, EvaluatorId, ReplySink, RequestError, Response, StoreId};
 use rangekv_router::ambiguous_result::WriteNames;
+use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
@@ -330,16 +331,12 @@ impl Cluster {
             process.machine.world.clone(),
         );
         process.machine.world.spawn(async move {
-            let client = &ranges.node.client;
+            let client = ranges.node.client.within(TIME_BUDGET);
             let response = match request {
                 DoorRequest::Command(it) => {
-                    let reply =
-                        client.command(it.to, it.evaluator, it.read_only, it.command, TIME_BUDGET);
-                    response(reply.await.map_err(Failure::Door))
+                    response(client.command(it).await.map_err(Failure::Door))
                 }
-                DoorRequest::Transaction(work) => {
-                    response(client.transact(work, TIME_BUDGET).await)
-                }
+                DoorRequest::Transaction(work) => response(client.transact(work).await),
                 DoorRequest::Work(_, work) => work(ranges).await,
             };
             world.emit(Effect::Reply(caller, token, response));

@@ -33,25 +33,18 @@ use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::Search;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::EvaluatorId;
+use rangekv_router::client::ClusterClient;
+use rangekv_router::dispatch::RangeCommand;
+use rangekv_router::retry::DoorError;
 use ranges::{ask, ask_all};
-use std::future::Future;
 
 /// `DROPINDEX DD` deletes so many keys with one command.
 const DELETED_AT_ONCE: usize = 500;
 
 /// What the door needs from its node.
-pub trait Cluster {
-    /// The reply of the leader of the range that holds the key `at`. The error is the client's reply.
-    fn evaluate(
-        &self,
-        at: Bytes,
-        evaluator: EvaluatorId,
-        read_only: bool,
-        command: Bytes,
-    ) -> impl Future<Output = std::result::Result<Bytes, Bytes>>;
-
-    /// The first keys of the known ranges, ascending. They may be out of date.
-    fn starts(&self) -> Vec<Bytes>;
+pub trait SearchNode {
+    /// The way to the ranges.
+    fn client(&self) -> &impl ClusterClient;
 
     /// A reservation of no memory yet.
     fn reservation(&self) -> Reservation;
@@ -63,16 +56,19 @@ pub trait Cluster {
     fn now_ms(&self) -> u64;
 }
 
-/// The client's reply.
-struct Failure(Bytes);
+enum Failure {
+    /// The client's reply.
+    Reply(Bytes),
+    Cluster(DoorError),
+}
 
 impl From<String> for Failure {
     fn from(error: String) -> Failure {
-        Failure(reply::error(&error))
+        Failure::Reply(reply::error(&error))
     }
 }
 
-type Result<T> = std::result::Result<T, Failure>;
+type Result<T, E = Failure> = std::result::Result<T, E>;
 
 /// What a node keeps from one command to the next.
 pub struct Door {
@@ -89,14 +85,21 @@ impl Door {
         }
     }
 
-    /// The reply to a command.
-    pub async fn run(&self, cluster: &impl Cluster, command: &Command) -> Bytes {
+    /// The reply to a command. Fails if a range does not answer.
+    pub async fn run(
+        &self,
+        cluster: &impl SearchNode,
+        command: &Command,
+    ) -> Result<Bytes, DoorError> {
         let running = Running {
             cluster,
             door: self,
             command,
         };
-        running.run().await.unwrap_or_else(|Failure(reply)| reply)
+        match running.run().await {
+            Ok(reply) | Err(Failure::Reply(reply)) => Ok(reply),
+            Err(Failure::Cluster(error)) => Err(error),
+        }
     }
 
     /// Frees what has been idle for too long. To be called every few seconds, with [`Cluster::now_ms`].
@@ -107,7 +110,7 @@ impl Door {
 }
 
 /// Frees the shards of indexes that no longer have their definitions. It asks nobody while the store knows no index.
-pub async fn forget_dropped(cluster: &impl Cluster, indexes: &Indexes) {
+pub async fn forget_dropped(cluster: &impl SearchNode, indexes: &Indexes) {
     for db in indexes.databases() {
         // After a failure, the next call tries again.
         if let Ok(entries) = catalog(cluster, db, Task::Look, &[]).await {
@@ -121,7 +124,12 @@ pub async fn forget_dropped(cluster: &impl Cluster, indexes: &Indexes) {
     }
 }
 
-async fn catalog(cluster: &impl Cluster, db: u8, task: Task, args: &[Bytes]) -> Result<Vec<Entry>> {
+async fn catalog(
+    cluster: &impl SearchNode,
+    db: u8,
+    task: Task,
+    args: &[Bytes],
+) -> Result<Vec<Entry>> {
     let request = Request {
         task: task.into(),
         db: db.into(),
@@ -153,7 +161,7 @@ struct Running<'a, C> {
     command: &'a Command,
 }
 
-impl<C: Cluster> Running<'_, C> {
+impl<C: SearchNode> Running<'_, C> {
     async fn run(&self) -> Result<Bytes> {
         let Command {
             name,
@@ -484,22 +492,16 @@ impl<C: Cluster> Running<'_, C> {
                 *db,
                 &[&["DEL".into()], &names[..]].concat(),
             );
-            let deleted = self
-                .cluster
-                .evaluate(
-                    keys::record_key(*db, &names[0]),
-                    EvaluatorId::REDIS,
-                    false,
-                    command,
-                )
-                .await;
-            match Answer::decode(deleted.map_err(Failure)?) {
+            let first = keys::record_key(*db, &names[0]);
+            let command = RangeCommand::at(first, EvaluatorId::REDIS, false, command);
+            let deleted = self.cluster.client().command(command).await;
+            match Answer::decode(deleted.map_err(Failure::Cluster)?) {
                 // The range was split meanwhile.
                 Answer::NeedsOtherRanges if names.len() > 1 => {
                     pages.extend([names.split_off(names.len() / 2), names])
                 }
                 Answer::Done(reply) if reply.starts_with(b":") => {}
-                other => return Err(Failure(other.into_reply().1)),
+                other => return Err(Failure::Reply(other.into_reply().1)),
             }
         }
         Ok(())

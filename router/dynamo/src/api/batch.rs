@@ -18,6 +18,7 @@ use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Verb
 use rangekv_model_dynamo::plain::EncodedItem;
 use rangekv_model_dynamo::value::{item_size, ITEM_BYTES_MAX};
 use rangekv_proto::internal::TableRecord;
+use rangekv_router::client::ClusterClient;
 use serde_json::{json, Map, Value as Json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -303,7 +304,7 @@ async fn run<'p, B: Backend>(
     for _ in 0..ROUNDS_MAX {
         let mut groups = BTreeMap::<_, Vec<usize>>::new();
         for at in std::mem::take(&mut todo) {
-            let range = backend.range_of(&parts[at].key);
+            let range = backend.client().range_of(&parts[at].key);
             let deletes = parts[at].verb == Verb::Delete;
             groups.entry((range, deletes)).or_default().push(at);
         }

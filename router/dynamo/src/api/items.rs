@@ -15,6 +15,7 @@ use rangekv_model_dynamo::expr::ExpressionKind;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::value::{item_size, Item, ITEM_BYTES_MAX};
 use rangekv_proto::internal::TableRecord;
+use rangekv_router::client::ClusterClient;
 use serde::Serialize;
 use serde_json::{json, Value as Json};
 use std::sync::Arc;
@@ -230,8 +231,8 @@ fn will_have_remote_effects<B: Backend>(
         .filter(|index| index.included.is_none() && one.verb == Verb::Put);
     let entries = whole.filter_map(|index| index.key_of(&one.table.schema, &one.item));
     let mut places = entries.chain(plan.stream.map(|stream| stream.shard(&key).seal()));
-    let range = backend.range_of(&key);
-    Ok(places.any(|place| backend.range_of(&place) != range))
+    let range = backend.client().range_of(&key);
+    Ok(places.any(|place| backend.client().range_of(&place) != range))
 }
 
 /// An operation without expressions on the item whose key attributes `item` has.

@@ -2,7 +2,7 @@
 
 use super::items::usable;
 use super::items_text;
-use crate::backend::{not_understood, Backend};
+use crate::backend::{next_page, not_understood, Backend};
 use crate::capacity::{self, Units, Wanted};
 use crate::error::{DynamoError, Result};
 use crate::expressions::{self, Parsed};
@@ -20,6 +20,7 @@ use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::schema::KeyAttribute;
 use rangekv_model_dynamo::value::Item;
 use rangekv_proto::internal::TableRecord;
+use rangekv_router::client::each_range;
 use serde::Serialize;
 use serde_json::Value as Json;
 use std::ops::Range;
@@ -412,8 +413,8 @@ fn is_last(bounds: &Range<Bytes>, key: &Bytes, reverse: bool) -> bool {
 /// Scans as many ranges as one page takes.
 pub async fn scan_ranges<B: Backend>(backend: &B, mut left: Page) -> Result<PageFound> {
     let mut all = PageFound::default();
-    let mut ranges = backend.each_range(left.start.clone()..left.end.clone());
-    while let Some(found) = ranges.next_page(&left).await? {
+    let mut ranges = each_range(left.start.clone()..left.end.clone());
+    while let Some(found) = next_page(backend, &mut ranges, &left).await? {
         all.count += found.count;
         all.scanned += found.scanned;
         all.bytes += found.bytes;

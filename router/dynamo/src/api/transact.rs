@@ -22,6 +22,7 @@ use rangekv_model_dynamo::schema::EMPTY_KEY;
 use rangekv_model_dynamo::token::Token;
 use rangekv_model_dynamo::value::{item_size, Value};
 use rangekv_proto::internal::TableRecord;
+use rangekv_router::client::ClusterClient;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -255,10 +256,10 @@ fn in_one_range<B: Backend>(
     operations: &[Operation],
     token: Option<&Token>,
 ) -> Option<Command> {
-    let range = backend.range_of(&key_of(&operations[0]));
+    let range = backend.client().range_of(&key_of(&operations[0]));
     let claimed = token.map(|token| keys::token(&token.text));
     let mut others = operations[1..].iter().map(key_of).chain(claimed);
-    let is_in_one_range = others.all(|key| backend.range_of(&key) == range);
+    let is_in_one_range = others.all(|key| backend.client().range_of(&key) == range);
     is_in_one_range.then(|| match token {
         Some(token) => Command::Claim(operations.to_vec(), token.clone()),
         None => Command::All(operations.to_vec()),

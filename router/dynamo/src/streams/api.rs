@@ -4,7 +4,7 @@
 //! GetRecords needs, so any node can go on with it.
 
 use super::{arn, enabled, is_over, label, seal, Result};
-use crate::backend::{not_understood, Backend};
+use crate::backend::{ask_next, not_understood, Backend};
 use crate::error::{DynamoError, Exception};
 use crate::json::item_json;
 use crate::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
@@ -14,6 +14,7 @@ use rangekv_model_dynamo::command::{Command, Reply};
 use rangekv_model_dynamo::stream::{position_at, position_of, Change, Event, Shard, CLOSED_MS};
 use rangekv_model_dynamo::value::item_size;
 use rangekv_proto::internal::{Generation, StreamRecord, TableRecord};
+use rangekv_router::client::each_range;
 use serde_json::{json, Value as Json};
 use std::ops::Range;
 use std::sync::Arc;
@@ -316,14 +317,14 @@ async fn read<B: Backend>(
     limit: usize,
 ) -> Result<(Vec<(Bytes, Bytes)>, bool)> {
     let (mut all, mut bytes) = (Vec::new(), 0);
-    let mut ranges = backend.each_range(span);
+    let mut ranges = each_range(span);
     while all.len() < limit && bytes < BYTES_MAX {
         let command = |span| Command::Changes {
             span,
             max: (limit - all.len()) as u32,
             bytes_max: (BYTES_MAX - bytes) as u32,
         };
-        let found = match ranges.next(true, command).await? {
+        let found = match ask_next(backend, &mut ranges, true, command).await? {
             Some(Reply::Changes(found, _)) => found,
             Some(other) => return Err(not_understood(&other)),
             None => return Ok((all, true)),

@@ -17,6 +17,7 @@ use rangekv_model_dynamo::command::{Command, Reply};
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::stream::{self, Shard, Stream};
 use rangekv_proto::internal::{Generation, StreamRecord, TableRecord};
+use rangekv_router::client::ClusterClient;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeSet;
 
@@ -199,7 +200,9 @@ pub(super) async fn close<B: Backend>(backend: &B, record: &TableRecord) -> Resu
 fn next_shards<B: Backend>(backend: &B, record: &TableRecord) -> Option<u32> {
     let (_, open) = enabled(record).filter(|_| table::is_published(record))?;
     let samples = (0..4 * SHARDS_MAX).map(|n| keys::segment(record.id, n, 4 * SHARDS_MAX).start);
-    let ranges: BTreeSet<_> = samples.filter_map(|key| backend.range_of(&key)).collect();
+    let ranges: BTreeSet<_> = samples
+        .filter_map(|key| backend.client().range_of(&key))
+        .collect();
     if 2 * open.shards <= SHARDS_MAX.min(ranges.len() as u32) {
         return Some(2 * open.shards);
     }

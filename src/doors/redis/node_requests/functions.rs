@@ -8,7 +8,8 @@ use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_node::operator::failure::Failure;
 use rangekv_proto::{EvaluatorId, PeerCall};
-use rangekv_router::dispatch::Destination;
+use rangekv_router::client::ClusterClient;
+use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::stores::Stores;
 use rangekv_router_redis::functions::FRESH_MS;
 use rangekv_router_redis::pubsub::Ask;
@@ -19,12 +20,9 @@ use tokio::task::JoinSet;
 const TIME_MAX: Duration = Duration::from_secs(3);
 
 pub async fn run(node: &Running, command: Bytes, changes: bool) -> Result<Bytes, Failure> {
-    let target = Destination::At(Bytes::from_static(keys::FUNCTIONS));
-    let redis = EvaluatorId::REDIS;
-    let reply = node
-        .client
-        .command(target, redis, !changes, command, TIME_MAX)
-        .await;
+    let key = Bytes::from_static(keys::FUNCTIONS);
+    let command = RangeCommand::at(key, EvaluatorId::REDIS, !changes, command);
+    let reply = node.client.within(TIME_MAX).command(command).await;
     // After an error they may have changed as well.
     if changes {
         forget_everywhere(node).await;

@@ -23,6 +23,7 @@ use rangekv_proto::internal::TableRecord;
 use rangekv_proto::StoreId;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId, RequestError, Response};
 use rangekv_router::cache::Routes;
+use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
@@ -211,17 +212,9 @@ impl Door {
             databases: 1,
             ..Scope::default()
         });
-        let (mut span, mut all) = (everything(), BTreeMap::new());
-        while span.start < span.end {
-            let (records, end) = site.read(&span, &read).await.expect("a healthy cluster");
-            all.extend(
-                records
-                    .into_iter()
-                    .filter_map(|(key, value)| Some((key, value?))),
-            );
-            span.start = end;
-        }
-        all
+        let all = site.read_all(everything(), read).await;
+        let all = all.expect("a healthy cluster").into_iter();
+        all.filter_map(|(key, value)| Some((key, value?))).collect()
     }
 
     /// Waits until the writes that their clients have given up have come to an end.
@@ -257,28 +250,17 @@ fn door_error(error: RequestError) -> DoorError {
     }
 }
 
-impl Backend for Door {
-    async fn encoded_command(
-        &self,
-        place: Destination,
-        read_only: bool,
-        command: Bytes,
-    ) -> Result<Bytes, DynamoError> {
+impl ClusterClient for Door {
+    async fn command(&self, sent: RangeCommand) -> Result<Bytes, DoorError> {
         self.stumble().await;
-        let request = RangeCommand {
-            to: place,
-            evaluator: EvaluatorId::DYNAMO,
-            read_only,
-            command: command.clone(),
-        };
-        let reply = self
-            .call(Call::Ask(DoorRequest::Command(request)))
-            .await
-            .map_err(door_error)?;
-        match Reply::decode(&reply).expect("a reply of this version") {
-            Reply::Failed(why) => panic!("{:?} has failed: {why}", Command::decode(&command)),
-            _ => Ok(reply),
+        let reply = self.call(Call::Ask(DoorRequest::Command(sent.clone())));
+        let reply = reply.await.map_err(door_error)?;
+        if sent.evaluator == EvaluatorId::DYNAMO {
+            if let Reply::Failed(why) = Reply::decode(&reply).expect("a reply of this version") {
+                panic!("{:?} has failed: {why}", Command::decode(&sent.command));
+            }
         }
+        Ok(reply)
     }
 
     async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
@@ -287,16 +269,28 @@ impl Backend for Door {
         reply.map_err(|error| Failure::Door(door_error(error)))
     }
 
-    fn cross_range_items(&self) -> &CrossRangeItems {
-        &self.cross_range_items
-    }
-
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {
         let world = self.world();
         world
             .led
             .iter()
             .find_map(|(range, _)| range.contains(key).then_some(range.id))
+    }
+
+    fn range_starts(&self) -> Vec<Bytes> {
+        let mut starts = Vec::from_iter(self.world().led.iter().map(|it| it.0.start.clone()));
+        starts.sort();
+        starts
+    }
+}
+
+impl Backend for Door {
+    fn client(&self) -> &impl ClusterClient {
+        self
+    }
+
+    fn cross_range_items(&self) -> &CrossRangeItems {
+        &self.cross_range_items
     }
 
     async fn table(&self, _: &str) -> Result<Option<Arc<TableRecord>>, DynamoError> {

@@ -20,6 +20,7 @@ use rangekv_model_redis::table::action::Search;
 use rangekv_model_search::door;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{EvaluatorId, RequestError, Response};
+use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::{Destination, RangeCommand};
 use rangekv_router::txn::work::Ask;
 use rangekv_router_redis::reply;
@@ -112,7 +113,8 @@ impl Clients {
             protocol: Protocol::Resp2,
             rights: None,
         };
-        self.search.run(&self.door, &command).await
+        let reply = self.search.run(&self.door, &command).await;
+        reply.unwrap_or_else(|error| format!("-TRYAGAIN {error}\r\n").into())
     }
 
     async fn create(&self) {
@@ -312,33 +314,9 @@ fn single(hash: usize, args: Vec<Bytes>) -> DoorRequest {
     command(record(hash), EvaluatorId::REDIS, false, encoded)
 }
 
-impl door::Cluster for Door {
-    async fn evaluate(
-        &self,
-        at: Bytes,
-        evaluator: EvaluatorId,
-        read_only: bool,
-        encoded: Bytes,
-    ) -> Result<Bytes, Bytes> {
-        let response: Response = self
-            .call(Call::Ask(command(at, evaluator, read_only, encoded)))
-            .await;
-        response.map_err(|error| match error {
-            RequestError::Invalid(why) => panic!("a store calls a search invalid: {why}"),
-            other => format!("-TRYAGAIN {other}\r\n").into(),
-        })
-    }
-
-    fn starts(&self) -> Vec<Bytes> {
-        let mut starts = Vec::from_iter(
-            self.world()
-                .led
-                .iter()
-                .map(|(range, _)| range.start.clone()),
-        );
-        starts.sort();
-        starts.dedup();
-        starts
+impl door::SearchNode for Door {
+    fn client(&self) -> &impl ClusterClient {
+        self
     }
 
     fn reservation(&self) -> Reservation {

@@ -29,7 +29,8 @@ use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::types::generic::dump;
 use rangekv_model_redis::{exec, reply};
 use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::Destination;
+use rangekv_router::client::ClusterClient;
+use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::DoorError;
 use rangekv_router_redis::reply as parse;
 use rangekv_router_redis::session::Migration;
@@ -278,12 +279,9 @@ impl Moving<'_> {
     /// Evaluates a command in the range of `key`.
     async fn evaluate(&self, key: &[u8], reads: bool, args: &[Bytes]) -> Result<Bytes, Refusal> {
         let record_key = keys::record_key(self.job.from_db, key);
-        let (target, redis) = (Destination::At(record_key), EvaluatorId::REDIS);
-        let calls = &self.node.client;
-        let answer = calls.command(target, redis, reads, self.encode(args), TIME_MAX);
-        let answer = answer
-            .await
-            .map(|answer| Answer::decode(answer).into_reply().1);
+        let command = RangeCommand::at(record_key, EvaluatorId::REDIS, reads, self.encode(args));
+        let answer = self.node.client.within(TIME_MAX).command(command).await;
+        let answer = answer.map(|answer| Answer::decode(answer).into_reply().1);
         Err(Refusal::Key(match answer {
             Ok(answer) if !parse::is_error(&answer) => return Ok(answer),
             Ok(error) => error,

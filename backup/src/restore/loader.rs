@@ -29,6 +29,7 @@ use rangekv_proto::StoreId;
 use rangekv_router::client::{each_range, RangeIterator};
 use rangekv_store::meta::USER_END;
 use ring::digest::{digest, SHA256};
+use std::collections::BTreeMap;
 use std::future::Future;
 
 /// Loads that are under way at the same time.
@@ -95,8 +96,12 @@ impl Site<'_> {
 
     /// The record of the restore that is called `name`.
     pub async fn record(self, name: &str) -> Result<Option<Restore>, Error> {
-        let mut all = self.order(order::Kind::ReadRestores(true)).await?.restores;
-        Ok(all.remove(name))
+        Ok(self.records().await?.remove(name))
+    }
+
+    /// The records of all restores and imports, by name.
+    pub async fn records(self) -> Result<BTreeMap<String, Restore>, Error> {
+        Ok(self.order(order::Kind::ReadRestores(true)).await?.restores)
     }
 
     /// The point that the restore of a cluster has loaded completely, if it has.

@@ -1,4 +1,4 @@
-//! Restores a whole cluster, or one Redis database; [`table`] restores one table.
+//! Restores a whole cluster, or one Redis database; [`table`] restores one table. Imports use the same records ([`closing`]).
 //!
 //! 1. Find the restore point, and check that its objects are there.
 //! 2. Check that the destination is empty, close it, wait for all stores to confirm that, and check again.
@@ -9,6 +9,7 @@
 //! A restore that was interrupted leaves its record in the destination. The same command without `--at` goes on from there.
 
 mod catalog;
+pub mod closing;
 mod loader;
 pub mod table;
 

@@ -2,16 +2,14 @@
 //!
 //! The request is a part of an import's record. It lapses unless it is renewed. So a command that was interrupted causes no cut-over later.
 
-use crate::closing::{self, Chosen, SILENT_MS};
 use crate::{Cluster, Error, Result};
+use rangekv_backup::restore::closing::{self, Chosen, HOLDS_MS, SILENT_MS};
 use rangekv_backup::restore::Loader;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::{order, Cutover, Restore};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// A request holds for so long, ms, and is renewed this often.
-pub(crate) const HOLDS_MS: u64 = 3_000;
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -72,7 +70,10 @@ pub fn cut_over(
 ) -> Result<Vec<Done>> {
     let Cluster { site, process } = cluster;
     let waiting = loop {
-        let (now_ms, all) = (closing::time_ms(cluster)?, closing::find(cluster, chosen)?);
+        let (now_ms, all) = (
+            cluster.wait(closing::time_ms(cluster.site))?,
+            cluster.wait(closing::find(cluster.site, chosen))?,
+        );
         match all
             .values()
             .filter_map(|it| obstacle(it, now_ms))
@@ -123,7 +124,10 @@ fn await_all(
         process.stop.check().map_err(unknown)?;
         if renewed.is_none_or(|at| at.elapsed() >= RENEW_EVERY) {
             renewed = Some(Instant::now());
-            let until_ms = closing::time_ms(cluster).map_err(unknown)? + HOLDS_MS;
+            let until_ms = cluster
+                .wait(closing::time_ms(cluster.site))
+                .map_err(unknown)?
+                + HOLDS_MS;
             for (name, record) in &mut waiting {
                 let request = Cutover {
                     name: name.clone(),
@@ -140,8 +144,10 @@ fn await_all(
             }
         }
         std::thread::sleep(LOOK_EVERY);
-        let all = cluster.restores().map_err(unknown)?;
-        let now_ms = closing::time_ms(cluster).map_err(unknown)?;
+        let all = cluster.wait(cluster.site.records()).map_err(unknown)?;
+        let now_ms = cluster
+            .wait(closing::time_ms(cluster.site))
+            .map_err(unknown)?;
         waiting.retain(|name, earlier| {
             let holds = earlier
                 .cutover
@@ -180,7 +186,7 @@ fn await_all(
 
 /// Opens the chosen copies of Redis as they are. Their processes must have ended by themselves, after the copy was complete.
 pub fn open_without_source(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<Done>> {
-    let all = closing::find(cluster, chosen)?;
+    let all = cluster.wait(closing::find(cluster.site, chosen))?;
     if let Some(record) = all.values().find(|it| !closing::may_open_alone(it)) {
         return Err(Error::Refused(format!(
             "the import from {} has no copy that can be opened. --source-lost is for a complete copy of a Redis, whose importer has \

@@ -4,11 +4,11 @@
 //! the import's record every second, and looks for a request to cut over. One batch is under way while the next one is made.
 
 use crate::spool::Spool;
-use crate::{closing, join, Cluster, Error, Process, Result};
+use crate::{join, Cluster, Error, Process, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_backup::replay::Changes;
-use rangekv_backup::restore::{everything, table, Loader};
+use rangekv_backup::restore::{closing, everything, table, Loader};
 use rangekv_backup::writes::Write;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::load::Kind;
@@ -222,7 +222,10 @@ pub fn serve<T: Send>(
         requests,
         written: Cell::new(None),
         shared: shared.clone(),
-        clock: (closing::time_ms(cluster)?, Instant::now()),
+        clock: (
+            cluster.wait(closing::time_ms(cluster.site))?,
+            Instant::now(),
+        ),
     };
     let mut server = Server {
         cluster,
@@ -365,7 +368,9 @@ pub fn give_up(cluster: Cluster<'_>, mut loader: Loader<'_>, error: Error) -> Er
         let advice = if may_open { closing::MAY_OPEN } else { STAYS };
         cluster.process.wait(loader.note()).map(|()| advice)
     } else {
-        closing::discard(cluster, loader).map(|()| "Nothing was imported")
+        cluster
+            .wait(closing::discard(cluster.site, loader))
+            .map(|()| "Nothing was imported")
     };
     error.reworded(|why| match after {
         Ok(after) => format!("{why}. {after}"),

@@ -4,7 +4,7 @@
 //! a fencing token. So it can repeat any write, whatever has failed.
 //!
 //! In reading order:
-//! - [`closing`] closes the scope of an import, and opens it. [`destination`] is how the import's thread reaches it meanwhile.
+//! - [`closing`](rangekv_backup::restore::closing) closes the scope of an import, and opens it. [`destination`] is how the import's thread reaches it meanwhile.
 //! - [`redis`] and [`dynamo`] read the sources. [`spool`] keeps their changes until they are applied, and [`compare`] finds what
 //!   differs afterwards.
 //! - [`cutover`] ends an import from another process.
@@ -13,7 +13,6 @@
 //! The functions here block. Unlike the crate around it, this one has threads, sockets and files.
 #![allow(clippy::disallowed_methods)]
 
-pub mod closing;
 mod destination;
 
 mod compare;
@@ -28,10 +27,8 @@ pub use compare::Compared;
 
 use rangekv_backup::restore::Site;
 use rangekv_model_redis::rdb::file::Fault;
-use rangekv_proto::backup::{order, Restore};
 use rangekv_store::engine::StateEngine;
 use serde_json::Value as Json;
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -200,10 +197,12 @@ pub struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    /// The records of all restores and imports, by name.
-    fn restores(self) -> Result<BTreeMap<String, Restore>> {
-        let read = self.site.order(order::Kind::ReadRestores(true));
-        Ok(self.process.wait(read)?.restores)
+    /// Waits for a call to the cluster.
+    pub fn wait<T>(
+        self,
+        call: impl Future<Output = std::result::Result<T, rangekv_backup::Error>>,
+    ) -> Result<T> {
+        self.process.wait(call)
     }
 }
 

@@ -6,10 +6,10 @@ use crate::backup::commands::{connect, Report};
 use crate::backup::{args, world};
 use crate::ctl::table::duration;
 use crate::terminal::Invalid;
+use rangekv_backup::restore::closing::{self, Chosen};
 use rangekv_backup::restore::Site;
 use rangekv_proto::backup::Cutover;
 use rangekv_router_dynamo::request::{check_table_name, table_of_arn};
-use rangekv_transfer::closing::{self, Chosen};
 use rangekv_transfer::redis::address::{without_password, Address};
 use rangekv_transfer::redis::{Options, Server, Source, Tally, TlsFiles};
 use rangekv_transfer::{cutover, dynamo, redis, Cluster, Compared, Result, Scratch};
@@ -181,7 +181,7 @@ fn end(cluster: Cluster<'_>, command: &ImportCommand) -> Result<Report> {
     };
     match *command {
         ImportCommand::Abort(ref which) => {
-            let sources = closing::abort(cluster, &chosen(which))?;
+            let sources = cluster.wait(closing::abort(cluster.site, &chosen(which)))?;
             let line = |source| {
                 format!("the import from {source} is given up: what it had loaded is removed")
             };

@@ -1,19 +1,16 @@
-//! Carries out DynamoDB's `ImportTable`: reads the files under a prefix of a bucket into a new table.
-//!
-//! As in DynamoDB, a bad item is counted and left out. The import then ends as failed, and the table has all other items. After any other
-//! failure there is no table.
+//! Reads the files under a prefix of a bucket into a new table, for DynamoDB's `ImportTable`. A bad item is counted and left out.
 
 use super::items::{Items, Layout};
 use crate::destination::{self, Destination};
 use crate::export::{Bucket, MANIFESTS};
-use crate::{closing, Cluster, Error, Process, Result};
+use crate::{Cluster, Error, Process, Result};
 use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
 use object_store::{ObjectMeta, ObjectStoreExt};
-use rangekv_backup::restore::table;
-use rangekv_model_dynamo::restored::is_loading;
+use rangekv_backup::restore::Loader;
 use rangekv_model_dynamo::value::Item;
 use rangekv_proto::backup::TableTransfer;
+use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::json;
 use rangekv_router_dynamo::transfers::{Compression, Format, Input};
 use serde_json::{json, Value as Json};
@@ -28,99 +25,28 @@ const LINE_BYTES_MAX: u64 = 4 << 20;
 /// So many bad items are logged. The others are counted.
 const LOGGED_MAX: u64 = 100;
 
-/// Takes the next step of the import `job`: loads its table, unless another process does, or finds that done. Returns the job as it has
-/// ended; `None` = it has not.
-///
-/// `note` replaces the job's record, and says whether that has worked. It gets the result before the table opens or goes. So any process can
-/// end the job afterwards.
-pub fn import(
+/// Replaces the records of `table` by the items of the files. Returns `job` with their counts; its `failure` is about the first bad item.
+/// The inner error is one of the files, the outer one of the cluster.
+pub fn load(
     cluster: Cluster<'_>,
-    job: &TableTransfer,
+    (table, loader): (&TableRecord, &mut Loader<'_>),
     (bucket, input): (&Bucket, &Input),
-    note: impl FnOnce(&TableTransfer) -> Result<bool>,
-) -> Result<Option<TableTransfer>> {
-    let (Cluster { site, process }, now_ms) = (cluster, closing::time_ms(cluster)?);
-    let table = match process.wait(table::current(site, job.table_id))? {
-        Some(table) if is_loading(&table) => table,
-        // Its plan is being published.
-        Some(table) if table.creating => return Ok(None),
-        None if job.failure_code.is_empty() && job.items == 0 => {
-            return Ok(Some(failed(
-                job,
-                "TableDeleted",
-                "The table was deleted".into(),
-            )))
-        }
-        _ => return Ok(Some(job.clone())),
-    };
-    let earlier = process.wait(site.record(&table::record_name(table.id)))?;
-    if earlier.is_some_and(|it| now_ms < it.noted_ms + 3 * closing::SILENT_MS) {
-        return Ok(None);
-    }
-    let mut loader = match closing::close_table(
-        cluster,
-        &table,
-        &format!("s3://{}/{}", input.bucket, input.prefix),
-    ) {
-        // Another node was quicker.
-        Err(Error::Refused(_)) => return Ok(None),
-        closed => closed?,
-    };
-    if !loader.record.is_loaded {
-        let scope = loader.record.scope.clone().unwrap_or_default();
-        let layout = Layout::of(&table)?;
-        let loaded = destination::serve(cluster, (&scope, Some(&mut loader)), |destination| {
-            destination.clear()?;
-            let job = TableTransfer {
-                items: 0,
-                bad_items: 0,
-                bytes: 0,
-                failure_code: String::new(),
-                failure: String::new(),
-                ..job.clone()
-            };
-            let mut files = Files {
-                destination,
-                items: Items::new(destination, &layout),
-                input,
-                job,
-            };
-            // If the cluster has failed, that error comes first.
-            Ok(files
-                .read_all(bucket)
-                .and_then(|()| files.items.flush())
-                .map(|()| files.job))
-        });
-        let (mut result, has_table) = match loaded {
-            Ok(Ok(job)) => (job, true),
-            Ok(Err(error)) => (failed(job, "S3ReadError", error.to_string()), false),
-            // The table was deleted, or another process has taken over.
-            Err(Error::Refused(_)) => return closing::discard(cluster, loader).map(|()| None),
-            Err(error) => return Err(error),
+    job: TableTransfer,
+) -> Result<Result<TableTransfer>> {
+    let scope = loader.record.scope.clone().unwrap_or_default();
+    let layout = Layout::of(table)?;
+    destination::serve(cluster, (&scope, Some(loader)), |destination| {
+        destination.clear()?;
+        let items = Items::new(destination, &layout);
+        let mut files = Files {
+            destination,
+            items,
+            input,
+            job,
         };
-        if result.bad_items > 0 {
-            let why = format!(
-                "{} items failed validation checks and were not imported. The first: {}",
-                result.bad_items, result.failure
-            );
-            result = failed(&result, "ItemValidationError", why);
-        }
-        if !note(&result)? {
-            return Ok(None);
-        }
-        if !has_table {
-            return closing::discard(cluster, loader).map(|()| None);
-        }
-    }
-    super::open(cluster, loader, &table, &table).map(|()| None)
-}
-
-fn failed(job: &TableTransfer, code: &str, failure: String) -> TableTransfer {
-    TableTransfer {
-        failure_code: code.into(),
-        failure,
-        ..job.clone()
-    }
+        let read = files.read_all(bucket).and_then(|()| files.items.flush());
+        Ok(read.map(|()| files.job))
+    })
 }
 
 struct Files<'a> {

@@ -14,9 +14,9 @@ pub use client::Client;
 use self::items::Layout;
 use crate::compare::Compared;
 use crate::destination::{self, Destination};
-use crate::{closing, Cluster, Error, Process, Result, Scratch};
+use crate::{Cluster, Error, Process, Result, Scratch};
 use rangekv_backup::replay::Mapping;
-use rangekv_backup::restore::{self, table, Loader};
+use rangekv_backup::restore::{self, closing, table};
 use rangekv_model_dynamo::restored::awaiting_import;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::define_table;
@@ -227,17 +227,17 @@ impl DynamoTransfer<'_> {
             record,
             items,
             stream,
-        } = self.describe(process, closing::time_ms(cluster)?)?;
+        } = self.describe(process, cluster.wait(closing::time_ms(cluster.site))?)?;
         let stream = self
             .follows
             .then_some(stream)
             .transpose()
             .map_err(Error::Refused)?;
-        let table = match closing::check_free(cluster, self.new_name, &source)? {
+        let table = match cluster.wait(closing::check_free(cluster.site, self.new_name, &source))? {
             Some(earlier) => earlier,
             None => process.wait(table::create(site, awaiting_import(&record, &source)))?,
         };
-        let mut loader = closing::close_table(cluster, &table, &source)?;
+        let mut loader = cluster.wait(closing::close_table(cluster.site, &table, &source))?;
         let layout = Layout::of(&table)?;
         let mut imported = Imported::default();
         // Otherwise an earlier process has ended in the middle of the cut-over.
@@ -262,7 +262,9 @@ impl DynamoTransfer<'_> {
                 }
             };
         }
-        open(cluster, loader, &table, &record).map(|()| imported)
+        cluster
+            .wait(closing::open_table(cluster.site, loader, &table, &record))
+            .map(|()| imported)
     }
 
     /// Tells the observer all that would stop an import. Changes nothing. Returns the number of these things.
@@ -276,9 +278,13 @@ impl DynamoTransfer<'_> {
                 .err()
                 .map(|(_, why)| why),
         );
-        match closing::time_ms(cluster)
-            .and_then(|_| closing::check_free(cluster, self.new_name, &self.source()))
-        {
+        match cluster.wait(closing::time_ms(cluster.site)).and_then(|_| {
+            cluster.wait(closing::check_free(
+                cluster.site,
+                self.new_name,
+                &self.source(),
+            ))
+        }) {
             Err(Error::Refused(why)) => found.push(why),
             Err(error) => process
                 .observer
@@ -295,7 +301,9 @@ impl DynamoTransfer<'_> {
     /// differ.
     pub fn compare(&self, cluster: Cluster<'_>) -> Result<Compared> {
         let (Cluster { site, process }, name) = (cluster, self.new_name);
-        let items = self.describe(process, closing::time_ms(cluster)?)?.items;
+        let items = self
+            .describe(process, cluster.wait(closing::time_ms(cluster.site))?)?
+            .items;
         let table = process
             .wait(restore::tables(site))?
             .into_iter()
@@ -314,27 +322,4 @@ impl DynamoTransfer<'_> {
             },
         )
     }
-}
-
-/// Gives a table that has all its items the other settings of `wanted`, and opens it.
-fn open(
-    cluster: Cluster<'_>,
-    loader: Loader<'_>,
-    table: &TableRecord,
-    wanted: &TableRecord,
-) -> Result<()> {
-    let now_ms = loader.time_ms();
-    let complete = |record: &mut TableRecord| {
-        record.restore = None;
-        record.ttl_attribute.clone_from(&wanted.ttl_attribute);
-        record.deletion_protection = wanted.deletion_protection;
-        record.streams = wanted
-            .streams
-            .iter()
-            .map(|it| restore::new_stream(it.clone(), now_ms))
-            .collect();
-    };
-    cluster
-        .process
-        .wait(table::open(cluster.site, loader, table, complete))
 }

@@ -11,8 +11,9 @@ use super::topology::Topology;
 use super::{Imported, Options, RedisTransfer};
 use crate::compare::{Compared, Side, Tolerance};
 use crate::destination::{self, Destination};
-use crate::{closing, Cluster, Error, Result};
+use crate::{Cluster, Error, Result};
 use parking_lot::Mutex;
+use rangekv_backup::restore::closing;
 use rangekv_model_redis::rdb::file::Entry;
 use rangekv_proto::backup::import::Phase;
 
@@ -24,7 +25,11 @@ impl RedisTransfer<'_> {
     pub fn import(&self, cluster: Cluster<'_>) -> Result<Imported> {
         let (process, mapping) = (cluster.process, self.options.mapping());
         let mut topology = self.reach(process)?;
-        let mut loader = closing::close_databases(cluster, &mapping, &self.source.to_string())?;
+        let mut loader = cluster.wait(closing::close_databases(
+            cluster.site,
+            &mapping,
+            &self.source.to_string(),
+        ))?;
         let done = destination::serve(
             cluster,
             (&mapping.scope(), Some(&mut loader)),

@@ -7,8 +7,9 @@ use super::summaries::{self, Summarizer};
 use super::topology::Topology;
 use super::{passes, Options, RedisTransfer, Tally};
 use crate::compare::{self, Compared, Side, Tolerance};
-use crate::{closing, destination, wall_ms, Cluster, Error, Process, Result};
+use crate::{destination, wall_ms, Cluster, Error, Process, Result};
 use parking_lot::Mutex;
+use rangekv_backup::restore::closing;
 use rangekv_model_redis::rdb::file::Entry;
 
 impl RedisTransfer<'_> {
@@ -44,9 +45,12 @@ impl RedisTransfer<'_> {
                 copier.fatal(why)?;
             }
         }
-        match closing::time_ms(cluster)
-            .and_then(|_| closing::check_empty(cluster, &options.mapping().scope()))
-        {
+        match cluster.wait(closing::time_ms(cluster.site)).and_then(|_| {
+            cluster.wait(closing::check_empty(
+                cluster.site,
+                &options.mapping().scope(),
+            ))
+        }) {
             Err(Error::Refused(why)) => copier.fatal(why)?,
             Err(error) => process
                 .observer

@@ -3,23 +3,27 @@
 //! An import has the same record in the destination as a restore, and its process writes that record every second. If the process has
 //! ended, the same command takes the record over, and begins anew. But it never replaces a copy that could be opened.
 
-use crate::{Cluster, Error, Result};
-use rangekv_backup::replay::Mapping;
-use rangekv_backup::restore::{self, everything, table, Loader};
-use rangekv_backup::tailer;
+use super::loader::PAUSE_US;
+use crate::replay::Mapping;
+use crate::restore::{self, everything, table, Loader, Site};
+use crate::{tailer, Error};
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::{Import, Restore, Scope};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
-use std::time::Duration;
+
+type Result<T> = std::result::Result<T, Error>;
 
 /// A process that has not written its record for so long has ended, ms.
-pub(crate) const SILENT_MS: u64 = 5_000;
+pub const SILENT_MS: u64 = 5_000;
+
+/// A request holds for so long, ms, and is renewed this often.
+pub const HOLDS_MS: u64 = 3_000;
 
 /// What people can do with a copy that [may open alone](may_open_alone).
-pub(crate) const MAY_OPEN: &str = "The destination stays closed. If the source is lost, `rangekv import cutover --source-lost` opens the copy. \
+pub const MAY_OPEN: &str = "The destination stays closed. If the source is lost, `rangekv import cutover --source-lost` opens the copy. \
                                    Otherwise `rangekv import abort` removes it, and an import can begin anew";
 
 /// Some imports of a cluster.
@@ -34,14 +38,12 @@ pub enum Chosen {
 }
 
 /// The time of the cluster, ms since the Unix epoch. Fails if it can't take imports yet.
-pub(crate) fn time_ms(cluster: Cluster<'_>) -> Result<u64> {
-    let description = cluster
-        .process
-        .wait(tailer::describe(cluster.site.destination))?;
+pub async fn time_ms(site: Site<'_>) -> Result<u64> {
+    let description = tailer::describe(site.destination).await?;
     let version = ClusterVersion(description.cluster_version);
     let least = ClusterVersion::IMPORTS;
     if version < least {
-        return Err(Error::Unavailable(format!(
+        return Err(Error::Cluster(format!(
             "the cluster has version {version}, and imports need version {least}: upgrade all nodes first"
         )));
     }
@@ -49,10 +51,9 @@ pub(crate) fn time_ms(cluster: Cluster<'_>) -> Result<u64> {
 }
 
 /// The records of the chosen imports, by name. Fails if there is none.
-pub(crate) fn find(cluster: Cluster<'_>, chosen: &Chosen) -> Result<BTreeMap<String, Restore>> {
-    let Cluster { site, process } = cluster;
-    let mut all = cluster.restores()?;
-    let tables = process.wait(restore::tables(site))?;
+pub async fn find(site: Site<'_>, chosen: &Chosen) -> Result<BTreeMap<String, Restore>> {
+    let mut all = site.records().await?;
+    let tables = restore::tables(site).await?;
     all.retain(|_, record| {
         let scope = record.scope.clone().unwrap_or_default();
         let is_chosen = match chosen {
@@ -80,12 +81,13 @@ pub(crate) fn find(cluster: Cluster<'_>, chosen: &Chosen) -> Result<BTreeMap<Str
     Ok(all)
 }
 
-pub(crate) fn is_redis(record: &Restore) -> bool {
+/// Whether the record closes Redis databases, and no table.
+pub fn is_redis(record: &Restore) -> bool {
     record.scope.as_ref().is_some_and(|it| it.tables.is_empty())
 }
 
 /// Whether this is a complete copy of a Redis, whose process has ended between two batches.
-pub(crate) fn may_open_alone(record: &Restore) -> bool {
+pub fn may_open_alone(record: &Restore) -> bool {
     let is_complete = record
         .import
         .as_ref()
@@ -98,10 +100,10 @@ fn is_job(table: &TableRecord) -> bool {
 }
 
 /// Fails if the process of the record `name` still writes it. That takes some seconds to find out.
-fn check_ended(cluster: Cluster<'_>, name: &str, record: &Restore) -> Result<()> {
-    while time_ms(cluster)? < record.noted_ms + SILENT_MS {
-        std::thread::sleep(Duration::from_millis(250));
-        let now = cluster.process.wait(cluster.site.record(name))?;
+async fn check_ended(site: Site<'_>, name: &str, record: &Restore) -> Result<()> {
+    while time_ms(site).await? < record.noted_ms + SILENT_MS {
+        site.world.sleep(PAUSE_US).await;
+        let now = site.record(name).await?;
         if now.is_none_or(|now| now.noted_ms != record.noted_ms) {
             return Err(Error::Refused(format!(
                 "another process is importing from {}",
@@ -113,13 +115,13 @@ fn check_ended(cluster: Cluster<'_>, name: &str, record: &Restore) -> Result<()>
 }
 
 /// Writes the record `name` of an import from `source`, or takes the record over from an earlier process.
-fn take_over<'a>(
-    cluster: Cluster<'a>,
+async fn take_over<'a>(
+    site: Site<'a>,
     name: &str,
     scope: Scope,
     source: &str,
 ) -> Result<Loader<'a>> {
-    let earlier = cluster.process.wait(cluster.site.record(name))?;
+    let earlier = site.record(name).await?;
     if let Some(earlier) = &earlier {
         if earlier.what != source {
             return Err(Error::Refused(format!(
@@ -133,7 +135,7 @@ fn take_over<'a>(
                 "an earlier import has left a complete copy of {source}. {MAY_OPEN}"
             )));
         }
-        check_ended(cluster, name, earlier)?;
+        check_ended(site, name, earlier).await?;
     }
     let record = Restore {
         scope: Some(scope),
@@ -142,14 +144,12 @@ fn take_over<'a>(
         point_ms: 0,
         ..earlier.unwrap_or_default()
     };
-    cluster
-        .process
-        .wait(Loader::take_over(cluster.site, name, record))
+    Loader::take_over(site, name, record).await
 }
 
 /// Fails if the Redis databases of `scope` have data.
-pub(crate) fn check_empty(cluster: Cluster<'_>, scope: &Scope) -> Result<()> {
-    match cluster.process.wait(cluster.site.some_data(scope))? {
+pub async fn check_empty(site: Site<'_>, scope: &Scope) -> Result<()> {
+    match site.some_data(scope).await? {
         None => Ok(()),
         Some(found) => Err(Error::Refused(format!(
             "the destination is not empty: it has {found}. Empty it, or import one database into an empty one, with --database N --as M"
@@ -158,18 +158,18 @@ pub(crate) fn check_empty(cluster: Cluster<'_>, scope: &Scope) -> Result<()> {
 }
 
 /// Closes the Redis databases of `mapping`, which must be empty.
-pub(crate) fn close_databases<'a>(
-    cluster: Cluster<'a>,
+pub async fn close_databases<'a>(
+    site: Site<'a>,
     mapping: &Mapping,
     source: &str,
 ) -> Result<Loader<'a>> {
-    let (process, scope) = (cluster.process, mapping.scope());
+    let scope = mapping.scope();
     let name = match mapping {
         Mapping::Database { to, .. } => format!("Redis database {to}"),
         _ => "Redis keyspace".to_owned(),
     };
-    time_ms(cluster)?;
-    let all = cluster.restores()?;
+    time_ms(site).await?;
+    let all = site.records().await?;
     let overlaps = |it: &Restore| {
         it.scope
             .as_ref()
@@ -177,33 +177,27 @@ pub(crate) fn close_databases<'a>(
     };
     if !all.values().any(overlaps) {
         // First, so that a mistake does not close what clients use.
-        check_empty(cluster, &scope)?;
+        check_empty(site, &scope).await?;
     }
-    let mut loader = take_over(cluster, &name, scope.clone(), source)?;
+    let mut loader = take_over(site, &name, scope.clone(), source).await?;
     if !loader.record.is_checked {
-        let checked = process
-            .wait(loader.confirm())
-            .and_then(|()| check_empty(cluster, &scope));
-        if let Err(error) = checked {
-            process.wait(loader.open())?;
+        let checked = async {
+            loader.confirm().await?;
+            check_empty(site, &scope).await
+        };
+        if let Err(error) = checked.await {
+            loader.open().await?;
             return Err(error);
         }
         loader.record.is_checked = true;
-        process.wait(loader.note())?;
+        loader.note().await?;
     }
     Ok(loader)
 }
 
 /// Fails if a table of this name exists, unless it waits for an import from `source`. Returns that table.
-pub(crate) fn check_free(
-    cluster: Cluster<'_>,
-    name: &str,
-    source: &str,
-) -> Result<Option<TableRecord>> {
-    let mut tables = cluster
-        .process
-        .wait(restore::tables(cluster.site))?
-        .into_iter();
+pub async fn check_free(site: Site<'_>, name: &str, source: &str) -> Result<Option<TableRecord>> {
+    let mut tables = restore::tables(site).await?.into_iter();
     let waits = |it: &TableRecord| {
         !it.deleting && it.restore.as_ref().is_some_and(|it| it.import == source)
     };
@@ -216,27 +210,24 @@ pub(crate) fn check_free(
 }
 
 /// Becomes the one who loads a table that waits for its items.
-pub(crate) fn close_table<'a>(
-    cluster: Cluster<'a>,
+pub async fn close_table<'a>(
+    site: Site<'a>,
     table: &TableRecord,
     source: &str,
 ) -> Result<Loader<'a>> {
     let ids = table.indexes.iter().map(|index| index.id).chain([table.id]);
     let scope = Mapping::Tables(ids.map(|id| (id, id)).collect()).scope();
-    let mut loader = take_over(cluster, &table::record_name(table.id), scope, source)?;
+    let mut loader = take_over(site, &table::record_name(table.id), scope, source).await?;
     // Another process may have finished it since `table` was read.
-    let current = cluster
-        .process
-        .wait(table::current(cluster.site, table.id))?;
+    let current = table::current(site, table.id).await?;
     loader.record.is_loaded |= current.is_some_and(|it| !is_loading(&it));
     loader.record.is_checked = true;
     Ok(loader)
 }
 
 /// Removes what an import has loaded, and its table. Then opens the destination.
-pub(crate) fn discard(cluster: Cluster<'_>, mut loader: Loader<'_>) -> Result<()> {
-    let (Cluster { site, process }, scope) =
-        (cluster, loader.record.scope.clone().unwrap_or_default());
+pub async fn discard(site: Site<'_>, mut loader: Loader<'_>) -> Result<()> {
+    let scope = loader.record.scope.clone().unwrap_or_default();
     // A cut-over takes the end of a record for its success. So it must see first that this import can't be opened.
     loader
         .record
@@ -244,32 +235,32 @@ pub(crate) fn discard(cluster: Cluster<'_>, mut loader: Loader<'_>) -> Result<()
         .get_or_insert_default()
         .set_phase(Phase::Copying);
     // It fails if another process has taken over.
-    process.wait(loader.note())?;
+    loader.note().await?;
     while is_asked(&loader.record, loader.time_ms()) {
-        std::thread::sleep(Duration::from_millis(250));
-        process.wait(loader.note())?;
+        site.world.sleep(PAUSE_US).await;
+        loader.note().await?;
     }
     for id in &scope.tables {
-        process.wait(table::amend(site, *id, |table| table.deleting = true))?;
+        table::amend(site, *id, |table| table.deleting = true).await?;
     }
     // Otherwise what is there belongs to clients.
     if loader.record.is_checked && !loader.record.is_loaded {
-        process.wait(loader.clear(&scope, [everything()]))?;
+        loader.clear(&scope, [everything()]).await?;
     }
-    process.wait(loader.open())
+    loader.open().await
 }
 
 /// Gives up the chosen imports, whether their processes run or not. Returns their sources.
-pub fn abort(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<String>> {
-    let (now_ms, found) = (time_ms(cluster)?, find(cluster, chosen)?);
+pub async fn abort(site: Site<'_>, chosen: &Chosen) -> Result<Vec<String>> {
+    let (now_ms, found) = (time_ms(site).await?, find(site, chosen).await?);
     if found.values().any(|record| is_asked(record, now_ms)) {
         // The request of a cut-over that has ended lapses.
-        std::thread::sleep(Duration::from_millis(crate::cutover::HOLDS_MS));
+        site.world.sleep(HOLDS_MS * 1_000).await;
     }
-    let now_ms = time_ms(cluster)?;
-    let discard = |(name, found): (String, Restore)| {
-        let (site, source) = (cluster.site, found.what);
-        let refused = rangekv_backup::Error::Refused;
+    let now_ms = time_ms(site).await?;
+    let mut sources = Vec::new();
+    for (name, found) in find(site, chosen).await? {
+        let (source, refused) = (found.what, Error::Refused);
         let take_over = || async {
             let record = site.record(&name).await?.filter(|it| it.what == source);
             let mut record =
@@ -284,14 +275,36 @@ pub fn abort(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<String>> {
             Loader::take_over(site, &name, record).await
         };
         // The first try may only stop an import that runs (record-never-goes-back).
-        let loader = cluster.process.wait(site.persist(take_over))?;
-        discard(cluster, loader).map(|()| source)
-    };
-    find(cluster, chosen)?.into_iter().map(discard).collect()
+        let loader = site.persist(take_over).await?;
+        discard(site, loader).await?;
+        sources.push(source);
+    }
+    Ok(sources)
 }
 
 /// Whether a request to cut over holds at this time.
 fn is_asked(record: &Restore, now_ms: u64) -> bool {
     let request = record.cutover.as_ref();
     request.is_some_and(|it| it.until_ms > now_ms)
+}
+
+/// Gives a table that has all its items the other settings of `wanted`, and opens it.
+pub async fn open_table(
+    site: Site<'_>,
+    loader: Loader<'_>,
+    table: &TableRecord,
+    wanted: &TableRecord,
+) -> Result<()> {
+    let now_ms = loader.time_ms();
+    let complete = |record: &mut TableRecord| {
+        record.restore = None;
+        record.ttl_attribute.clone_from(&wanted.ttl_attribute);
+        record.deletion_protection = wanted.deletion_protection;
+        record.streams = wanted
+            .streams
+            .iter()
+            .map(|it| restore::new_stream(it.clone(), now_ms))
+            .collect();
+    };
+    table::open(site, loader, table, complete).await
 }

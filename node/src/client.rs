@@ -96,7 +96,7 @@ impl ClusterClient for Client {
                 trace::note_all(run.asked());
                 return ended;
             }
-            let wait = Duration::from_millis(run.next_timer()).saturating_sub(self.world.uptime());
+            let wait = self.world.until(Some(run.next_timer()));
             ended = match responses.next(&*self.world, wait).await {
                 Some((token, response)) => run.on_response(token, response, io()),
                 None => run.on_timer(io()),

@@ -5,10 +5,10 @@
 //!
 //! In reading order:
 //! - [`identity`] gets an empty store its membership, by [`rpc`]s. A member is a [`Node`].
-//! - [`client`] sends commands and [`transactions`] to ranges. [`tables`] is DynamoDB's backend over it.
+//! - [`client`] sends commands and [`transactions`] to ranges, and the [`sequencer`] batches hot ones. [`tables`] is DynamoDB's backend over it.
 //!   [`redis`] has `WAIT`, `CLUSTER METARAFT` and the strings of the HTTP door.
 //! - [`placement`] has both ends of heartbeats. [`gateway`] and [`sentinel`] choose the store to which clients are sent.
-//! - [`metadata`] is the node's copy of users, settings and closed databases. [`backups`] has the records about backups.
+//! - [`metadata`] is the node's copy of users, settings and closed databases. [`backups`] has the node's part in backups.
 //! - [`sweep`] and [`eviction`] remove keys in the background. [`activity`] records the load.
 //! - [`jobs`] is the registry of background jobs, such as backfills and imports.
 //! - [`operator`] has all questions and orders that a cluster accepts from people and programs.
@@ -27,6 +27,7 @@ pub mod rpc;
 
 pub mod client;
 pub mod redis;
+pub mod sequencer;
 pub mod tables;
 pub mod transactions;
 

@@ -1,6 +1,8 @@
 //! A store that is a member of a cluster: the state that its tasks and doors share.
 
 use crate::activity::Activity;
+use crate::backups::continuous::{self, Continuous};
+use crate::backups::storage::ExternalStorage;
 use crate::backups::{self, Backups};
 use crate::client::{request, Client, REQUEST_TIME_MAX};
 use crate::eviction::{self, Eviction};
@@ -9,7 +11,7 @@ use crate::identity::membership::Membership;
 use crate::identity::{bootstrap, join, reunion, Contacts, DataDirError, Identity};
 use crate::jobs::{self, Jobs};
 use crate::metadata::Metadata;
-use crate::placement::heartbeat::{self, Heartbeats};
+use crate::placement::heartbeat::{self, HeartbeatTrigger, Heartbeats};
 use crate::placement::Placement;
 use crate::sweep;
 use crate::transactions::{self, RecoveryQueue};
@@ -45,6 +47,7 @@ pub struct NodeParts {
     pub stores: Arc<dyn Stores>,
     /// The same stores, over links whose replies are read while the worker is busy.
     pub heartbeat_stores: Arc<dyn Stores>,
+    pub heartbeat_trigger: Arc<HeartbeatTrigger>,
     pub placement: Arc<Placement>,
     /// What the store's data models heed of restores.
     pub closed: Arc<Closed>,
@@ -122,7 +125,7 @@ impl Node {
         };
         let metadata = Metadata::open(membership.files.clone())?;
         Ok(Arc::new(Node {
-            heartbeats: Heartbeats::new(&identity, reports),
+            heartbeats: Heartbeats::new(&identity, reports, parts.heartbeat_trigger),
             backups: Backups::new(parts.buckets, parts.closed, &metadata),
             eviction: Eviction::new(&metadata, machine.clone()),
             jobs: Jobs::default(),
@@ -167,6 +170,19 @@ impl Node {
             forever(backups::run(self.clone())),
             forever(jobs::run(self.clone())),
         ]
+    }
+
+    /// Lets the node execute external jobs. Returns its part in the continuous backup; `None` = it lacks `--backup-to`.
+    pub fn backup_task(
+        self: &Arc<Self>,
+        storage: Arc<dyn ExternalStorage>,
+        backup: Option<Continuous>,
+    ) -> Task {
+        self.jobs.executions.storage.get_or_init(|| storage);
+        match backup {
+            Some(backup) => Box::pin(backup.run_on_thread(self.clone())),
+            None => forever(continuous::resign(self.clone())),
+        }
     }
 
     /// The cluster's time, by which keys expire: ms since the Unix epoch.

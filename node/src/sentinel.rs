@@ -23,7 +23,7 @@ const DRAINED_FOR: Duration = Duration::from_millis(2_500);
 pub fn answer(node: &Node) -> SentinelView {
     let standing = &node.heartbeats.standing;
     if !standing.has_sentinel_clients.swap(true, Relaxed) {
-        node.heartbeats.state.lock().changed();
+        node.heartbeats.report_soon();
     }
     view(node)
 }

@@ -5,10 +5,6 @@ use crate::Node;
 use parking_lot::Mutex;
 use rangekv_proto::{Orphan, ReplySink};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// The task sleeps so long if it has no timer. A new timer wakes it.
-const IDLE: Duration = Duration::from_secs(3_600);
 
 /// What waits for the task.
 #[derive(Default)]
@@ -31,8 +27,7 @@ pub(crate) async fn resolve(node: Arc<Node>) {
     let world = &*node.world;
     let stores = &*node.stores;
     loop {
-        let due = lock_resolver.next_timer().map(Duration::from_millis);
-        let wait = due.map_or(IDLE, |due| due.saturating_sub(world.uptime()));
+        let wait = world.until(lock_resolver.next_timer());
         let heard = node.recovery.responses.next(world, wait).await;
         let now_ms = world.uptime().as_millis() as u64;
         if let Some((token, response)) = heard {

@@ -2,13 +2,15 @@
 //! `tests/sim/src/world/` for the simulation.
 //!
 //! A process has its [`World`] and its [`Files`] from the start. A member of a cluster also has a [`Machine`], and reaches all stores
-//! through the router's [`Stores`](rangekv_router::stores::Stores).
+//! through the router's [`Stores`](rangekv_router::stores::Stores). Archives and buckets are its
+//! [`ExternalStorage`](crate::backups::storage::ExternalStorage).
 
+use crate::backups::barriers::Standstill;
 use crate::rpc::{Peer, Rpc};
 use crate::trace::Span;
 use bytes::Bytes;
 use futures::channel::oneshot::{channel, Canceled};
-use futures::future::{select, BoxFuture, Either};
+use futures::future::{select, BoxFuture, Either, LocalBoxFuture};
 use rangekv_pd::client::Vitals;
 use rangekv_proto::{RangeId, ReplySink, Request, Response, StoreId};
 use rangekv_store::event::{Event, Now};
@@ -19,6 +21,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
+
+/// Makes a future that stays on its thread.
+pub type LocalTask = Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>;
 
 /// Time, tasks, chance, and calls to addresses.
 pub trait World: Send + Sync {
@@ -36,6 +41,9 @@ pub trait World: Send + Sync {
 
     /// Runs work that may wait for the disk, and holds up no task.
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>);
+
+    /// Runs a task on a thread of its own, where it may compute for long. Fails if there is no thread for it.
+    fn spawn_thread(&self, name: &str, task: LocalTask) -> io::Result<()>;
 
     /// Bits that nobody can guess.
     fn random(&self) -> u64;
@@ -72,14 +80,17 @@ pub trait Machine: Send + Sync {
     /// Adds a request to the worker's mailbox, even if memory is short. Its token is 0.
     fn request(&self, request: Request, sink: Arc<dyn ReplySink>);
 
+    /// Has the worker [begin](Standstill::begin) this before anything else, and do nothing until it has dropped it.
+    fn stand_still(&self, standstill: Standstill);
+
+    /// Blocks for as long as a page of a backup with so many bytes should yield to clients.
+    fn throttle_backup(&self, bytes: u64, is_urgent: bool);
+
     /// Whether the link to `store` is up.
     fn is_connected(&self, store: StoreId) -> bool;
 
     /// Opens links to all stores of the address book.
     fn connect_all(&self);
-
-    /// Whether a request has missed a route since the last call.
-    fn has_missed_route(&self) -> bool;
 
     /// Records the time of a round trip to `store`.
     fn note_round_trip(&self, store: StoreId, took: Duration);
@@ -110,6 +121,12 @@ impl dyn World + '_ {
     /// The time since [`uptime`](World::uptime) was `then`.
     pub fn since(&self, then: Duration) -> Duration {
         self.uptime().saturating_sub(then)
+    }
+
+    /// The time until a timer that is due at this [`uptime`](World::uptime), ms. Without a timer it is an hour.
+    pub fn until(&self, due_ms: Option<u64>) -> Duration {
+        let left = |ms| Duration::from_millis(ms).saturating_sub(self.uptime());
+        due_ms.map_or(Duration::from_secs(3_600), left)
     }
 
     /// Runs `task` until it ends, or the process does.

@@ -165,20 +165,19 @@ impl HeartbeatState {
 
     /// Whether a heartbeat should be sent now.
     pub fn due(&self, now_ms: u64) -> bool {
-        let waiting = self
-            .sent
-            .as_ref()
-            .is_some_and(|s| now_ms.saturating_sub(s.at_ms) < LOST_MS);
-        let Some(sent_ms) = self.sent_ms.filter(|_| !waiting) else {
-            return !waiting;
-        };
-        let since = now_ms.saturating_sub(sent_ms);
+        now_ms >= self.due_ms()
+    }
+
+    /// When the next heartbeat is due, unless something changes.
+    pub fn due_ms(&self) -> u64 {
+        let lost_ms = self.sent.as_ref().map_or(0, |it| it.at_ms + LOST_MS);
         let wait = match (self.failed, self.urgent || self.full_wanted) {
             (true, _) => RETRY_MS,
             (false, true) => GAP_MS,
             (false, false) => self.config.heartbeat_interval_ms,
         };
-        since >= wait.min(self.config.heartbeat_interval_ms)
+        let wait = wait.min(self.config.heartbeat_interval_ms);
+        lost_ms.max(self.sent_ms.map_or(0, |sent_ms| sent_ms + wait))
     }
 
     /// Builds the next heartbeat. Its ticket identifies it when the outcome is reported.

@@ -2,7 +2,7 @@
 //!
 //! [`remote`] reaches a cluster by gRPC, [`target`] a directory or S3, and [`world`] the clock. [`args`] is the command line of
 //! `rangekv backup` and `rangekv restore`, and [`commands`] carries it out, with a [`progress`] bar and [`times`] as people type
-//! them. In a node with `--backup-to`, [`continuous`] runs the tailer. [`jobs`] executes background jobs.
+//! them. A node reaches archives and buckets through [`storage`].
 //! [`transfer`] has imports and exports.
 
 pub mod remote;
@@ -14,8 +14,7 @@ mod commands;
 mod progress;
 mod times;
 
-pub mod continuous;
-pub mod jobs;
+pub mod storage;
 
 pub mod transfer;
 

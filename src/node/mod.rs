@@ -16,7 +16,6 @@ pub mod prepare;
 pub mod running;
 
 mod access_statistics;
-pub mod barriers;
 pub mod exports;
 pub mod memory;
 pub mod notices;
@@ -24,7 +23,6 @@ pub mod pubsub;
 pub mod quarantine;
 pub mod rate_limiter;
 pub mod search;
-mod sequencer;
 
 /// Starts a thread that nobody joins. docs/design/threads.md lists the names.
 pub fn spawn_thread(name: &str, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {

@@ -8,7 +8,6 @@ use super::options::NodeOptions;
 use super::pubsub::Inbound;
 use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
 use super::running::Running;
-use super::sequencer;
 use super::snapshots::receive::SnapshotReceiver;
 use super::snapshots::SnapshotSender;
 use super::stores::NodeStores;
@@ -30,10 +29,12 @@ use super::world::{RealMachine, RealWorld};
 use crate::clock;
 use crate::trace::Tracer;
 use anyhow::Context;
+use crossbeam::channel::{unbounded, Receiver};
 use rangekv_net::poll::ports::Ports;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::metadata::Metadata;
 use rangekv_node::placement::Placement;
+use rangekv_node::sequencer::{SequencerDriver, SequencerMail, SequencerMailbox};
 use rangekv_node::{Node, NodeParts, Task};
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::StoreId;
@@ -141,6 +142,7 @@ pub async fn prepare(
         engine: opened.engine,
         stores: stores.clone(),
         heartbeat_stores: reports,
+        heartbeat_trigger: stores.heartbeat_trigger.clone(),
         placement: stores.placement.clone(),
         closed: opened.closed,
         boot_id: opened.boot_id,
@@ -148,8 +150,7 @@ pub async fn prepare(
         has_own_keys: options.dynamo_credentials_file.is_some(),
     })?;
     super::access_statistics::start(&node, memory.cache);
-    let (transactions, started) = (node.transactions.clone(), process.started);
-    sequencer::start(transactions, stores.clone(), sequencer_mail, started)
+    start_sequencer(node.clone(), stores.clone(), sequencer_mail)
         .context("the thread of the sequencer")?;
     let (pulse, syncers) = helpers_of_worker(options, &mailbox)?;
     let rate_limiter = |most| RateLimiter::new(RATE_MIN..=most, mailbox.clone());
@@ -171,8 +172,7 @@ pub async fn prepare(
         process: process.clone(),
         disk: machine.disk.clone(),
         tracer: machine.tracer.clone(),
-        barriers: Arc::default(),
-        backup_pages: rate_limiter(RATE_MAX),
+
         exports: Exports::new(options),
         search: opened.search,
         metrics: Default::default(),
@@ -201,6 +201,20 @@ pub async fn prepare(
         ports,
         syncers,
         places,
+    })
+}
+
+/// The sequencer has a thread of its own, because batches run scripts.
+fn start_sequencer(
+    node: Arc<Node>,
+    stores: Arc<NodeStores>,
+    mail: Receiver<SequencerMail>,
+) -> std::io::Result<()> {
+    let (mailbox, mut first) = (stores.sequencer.clone(), None);
+    let mut driver = SequencerDriver::new(node, mailbox, move || stores.unix_micros());
+    super::spawn_thread("sequencer", move || loop {
+        let wait = driver.turn(first.into_iter().chain(mail.try_iter()));
+        first = mail.recv_timeout(wait).ok();
     })
 }
 
@@ -285,7 +299,7 @@ fn publish(
 struct Transports {
     machine: Arc<RealMachine>,
     /// What arrives for the sequencer.
-    sequencer_mail: crossbeam::channel::Receiver<sequencer::Mail>,
+    sequencer_mail: Receiver<SequencerMail>,
     /// Of the worker and the process's own calls.
     stores: Arc<NodeStores>,
     /// Of heartbeats.
@@ -336,14 +350,14 @@ fn transports(
         transport: transport.clone(),
         disk: DiskWatch::new(membership.path()).context("the free space of the disk")?,
         memory: memory.clone(),
+        backup_pages: RateLimiter::new(RATE_MIN..=RATE_MAX, mailbox.clone()),
         data_dir: membership.path().into(),
         tracer: tracer.transpose()?,
-        missed_route: Arc::default(),
     });
-    let (sequencer, sequencer_mail) = sequencer::SequencerMailbox::new();
+    let (sequencer, sequencer_mail) = unbounded();
     let stores = NodeStores {
         me,
-        sequencer,
+        sequencer: SequencerMailbox::new(move |mail| sequencer.send(mail).is_ok()),
         memory,
         disk_waits: Arc::default(),
         way: MAIN,
@@ -356,7 +370,7 @@ fn transports(
         ),
         shared: shared.clone(),
         placement: Placement::new(me, shared.clone(), machine.clone(), process.clone()),
-        missed_route: machine.missed_route.clone(),
+        heartbeat_trigger: Arc::default(),
         evaluations: evaluations.context("the threads for long evaluations")?,
     };
     read_reports(reports).context("the thread that reads the answers to heartbeats")?;
@@ -434,6 +448,10 @@ impl Post for StorePost {
 
     fn orphan(&self, orphan: Orphan) {
         self.node.recovery.push(orphan);
+    }
+
+    fn after_round(&self) {
+        self.node.after_round();
     }
 
     fn telemetry(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>) {

@@ -1,9 +1,7 @@
 //! A [`Node`] in a real process: the node, and the threads and links that services and doors share.
 
-use super::barriers::Barriers;
 use super::exports::Exports;
 use super::pubsub::Inbound;
-use super::rate_limiter::RateLimiter;
 use super::search::Search;
 use super::snapshots::receive::SnapshotReceiver;
 use super::stores::NodeStores;
@@ -31,10 +29,6 @@ pub struct Running {
     /// The node's world.
     pub process: Arc<RealWorld>,
     pub disk: Arc<DiskWatch>,
-    /// Stops the worker for a backup's cut.
-    pub barriers: Arc<Barriers>,
-    /// Slows the pages of backups down while clients wait.
-    pub backup_pages: Arc<RateLimiter>,
     pub exports: Exports,
     /// The worker's mailbox.
     pub mailbox: Arc<Mailbox>,

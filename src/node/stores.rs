@@ -1,7 +1,6 @@
 //! The way from this process's callers to any store: the local worker's mailbox, or a link.
 
 use super::memory::MemoryWatch;
-use super::sequencer::SequencerMailbox;
 use super::transport::{Transport, Way};
 use super::worker::evaluations::Evaluations;
 use super::worker::mailbox::Mailbox;
@@ -9,7 +8,9 @@ use super::worker::warming::DiskWaits;
 use crate::clock;
 use bytes::Bytes;
 use rangekv_model::memory::Guard;
+use rangekv_node::placement::heartbeat::HeartbeatTrigger;
 use rangekv_node::placement::Placement;
+use rangekv_node::sequencer::SequencerMailbox;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route,
@@ -20,7 +21,6 @@ use rangekv_store::event::{is_refusable, Now};
 use rangekv_store::prefetch::Ask;
 use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::StoreShared;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 /// [`Stores`] of a running store, for one thread of the Redis door, for its heartbeats, or for everybody else.
@@ -43,8 +43,7 @@ pub struct NodeStores {
     pub memory: Arc<MemoryWatch>,
     /// Heartbeats are answered here, not by the worker.
     pub placement: Arc<Placement>,
-    /// Set when somebody misses a route.
-    pub missed_route: Arc<AtomicBool>,
+    pub heartbeat_trigger: Arc<HeartbeatTrigger>,
     /// For what takes long.
     pub evaluations: Evaluations,
     /// Takes in the transactions that doors forward to this node.
@@ -134,7 +133,7 @@ impl Stores for NodeStores {
     }
 
     fn want_route(&self, _key: &[u8]) {
-        self.missed_route.store(true, Ordering::Relaxed);
+        self.heartbeat_trigger.miss_route();
     }
 }
 

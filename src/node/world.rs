@@ -1,6 +1,7 @@
 //! What a node gets from a real process: tokio, gRPC, and the threads and gauges of its store.
 
 use super::memory::MemoryWatch;
+use super::rate_limiter::{least_rate, RateLimiter};
 use super::transport::Transport;
 use super::worker::disk::DiskWatch;
 use super::worker::mailbox::Mailbox;
@@ -15,15 +16,16 @@ use prost::Message;
 use rangekv_model_redis::cache;
 use rangekv_net::dial::Dialer;
 use rangekv_net::tls::HTTP1;
+use rangekv_node::backups::barriers::Standstill;
 use rangekv_node::rpc::{Peer, Rpc};
 use rangekv_node::trace::Span;
-use rangekv_node::world::{Machine, World};
+use rangekv_node::world::{LocalTask, Machine, World};
 use rangekv_pd::client::Vitals;
 use rangekv_proto::internal::{CtlRequest, ProbeRequest};
 use rangekv_proto::{RangeId, ReplySink, StoreId};
 use rangekv_store::event::{Event, Now};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -80,6 +82,16 @@ impl World for RealWorld {
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
         self.runtime.spawn_blocking(work);
+    }
+
+    /// The task has a runtime of its own, so its connections hold up no clients.
+    fn spawn_thread(&self, name: &str, task: LocalTask) -> std::io::Result<()> {
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        runtime.worker_threads(1).thread_name(format!("{name}-io"));
+        super::spawn_thread(name, move || match runtime.enable_all().build() {
+            Ok(runtime) => runtime.block_on(async { task().await }),
+            Err(error) => tracing::error!(%error, "a background task gets no runtime"),
+        })
     }
 
     fn random(&self) -> u64 {
@@ -154,10 +166,9 @@ pub struct RealMachine {
     pub transport: Arc<Transport>,
     pub disk: Arc<DiskWatch>,
     pub memory: Arc<MemoryWatch>,
+    pub backup_pages: Arc<RateLimiter>,
     pub data_dir: PathBuf,
     pub tracer: Option<Arc<Tracer>>,
-    /// Set by requests that find no route.
-    pub missed_route: Arc<AtomicBool>,
 }
 
 impl Machine for RealMachine {
@@ -169,16 +180,29 @@ impl Machine for RealMachine {
         self.mailbox.request(request, sink, 0);
     }
 
+    /// That time counts neither as a slow worker nor as waiting clients.
+    fn stand_still(&self, mut standstill: Standstill) {
+        let mailbox = self.mailbox.clone();
+        let inspect = move |worker: &_| {
+            if standstill.begin(worker) {
+                standstill.is_released_within(standstill.limit);
+            }
+            drop(standstill);
+            mailbox.excuse_waiting();
+        };
+        self.mailbox.push_first(Event::Inspect(Box::new(inspect)));
+    }
+
+    fn throttle_backup(&self, bytes: u64, is_urgent: bool) {
+        self.backup_pages.wait(bytes, least_rate(!is_urgent));
+    }
+
     fn is_connected(&self, store: StoreId) -> bool {
         self.transport.is_connected(store)
     }
 
     fn connect_all(&self) {
         self.transport.connect_all();
-    }
-
-    fn has_missed_route(&self) -> bool {
-        self.missed_route.swap(false, Ordering::Relaxed)
     }
 
     fn note_round_trip(&self, store: StoreId, took: Duration) {

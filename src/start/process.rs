@@ -9,7 +9,7 @@
 use super::doors::Doors;
 use super::ports::OpenPorts;
 use super::security;
-use crate::backup::continuous::{self, Continuous};
+use crate::backup::storage::{backup_task, BackupTarget};
 use crate::doors::grpc::port;
 use crate::doors::http::site::Site;
 use crate::doors::redis::waiting;
@@ -85,7 +85,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     });
     super::audit::keep(&options)?;
     let password = super::password::required(&options)?;
-    let backup = options.backup.as_ref().map(Continuous::new).transpose()?;
+    let backup = options.backup.as_ref().map(BackupTarget::new).transpose()?;
     let remote = has_remote_members(&options, &data, &book);
     let mut ports = OpenPorts::open(&options, access.tls.clone(), remote).await?;
     security::warn_if_open(&options, &ports)?;
@@ -133,7 +133,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
         let config = super::doors::redis_config(&options, replies_bytes);
         doors.open_redis(listener, &node, &site, places, config, password);
     }
-    start_background_work((&node, &site), backup, &mut background)?;
+    start_background_work((&node, &site), backup, &mut background);
     announce(&node, &here.access, ports.kv_address.as_deref());
 
     let outcome = tokio::select! {
@@ -161,10 +161,10 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
 /// Starts what a member does besides serving.
 fn start_background_work(
     (node, site): (&Arc<Running>, &Arc<Site>),
-    backup: Option<Arc<Continuous>>,
+    backup: Option<BackupTarget>,
     background: &mut JoinSet<anyhow::Result<()>>,
-) -> anyhow::Result<()> {
-    crate::backup::jobs::register(node, backup.clone());
+) {
+    spawn_all(vec![backup_task(node.clone(), backup)], background);
     spawn_all(node.data_tasks(), background);
     background.spawn(crate::node::search::run(node.clone()));
     let doors = site.clone();
@@ -172,11 +172,6 @@ fn start_background_work(
         doors.answered()
     })));
     node.metrics.get_or_init(|| site.gatherer());
-    match backup {
-        Some(backup) => backup.start(node)?,
-        None => drop(background.spawn(forever(continuous::resign(node.clone())))),
-    }
-    Ok(())
 }
 
 /// Locks the data directory, if it belongs to the node that `options` describe, and reads the address book.

@@ -327,7 +327,7 @@ impl Evictor {
             self.node.world.spawn_blocking(Box::new(move || {
                 new.into_iter().for_each(|count| count.measure(&node));
                 is_counting.store(false, Ordering::Release);
-                node.heartbeats.state.lock().changed();
+                node.heartbeats.report_soon();
             }));
         }
     }
@@ -351,7 +351,7 @@ impl Evictor {
         let is_full = may_refuse && balance.estimate() > balance.limit;
         if balance.is_news() || is_full && now_ms >= self.reported_ms + FULL_REPORT_EVERY_MS {
             self.reported_ms = now_ms;
-            node.heartbeats.state.lock().changed();
+            node.heartbeats.report_soon();
         }
         let (Some(policy), bytes @ 1..) = (policy, balance.excess()) else {
             return false;

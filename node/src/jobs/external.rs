@@ -1,10 +1,12 @@
-//! The jobs that need an archive, a bucket or a thread. The binary supplies their [`Executor`], and not every store can run each job.
+//! The jobs that need an archive, a bucket or a thread. Not every store can run each job.
 //!
 //! The owner asks all stores about such a job, chooses one, and keeps asking that store until the execution has ended. A new owner
 //! finds the execution by the same question, so it survives a change of leader. A store stops an execution about which no owner
 //! has asked for 20 seconds.
 
+use super::execute::{can_run, JobAttempt};
 use super::find::{self, Work};
+use crate::backups::storage::ExternalStorage;
 use crate::operator::failure::Failure;
 use crate::operator::stores::store_name;
 use crate::operator::wire::{CtlCommand, JobOrder, JobProgress};
@@ -13,7 +15,7 @@ use crate::tables::Ranges;
 use crate::Node;
 use futures::future::{BoxFuture, RemoteHandle, Shared};
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryFutureExt};
 use parking_lot::Mutex;
 use rangekv_proto::backup::{TableBackup, TableTransfer};
 use rangekv_proto::internal::TableRecord;
@@ -45,24 +47,14 @@ pub enum ExternalJob {
 /// Where an execution notes how far it is.
 pub type ProgressCell = Arc<Mutex<Option<JobProgress>>>;
 
-/// Carries out external jobs.
-pub trait Executor: Send + Sync {
-    /// Whether this store has the archive or the bucket that `job` needs.
-    fn can_run(&self, job: &ExternalJob) -> bool;
-
-    /// Makes one attempt, and updates the job's record. Dropping the future asks the work to stop. The error is for people.
-    fn run(
-        self: Arc<Self>,
-        job: ExternalJob,
-        progress: ProgressCell,
-    ) -> BoxFuture<'static, Result<(), String>>;
-}
-
 /// The executions of one store.
 #[derive(Default)]
 pub struct JobExecutions {
     /// A store without one runs no external jobs.
-    pub executor: OnceLock<Arc<dyn Executor>>,
+    pub(crate) storage: OnceLock<Arc<dyn ExternalStorage>>,
+    /// One backup or restore runs at a time, and one import or export. This bounds their memory.
+    pub(super) archive_turn: Arc<tokio::sync::Mutex<()>>,
+    pub(super) transfer_turn: Arc<tokio::sync::Mutex<()>>,
     /// By the ids of their jobs. Held for a moment, never while waiting.
     all: Mutex<BTreeMap<String, Execution>>,
 }
@@ -89,14 +81,10 @@ pub enum ExecutionState {
 }
 
 impl JobExecutions {
-    pub(super) fn expire(&self, now: Duration) {
+    pub(super) fn expire(&self, node: &Node) {
         self.all.lock().retain(|job, execution| {
             // A store whose mount hangs loses the continuous backup, and with it these jobs.
-            let can_run = self
-                .executor
-                .get()
-                .is_some_and(|it| it.can_run(&execution.job));
-            if now < execution.expires && can_run {
+            if node.world.uptime() < execution.expires && can_run(node, &execution.job) {
                 return true;
             }
             if let Some(Err(error)) = execution.result.clone().now_or_never() {
@@ -212,14 +200,14 @@ async fn offer_or_start(
     id: &str,
     order: JobOrder,
 ) -> Result<ExecutionState, Failure> {
-    let Some(executor) = node.jobs.executions.executor.get() else {
+    let Some(storage) = node.jobs.executions.storage.get() else {
         return Ok(ExecutionState::Absent);
     };
     // The store reads the records itself, so a late order starts nothing that has ended.
     let mut jobs = find::all(&Ranges::new(node.clone())).await?.into_iter();
     let found = jobs.find(|job| job.id == id && job.is_ready);
     let job = match found.map(|job| job.work) {
-        Some(Work::External(job)) if executor.can_run(&job) => job,
+        Some(Work::External(job)) if can_run(node, &job) => job,
         _ => return Ok(ExecutionState::Absent),
     };
     let mut all = node.jobs.executions.all.lock();
@@ -227,10 +215,15 @@ async fn offer_or_start(
         return Ok(ExecutionState::Offered(all.len()));
     }
     let progress = ProgressCell::default();
+    let attempt = JobAttempt {
+        node: node.clone(),
+        storage: storage.clone(),
+        progress: progress.clone(),
+    };
     all.entry(id.to_owned()).or_insert_with(|| Execution {
         job: job.clone(),
         expires: node.world.uptime() + LEASE,
-        result: super::spawn(node, executor.clone().run(job, progress.clone())).shared(),
+        result: super::spawn(node, attempt.run(job).map_err(|it| format!("{it:#}"))).shared(),
         progress,
     });
     Ok(ExecutionState::Running(None))

@@ -12,8 +12,10 @@
 //! - cancel-or-finish: cancelling replaces the record that the job must replace to finish, and only if that record is unchanged. So it
 //!   never removes what a job has handed to clients ([`crate::operator::jobs`]).
 
+mod execute;
 pub mod external;
 pub mod find;
+mod transfers;
 pub mod upkeep;
 
 use crate::operator::wire::{JobInfo, JobProgress};
@@ -68,7 +70,7 @@ pub async fn run(node: Arc<Node>) {
     let (ranges, jobs) = (Ranges::new(node.clone()), &node.jobs);
     loop {
         node.world.sleep(LOOK_EVERY).await;
-        jobs.executions.expire(node.world.uptime());
+        jobs.executions.expire(&node);
         // attempts-read-anew
         jobs.collect_ended(node.world.uptime());
         if node.placement.inspect(|_, _, _| ()).await.is_err() {

@@ -11,11 +11,12 @@ use crate::identity::durable::DurableError;
 use crate::identity::{Identity, Versions};
 use crate::Node;
 use bytes::Bytes;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use prost::Message;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
-use rangekv_pd::client::{Behind, HeartbeatState, News, Vitals};
+use rangekv_pd::client::{Behind, HeartbeatState, News, Vitals, GAP_MS};
 use rangekv_pd::operator::{Order, Step};
 use rangekv_pd::schedule::split_ranges::is_burden;
 use rangekv_pd::state::StoreState;
@@ -35,10 +36,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{watch, Notify};
 
-/// How often changes are looked for; also the resolution of all intervals.
-const LOOK: Duration = Duration::from_millis(50);
 /// Sizes are asked of the engine this often.
 const SIZES_EVERY_MS: u64 = 10_000;
 /// The other stores are asked this often how long the way to them is.
@@ -55,6 +54,30 @@ pub struct Heartbeats {
     pub standing: Standing,
     /// Why the placement driver has last rejected this store.
     rejected: watch::Sender<String>,
+    pub trigger: Arc<HeartbeatTrigger>,
+}
+
+/// Wakes the task that sends heartbeats. It exists before the node, and never blocks.
+#[derive(Default)]
+pub struct HeartbeatTrigger {
+    wake: Notify,
+    has_missed_route: AtomicBool,
+    /// Of the store's routes, as the router's cache has last taken them.
+    generation: AtomicU64,
+}
+
+impl HeartbeatTrigger {
+    /// A request has found no route.
+    pub fn miss_route(&self) {
+        if !self.has_missed_route.swap(true, Relaxed) {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Whether a request has missed a route since the last call.
+    pub fn take_missed_route(&self) -> bool {
+        self.has_missed_route.swap(false, Relaxed)
+    }
 }
 
 /// How this process stands with the placement driver. It begins with nothing.
@@ -94,8 +117,13 @@ struct RangeMetrics {
 }
 
 impl Heartbeats {
-    pub(crate) fn new(me: &Identity, reports: Client) -> Heartbeats {
+    pub(crate) fn new(
+        me: &Identity,
+        reports: Client,
+        trigger: Arc<HeartbeatTrigger>,
+    ) -> Heartbeats {
         Heartbeats {
+            trigger,
             reports,
             state: Mutex::new(HeartbeatState::new(me.store_id(), me.incarnation)),
             standing: Standing::default(),
@@ -116,7 +144,13 @@ impl Heartbeats {
     /// Tells the placement driver, with the next heartbeat, that this process is about to stop.
     pub fn announce_stop(&self) {
         self.standing.stopping.store(true, Relaxed);
+        self.report_soon();
+    }
+
+    /// Something has changed that the placement driver should hear of.
+    pub(crate) fn report_soon(&self) {
         self.state.lock().changed();
+        self.trigger.wake.notify_one();
     }
 
     /// Whether the placement driver finds this store much slower than the others, so that it leads no data.
@@ -135,16 +169,15 @@ impl Heartbeats {
 /// Sends heartbeats. Ends only if the store can't be measured.
 pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
     let Heartbeats {
-        state, standing, ..
+        state,
+        standing,
+        trigger,
+        ..
     } = &node.heartbeats;
-    let (mut metrics, mut generation) = (AllMetrics::new(), None);
+    let mut metrics = AllMetrics::new();
     loop {
-        let now = node.shared.routes_generation();
-        if generation.replace(now) != Some(now) {
-            node.cache.apply_routes(node.shared.routes());
-            state.lock().changed();
-        }
-        if node.machine.has_missed_route() {
+        node.learn_own_routes();
+        if trigger.take_missed_route() {
             state.lock().want_routes();
         }
         if standing.registered.load(Relaxed) && state.lock().due(node.world.now_ms()) {
@@ -157,10 +190,17 @@ pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
             metrics = measured;
             let counted = node.add_counts(&mut vitals);
             let (ticket, heartbeat) = state.lock().build(node.world.now_ms(), vitals);
+            let (sent, trigger) = (
+                node.clone().send_heartbeat(ticket, heartbeat, counted),
+                trigger.clone(),
+            );
             node.world
-                .spawn(node.clone().send_heartbeat(ticket, heartbeat, counted));
+                .spawn(sent.map(move |()| trigger.wake.notify_one()));
         }
-        node.world.sleep(LOOK).await;
+        // A storm of elections is taken in at this pace.
+        node.world.sleep(Duration::from_millis(GAP_MS)).await;
+        let wait = Duration::from_millis(state.lock().due_ms().saturating_sub(node.world.now_ms()));
+        node.world.timeout(wait, trigger.wake.notified()).await;
     }
 }
 
@@ -182,6 +222,23 @@ pub(crate) async fn measure_round_trips(node: Arc<Node>) {
 }
 
 impl Node {
+    /// To be called after each round of a worker.
+    pub fn after_round(&self) {
+        let trigger = &self.heartbeats.trigger;
+        if trigger.generation.load(Relaxed) != self.shared.routes_generation() {
+            trigger.wake.notify_one();
+        }
+    }
+
+    /// Gives the router the routes of this store's own replicas, if they have changed.
+    pub fn learn_own_routes(&self) {
+        let now = self.shared.routes_generation();
+        if self.heartbeats.trigger.generation.swap(now, Relaxed) != now {
+            self.cache.apply_routes(self.shared.routes());
+            self.heartbeats.state.lock().changed();
+        }
+    }
+
     /// Adds the bytes of Redis's records, and the evicted keys.
     fn add_counts(&self, vitals: &mut Vitals) -> eviction::Report {
         let counted = self.eviction.report();
@@ -291,7 +348,7 @@ impl Node {
                 tracing::info!(%cluster, %sealed, "what all nodes of the cluster support");
                 self.shared.raise_cluster_version(cluster);
                 // Others may wait for this one's seal.
-                self.heartbeats.state.lock().changed();
+                self.heartbeats.report_soon();
             }
             // The next answer brings it again.
             Err(error) => tracing::error!(%error, "the cluster's version can't be kept"),
@@ -325,6 +382,7 @@ impl Node {
             }
             let error = done.err().unwrap_or_default();
             node.heartbeats.state.lock().outcome(operator, error);
+            node.heartbeats.trigger.wake.notify_one();
         });
     }
 

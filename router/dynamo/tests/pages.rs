@@ -5,7 +5,7 @@ use super::indexes::{put, refuses};
 use futures::executor::block_on;
 use rangekv_model_dynamo::{command::Command, keys};
 use rangekv_router::client::each_range;
-use rangekv_router_dynamo::backend::{ask_next, Backend};
+use rangekv_router_dynamo::backend::ask_next;
 use serde_json::{json, Value as Json};
 
 fn filled() -> Cluster {

@@ -1,14 +1,12 @@
 //! Imports and exports in a real process. The crate `rangekv-transfer` has the logic.
 //!
 //! [`args`] is the command line of `rangekv import` and `rangekv export`. [`mod@import`] and [`mod@export`] carry it out, and [`terminal`]
-//! gives them signals, a scratch directory and the screen. [`jobs`] is a node's work for DynamoDB's operations.
+//! gives them signals, a scratch directory and the screen.
 
 pub mod args;
 mod export;
 mod import;
 mod terminal;
-
-pub mod jobs;
 
 pub use export::export;
 pub use import::import;

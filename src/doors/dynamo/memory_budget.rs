@@ -3,9 +3,9 @@
 //! A tree of JSON can take a hundred times the bytes of its text, and the text may have come compressed. So a request
 //! reserves memory for its tree before it is parsed, and keeps the reservation until it is answered.
 
+use rangekv_node::client::REQUEST_TIME_MAX;
 use rangekv_node::request_memory::{self as request, tree_bytes, FREE_BYTES};
 use rangekv_node::tables::memory_budget::no_memory;
-use rangekv_node::client::REQUEST_TIME_MAX;
 use rangekv_proto::reservation::copies;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use tokio::sync::{Semaphore, SemaphorePermit};

@@ -1,26 +1,15 @@
 //! The gRPC service for backups and restores: the answering end of `src/backup/remote.rs`.
 
 use super::guard::caller;
-use crate::node::rate_limiter::least_rate;
 use crate::node::running::{Here, Running};
-use rangekv_backup::page;
-use rangekv_node::backups;
+use rangekv_node::backups::questions;
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::Cluster;
 use rangekv_proto::backup::backup_server::Backup;
-use rangekv_proto::backup::{
-    answer, order, question, Answer, Entries, Held, Order, Outcome, Page, Question, ReadEntries,
-    ReadPage,
-};
+use rangekv_proto::backup::{order, question, Answer, Order, Outcome, Question};
 use rangekv_proto::internal::placement_command::Kind;
-use rangekv_store::event::Event;
 use std::sync::Arc;
-use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
-
-/// The most bytes of entries that a caller may ask for at once.
-const ENTRIES_BYTES_MAX: u64 = 8 << 20;
 
 /// See the module's documentation.
 pub struct BackupService(pub Here);
@@ -45,34 +34,17 @@ impl BackupService {
 impl Backup for BackupService {
     async fn ask(&self, request: Request<Question>) -> Result<Response<Answer>, Status> {
         let (caller, question) = (caller(&request)?, request.into_inner());
-        let node = self.node(question.cluster, question.store)?.clone();
-        let kind = match question.kind.ok_or_else(unknown)? {
-            question::Kind::Describe(_) => {
-                answer::Kind::Description(blocking(move || backups::describe(&node)).await?)
-            }
-            question::Kind::Barrier(barrier) => {
-                let held = node.barriers.enter(&node.mailbox, barrier).await;
-                answer::Kind::Held(Held {
-                    time_ms: node.time_ms(),
-                    ..held.map_err(Status::unavailable)?
-                })
-            }
-            question::Kind::Release(id) => answer::Kind::Released(node.barriers.release(id)),
-            question::Kind::Entries(wanted) => answer::Kind::Entries(entries(&node, wanted).await?),
-            question::Kind::Page(wanted) => {
-                let page = blocking(move || page(&node, &wanted)).await?;
-                answer::Kind::Page(page.map_err(Status::unavailable)?)
-            }
-            question::Kind::Note(points) => {
-                let change = caller.begin("backup create", points.target.clone());
-                let noted = backups::note_single(&node, &points)
-                    .await
-                    .map_err(Failure::from);
-                change.end(noted.as_ref().err().map(Failure::message));
-                noted.map_err(super::status)?;
-                answer::Kind::Noted(true)
-            }
+        let node = self.node(question.cluster, question.store)?.node.clone();
+        let question = question.kind.ok_or_else(unknown)?;
+        let change = match &question {
+            question::Kind::Note(it) => Some(caller.begin("backup create", it.target.clone())),
+            _ => None,
         };
+        let answer = questions::answer(node, question).await;
+        if let Some(change) = change {
+            change.end(answer.as_ref().err().map(Failure::message));
+        }
+        let kind = answer.map_err(super::status)?;
         Ok(Response::new(Answer { kind: Some(kind) }))
     }
 
@@ -121,35 +93,4 @@ fn audited(order: &order::Kind) -> Option<String> {
         | order::Kind::KeepCatalog(_)
         | order::Kind::ReadCatalog(_) => None,
     }
-}
-
-/// Runs work that may wait for the disk.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
-    spawn_blocking(work)
-        .await
-        .map_err(|error| Status::internal(error.to_string()))
-}
-
-async fn entries(node: &Running, mut wanted: ReadEntries) -> Result<Entries, Status> {
-    wanted.bytes_max = wanted.bytes_max.clamp(1, ENTRIES_BYTES_MAX);
-    let (found, work) = oneshot::channel();
-    // Nobody waits any more if the caller has hung up.
-    node.mailbox.push(Event::Inspect(Box::new(move |worker| {
-        drop(found.send(worker.entries(&wanted)))
-    })));
-    let work = work
-        .await
-        .map_err(|_| Status::unavailable("this store is shutting down"))?;
-    blocking(work).await
-}
-
-fn page(node: &Running, wanted: &ReadPage) -> Result<Page, String> {
-    let mut page = page::read(&*node.engine.snapshot(), wanted)?;
-    let start = wanted.span.as_ref().map_or(&[][..], |span| &span.start);
-    page.disk_bytes = node.engine.approximate_size(start, &page.end);
-    node.backup_pages
-        .wait(page.writes.len() as u64, least_rate(!wanted.is_urgent));
-    Ok(page)
 }

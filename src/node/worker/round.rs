@@ -38,6 +38,8 @@ pub trait Post: Send + Sync {
     fn offload(&self, work: Offloaded);
     /// Lets this process end a transaction across ranges.
     fn orphan(&self, orphan: Orphan);
+    /// A round has ended, and may have changed routes.
+    fn after_round(&self);
     /// Tells who traces of what was done for requests that are traced, and of elections won.
     fn telemetry(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>);
 }
@@ -105,6 +107,7 @@ impl Rounds<'_> {
         }
         worker.finish_round(clock::now(), outbox);
         hand_over(self.post, outbox);
+        self.post.after_round();
         Rest {
             envelopes: std::mem::take(&mut outbox.envelopes),
             to_nudge: outbox.to_nudge.take().unwrap_or_default(),

@@ -44,7 +44,7 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
         families.extend(doors::families(&site));
         if let Some(node) = site.running() {
             families.extend(store::families(node));
-            let barriers = &node.barriers.lengths;
+            let barriers = &node.backups.barriers.lengths;
             families.extend(backups::of(backup_info(node).as_ref(), barriers));
             families.extend(eviction::of(&node.eviction));
             families.extend(imports::of(&restore_infos(node)));

@@ -1,5 +1,6 @@
 //! What every node does for backups: it heeds what restores have closed, and knows the newest restore
-//! point. `src/backup/` has the work itself.
+//! point. It answers the [`questions`] of backups, and stands still at their [`barriers`]. One node writes the [`continuous`] backup to
+//! its [`storage`].
 //!
 //! Range 1 keeps these records (`pd/src/state/backups.rs`):
 //!
@@ -12,29 +13,32 @@
 //! restore/catalog     Catalog: that of the point which a restore of the whole cluster has loaded
 //! ```
 
+pub mod barriers;
+pub mod continuous;
+pub mod questions;
+pub mod storage;
+
 use super::client::Client;
 use super::metadata::Metadata;
 use crate::bugs::is_planted;
-use crate::identity::book::store_address;
 use crate::Node;
 use bytes::Bytes;
-use parking_lot::Mutex;
 use prost::Message;
-use rangekv_backup::closed::{self, Closed};
-use rangekv_proto::backup::Description;
+use rangekv_backup::closed::Closed;
 use rangekv_proto::backup::{Catalog, ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_proto::internal::PlacementReply;
 use rangekv_proto::ClusterVersion;
 use rangekv_router::retry::DoorError;
-use rangekv_store::meta::spans;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 const STATUS: &str = "status/";
 /// The names of the records, as in the module's documentation.
-pub const CONTINUOUS: &str = "status/continuous";
+const CONTINUOUS: &str = "status/continuous";
 const SINGLE: &str = "status/single";
 const REQUESTED: &str = "status/requested";
 const TABLES: &str = "table/";
@@ -63,7 +67,10 @@ pub struct Backups {
     /// The targets of `--dynamo-bucket`, by name.
     pub buckets: BTreeMap<String, String>,
     /// As last read.
-    status: Mutex<BackupStatus>,
+    status: watch::Sender<BackupStatus>,
+    pub barriers: barriers::Barriers,
+    /// This node has the lease of the continuous backup.
+    pub(crate) has_lease: AtomicBool,
 }
 
 /// The records `status/…`.
@@ -108,13 +115,15 @@ impl Backups {
         Backups {
             closed,
             buckets,
-            status: Mutex::default(),
+            status: Default::default(),
+            barriers: Default::default(),
+            has_lease: Default::default(),
         }
     }
 
     /// The status, as it was a second ago at most while range 1 has a leader.
     pub fn status(&self) -> BackupStatus {
-        self.status.lock().clone()
+        self.status.borrow().clone()
     }
 }
 
@@ -150,7 +159,7 @@ async fn read(node: &Node, prefix: &str) -> Result<BTreeMap<String, Bytes>, Door
 }
 
 /// Replaces the record `old` by `new`; `None` stands for no record. Returns whether the record is `new` afterwards.
-pub async fn replace<M: Message>(
+async fn replace<M: Message>(
     client: &Client,
     name: &str,
     old: Option<&M>,
@@ -175,12 +184,12 @@ pub async fn read_status(node: &Node) -> Result<BackupStatus, DoorError> {
         single: records.remove(SINGLE).map(decode).transpose()?,
         requested: records.remove(REQUESTED).map_or(Ok(0), decode)?,
     };
-    *node.backups.status.lock() = status.clone();
+    node.backups.status.send_replace(status.clone());
     Ok(status)
 }
 
 /// Notes the restore point of a single backup, unless a later one is noted.
-pub async fn note_single(node: &Node, points: &StoredPoints) -> Result<(), DoorError> {
+async fn note_single(node: &Node, points: &StoredPoints) -> Result<(), DoorError> {
     if points.newest_ms > node.time_ms() + AHEAD_MAX_MS || points.target.len() > TARGET_BYTES_MAX {
         let why = format!(
             "a backup at {} ms to {:.100} is not possible",
@@ -270,25 +279,5 @@ pub async fn keep_catalog(node: &Node, catalog: &Catalog) -> Result<(), DoorErro
         if replace(&node.client, CATALOG, old.as_ref(), Some(catalog)).await? {
             return Ok(());
         }
-    }
-}
-
-/// The cluster, as a backup or a restore sees it through this node. Blocks on the disk.
-pub fn describe(node: &Node) -> Description {
-    let me = node.identity.store_id();
-    let routes = node.shared.routes().into_iter();
-    let led = routes.filter(|route| route.leader.is_some_and(|hint| hint.store == me));
-    let led = led.map(|route| spans(&route.range).data);
-    let stores = node.book.all().into_iter().map(store_address);
-    Description {
-        cluster: node.identity.cluster,
-        cluster_version: node.shared.cluster_version().0,
-        time_ms: node.time_ms(),
-        stores: stores.collect(),
-        // closed-while-loading: a store confirms a closing only when a restart would not undo it.
-        restores: closed::restores(&node.metadata.durable().records),
-        led_bytes: led
-            .map(|(start, end)| node.engine.approximate_size(&start, &end))
-            .sum(),
     }
 }

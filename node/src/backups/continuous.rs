@@ -4,24 +4,23 @@
 //! it has not changed for a while by that node's own clock. The lease only saves work: of two tailers, one loses the race for an
 //! object, and stops (created-once).
 
-use super::remote::Remote;
-use super::target::{self, Location};
-use super::world::Process;
-use crate::ctl::login::Login;
-use crate::node::options::BackupOptions;
-use crate::node::running::Running;
-use anyhow::Context;
-use rangekv_backup::archive::{Archive, Keys};
+use super::storage::{BackupWorld, ExternalStorage};
+use super::{read_status, replace, CONTINUOUS};
+use crate::bugs::is_planted;
+use crate::Node;
+use futures::channel::oneshot::channel;
+use futures::{select_biased, FutureExt};
+use rangekv_backup::outside::Source;
 use rangekv_backup::tailer::{Settings, Tailer};
 use rangekv_backup::Error;
-use rangekv_node::backups::{read_status, replace, CONTINUOUS};
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints};
 use rangekv_proto::ClusterVersion;
 use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The holder looks at the records this often, for requests of a restore point. The others look once a second.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -42,73 +41,63 @@ const TROUBLE_AFTER: Duration = Duration::from_secs(5);
 const TARGET_PAUSE: Duration = Duration::from_secs(1);
 const ENDED_PAUSE: Duration = Duration::from_secs(5);
 
-/// What the threads of a node's backup share.
+/// The continuous backup, as one node would run it.
 pub struct Continuous {
-    pub(super) location: Location,
-    keys: Keys,
-    /// This node has the lease.
-    pub(super) is_chosen: AtomicBool,
-    /// As they were typed.
-    pub(super) options: BackupOptions,
+    pub storage: Arc<dyn ExternalStorage>,
+    /// Where the archive is, for people.
+    pub target: String,
+    pub settings: Settings,
 }
 
 impl Continuous {
-    /// Reads the keys. It does not touch the target: a node starts while that is down.
-    pub fn new(options: &BackupOptions) -> anyhow::Result<Arc<Continuous>> {
-        Ok(Arc::new(Continuous {
-            location: options.target.parse().map_err(anyhow::Error::msg)?,
-            keys: target::keys(options.key_file.as_deref()).map_err(anyhow::Error::msg)?,
-            options: options.clone(),
-            is_chosen: AtomicBool::new(false),
-        }))
+    /// Ends only if the backup gets no thread.
+    pub(crate) async fn run_on_thread(self, node: Arc<Node>) -> anyhow::Error {
+        let (world, (alive, ended)) = (node.world.clone(), channel::<()>());
+        let task = || async move {
+            self.run(&node).await;
+            drop(alive)
+        };
+        match world.spawn_thread("backup", Box::new(|| Box::pin(task()))) {
+            Ok(()) => {
+                ended
+                    .map(|_| anyhow::anyhow!("the backup's thread has ended"))
+                    .await
+            }
+            Err(error) => anyhow::anyhow!("a thread for the backup: {error}"),
+        }
     }
 
-    /// Starts the thread. It runs until the process ends.
-    pub fn start(self: Arc<Self>, node: &Arc<Running>) -> anyhow::Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .thread_name("backup")
-            .enable_all()
-            .build()?;
-        let node = node.clone();
-        crate::node::spawn_thread("backup", move || runtime.block_on(self.run(&node)))
-            .context("a thread for the backup")?;
-        Ok(())
-    }
-
-    /// The archive at `location`, under this node's keys.
-    pub(super) fn archive(&self, location: &Location) -> Result<Archive, Error> {
-        let target = location.open(true).map_err(Error::Target)?;
-        Ok(Archive::new(Rc::new(target), self.keys.clone()))
-    }
-
-    async fn run(&self, node: &Running) {
+    async fn run(&self, node: &Node) {
         loop {
             let record = self.await_lease(node).await;
-            tracing::info!(target = %self.location, "this node runs the continuous backup");
-            self.is_chosen.store(true, Ordering::Relaxed);
+            tracing::info!(target = self.target, "this node runs the continuous backup");
+            node.backups.has_lease.store(true, Ordering::Relaxed);
             let (next, requested) = (RefCell::new(record.clone()), Cell::new(0));
-            tokio::select! {
-                () = self.keep_lease(node, record, &next, &requested) => {}
-                () = self.tail_for_ever(node, &next, &requested) => {}
-                () = stalled(&next) => {}
+            select_biased! {
+                () = self.keep_lease(node, record, &next, &requested).fuse() => {}
+                () = self.tail_for_ever(node, &next, &requested).fuse() => {}
+                () = stalled(node, &next).fuse() => {}
             }
-            self.is_chosen.store(false, Ordering::Relaxed);
+            node.backups.has_lease.store(false, Ordering::Relaxed);
             tracing::info!("this node leaves the continuous backup to others");
-            tokio::time::sleep(LEASE + RENEW_EVERY).await;
+            node.world.sleep(LEASE + RENEW_EVERY).await;
         }
     }
 
     /// Waits until the lease is free, and takes it. Returns the record.
-    async fn await_lease(&self, node: &Running) -> ContinuousBackup {
-        let (me, target) = (node.identity.store, self.location.to_string());
-        let mut seen = (None, Instant::now());
+    async fn await_lease(&self, node: &Node) -> ContinuousBackup {
+        let (me, target) = (node.identity.store, self.target.clone());
+        let mut status = node.backups.status.subscribe();
+        let mut seen = (None, node.world.uptime());
+        status.mark_changed();
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let old = node.backups.status().continuous;
+            status.changed().await.expect("the node has the sender");
+            let old = status.borrow().continuous.clone();
             if old != seen.0 {
-                seen = (old.clone(), Instant::now());
+                seen = (old.clone(), node.world.uptime());
             }
-            let is_free = old.as_ref().is_none_or(|it| it.store == me) || seen.1.elapsed() >= LEASE;
+            let is_free =
+                old.as_ref().is_none_or(|it| it.store == me) || node.world.since(seen.1) >= LEASE;
             if !is_free || node.shared.cluster_version() < ClusterVersion::BACKUPS {
                 continue;
             }
@@ -134,14 +123,14 @@ impl Continuous {
     /// Writes `next` whenever it has changed, and reads the number of `requested` points. Ends when the lease is lost.
     async fn keep_lease(
         &self,
-        node: &Running,
+        node: &Node,
         mut written: ContinuousBackup,
         next: &RefCell<ContinuousBackup>,
         requested: &Cell<u64>,
     ) {
-        let mut renewed = Instant::now();
+        let mut renewed = node.world.uptime();
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            node.world.sleep(LOOK_EVERY).await;
             let Ok(status) = read_status(node).await else {
                 continue;
             };
@@ -151,10 +140,10 @@ impl Continuous {
             requested.set(status.requested);
             let mut new = next.borrow().clone();
             new.beat = written.beat;
-            if new != written || renewed.elapsed() >= RENEW_EVERY {
+            if new != written || node.world.since(renewed) >= RENEW_EVERY {
                 new.beat = old.beat + 1;
                 if replace(&node.client, CONTINUOUS, Some(&old), Some(&new)).await == Ok(true) {
-                    (written, renewed) = (new, Instant::now());
+                    (written, renewed) = (new, node.world.uptime());
                 }
             }
         }
@@ -162,47 +151,44 @@ impl Continuous {
 
     async fn tail_for_ever(
         &self,
-        node: &Running,
+        node: &Node,
         next: &RefCell<ContinuousBackup>,
         requested: &Cell<u64>,
     ) {
-        let source = Rc::new(remote(node));
+        let source = self.storage.connect();
         loop {
             let Err(error) = self.tail(node, source.clone(), next, requested).await;
             note_trouble(next, Some(&error));
-            tokio::time::sleep(if error.is_passing() {
-                TARGET_PAUSE
-            } else {
-                ENDED_PAUSE
-            })
-            .await;
+            node.world
+                .sleep(if error.is_passing() {
+                    TARGET_PAUSE
+                } else {
+                    ENDED_PAUSE
+                })
+                .await;
         }
     }
 
     /// Runs one tailer until it must end.
     async fn tail(
         &self,
-        node: &Running,
-        source: Rc<Remote>,
+        node: &Node,
+        source: Rc<dyn Source>,
         next: &RefCell<ContinuousBackup>,
         requested: &Cell<u64>,
-    ) -> Result<std::convert::Infallible, Error> {
-        let keep_ms = u64::try_from(self.options.keep.as_millis()).unwrap_or(u64::MAX);
-        let settings = Settings::continuous(format!("store {}", node.identity.name), keep_ms);
+    ) -> Result<Infallible, Error> {
         let hint = next.borrow().last_object.saturating_sub(1);
-        let mut tailer = Tailer::open(
-            source,
-            Rc::new(self.archive(&self.location)?.after(hint)),
-            Rc::new(Process),
-            settings,
-        )
-        .await?;
-        let mut worked = Instant::now();
+        let archive = Rc::new(self.storage.archive("")?.after(hint));
+        let world = Rc::new(BackupWorld(node.world.clone()));
+        let mut tailer = Tailer::open(source, archive, world, self.settings.clone()).await?;
+        let mut worked = node.world.uptime();
         loop {
             // Before the cut, so that its point has all that was written before these requests.
             let serving = requested.get();
             let hurry = serving > next.borrow().served;
-            let stepped = tailer.step(hurry).await;
+            let stepped = tailer
+                .step(hurry && !is_planted("requested_point_not_stored"))
+                .await;
             let [oldest, newest] = [tailer.stored().first(), tailer.stored().last()]
                 .map(|it| it.copied().unwrap_or_default());
             {
@@ -213,20 +199,20 @@ impl Continuous {
             }
             match stepped {
                 Ok(is_point) => {
-                    worked = Instant::now();
+                    worked = node.world.uptime();
                     note_trouble(next, tailer.tidy_error());
                     if is_point && hurry {
                         next.borrow_mut().served = serving;
                     }
                 }
-                Err(Error::Cluster(_)) if worked.elapsed() < TROUBLE_AFTER => {}
+                Err(Error::Cluster(_)) if node.world.since(worked) < TROUBLE_AFTER => {}
                 Err(error @ Error::Cluster(_)) => {
                     note_trouble(next, Some(&error));
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    node.world.sleep(LOOK_EVERY).await;
                 }
                 Err(error @ Error::Target(_)) => {
                     note_trouble(next, Some(&error));
-                    tokio::time::sleep(TARGET_PAUSE).await;
+                    node.world.sleep(TARGET_PAUSE).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -235,13 +221,13 @@ impl Continuous {
 }
 
 /// Ends when the backup has been in trouble, and has stored no point, for [`STALLED_AFTER`].
-async fn stalled(record: &RefCell<ContinuousBackup>) {
-    let (mut seen, mut since) = (None, Instant::now());
-    while since.elapsed() < STALLED_AFTER {
-        tokio::time::sleep(RENEW_EVERY).await;
+async fn stalled(node: &Node, record: &RefCell<ContinuousBackup>) {
+    let (mut seen, mut since) = (None, node.world.uptime());
+    while node.world.since(since) < STALLED_AFTER {
+        node.world.sleep(RENEW_EVERY).await;
         let record = record.borrow();
         if record.trouble.is_empty() || record.points != seen {
-            (seen, since) = (record.points.clone(), Instant::now());
+            (seen, since) = (record.points.clone(), node.world.uptime());
         }
     }
 }
@@ -257,19 +243,9 @@ fn note_trouble(record: &RefCell<ContinuousBackup>, error: Option<&Error>) {
     }
 }
 
-/// This node's own cluster, under its certificate.
-pub(super) fn remote(node: &Running) -> Remote {
-    let endpoints = vec![node.membership.addresses().grpc.clone()];
-    Remote::new(
-        Login::of_node(node.process.dialer.clone()),
-        endpoints,
-        TARGET_PAUSE,
-    )
-}
-
 /// For a node without `--backup-to`: says that the continuous backup has ended, if this node ran it last. If another node has the
 /// flag, that one begins again.
-pub async fn resign(node: Arc<Running>) {
+pub(crate) async fn resign(node: Arc<Node>) {
     loop {
         let ended = async {
             let own = read_status(&node)
@@ -284,6 +260,6 @@ pub async fn resign(node: Arc<Running>) {
         if ended.await.is_ok() {
             return;
         }
-        tokio::time::sleep(RENEW_EVERY).await;
+        node.world.sleep(RENEW_EVERY).await;
     }
 }

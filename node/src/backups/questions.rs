@@ -1,0 +1,79 @@
+//! A store's answers to a backup or a restore.
+
+use super::barriers;
+use crate::identity::book::store_address;
+use crate::operator::failure::Failure;
+use crate::Node;
+use futures::channel::oneshot::{channel, Canceled};
+use rangekv_backup::{closed, page};
+use rangekv_proto::backup::{answer, question, Description, Page, ReadPage};
+use rangekv_store::event::Event;
+use rangekv_store::meta::spans;
+use std::sync::Arc;
+
+/// The most bytes of entries that a caller may ask for at once.
+const ENTRIES_BYTES_MAX: u64 = 8 << 20;
+
+/// Only a `Note` changes anything.
+pub async fn answer(node: Arc<Node>, question: question::Kind) -> Result<answer::Kind, Failure> {
+    let stops = |Canceled| Failure::Unavailable("this store is shutting down".into());
+    let world = node.world.clone();
+    Ok(match question {
+        question::Kind::Describe(_) => {
+            let description = world.blocking(move || describe(&node)).await;
+            answer::Kind::Description(description.map_err(stops)?)
+        }
+        question::Kind::Barrier(barrier) => {
+            let held = barriers::enter(&node, barrier).await;
+            answer::Kind::Held(held.map_err(|why| Failure::Unavailable(why.into()))?)
+        }
+        question::Kind::Release(id) => answer::Kind::Released(node.backups.barriers.release(id)),
+        question::Kind::Entries(mut wanted) => {
+            wanted.bytes_max = wanted.bytes_max.clamp(1, ENTRIES_BYTES_MAX);
+            let (found, work) = channel();
+            // Nobody waits any more if the caller has hung up.
+            node.machine.push(Event::Inspect(Box::new(move |worker| {
+                drop(found.send(worker.entries(&wanted)))
+            })));
+            let entries = world.blocking(work.await.map_err(stops)?).await;
+            answer::Kind::Entries(entries.map_err(stops)?)
+        }
+        question::Kind::Page(wanted) => {
+            let page = world.blocking(move || page(&node, &wanted)).await;
+            answer::Kind::Page(page.map_err(stops)?.map_err(Failure::Unavailable)?)
+        }
+        question::Kind::Note(points) => {
+            super::note_single(&node, &points).await?;
+            answer::Kind::Noted(true)
+        }
+    })
+}
+
+fn page(node: &Node, wanted: &ReadPage) -> Result<Page, String> {
+    let mut page = page::read(&*node.engine.snapshot(), wanted)?;
+    let start = wanted.span.as_ref().map_or(&[][..], |span| &span.start);
+    page.disk_bytes = node.engine.approximate_size(start, &page.end);
+    node.machine
+        .throttle_backup(page.writes.len() as u64, wanted.is_urgent);
+    Ok(page)
+}
+
+/// The cluster, as a backup or a restore sees it through this node. Blocks on the disk.
+pub fn describe(node: &Node) -> Description {
+    let me = node.identity.store_id();
+    let routes = node.shared.routes().into_iter();
+    let led = routes.filter(|route| route.leader.is_some_and(|hint| hint.store == me));
+    let led = led.map(|route| spans(&route.range).data);
+    let stores = node.book.all().into_iter().map(store_address);
+    Description {
+        cluster: node.identity.cluster,
+        cluster_version: node.shared.cluster_version().0,
+        time_ms: node.time_ms(),
+        stores: stores.collect(),
+        // closed-while-loading: a store confirms a closing only when a restart would not undo it.
+        restores: closed::restores(&node.metadata.durable().records),
+        led_bytes: led
+            .map(|(start, end)| node.engine.approximate_size(&start, &end))
+            .sum(),
+    }
+}

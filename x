@@ -351,6 +351,7 @@ seeds-tables         sim      seeds::tables
 seeds-search         sim      seeds::search
 seeds-cache          sim      seeds::cache
 seeds-restore        sim      seeds::restore
+seeds-table-jobs     sim      seeds::table_jobs
 seeds-backups        sim      seeds::backups
 scenarios            sim      seeds::scenarios
 planted-plain        sim      planted::plain

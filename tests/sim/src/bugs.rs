@@ -14,7 +14,7 @@ use rangekv_store::bugs::Bug as StoreBug;
 use std::ops::ControlFlow;
 
 /// The bugs that the node and the simulation itself ask for by name, and the clients that find them.
-const NAMED: [(&str, Clients); 10] = [
+const NAMED: [(&str, Clients); 11] = [
     ("deposed_placement_leader", Clients::Plain),
     ("wiped_founder_founds_again", Clients::Plain),
     ("condition_below_overlay", Clients::Items),
@@ -25,6 +25,7 @@ const NAMED: [(&str, Clients); 10] = [
     ("revoked_user_returns", Clients::Cache),
     ("stale_load_taken", Clients::Restore),
     ("restore_opens_early", Clients::Restore),
+    ("requested_point_not_stored", Clients::TableJobs),
 ];
 
 const SWEEP: &str = "sweep_removes_live_version";

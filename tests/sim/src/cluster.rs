@@ -8,6 +8,7 @@
 //! hash.
 
 use crate::admin::{Admin, Led};
+use crate::backups::storage::Archives;
 use crate::backups::{BackupEvent, Backups};
 use crate::checker::refusals::Refusals;
 use crate::checks::{Changed, Checks};
@@ -296,6 +297,8 @@ pub struct Cluster {
     pub(crate) workload: Workload,
     pub(crate) tasks: Option<crate::tasks::Tasks>,
     pub(crate) backups: Option<Backups>,
+    /// In runs whose nodes back themselves up.
+    pub(crate) archives: Option<std::sync::Arc<parking_lot::Mutex<Archives>>>,
     pub(crate) admin: Admin,
     /// Ids that range 1 has handed out.
     pub(crate) ids_given: BTreeSet<u64>,
@@ -430,6 +433,7 @@ impl Cluster {
             workload,
             tasks: None,
             backups: None,
+            archives: None,
             admin: Admin::new(stream(seed, "admin"), FIRST_ALLOCATED_ID),
             ids_given: BTreeSet::new(),
             draining: None,

@@ -3,30 +3,27 @@
 //! A session is driven as in `router/redis/src/server/`: inputs, one pump, then its replies are taken.
 
 use crate::cluster::{trace, Caller, Cluster, Event};
-use crate::effects::Responder;
 use crate::requests::is_final;
 use crate::world::runtime::{Effect, SimWorld};
 use crate::world::schedule::{Time, MS};
-use bytes::Bytes;
+use futures::channel::mpsc;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use rand::seq::IteratorRandom;
 use rand::Rng;
-use rangekv_node::responses::Responses;
 use rangekv_node::sentinel;
+use rangekv_node::sequencer::{SequencerDriver, SequencerMailbox};
 use rangekv_node::tables::Ranges;
-use rangekv_proto::{ClusterVersion, EvaluatorId, ReplySink, RequestError, Response, StoreId};
+use rangekv_proto::{ClusterVersion, ReplySink, RequestError, Response, StoreId};
 use rangekv_router::ambiguous_result::WriteNames;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::run::{Ended, Io};
-use rangekv_router::txn::sequencer::{Decoder, Sequencer};
+use rangekv_router::txn::run::Ended;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
-use rangekv_router_dynamo::Items;
-use rangekv_router_redis::cross_range::member;
 use rangekv_router_redis::session::{Config, Door, HangUp, Node, Session};
 use rangekv_store::event::Now;
 use rangekv_store::shared::StoreShared;
@@ -96,20 +93,13 @@ impl ReplySink for SessionSink {
     }
 }
 
-/// What waits for the sequencer: forwarded transactions with their tokens, and responses.
-#[derive(Default)]
-struct SequencerMail {
-    requests: Mutex<Vec<(Bytes, u64)>>,
-    responses: Arc<Responses>,
-}
-
 /// The doors of one process.
 pub struct Front {
     pub(crate) door: Arc<Door>,
     ranges: Ranges,
     bell: Arc<Bell>,
     sessions: SessionMail,
-    sequencer: Arc<SequencerMail>,
+    pub(crate) sequencer: SequencerMailbox,
     /// Each request that a client has left to the node holds a clone.
     pub(crate) busy: Arc<()>,
 }
@@ -123,19 +113,13 @@ impl Front {
             node.transactions.clone(),
             process,
         ));
-        let sequencer = Arc::<SequencerMail>::default();
-        world.spawn(run_sequencer(
-            node.clone(),
-            sequencer.clone(),
-            Arc::new(Responder(world.clone())),
-        ));
         world.spawn(sentinel::watch(node.clone(), door.clone()));
         Front {
             door,
             ranges: Ranges::new(node.clone()),
             bell: Arc::default(),
             sessions: Arc::default(),
-            sequencer,
+            sequencer: start_sequencer(node.clone()),
             busy: Arc::default(),
         }
     }
@@ -160,51 +144,25 @@ impl Front {
         )
     }
 
-    /// Takes in a transaction for the sequencer.
-    pub(crate) fn forward(&self, request: Bytes, token: u64) {
-        self.sequencer.requests.lock().push((request, token));
-        self.sequencer.responses.nudge();
-    }
-
     /// The number of [`DoorRequest`]s that have not ended.
     pub(crate) fn open_requests(&self) -> usize {
         Arc::strong_count(&self.busy) - 1
     }
 }
 
-/// Stands for the sequencer's thread. Its idempotency records begin at number 0, as if its clock had been set back.
-async fn run_sequencer(
-    node: Arc<rangekv_node::Node>,
-    mail: Arc<SequencerMail>,
-    answers: Arc<Responder>,
-) {
-    let decoders: Vec<(EvaluatorId, Decoder)> = vec![
-        (EvaluatorId::REDIS, member::decode),
-        (EvaluatorId::DYNAMO, Items::decode),
-    ];
-    let mut sequencer = Sequencer::new(node.transactions.clone(), decoders, Box::new(|| 0));
-    let sink: Arc<dyn ReplySink> = mail.responses.clone();
-    loop {
-        let wait_ms = sequencer
-            .next_timer()
-            .map_or(60_000, |due| due.saturating_sub(node.world.now_ms()));
-        let heard = mail
-            .responses
-            .next(&*node.world, Duration::from_millis(wait_ms))
-            .await;
-        let io = Io {
-            now_ms: node.world.now_ms(),
-            stores: &*node.stores,
-            sink: &sink,
-        };
-        if let Some((token, response)) = heard {
-            sequencer.on_response(token, &response, io);
+/// Its idempotency records begin at number 0, as if its clock had been set back.
+fn start_sequencer(node: Arc<rangekv_node::Node>) -> SequencerMailbox {
+    let (world, (sender, mut mail)) = (node.world.clone(), mpsc::unbounded());
+    let mailbox = SequencerMailbox::new(move |it| sender.unbounded_send(it).is_ok());
+    let (mut driver, mut first) = (SequencerDriver::new(node, mailbox.clone(), || 0), None);
+    world.clone().spawn(async move {
+        loop {
+            let rest = std::iter::from_fn(|| mail.next().now_or_never()?);
+            let wait = driver.turn(first.into_iter().chain(rest));
+            first = world.timeout(wait, mail.next()).await.flatten();
         }
-        for (request, token) in mail.requests.lock().drain(..) {
-            sequencer.on_request(request, answers.clone(), token, io.now_ms);
-        }
-        sequencer.on_timer(io);
-    }
+    });
+    mailbox
 }
 
 impl Cluster {

@@ -1,5 +1,6 @@
 //! Runs the tasks of each process, and carries their calls: those on streams between stores, and those to addresses.
 
+use self::RpcRequest::{Order, Question, Store};
 use crate::bugs::FaultyCollector;
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::requests::is_final;
@@ -12,9 +13,10 @@ use rand::Rng;
 use rangekv_model_redis::codec::decode_command;
 use rangekv_model_redis::internal::Internal;
 use rangekv_node::identity::{join, reunion};
-use rangekv_node::operator::commands;
+use rangekv_node::operator::{self, commands};
 use rangekv_node::rpc::Rpc;
 use rangekv_node::world::World;
+use rangekv_proto::backup::{order, question, Answer};
 use rangekv_proto::internal::{SequencerRequest, TxnReply, TxnRequest};
 use rangekv_proto::{Body, PeerCall, ReplySink, RequestError, Response, StoreId};
 use std::sync::Arc;
@@ -41,9 +43,17 @@ pub(crate) struct OpenCall {
     ids: Option<u64>,
 }
 
+/// A request to a gRPC service.
+#[derive(Debug)]
+pub(crate) enum RpcRequest {
+    Store(Rpc),
+    Question(question::Kind),
+    Order(Box<order::Kind>),
+}
+
 /// A message of a call to an address.
 pub(crate) enum RpcMessage {
-    Request(Rpc),
+    Request(RpcRequest),
     Reply(Result<Bytes, Status>),
 }
 
@@ -102,8 +112,10 @@ impl Cluster {
                 self.respond(node, token, response)?;
             }
             Effect::Push(event) => self.deliver(node, event),
-            Effect::Rpc(peer, rpc, sender) => {
-                let to = self.node_at(&peer.address);
+            Effect::StandStill(standstill) => self.stand_still(node, standstill),
+            Effect::Answer(token, answer) => self.answer_backup(token, answer),
+            Effect::Rpc(address, rpc, sender) => {
+                let to = self.node_at(&address);
                 self.send_rpc(node, to, RpcMessage::Request(rpc), sender);
             }
             Effect::RpcReply(to, sender, reply) => {
@@ -218,7 +230,12 @@ impl Cluster {
                 process.machine.world.spawn_blocking(Box::new(answer));
             }
             PeerCall::Ping => sink.complete(token, Ok(Bytes::new())),
-            PeerCall::Sequencer(request) => process.front.forward(request, token),
+            PeerCall::Sequencer(request) => {
+                process
+                    .front
+                    .sequencer
+                    .request(request, Arc::new(sink), token)
+            }
             PeerCall::PubSub(message) => {
                 sink.complete(token, process.front.door.pubsub.answer_encoded(&message))
             }
@@ -307,8 +324,8 @@ impl Cluster {
         }
     }
 
-    /// As `src/doors/grpc/stores.rs`.
-    fn serve_rpc(&mut self, from: usize, to: usize, rpc: Rpc, sender: RpcSender) {
+    /// As `src/doors/grpc/`.
+    fn serve_rpc(&mut self, from: usize, to: usize, rpc: RpcRequest, sender: RpcSender) {
         trace!(self, "n{from} calls n{to}: {rpc:?}");
         let Some(program) = &self.nodes[to].program else {
             return;
@@ -317,27 +334,36 @@ impl Cluster {
         let node = self.nodes[to].process.as_ref().map(|it| it.node.clone());
         program.runtime.world.spawn(async move {
             let reply = match (rpc, node) {
-                (Rpc::Identify(caller), _) => {
+                (Store(Rpc::Identify(caller)), _) => {
                     Ok(
                         reunion::answer(&membership, &membership.book, caller.as_ref())
                             .encode_to_vec(),
                     )
                 }
-                (Rpc::Initialise(offer), _) => Ok(membership.answer(&offer).encode_to_vec()),
-                (Rpc::Join(request), Some(node)) => join::answer(&node.client, &node.book, request)
-                    .await
-                    .map(|it| it.encode_to_vec()),
-                (Rpc::Ctl(json), Some(node)) => {
+                (Store(Rpc::Initialise(offer)), _) => Ok(membership.answer(&offer).encode_to_vec()),
+                (Store(Rpc::Join(request)), Some(node)) => {
+                    join::answer(&node.client, &node.book, request)
+                        .await
+                        .map(|it| it.encode_to_vec())
+                }
+                (Store(Rpc::Ctl(json)), Some(node)) => {
                     let command = serde_json::from_str(&json).expect("a command");
                     let reply = commands::reply(crate::ctl::answer(node, true, command).await);
                     reply
                         .map(|it| it.encode_to_vec())
                         .map_err(Status::unavailable)
                 }
-                (Rpc::Join(_) | Rpc::Ctl(_), None) => {
-                    Err(Status::unavailable("it waits to be initialised"))
-                }
-                (Rpc::Introduce, _) => unreachable!("no run has placement nodes"),
+                (Question(question), Some(node)) => crate::backups::answer(node, question)
+                    .await
+                    .map(|it| Answer { kind: Some(it) }.encode_to_vec())
+                    .map_err(Status::unavailable),
+                (Order(order), Some(node)) => operator::Cluster::of(&node)
+                    .answer_restore(*order)
+                    .await
+                    .map(|it| it.encode_to_vec())
+                    .map_err(|it| Status::unavailable(it.to_string())),
+                (_, None) => Err(Status::unavailable("it waits to be initialised")),
+                (Store(Rpc::Introduce), _) => unreachable!("no run has placement nodes"),
             };
             world.emit(Effect::RpcReply(from, sender, reply.map(Bytes::from)));
         });

@@ -71,6 +71,9 @@ impl Cluster {
 
     fn heal(&mut self) -> Result<(), String> {
         self.healed = true;
+        self.archives
+            .iter()
+            .for_each(|it| it.lock().is_healed = true);
         let now = self.schedule.now();
         for (from, to, time, bytes) in self.net.heal(now) {
             self.schedule.at(time, Event::Frame { from, to, bytes });

@@ -68,6 +68,9 @@ struct Args {
     /// Restore an archive into the cluster, or follow it as a standby, beside changes of the cluster metadata.
     #[arg(long, group = "clients", conflicts_with = "backup")]
     restore: bool,
+    /// Let the nodes run the continuous backup, and back up, restore, import and export tables.
+    #[arg(long, group = "clients", conflicts_with = "backup")]
+    table_jobs: bool,
     /// Run a continuous backup beside the clients, and judge each restore point as a read of all keys.
     #[arg(long)]
     backup: bool,
@@ -101,6 +104,7 @@ impl Args {
             (self.search, Clients::Search),
             (self.cache, Clients::Cache),
             (self.restore, Clients::Restore),
+            (self.table_jobs, Clients::TableJobs),
         ];
         RunParameters {
             seed,

@@ -4,7 +4,8 @@
 //! the product's shell (mailbox, syncs, connections) and works in virtual time. While a sync is in progress, arriving
 //! events wait.
 
-use crate::backups::Serving;
+use crate::backups::storage::BUCKET;
+use crate::backups::Standstills;
 use crate::bugs::FaultyCollector;
 use crate::door::Front;
 use crate::effects::OpenCall;
@@ -129,14 +130,11 @@ pub struct Process {
     pub(crate) calls: BTreeMap<u64, OpenCall>,
     /// When the heartbeats that it has not answered yet have arrived, by token.
     pub(crate) heartbeats: BTreeMap<u64, Time>,
-    /// Of the routes that it has last taken from its own store, in runs without heartbeats.
-    pub(crate) routes_generation: Option<u64>,
     /// It may serve with no earlier change of the metadata.
     pub(crate) metadata_floor: u64,
     /// When a link to another store was last up.
     pub(crate) reached_others_at: Time,
-    /// Its part in a backup.
-    pub(crate) serving: Serving,
+    pub(crate) standstills: Standstills,
 }
 
 /// See the module's documentation.
@@ -318,6 +316,7 @@ impl Node {
             reader: LocalReader::new(shared.clone(), engine.clone(), evaluators),
             shared: shared.clone(),
             book: membership.book.clone(),
+            heartbeat_trigger: Arc::default(),
             gauges: Default::default(),
         });
         let node = self.start_node(&machine, engine.clone(), closed, sends_heartbeats)?;
@@ -344,10 +343,10 @@ impl Node {
             node,
             calls: BTreeMap::new(),
             heartbeats: BTreeMap::new(),
-            routes_generation: None,
+
             metadata_floor: 0,
             reached_others_at: now,
-            serving: Serving::default(),
+            standstills: Standstills::default(),
         });
         Ok(())
     }
@@ -367,8 +366,9 @@ impl Node {
             membership: self.program.as_ref().expect("it runs").membership.clone(),
             stores: machine.clone(),
             heartbeat_stores: machine.clone(),
+            heartbeat_trigger: machine.heartbeat_trigger.clone(),
             boot_id: self.config().boot_id,
-            buckets: BTreeMap::new(),
+            buckets: [(BUCKET.into(), BUCKET.into())].into(),
             has_own_keys: false,
             world,
             shared,

@@ -19,7 +19,6 @@ use prost::Message as _;
 use rand::Rng;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
 use rangekv_node::identity::book::StoreEntry;
-use rangekv_node::world::Machine;
 use rangekv_pd::leader::Leader;
 use rangekv_pd::state::{encode, PlacementModel};
 use rangekv_proto::internal::placement_command::{Kind, SetConfig, SetStoreState};
@@ -144,12 +143,9 @@ impl Cluster {
 
     /// Without heartbeats, a store takes addresses and missing routes from the stores that it reaches.
     pub(crate) fn tell_routes(&mut self, node: usize) {
-        let process = self.nodes[node].process();
-        let generation = Some(process.shared().routes_generation());
-        if std::mem::replace(&mut process.routes_generation, generation) != generation {
-            process.node.cache.apply_routes(process.shared().routes());
-        }
-        let (own, has_missed) = (process.node.clone(), process.machine.has_missed_route());
+        let own = self.nodes[node].process().node.clone();
+        own.learn_own_routes();
+        let has_missed = own.heartbeats.trigger.take_missed_route();
         for other in self.reached_from(node).filter(|_| has_missed) {
             own.cache.apply_routes(other.shared().routes());
         }

@@ -21,6 +21,7 @@ pub enum Clients {
     Search,
     Cache,
     Restore,
+    TableJobs,
 }
 
 impl Clients {
@@ -46,6 +47,7 @@ impl Clients {
             Clients::Search => "search",
             Clients::Cache => "cache",
             Clients::Restore => "restore",
+            Clients::TableJobs => "table-jobs",
         })
     }
 
@@ -53,7 +55,11 @@ impl Clients {
     fn are_tasks(self) -> bool {
         matches!(
             self,
-            Clients::Tables | Clients::Search | Clients::Cache | Clients::Restore
+            Clients::Tables
+                | Clients::Search
+                | Clients::Cache
+                | Clients::Restore
+                | Clients::TableJobs
         )
     }
 }
@@ -98,7 +104,8 @@ impl RunParameters {
             without.push(Class::Upgrade);
         }
         // Heartbeats bring the sum for eviction, and the stores whose majority keeps the metadata.
-        let needs_heartbeats = [Clients::Cache, Clients::Restore].contains(&self.clients);
+        let needs_heartbeats =
+            [Clients::Cache, Clients::Restore, Clients::TableJobs].contains(&self.clients);
         let mut faults = Faults::draw_with(
             self.seed,
             needs_heartbeats.then_some(Class::Placement),
@@ -108,7 +115,7 @@ impl RunParameters {
             // In one range, no write is a transaction and no shard closes.
             faults.split_every = SEC;
         }
-        if self.clients == Clients::Restore {
+        if [Clients::Restore, Clients::TableJobs].contains(&self.clients) {
             // A restore begins only when all stores answer. Most seeds let it, so that their faults meet its loads.
             faults.calm = self.seed % 4 * SEC;
             faults.duration += 10 * SEC;

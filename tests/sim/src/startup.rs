@@ -260,6 +260,7 @@ impl Cluster {
             Ran::Died(why) => return self.died(node, &why),
         }
         self.nodes[node].process().metadata_floor = floor;
+        self.start_backup_task(node);
         let incarnation = self.nodes[node].incarnation;
         self.note(3, node, incarnation);
         self.announce_timeout(node);

@@ -77,7 +77,7 @@ impl Cluster {
             .lock()
             .pacer
             .waited(clock.mono_ns / 1_000, called_ns / 1_000);
-        if !self.serve_backup(node)? {
+        if !self.pass_barriers(node)? {
             return Ok(());
         }
         let process = self.nodes[node].process();
@@ -239,6 +239,7 @@ impl Cluster {
         let now = self.schedule.now();
         let n = &self.nodes[node];
         let process = n.process.as_ref().expect("it has just run");
+        process.node.after_round();
         {
             let log_copy = n.log_copy.lock().expect("one thread");
             let (worker, changed) = (process.worker(), &mut self.changed);

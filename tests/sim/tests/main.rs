@@ -313,6 +313,17 @@ fn fixed_seeds_of_restores() {
     ]);
 }
 
+/// Backups, restores, imports and exports of tables end, and their tables are complete.
+#[test]
+fn fixed_seeds_of_table_jobs() {
+    let sum = sums(16, |seed| Clients::TableJobs.run(seed));
+    at_least(&[
+        ("loaded tables", sum(|r| r.counts.entries), 20),
+        ("imports and exports", sum(|r| r.counts.changes), 10),
+        ("crashes", sum(|r| r.counts.crashes), 12),
+    ]);
+}
+
 /// Each element and entry reaches one client, in order.
 #[test]
 fn fixed_seeds_of_queues() {
@@ -382,7 +393,8 @@ fn lose_zones_with(seeds: impl IntoIterator<Item = u64>) {
 fn a_seed_does_the_same_each_time() {
     let once = |seed: u64| match seed {
         // Some seeds run with items, some with queues, some with scripts.
-        11.. => run(&Clients::CrossRange.run(seed)),
+        12 => run(&Clients::TableJobs.run(seed)),
+        11 => run(&Clients::CrossRange.run(seed)),
         9.. => run(&Clients::Items.run(seed)),
         7.. => run(&Clients::Queues.run(seed)),
         6 => run(&Clients::Tables.run(seed)),
@@ -503,6 +515,7 @@ mod seeds {
         search: 4_000 of |seed| Clients::Search.run(seed),
         cache: 3_000 of |seed| Clients::Cache.run(seed),
         restore: 3_000 of |seed| Clients::Restore.run(seed),
+        table_jobs: 2_000 of |seed| Clients::TableJobs.run(seed),
         backups: 3_000 of RunParameters::of_backups,
     }
 

@@ -1,16 +1,18 @@
 //! A continuous backup beside the clients, by the product's own tailer. Each restore point counts as a read of all keys.
 //!
 //! The tailer is asynchronous. Its tasks run here, in the simulation's thread, whenever one of their calls is answered. This file
-//! carries the calls, and is the stores' part in a barrier. `outside.rs` has the tailer's end of them, and a target that fails.
-//! `judge.rs` replays the archive.
+//! carries the calls, and holds workers at their barriers. `outside.rs` has the tailer's end of them, and a target that fails.
+//! `judge.rs` replays the archive. `storage.rs` is for runs in which the nodes run the backup themselves.
 
 mod judge;
 mod outside;
+pub(crate) mod storage;
 
 use crate::admin::Led;
 use crate::cluster::{trace, Cluster, Event};
 use crate::node::Ran;
 use crate::world::random::{exponential, log_uniform, stream};
+use crate::world::runtime::Effect;
 use crate::world::schedule::{Time, MS, SEC};
 use futures::channel::oneshot::Sender;
 use futures::executor::LocalPool;
@@ -22,14 +24,18 @@ use rand::Rng;
 use rangekv_backup::archive::{Archive, Keys};
 use rangekv_backup::outside::World;
 use rangekv_backup::tailer::{Settings, Tailer};
-use rangekv_backup::{page, Error};
-use rangekv_proto::backup::{answer, question, Held};
+use rangekv_backup::Error;
+use rangekv_node::backups::barriers::Standstill;
+use rangekv_node::backups::questions;
+use rangekv_proto::backup::{answer, question};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{Route, StoreId};
 use rangekv_store::event::Event as StoreEvent;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// A question without an answer counts as lost after this time.
 const ANSWER_TIME_MAX: Time = SEC;
@@ -37,7 +43,7 @@ const ANSWER_TIME_MAX: Time = SEC;
 /// A healthy cluster has a new restore point in the target within this time.
 const POINT_WITHIN: Time = 30 * SEC;
 
-type Answer = Result<answer::Kind, String>;
+pub(crate) type Answer = Result<answer::Kind, String>;
 
 /// The events of a run with a backup.
 pub(crate) enum BackupEvent {
@@ -49,8 +55,8 @@ pub(crate) enum BackupEvent {
     },
     /// An answer arrives at the tailer, or it stops waiting.
     Answer(u64, Answer),
-    /// The time of a barrier is up.
-    Expired { node: usize, id: u64 },
+    /// The time of a store's barrier is up.
+    Expired(usize),
 }
 
 /// A try at a cut.
@@ -64,13 +70,21 @@ struct Cut {
     table: Option<TableRecord>,
 }
 
-/// What a store's process does for the backup.
+/// The barriers of a worker.
 #[derive(Default)]
-pub(crate) struct Serving {
-    /// Questions for the worker, with their tokens.
-    waiting: Vec<(u64, question::Kind)>,
-    /// The id of the barrier in which it stands still.
-    at_barrier: Option<u64>,
+pub(crate) struct Standstills {
+    waiting: Vec<Standstill>,
+    /// The one in which it stands, and until when.
+    current: Option<(Standstill, Time)>,
+}
+
+/// The answer of the product's node. A release wakes its worker.
+pub(crate) async fn answer(node: Arc<rangekv_node::Node>, question: question::Kind) -> Answer {
+    let answer = questions::answer(node.clone(), question).await;
+    if let Ok(answer::Kind::Released(true)) = answer {
+        node.machine.push(StoreEvent::Inspect(Box::new(|_| {})));
+    }
+    answer.map_err(|failure| failure.to_string())
 }
 
 /// The tasks of a run with a backup.
@@ -208,7 +222,7 @@ impl Cluster {
                     self.run_backups();
                 }
             }
-            BackupEvent::Expired { node, id } => drop(self.end_barrier(node, id)),
+            BackupEvent::Expired(node) => self.deliver(node, StoreEvent::Inspect(Box::new(|_| {}))),
             BackupEvent::Question {
                 node,
                 token,
@@ -217,22 +231,13 @@ impl Cluster {
                 let Some(process) = self.nodes[node].process.as_mut() else {
                     return self.answer_backup(token, Err("the connection is refused".into()));
                 };
-                let answer = match question {
-                    question::Kind::Release(id) => {
-                        Ok(answer::Kind::Released(self.end_barrier(node, id)))
-                    }
-                    question::Kind::Page(wanted) => {
-                        page::read(process.state(), &wanted).map(answer::Kind::Page)
-                    }
-                    question::Kind::Barrier(_) if process.serving.at_barrier.is_some() => {
-                        Err("it is at a barrier already".into())
-                    }
-                    question => {
-                        process.serving.waiting.push((token, question));
-                        return self.deliver(node, StoreEvent::Inspect(Box::new(|_| {})));
-                    }
-                };
-                self.answer_backup(token, answer);
+                let (node, world) = (process.node.clone(), process.machine.world.clone());
+                if !self.seed.is_multiple_of(5) {
+                    node.backups.barriers.skip_rest();
+                }
+                process.machine.world.spawn(async move {
+                    world.emit(Effect::Answer(token, answer(node, question).await))
+                });
             }
         }
     }
@@ -249,56 +254,44 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the store was at that barrier.
-    fn end_barrier(&mut self, node: usize, id: u64) -> bool {
-        let process = self.nodes[node].process.as_mut();
-        let was_at_barrier =
-            process.is_some_and(|it| it.serving.at_barrier.take_if(|it| *it == id).is_some());
-        if was_at_barrier {
-            self.arm(node);
-        }
-        was_at_barrier
+    pub(crate) fn stand_still(&mut self, node: usize, standstill: Standstill) {
+        self.nodes[node]
+            .process()
+            .standstills
+            .waiting
+            .push(standstill);
+        self.deliver(node, StoreEvent::Inspect(Box::new(|_| {})));
     }
 
-    /// Answers the questions that wait for a worker, before its round. Returns false if it runs no round now.
-    pub(crate) fn serve_backup(&mut self, node: usize) -> Result<bool, String> {
-        let (now, clock) = (
-            self.schedule.now(),
-            self.nodes[node].now(self.schedule.now()),
-        );
-        loop {
-            let process = self.nodes[node].process();
-            if process.serving.at_barrier.is_some() || process.serving.waiting.is_empty() {
-                return Ok(process.serving.at_barrier.is_none());
-            }
-            let (token, question) = process.serving.waiting.remove(0);
+    /// Begins and ends the barriers of a worker, before its round. Returns false if it runs no round now.
+    pub(crate) fn pass_barriers(&mut self, node: usize) -> Result<bool, String> {
+        let now = self.schedule.now();
+        let (clock, process) = (self.nodes[node].now(now), self.nodes[node].process());
+        process.machine.world.set_clock(clock);
+        let current = &mut process.standstills.current;
+        current.take_if(|(it, until)| now >= *until || it.is_released_within(Duration::ZERO));
+        while process.standstills.current.is_none() {
+            let Some(mut standstill) = process.standstills.waiting.pop() else {
+                return Ok(true);
+            };
             if let Ran::Died(why) = process.take_back(clock) {
                 return self.died(node, &why).map(|()| false);
             }
-            let answer = match question {
-                question::Kind::Entries(wanted) => {
-                    answer::Kind::Entries(process.worker().entries(&wanted)())
-                }
-                question::Kind::Barrier(barrier) => {
-                    process.serving.at_barrier = Some(barrier.id);
-                    let expired = BackupEvent::Expired {
-                        node,
-                        id: barrier.id,
-                    };
-                    self.schedule
-                        .after(barrier.limit_us * 1_000, Event::Backup(expired));
-                    answer::Kind::Held(Held {
-                        time_ms: EPOCH_MS + now / MS,
-                        ..process.worker().held()
-                    })
-                }
-                other => unreachable!("a tailer does not ask {other:?}"),
-            };
-            self.answer_backup(token, Ok(answer));
+            if standstill.begin(process.worker()) {
+                let until = now + standstill.limit.as_nanos() as Time;
+                self.schedule
+                    .at(until, Event::Backup(BackupEvent::Expired(node)));
+                process.standstills.current = Some((standstill, until));
+            }
         }
+        Ok(false)
     }
 
-    fn answer_backup(&mut self, token: u64, answer: Answer) {
+    pub(crate) fn answer_backup(&mut self, token: u64, mut answer: Answer) {
+        if let Ok(answer::Kind::Held(held)) = &mut answer {
+            // The judge finds the cut of a point by its time.
+            held.time_ms = EPOCH_MS + self.schedule.now() / MS;
+        }
         self.send_for_backup(0, BackupEvent::Answer(token, answer));
     }
 

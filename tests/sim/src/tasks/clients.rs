@@ -14,8 +14,7 @@ use super::door::Door;
 use crate::world::schedule::{MS, SEC};
 use futures::future::{join_all, select};
 use futures::join;
-use rangekv_node::operator::{jobs, CALL_TIME_MAX};
-use rangekv_proto::internal::placement_command::{AllocateIds, Kind};
+use rangekv_node::operator::jobs;
 use rangekv_proto::internal::IndexRecord;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::backend::Backend;
@@ -102,11 +101,11 @@ pub(super) fn key_of(item: &Json) -> Json {
     json!({ "pk": item["pk"], "sk": item["sk"] })
 }
 
-fn schema(partition: &str, sort: &str) -> Json {
+pub(super) fn schema(partition: &str, sort: &str) -> Json {
     json!([{ "AttributeName": partition, "KeyType": "HASH" }, { "AttributeName": sort, "KeyType": "RANGE" }])
 }
 
-fn definitions(names: &[&str]) -> Json {
+pub(super) fn definitions(names: &[&str]) -> Json {
     names
         .iter()
         .map(|name| json!({ "AttributeName": name, "AttributeType": "N" }))
@@ -132,13 +131,7 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
         create["AttributeDefinitions"] = definitions(&["pk", "sk", "g", "n"]);
         create["GlobalSecondaryIndexes"] = json!([index(door, "first")]);
     }
-    // The first id is that of the table in `crate::workloads::items`.
-    let first = Kind::AllocateIds(AllocateIds {
-        count: 1,
-        ..AllocateIds::default()
-    });
-    door.insist(|ranges| async move { ranges.node.client.placement(first, CALL_TIME_MAX).await })
-        .await;
+    door.skip_first_table_id().await;
     change(door, "CreateTable", &create, |_| true).await;
     set_ttl(door, true).await;
     settle(door).await;

@@ -16,9 +16,10 @@ use rangekv_backup::restore::{everything, Site};
 use rangekv_model_dynamo::command::{Command, Reply};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys;
+use rangekv_node::operator::CALL_TIME_MAX;
 use rangekv_node::tables::Ranges;
 use rangekv_proto::backup::{load, Scope};
-use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::internal::placement_command::{AllocateIds, Kind};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::StoreId;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId, RequestError, Response};
@@ -184,10 +185,23 @@ impl Door {
     >(
         &self,
         work: impl FnOnce(Ranges) -> F + Clone + Send + 'static,
-    ) {
-        while !matches!(self.on_node(None, work.clone()).await, Some(Ok(_))) {
+    ) -> T {
+        loop {
+            if let Some(Ok(done)) = self.on_node(None, work.clone()).await {
+                return done;
+            }
             self.rest(200 * MS).await;
         }
+    }
+
+    /// That id belongs to the table of `crate::workloads::items`.
+    pub async fn skip_first_table_id(&self) {
+        let first = Kind::AllocateIds(AllocateIds {
+            count: 1,
+            ..AllocateIds::default()
+        });
+        self.insist(|it| async move { it.node.client.placement(first, CALL_TIME_MAX).await })
+            .await;
     }
 
     /// Sends a Redis command on one key of database 0.

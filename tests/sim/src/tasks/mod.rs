@@ -2,7 +2,7 @@
 //!
 //! Their tasks run here, in the simulation's thread, whenever one of their calls is answered. `door.rs` is the backend that makes these
 //! calls. `clients.rs` and `consumer.rs` have the table's tasks and what they check, `search.rs` those of search. `cache.rs` checks the
-//! sweep and eviction, `restore.rs` restores and standbys, and `metadata.rs` the nodes' copies of the metadata.
+//! sweep and eviction, `restore.rs` restores and standbys, `table_jobs.rs` external jobs, and `metadata.rs` the nodes' copies of the metadata.
 
 mod cache;
 mod clients;
@@ -11,6 +11,7 @@ mod door;
 mod metadata;
 mod restore;
 mod search;
+mod table_jobs;
 
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::run::Clients;
@@ -61,6 +62,7 @@ async fn run(clients: Clients, door: Door, notes: Rc<Notes>) {
     let change = || metadata::keep_changing(&door, &notes);
     match clients {
         Clients::Tables => clients::run(&door, &notes).await,
+        Clients::TableJobs => table_jobs::run(&door, &notes).await,
         Clients::Search => search::run(door.clone(), notes.clone()).await,
         Clients::Cache => join!(cache::run(&door, &notes), change(), change()).0,
         Clients::Restore => join!(restore::run(&door, &notes), change()).0,
@@ -101,8 +103,10 @@ impl Cluster {
             Rc::<Notes>::default(),
         );
         let all = run(clients, door.clone(), notes.clone());
-        // The restore of a whole cluster would remove their items.
-        self.clients_stopped = clients == Clients::Restore;
+        // The restore of a whole cluster would remove their items, and jobs need the run's time.
+        self.clients_stopped = [Clients::Restore, Clients::TableJobs].contains(&clients);
+        self.archives = (clients == Clients::TableJobs).then(Default::default);
+        (0..self.nodes.len()).for_each(|node| self.start_backup_task(node));
         pool.spawner().spawn_local(all).expect("the pool is there");
         self.tasks = Some(Tasks {
             clients,
@@ -139,7 +143,7 @@ impl Cluster {
         self.counts.shards = notes.shards.get();
         self.counts.entries = notes.entries.get();
         self.counts.backfilled = notes.backfilled.get();
-        Ok(())
+        self.end_backup_tasks()
     }
 
     /// Keys of the clients' records at which a range may be split.
@@ -152,7 +156,9 @@ impl Cluster {
             return search::cuts();
         }
         let (first, model): (u8, &dyn Evaluator) = match &self.tasks {
-            Some(tasks) if tasks.clients == Clients::Tables => (keys::TAG, &DynamoModel),
+            Some(tasks) if [Clients::Tables, Clients::TableJobs].contains(&tasks.clients) => {
+                (keys::TAG, &DynamoModel)
+            }
             _ => (
                 rangekv_model_redis::layout::keys::slot_start(0)[0],
                 &RedisModel,

@@ -18,7 +18,7 @@ use rangekv_backup::outside::{self, Destination, Source, Target, World};
 use rangekv_backup::restore::{everything, restore, Observer, Part, Site, When};
 use rangekv_backup::Error;
 use rangekv_model_redis::layout::{keys, value};
-use rangekv_node::backups::describe;
+use rangekv_node::backups::questions::describe;
 use rangekv_node::operator::Cluster;
 use rangekv_node::tables::Ranges;
 use rangekv_proto::backup::{answer, load, order, question, Catalog, Description, Outcome};

@@ -19,7 +19,7 @@ use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::Search;
 use rangekv_model_search::door;
 use rangekv_proto::reservation::Reservation;
-use rangekv_proto::{EvaluatorId, RequestError, Response};
+use rangekv_proto::{EvaluatorId, RequestError};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::{Destination, RangeCommand};
 use rangekv_router::txn::work::Ask;

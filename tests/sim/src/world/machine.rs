@@ -4,7 +4,9 @@ use super::runtime::{Effect, SimWorld};
 use super::schedule::SEC;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rangekv_node::backups::barriers::Standstill;
 use rangekv_node::identity::book::AddressBook;
+use rangekv_node::placement::heartbeat::HeartbeatTrigger;
 use rangekv_node::trace::Span;
 use rangekv_node::world::{Machine, World};
 use rangekv_pd::client::Vitals;
@@ -26,6 +28,7 @@ pub(crate) struct SimMachine {
     pub reader: LocalReader,
     pub shared: Arc<StoreShared>,
     pub book: Arc<AddressBook>,
+    pub heartbeat_trigger: Arc<HeartbeatTrigger>,
     pub gauges: Mutex<Gauges>,
 }
 
@@ -36,7 +39,6 @@ pub(crate) struct Gauges {
     /// The stores to which its links are up.
     pub connected: Vec<StoreId>,
     pub local_reads: u64,
-    has_missed_route: bool,
 }
 
 impl Machine for SimMachine {
@@ -55,9 +57,12 @@ impl Machine for SimMachine {
     /// A stream opens with its first call.
     fn connect_all(&self) {}
 
-    fn has_missed_route(&self) -> bool {
-        std::mem::take(&mut self.gauges.lock().has_missed_route)
+    fn stand_still(&self, standstill: Standstill) {
+        self.world.emit(Effect::StandStill(standstill));
     }
+
+    /// A page takes one access to the disk.
+    fn throttle_backup(&self, _: u64, _: bool) {}
 
     fn note_round_trip(&self, store: StoreId, took: Duration) {
         let now_us = self.world.now().mono_ns / 1_000;
@@ -137,6 +142,6 @@ impl Stores for SimMachine {
     }
 
     fn want_route(&self, _key: &[u8]) {
-        self.gauges.lock().has_missed_route = true;
+        self.heartbeat_trigger.miss_route();
     }
 }

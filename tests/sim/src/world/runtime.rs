@@ -7,15 +7,17 @@
 use super::random::exponential;
 use super::schedule::{Time, MS};
 use crate::cluster::Caller;
+use crate::effects::RpcRequest;
 use bytes::Bytes;
 use futures::channel::oneshot::{channel, Sender};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::Rng;
+use rangekv_node::backups::barriers::Standstill;
 use rangekv_node::rpc::{Peer, Rpc};
-use rangekv_node::world::{Files, World};
+use rangekv_node::world::{Files, LocalTask, World};
 use rangekv_proto::{PeerCall, ReplySink, Response, StoreId};
 use rangekv_store::event::{Event, Now};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +42,11 @@ pub(crate) enum Effect {
     Respond(u64, Response),
     /// An event for the process's worker.
     Push(Event),
-    Rpc(Peer, Rpc, RpcSender),
+    StandStill(Standstill),
+    /// The answer to a tailer outside the cluster, under this token.
+    Answer(u64, crate::backups::Answer),
+    /// A request to this address.
+    Rpc(String, RpcRequest, RpcSender),
     /// The reply to an [`Rpc`] of this node.
     RpcReply(usize, RpcSender, Result<Bytes, Status>),
     /// The reply to a client's request under this token.
@@ -67,7 +73,7 @@ struct State {
     /// How long blocking work takes on average.
     disk_mean: Time,
     ready: BTreeSet<u64>,
-    spawned: Vec<BoxFuture<'static, ()>>,
+    spawned: Vec<LocalTask>,
     /// By monotonic ns, and a number.
     timers: BTreeMap<(u64, u64), Waker>,
     last_timer: u64,
@@ -77,7 +83,7 @@ struct State {
 /// The tasks of a process. Dropping it ends them.
 pub(crate) struct Runtime {
     pub world: SimWorld,
-    tasks: BTreeMap<u64, (BoxFuture<'static, ()>, Waker)>,
+    tasks: BTreeMap<u64, (LocalBoxFuture<'static, ()>, Waker)>,
     last_task: u64,
 }
 
@@ -127,6 +133,7 @@ impl Runtime {
             for task in std::mem::take(&mut state.spawned) {
                 self.last_task += 1;
                 let waker = Arc::new(TaskWaker(self.world.clone(), self.last_task));
+                let task = Box::pin(async { task().await });
                 self.tasks.insert(self.last_task, (task, waker.into()));
                 state.ready.insert(self.last_task);
             }
@@ -210,6 +217,23 @@ impl SimWorld {
         self.spawn_boxed(Box::pin(task));
     }
 
+    /// The request leaves even if nobody waits for the reply.
+    pub fn request(
+        &self,
+        address: String,
+        request: RpcRequest,
+        within: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, Status>> {
+        let ((sender, reply), this) = (channel(), self.clone());
+        self.emit(Effect::Rpc(address, request, sender));
+        Box::pin(async move {
+            let reply = (&this as &dyn World).timeout(within, reply).await;
+            reply
+                .and_then(Result::ok)
+                .unwrap_or_else(|| Err(Status::cancelled("no answer")))
+        })
+    }
+
     /// Draws the time of one access to the disk.
     pub fn disk_time(&self) -> Time {
         let state = &mut *self.0.state.lock();
@@ -241,7 +265,12 @@ impl World for SimWorld {
     }
 
     fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
+        self.wake(|state| state.spawned.push(Box::new(|| task)));
+    }
+
+    fn spawn_thread(&self, _: &str, task: LocalTask) -> io::Result<()> {
         self.wake(|state| state.spawned.push(task));
+        Ok(())
     }
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
@@ -262,14 +291,7 @@ impl World for SimWorld {
         rpc: Rpc,
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, Status>> {
-        let ((sender, reply), this) = (channel(), self.clone());
-        self.emit(Effect::Rpc(peer, rpc, sender));
-        Box::pin(async move {
-            let reply = (&this as &dyn World).timeout(within, reply).await;
-            reply
-                .and_then(Result::ok)
-                .unwrap_or_else(|| Err(Status::cancelled("no answer")))
-        })
+        self.request(peer.address, RpcRequest::Store(rpc), within)
     }
 }
 

@@ -59,6 +59,19 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, DoorError> {
     let mut jobs = JobList(Vec::new());
     for table in &reply.tables {
         jobs.of_table(ranges, table, &backups);
+        let awaits_import = table
+            .restore
+            .iter()
+            .any(|it| it.is_job && !it.import.is_empty());
+        let is_imported = |it: &TableTransfer| it.table_id == table.id && it.ended_ms == 0;
+        if awaits_import && !table.deleting && !transfers.iter().any(is_imported) {
+            let what = format!(
+                "removing the table {}, whose import has not begun",
+                table.name
+            );
+            let work = Work::Upkeep(Upkeep::AbandonImport(table.clone()));
+            jobs.add("abandon-import", table.id, what, work);
+        }
     }
     for backup in backups {
         jobs.of_backup(backup, &reply.tables);

@@ -21,6 +21,8 @@ const EXPIRE_REST_MAX: Duration = Duration::from_secs(3600);
 /// The records of a deleted table or index are left alone for this time. After that no node takes it for alive, and nothing is
 /// written behind the scan that removes them.
 const LEAVE_ALONE: Duration = FRESH.saturating_mul(3);
+/// `ImportTable` has long given up writing its record after this time.
+const ABANDON_AFTER: Duration = Duration::from_secs(15);
 /// Items that one step of a backfill looks at. Their writers wait for the step.
 const FILL_MAX: u32 = 200;
 /// Items that one step of expiry looks at.
@@ -44,6 +46,8 @@ pub enum Upkeep {
     EndRestore(String, Restore),
     /// Deletes the table of a cancelled import.
     EndImport(TableTransfer),
+    /// Deletes the table of an `ImportTable` whose node has failed before it wrote the import's record.
+    AbandonImport(TableRecord),
 }
 
 impl Upkeep {
@@ -51,6 +55,7 @@ impl Upkeep {
     pub(super) fn delay(&self) -> Duration {
         match self {
             Self::DropIndex(..) | Self::DropTable(_) => LEAVE_ALONE,
+            Self::AbandonImport(_) => ABANDON_AFTER,
             Self::Expire(_) => EXPIRE_EVERY,
             Self::SweepTokens => SWEEP_AFTER,
             Self::Publish(_)
@@ -77,6 +82,7 @@ impl Upkeep {
                 upkeep::remove(ranges, span, true, |start| Command::Sweep { start, max }).await
             }
             Self::EndRestore(name, restore) => end_restore(ranges, name, restore).await,
+            Self::AbandonImport(table) => delete_if_loading(ranges, table).await.map(|_| 0),
             Self::EndImport(import) => end_import(ranges, import).await.map(|()| 0),
         }
     }
@@ -113,10 +119,17 @@ async fn end_restore(ranges: &Ranges, name: &str, restore: &Restore) -> Result<u
     Ok(removed)
 }
 
+async fn delete_if_loading(
+    ranges: &Ranges,
+    table: &TableRecord,
+) -> Result<TableRecord, DynamoError> {
+    upkeep::amend(ranges, table, |it| it.deleting |= is_loading(it)).await
+}
+
 async fn end_import(ranges: &Ranges, import: &TableTransfer) -> Result<(), DynamoError> {
     let (tables, mut ended) = (ranges.tables().await?, import.clone());
     if let Some(table) = tables.iter().find(|it| it.id == import.table_id) {
-        let table = upkeep::amend(ranges, table, |it| it.deleting |= is_loading(it)).await?;
+        let table = delete_if_loading(ranges, table).await?;
         // cancel-or-finish: an import without items notes no result, so it may have opened its table.
         if !table.deleting {
             (ended.failure_code, ended.failure) = Default::default();

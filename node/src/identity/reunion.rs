@@ -4,7 +4,7 @@
 //! If so many stores move at once that the placement driver has no majority, this can't work. Then each store
 //! asks around: at the addresses in its book, at those on its command line, and at those that other stores
 //! name. The asked store learns where the asking store is. So one correct address is enough for a cluster to
-//! find together.
+//! find together. In the same way a store that was down finds one that has joined meanwhile, and now leads range 1.
 //!
 //! Invariant: a store's address is taken only from that store, or from the placement driver. An address that
 //! a third store names is only a place to ask at, because it may be out of date.
@@ -57,7 +57,8 @@ async fn ask_around(node: &Node, contacts: &Contacts) {
         let answers = futures::future::join_all(asking).await;
         asked.extend(new);
         for other in answers.into_iter().flatten() {
-            meet(membership, book, &other);
+            // A store names others only to a member of its own cluster.
+            meet(membership, book, &other, !other.others.is_empty());
             places.extend(other.others.into_iter().map(|store| store.grpc_address));
         }
     }
@@ -70,7 +71,7 @@ pub fn answer(
     caller: Option<&pb::Identity>,
 ) -> pb::Identity {
     let mut me = membership.describe();
-    if caller.is_some_and(|caller| meet(membership, book, caller)) {
+    if caller.is_some_and(|caller| meet(membership, book, caller, false)) {
         let known = book.all().into_iter().filter(|(_, e)| !e.grpc.is_empty());
         me.others = known.map(store_address).collect();
     }
@@ -78,12 +79,18 @@ pub fn answer(
 }
 
 /// Notes where a store of this cluster says that it is. Returns whether it belongs to the cluster: another data
-/// directory than the one that is known in its place does not.
-fn meet(membership: &Membership, book: &AddressBook, other: &pb::Identity) -> bool {
+/// directory than the one that is known in its place does not. Neither does a store that the book lacks, unless it `may_be_new`.
+fn meet(
+    membership: &Membership,
+    book: &AddressBook,
+    other: &pb::Identity,
+    may_be_new: bool,
+) -> bool {
     let Some(me) = membership.identity() else {
         return false;
     };
-    let Some(known) = book.get(StoreId(other.store)) else {
+    let new = may_be_new.then(StoreEntry::default);
+    let Some(known) = book.get(StoreId(other.store)).or(new) else {
         return false;
     };
     let is_known = known.incarnation == 0 || known.incarnation == other.incarnation;

@@ -110,7 +110,7 @@ impl Part {
 }
 
 /// The last point that is not after `at_ms`, if all its objects are there and the destination can read its records.
-async fn find(
+pub async fn find(
     site: Site<'_>,
     archive: &Archive,
     at_ms: Option<u64>,

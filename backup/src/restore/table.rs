@@ -99,8 +99,8 @@ pub async fn restore_job(
     table: &TableRecord,
     observer: &dyn Observer,
 ) -> Result<(), Error> {
-    let wanted = table.restore.as_ref().filter(|it| it.backup.is_empty());
-    let (point, listing) = find(site, archive, wanted.map(|it| it.time_ms)).await?;
+    let at_ms = table.restore.as_ref().map(|it| it.time_ms);
+    let (point, listing) = find(site, archive, at_ms).await?;
     load(site, archive, (&point, &listing), table, observer).await
 }
 

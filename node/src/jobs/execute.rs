@@ -2,14 +2,14 @@
 
 use super::external::{ExternalJob, ProgressCell};
 use super::transfers;
-use crate::backups::replace_table_backup;
 use crate::backups::storage::{BackupWorld, ExternalStorage};
+use crate::backups::{replace_table_backup, table_backups};
 use crate::operator::wire::JobProgress;
 use crate::Node;
 use anyhow::Result;
 use futures::channel::oneshot::{channel, Sender};
 use futures::{select_biased, FutureExt};
-use rangekv_backup::restore::{everything, table, Loader, Observer, Site};
+use rangekv_backup::restore::{everything, find, table, Loader, Observer, Site};
 use rangekv_backup::time_text;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
@@ -95,8 +95,16 @@ impl JobAttempt {
     }
 
     async fn restore(&self, site: Site<'_>, record: &TableRecord, reply: &mut Reply) -> Result<()> {
-        let backup = record.restore.as_ref().map_or("", |it| &it.backup);
-        let archive = self.storage.archive(backup)?;
+        let from = record.restore.clone().unwrap_or_default();
+        let mut archive = self.storage.archive(&from.backup)?;
+        let mut backups = table_backups(&self.node).await?.into_iter();
+        // A backup that was deleted while this restore began may never have been copied. The cluster's archive has the same point.
+        if backups.any(|it| it.id == from.backup && it.state() == State::Deleted) {
+            match find(site, &archive, None).await {
+                Err(error) if !error.is_passing() => archive = self.storage.archive("")?,
+                found => drop(found?),
+            }
+        }
         select_biased! {
             () = reply.cancellation().fuse() => {}
             restored = table::restore_job(site, &archive, record, self).fuse() => return Ok(restored?),

@@ -58,19 +58,12 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, DoorError> {
 
     let mut jobs = JobList(Vec::new());
     for table in &reply.tables {
-        jobs.of_table(ranges, table, &backups);
-        let awaits_import = table
-            .restore
-            .iter()
-            .any(|it| it.is_job && !it.import.is_empty());
-        let is_imported = |it: &TableTransfer| it.table_id == table.id && it.ended_ms == 0;
-        if awaits_import && !table.deleting && !transfers.iter().any(is_imported) {
-            let what = format!(
-                "removing the table {}, whose import has not begun",
-                table.name
-            );
-            let work = Work::Upkeep(Upkeep::AbandonImport(table.clone()));
-            jobs.add("abandon-import", table.id, what, work);
+        if is_abandoned(table, &backups, &transfers) {
+            let what = format!("removing the table {}, which nothing can load", table.name);
+            let work = Work::Upkeep(Upkeep::Abandon(table.clone()));
+            jobs.add("abandon", table.id, what, work);
+        } else {
+            jobs.of_table(ranges, table, &backups);
         }
     }
     for backup in backups {
@@ -85,6 +78,19 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, DoorError> {
     let what = "forgetting the tokens of old transactions".into();
     jobs.add("sweep", "tokens", what, Work::Upkeep(Upkeep::SweepTokens));
     Ok(jobs.0)
+}
+
+/// Whether a table waits for an import or a backup that has no record. The request that has made it would delete it, but its node may fail.
+fn is_abandoned(table: &TableRecord, backups: &[TableBackup], imports: &[TableTransfer]) -> bool {
+    let mut loading = table
+        .restore
+        .iter()
+        .filter(|it| it.in_progress && it.is_job);
+    !table.deleting
+        && loading.any(|from| {
+            !from.import.is_empty() && imports.iter().all(|it| it.id != from.import)
+                || !from.backup.is_empty() && backups.iter().all(|it| it.id != from.backup)
+        })
 }
 
 struct JobList(Vec<Job>);

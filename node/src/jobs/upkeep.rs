@@ -46,8 +46,8 @@ pub enum Upkeep {
     EndRestore(String, Restore),
     /// Deletes the table of a cancelled import.
     EndImport(TableTransfer),
-    /// Deletes the table of an `ImportTable` whose node has failed before it wrote the import's record.
-    AbandonImport(TableRecord),
+    /// Deletes a table that nothing can load.
+    Abandon(TableRecord),
 }
 
 impl Upkeep {
@@ -55,7 +55,7 @@ impl Upkeep {
     pub(super) fn delay(&self) -> Duration {
         match self {
             Self::DropIndex(..) | Self::DropTable(_) => LEAVE_ALONE,
-            Self::AbandonImport(_) => ABANDON_AFTER,
+            Self::Abandon(_) => ABANDON_AFTER,
             Self::Expire(_) => EXPIRE_EVERY,
             Self::SweepTokens => SWEEP_AFTER,
             Self::Publish(_)
@@ -82,7 +82,7 @@ impl Upkeep {
                 upkeep::remove(ranges, span, true, |start| Command::Sweep { start, max }).await
             }
             Self::EndRestore(name, restore) => end_restore(ranges, name, restore).await,
-            Self::AbandonImport(table) => delete_if_loading(ranges, table).await.map(|_| 0),
+            Self::Abandon(table) => delete_if_loading(ranges, table).await.map(|_| 0),
             Self::EndImport(import) => end_import(ranges, import).await.map(|()| 0),
         }
     }

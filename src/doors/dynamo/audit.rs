@@ -6,11 +6,13 @@ use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::request::Parameters;
 use std::net::SocketAddr;
 
-const CHANGES: [&str; 11] = [
+const CHANGES: [&str; 13] = [
     "CreateBackup",
     "CreateTable",
     "DeleteBackup",
     "DeleteTable",
+    "ExportTableToPointInTime",
+    "ImportTable",
     "RestoreTableFromBackup",
     "RestoreTableToPointInTime",
     "TagResource",
@@ -63,4 +65,18 @@ pub fn record(
         object: &object.unwrap_or_default(),
         outcome,
     });
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn each_operation_is_audited_unless_it_only_reads_or_is_about_items() {
+        let exempt = [
+            "Describe", "List", "Get", "Query", "Scan", "Item", "Execute",
+        ];
+        for name in rangekv_router_dynamo::OPERATIONS {
+            let is_exempt = exempt.iter().any(|word| name.contains(word));
+            assert_eq!(super::is_change(name.as_bytes()), !is_exempt, "{name}");
+        }
+    }
 }

@@ -5,7 +5,6 @@ use crate::tables::catalog::FRESH;
 use crate::tables::Ranges;
 use rangekv_model_dynamo::command::Command;
 use rangekv_model_dynamo::keys;
-use rangekv_model_dynamo::restored::is_loading;
 use rangekv_model_dynamo::token::WINDOW_MS;
 use rangekv_proto::backup::{order, Restore, SetRestore, TableTransfer};
 use rangekv_proto::internal::TableRecord;
@@ -82,7 +81,7 @@ impl Upkeep {
                 upkeep::remove(ranges, span, true, |start| Command::Sweep { start, max }).await
             }
             Self::EndRestore(name, restore) => end_restore(ranges, name, restore).await,
-            Self::Abandon(table) => delete_if_loading(ranges, table).await.map(|_| 0),
+            Self::Abandon(table) => upkeep::delete_if_loading(ranges, table).await.map(|_| 0),
             Self::EndImport(import) => end_import(ranges, import).await.map(|()| 0),
         }
     }
@@ -119,17 +118,10 @@ async fn end_restore(ranges: &Ranges, name: &str, restore: &Restore) -> Result<u
     Ok(removed)
 }
 
-async fn delete_if_loading(
-    ranges: &Ranges,
-    table: &TableRecord,
-) -> Result<TableRecord, DynamoError> {
-    upkeep::amend(ranges, table, |it| it.deleting |= is_loading(it)).await
-}
-
 async fn end_import(ranges: &Ranges, import: &TableTransfer) -> Result<(), DynamoError> {
     let (tables, mut ended) = (ranges.tables().await?, import.clone());
     if let Some(table) = tables.iter().find(|it| it.id == import.table_id) {
-        let table = delete_if_loading(ranges, table).await?;
+        let table = upkeep::delete_if_loading(ranges, table).await?;
         // cancel-or-finish: an import without items notes no result, so it may have opened its table.
         if !table.deleting {
             (ended.failure_code, ended.failure) = Default::default();

@@ -17,6 +17,7 @@ use rangekv_model_dynamo::command::{
     Command, Ended, Expressions, Operation, Page, Reply, Table, Verb,
 };
 use rangekv_model_dynamo::number::Number;
+use rangekv_model_dynamo::restored::is_loading;
 use rangekv_model_dynamo::value::Value;
 use rangekv_model_dynamo::{keys, EXPIRY_AGE_MAX_SECONDS};
 use rangekv_proto::internal::placement_command::{Kind, RemoveTable};
@@ -225,6 +226,11 @@ pub async fn remove<B: Backend>(
         backend.pause().await;
     }
     Ok(removed)
+}
+
+/// Gives up the restore or import of a table, unless it has ended: clients may then have written to the table.
+pub async fn delete_if_loading<B: Backend>(backend: &B, of: &TableRecord) -> Result<TableRecord> {
+    amend(backend, of, |it| it.deleting |= is_loading(it)).await
 }
 
 /// Changes the current record of the table of `record`, but not that of a later table with the same name.

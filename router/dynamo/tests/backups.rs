@@ -1,6 +1,7 @@
 //! The operations on backups, as far as the door carries them out. `tests/dynamo/backups.py` restores real tables.
 
 use super::cluster::{create, Cluster};
+use rangekv_proto::internal::placement_command::{Kind, ReadTables, UpdateTable};
 use rangekv_router_dynamo::access::Access;
 use serde_json::{json, Value as Json};
 
@@ -213,4 +214,32 @@ fn a_restore_needs_its_action_on_both_tables() {
             "{grants}"
         );
     }
+}
+
+#[test]
+fn a_slow_door_takes_a_restore_back_only_while_its_table_is_loading() {
+    let c = cluster();
+    let restore = |name| {
+        c.ask(
+            "RestoreTableFromBackup",
+            json!({ "BackupArn": back_up(&c, "tab"), "TargetTableName": name }),
+        )
+    };
+    let status =
+        |name| c.ok("DescribeTable", json!({ "TableName": name }))["Table"]["TableStatus"].take();
+    *c.after_change.lock() = Some(|c| c.backups.lock().clear());
+    assert_eq!(restore("loading").unwrap_err().0, "BackupNotFoundException");
+    assert_eq!(status("loading"), "DELETING");
+
+    *c.after_change.lock() = Some(|c| {
+        let tables = c.place(Kind::ReadTables(ReadTables {})).tables;
+        let mut table = tables.into_iter().find(|it| it.name == "loaded").unwrap();
+        (table.creating, table.restore) = (false, None);
+        c.place(Kind::UpdateTable(UpdateTable {
+            record: Some(table),
+        }));
+        c.backups.lock().clear();
+    });
+    restore("loaded").unwrap();
+    assert_eq!(status("loaded"), "ACTIVE");
 }

@@ -56,6 +56,8 @@ pub struct Cluster {
     pub points: Mutex<Option<StoredPoints>>,
     pub backups: Mutex<BTreeMap<String, TableBackup>>,
     pub transfers: Mutex<Vec<TableTransfer>>,
+    /// What happens while the door is paused after its next change of the catalog.
+    pub after_change: Mutex<Option<fn(&Cluster)>>,
 }
 
 /// When clusters begin, in milliseconds since the Unix epoch.
@@ -99,7 +101,7 @@ pub fn apply(records: &mut Records, writes: BTreeMap<Bytes, Option<Bytes>>) {
 }
 
 impl Cluster {
-    fn place(&self, kind: Kind) -> PlacementReply {
+    pub fn place(&self, kind: Kind) -> PlacementReply {
         let command = encode(kind);
         let records = &mut *self.placement.lock();
         let reply = evaluate(
@@ -336,6 +338,8 @@ impl Backend for Cluster {
 
     async fn change(&self, kind: Kind) -> Result<Result<TableRecord, String>, DynamoError> {
         let mut reply = self.place(kind);
+        let meanwhile = self.after_change.lock().take();
+        meanwhile.inspect(|it| it(self));
         Ok(if reply.error.is_empty() {
             Ok(reply.tables.remove(0))
         } else {

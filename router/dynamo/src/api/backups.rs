@@ -429,11 +429,9 @@ pub async fn restore_backup<B: Backend>(
     }
     let record = begin(backend, record, &backup.id, backup.created_ms).await?;
     // A backup that is deleted from now on stays until this table is loaded.
-    match named(backend, &request).await {
-        Err(error) if error.kind == Exception::BackupNotFound => {
-            upkeep::amend(backend, &record, |record| record.deleting = true).await?;
-            Err(error)
-        }
+    let failed = named(backend, &request).await.err();
+    match failed.filter(|it| it.kind == Exception::BackupNotFound) {
+        Some(error) if upkeep::delete_if_loading(backend, &record).await?.deleting => Err(error),
         _ => Ok(restoring(&record, caller)),
     }
 }

@@ -448,8 +448,13 @@ pub(crate) async fn export<B: Backend>(
     let mut export = EXPORT.prepare(backend, caller, &request, &bucket).await?;
     if export.table_id == 0 {
         let table = usable(backend, name).await?;
-        export.export_ms = recoverable_time(backend, &table, wanted).await?;
-        begin(backend, &mut export, &table).await?;
+        let export_ms = recoverable_time(backend, &table, wanted).await?;
+        // The client may have repeated its request during that wait.
+        export = EXPORT.prepare(backend, caller, &request, &bucket).await?;
+        if export.table_id == 0 {
+            export.export_ms = export_ms;
+            begin(backend, &mut export, &table).await?;
+        }
     }
     Ok(EXPORT.answer(&export, caller))
 }
@@ -485,8 +490,9 @@ pub(crate) async fn import<B: Backend>(
         record.restore.iter_mut().for_each(|it| it.is_job = true);
         let table = add_to_catalog(backend, record, Exception::ResourceInUse).await?;
         if let Err(error) = begin(backend, &mut import, &table).await {
-            upkeep::amend(backend, &table, |table| table.deleting = true).await?;
-            return Err(error);
+            if upkeep::delete_if_loading(backend, &table).await?.deleting {
+                return Err(error);
+            }
         }
     }
     Ok(IMPORT.answer(&import, caller))

@@ -94,6 +94,14 @@ impl ExternalStorage for RealStorage {
         Ok(Archive::new(target, keys.clone()))
     }
 
+    fn remove_partial_objects(&self, id: &str) -> std::io::Result<()> {
+        let target = self.target.as_ref();
+        match target.map(|it| it.location.of_table_backup(id)) {
+            Some(Location::Directory(path)) if path.try_exists()? => std::fs::remove_dir_all(path),
+            _ => Ok(()),
+        }
+    }
+
     fn import<'a>(
         &'a self,
         site: Site<'a>,
@@ -130,7 +138,7 @@ impl ExternalStorage for RealStorage {
             let scratch = OnceCell::new();
             let flags = |command: &mut Command, file: &Path| {
                 scratch.get_or_init(|| file.to_owned());
-                command.args(["--table", &job.table_name, "--to", target]);
+                command.args([&format!("--table={}", job.table_name), "--to", target]);
                 command.args(["--from", &backup.options.target]);
                 command.args(["--at", &time_text(job.export_ms)]);
                 command.args(["--job", &BASE64_STANDARD.encode(job.encode_to_vec())]);

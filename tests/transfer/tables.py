@@ -147,6 +147,15 @@ def files(cluster, name):
     first = client.list_imports(PageSize=3)
     assert len(first["ImportSummaryList"] + client.list_imports(NextToken=first["NextToken"])["ImportSummaryList"]) == 4
 
+    # No row is lost in silence, however a file or a line ends.
+    lines = '{"Item":{"id":{"N":"1"}}}'.ljust((4 << 20) - 1) + '\n{"Item":{"id":{"N":"2"}}}'
+    ends = [("quote", "CSV", 'id,s\n1,"x\n2,y\n', ("FAILED", 0)), ("bare", "CSV", 'id,s\r\n1,x\r\n2,"y"', ("COMPLETED", 2)),
+            ("long", "DYNAMODB_JSON", lines, ("COMPLETED", 2))]
+    for prefix, kind, text, outcome in ends:
+        Path("bucket", prefix).write_text(text)
+        done = import_table(client, prefix, prefix, InputFormat=kind)
+        assert (done["ImportStatus"], done["ImportedItemCount"]) == outcome, done
+
 
 def add_index(client, name):
     client.update_table(TableName="rows", AttributeDefinitions=[{"AttributeName": "a", "AttributeType": "N"}],

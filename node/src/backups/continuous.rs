@@ -195,7 +195,10 @@ impl Continuous {
                 let mut next = next.borrow_mut();
                 next.last_object = newest.last_object;
                 let points = next.points.get_or_insert_default();
-                (points.oldest_ms, points.newest_ms) = (oldest.first_ms, newest.last_ms);
+                // Older points are kept only for the jobs that have begun.
+                let keep_ms = self.settings.keep_ms.unwrap_or(u64::MAX);
+                points.oldest_ms = oldest.first_ms.max(newest.last_ms.saturating_sub(keep_ms));
+                points.newest_ms = newest.last_ms;
             }
             match stepped {
                 Ok(is_point) => {

@@ -25,6 +25,9 @@ pub trait ExternalStorage: Send + Sync {
     /// The archive of the table's backup with this id; empty = that of the cluster. Fails without `--backup-to`.
     fn archive(&self, id: &str) -> Result<Archive, Error>;
 
+    /// Removes what a crash has left of half-written objects of a table's backup. Its archive does not list them.
+    fn remove_partial_objects(&self, id: &str) -> std::io::Result<()>;
+
     /// Replaces the records of a table by the items of `input`, and adds their counts to `job`. It writes the loader's record every
     /// second. It is [refused](Error::Refused) when the table is deleted, or another process has taken over.
     fn import<'a>(

@@ -69,6 +69,7 @@ impl JobAttempt {
             ExternalJob::Backup(record) => self.copy(record, reply).await,
             ExternalJob::Remove(record) => {
                 self.storage.archive(&record.id)?.remove().await?;
+                self.storage.remove_partial_objects(&record.id)?;
                 replace_table_backup(&self.node.client, Some(record), None).await?;
                 Ok(())
             }

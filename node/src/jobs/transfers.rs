@@ -65,6 +65,9 @@ impl JobAttempt {
                 Err(Error::Refused(_)) => return Ok(closing::discard(site, loader).await?),
                 loaded => loaded?,
             };
+            if table::current(site, table.id).await?.is_none() {
+                return Ok(closing::discard(site, loader).await?);
+            }
             let result = match &loaded {
                 Ok(it) if it.bad_items > 0 => {
                     let why = format!(

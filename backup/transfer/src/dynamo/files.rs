@@ -6,7 +6,7 @@ use crate::export::{Bucket, MANIFESTS};
 use crate::{Cluster, Error, Process, Result};
 use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
-use object_store::{ObjectMeta, ObjectStoreExt};
+use object_store::{GetOptions, ObjectMeta};
 use rangekv_backup::restore::Loader;
 use rangekv_model_dynamo::value::Item;
 use rangekv_proto::backup::TableTransfer;
@@ -93,6 +93,7 @@ impl Files<'_> {
                     bucket,
                     file,
                     process,
+                    first: None,
                     at: 0,
                     rest: Bytes::new(),
                 },
@@ -122,7 +123,7 @@ impl Files<'_> {
                 .read_until(b'\n', &mut line)? as u64
             {
                 0 => break,
-                LINE_BYTES_MAX => drop(file.skip_until(b'\n')?),
+                LINE_BYTES_MAX if !line.ends_with(b"\n") => drop(file.skip_until(b'\n')?),
                 _ if line.trim_ascii().is_empty() => continue,
                 _ => {}
             }
@@ -153,7 +154,8 @@ impl Files<'_> {
                 .attributes()
                 .chain(layout.indexes.iter().flat_map(|it| it.attributes())),
         );
-        // A quote that is never closed makes one row of the whole file.
+        // A quote that is never closed makes one row of the whole file. Only such a row reads the second of these line ends.
+        let file = file.chain(&b"\n"[..]).chain(&b"\n"[..]);
         let mut rows = csv::ReaderBuilder::new()
             .delimiter(delimiter)
             .has_headers(false)
@@ -163,7 +165,8 @@ impl Files<'_> {
             rows.get_mut().set_limit(LINE_BYTES_MAX);
             let has_row = rows.read_byte_record(&mut row).map_err(io::Error::from)?;
             let line = row.position().map_or(0, csv::Position::line);
-            if rows.get_ref().limit() == 0 {
+            let (_, last_line_end) = rows.get_ref().get_ref().get_ref();
+            if rows.get_ref().limit() == 0 || has_row && last_line_end.is_empty() {
                 return Err(Error::Refused(format!("the row in line {line} has no end")));
             }
             if !has_row {
@@ -250,6 +253,8 @@ struct Download<'a> {
     bucket: &'a Bucket,
     file: &'a ObjectMeta,
     process: &'a Process<'a>,
+    /// The version of the first part.
+    first: Option<ObjectMeta>,
     at: u64,
     rest: Bytes,
 }
@@ -260,10 +265,17 @@ impl Read for Download<'_> {
             self.process.stop.check().map_err(io::Error::other)?;
             let range = self.at..self.file.size.min(self.at + RANGE_BYTES);
             self.at = range.end;
-            self.rest = self
-                .process
-                .runtime
-                .block_on(self.bucket.store.get_range(&self.file.location, range))?;
+            let (runtime, range) = (
+                &self.process.runtime,
+                GetOptions::new().with_range(Some(range)),
+            );
+            let part = runtime.block_on(self.bucket.store.get_opts(&self.file.location, range))?;
+            if part.meta.size != self.file.size
+                || *self.first.get_or_insert(part.meta.clone()) != part.meta
+            {
+                return Err(io::Error::other("it was replaced while it was read"));
+            }
+            self.rest = runtime.block_on(part.bytes())?;
         }
         (&mut self.rest).reader().read(out)
     }

@@ -134,6 +134,11 @@ impl ExternalStorage for SimStorage {
         Ok(Archive::new(target, Keys::default()))
     }
 
+    /// Objects are written at once here.
+    fn remove_partial_objects(&self, _: &str) -> std::io::Result<()> {
+        Ok(())
+    }
+
     fn import<'a>(
         &'a self,
         site: Site<'a>,

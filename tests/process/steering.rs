@@ -33,6 +33,24 @@ fn stores_of(cluster: &Cluster, range: &str) -> Vec<u64> {
 }
 
 #[test]
+fn a_store_finds_a_placement_leader_that_joined_while_it_was_down() {
+    let mut cluster = Cluster::serving(3);
+    stop_balancing(&cluster);
+    cluster.nodes[2].kill();
+    cluster.add_joining().start();
+    told(&cluster, &["placement", "members", "add", "n4"]);
+    told(&cluster, &["range", "transfer-leader", "1", "n4"]);
+    let catch_ups = |cluster: &Cluster| cluster.nodes[2].output().matches("have caught up").count();
+    let before = catch_ups(&cluster);
+    cluster.nodes[2].start();
+    until("n3 has heard from the placement driver", || {
+        (catch_ups(&cluster) > before)
+            .then_some(())
+            .ok_or("not yet".into())
+    });
+}
+
+#[test]
 fn an_operator_steers_a_cluster() {
     let mut cluster = Cluster::serving(3);
     stop_balancing(&cluster);

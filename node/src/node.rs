@@ -238,7 +238,7 @@ fn forever(task: impl Future<Output = ()> + Send + 'static) -> Task {
 }
 
 /// Creates the ranges that came with the store's membership, unless an earlier start has. Returns whether there were any.
-/// Blocks on the disk.
+/// Each start calls it before the worker's first round. Blocks on the disk.
 pub fn create_initial_ranges(
     worker: &mut Worker,
     membership: &Membership,
@@ -246,6 +246,7 @@ pub fn create_initial_ranges(
     now: impl Fn() -> Now,
 ) -> Result<bool, DataDirError> {
     let me = membership.identity().map(|it| it.store_id());
+    membership.with_data(|data| data.note_opened())?;
     let initial = membership.with_data(|data| data.initial_ranges())?;
     if !initial.is_empty() {
         // Durable when it returns; skips what an interrupted start has made already.

@@ -180,6 +180,21 @@ fn a_single_node_keeps_its_data() {
     }
 }
 
+/// Its vote could elect a leader that lacks acknowledged writes.
+#[test]
+fn a_store_that_has_kept_only_its_identity_is_refused() {
+    let mut cluster = Cluster::serving(1);
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    for (earlier, lost) in ["state", "log"].into_iter().enumerate() {
+        std::fs::remove_dir_all(node.data_dir.join(lost)).unwrap();
+        node.start();
+        let status = node.take_process().wait(TIME_BUDGET).expect("it ends");
+        let refusals = node.output().matches("has lost its state/").count();
+        assert!(!status.success() && refusals > earlier, "{}", node.output());
+    }
+}
+
 /// As after a restart of cloud machines. No majority remains at the old addresses, so the nodes
 /// can't learn the new ones through the cluster.
 #[test]

@@ -6,6 +6,7 @@
 //! IDENTITY    cluster, store, name, incarnation, and the cluster's version, as last heard;
 //!             absent = empty, may be initialised
 //! INITIAL     ranges to create on the first start; removed when they are durable
+//! OPENED      `log/` and `state/` have had content, so the store may have voted
 //! BOOTSTRAP   on the bootstrapping store: which member was initialised in which incarnation
 //! STORES      addresses of the cluster's stores, as last heard
 //! log/        raft log
@@ -14,7 +15,7 @@
 //!
 //! Invariants:
 //! - IDENTITY is there before `log/` and `state/` have content, and whose it is never changes. A
-//!   directory with content but without identity is refused: it can't be known whose votes it holds.
+//!   directory with content but without identity is refused: it can't be known whose votes it holds. So is one that has lost its content.
 //! - The format number of IDENTITY is the cluster version for which the directory is *sealed*
 //!   (`pd/src/version.rs`): it is the first that any program looks at, and older ones refuse a number
 //!   that they don't know. It never goes back, and the cluster's version is never above it.
@@ -24,9 +25,11 @@
 use super::durable::{self, DurableError};
 use crate::identity::Identity;
 use crate::world::Files;
+use rangekv_model::eval::View;
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::{ClusterVersion, RangeDescriptor};
+use rangekv_store::meta;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,6 +47,9 @@ pub enum DataDirError {
     /// Data without an identity.
     #[error("{0} holds data but no IDENTITY file, so it is unknown whose votes it remembers: restore the file, or remove the whole directory and replace the store")]
     NoIdentity(PathBuf),
+    /// An identity without its data.
+    #[error("{0} has lost its state/, so this store has forgotten what it acknowledged, and must not vote again: mount its disk, or remove the whole directory and replace the store")]
+    NoData(PathBuf),
     /// Initialised for someone else.
     #[error("{path} belongs to store {found:?}, but this process was started as {asked:?}: check --data-dir and the node's name")]
     OtherName {
@@ -244,6 +250,26 @@ impl DataDir {
         self.versions = versions;
         self.identity = Some(identity);
         Ok(())
+    }
+
+    /// Fails if `state` is new, though this store has had one. To be called before a worker opens it.
+    pub fn check_state(&self, state: &dyn View) -> Result<(), DataDirError> {
+        if self.was_opened()? && state.get(&meta::log_key()).is_none() {
+            return Err(DataDirError::NoData(self.path().into()));
+        }
+        Ok(())
+    }
+
+    /// A worker has opened the data, and has not voted yet.
+    pub fn note_opened(&self) -> Result<(), DataDirError> {
+        if !self.was_opened()? {
+            durable::write(&*self.files, "opened", FORMAT, &true)?;
+        }
+        Ok(())
+    }
+
+    fn was_opened(&self) -> Result<bool, DurableError> {
+        Ok(durable::read(&*self.files, "opened", FORMAT)? == Some(true))
     }
 
     /// Ranges to create, if they are not known to be durable yet.

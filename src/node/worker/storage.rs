@@ -64,6 +64,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     };
     let engine = with_write_buffer(RocksEngine::open(&state, &config)?)?;
     let engine: Arc<dyn StateEngine> = Arc::new(Cached::new(engine, records_bytes, rand::random()));
+    membership.with_data(|data| data.check_state(&*engine))?;
     let (log, recovered) = SegmentedLog::open(FileDisk::open(&log)?, LogConfig::default())?;
     let closed = Arc::<Closed>::default();
     let shared = Arc::new(StoreShared::default());

@@ -254,6 +254,9 @@ impl Node {
     pub fn start(&mut self, now: Time, sends_heartbeats: bool) -> Result<(), String> {
         let program = self.program.as_ref().expect("it runs");
         let (membership, world) = (program.membership.clone(), program.runtime.world.clone());
+        membership
+            .with_data(|data| data.check_state(&*self.engine))
+            .map_err(|e| e.to_string())?;
         let sizes = LogConfig {
             segment_bytes: self.tuning.segment_bytes,
             target_bytes: self.tuning.segment_bytes * 4,

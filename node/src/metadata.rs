@@ -9,7 +9,7 @@
 //!   is written to it again.
 //! - **closed-until-confirmed**: a process that starts may have missed changes. Its copy counts only after range 1, or a
 //!   node whose copy counts, or a majority of the stores has answered. A change is acknowledged when such a majority has
-//!   it on disk.
+//!   it on disk. Stores that were all down while the cluster grew may take themselves for one, until they reach a newer store.
 
 use super::identity::durable::{self, DurableError};
 use crate::bugs::is_planted;

@@ -15,8 +15,8 @@ use rangekv_model::eval::UNITS;
 use rangekv_model_redis::events::Classes;
 use rangekv_model_redis::internal::sweep::{command, Page};
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RangeId};
+use rangekv_store::meta::{applied_key, Applied};
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,17 +43,17 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 struct Swept {
     /// When it began, by the monotonic clock.
     at_ms: u64,
-    /// Evaluations that wrote, before the pass began.
-    writes: u64,
+    /// The range's applied index before the pass began. Merges and the writes of other leaders raise it, too.
+    applied: u64,
     /// When the next key expires.
     earliest_ms: Option<u64>,
 }
 
 impl Swept {
     /// `mono_ms` is the monotonic clock, `time_ms` the time by which keys expire.
-    fn is_due(&self, every_ms: u64, writes: u64, mono_ms: u64, time_ms: u64) -> bool {
+    fn is_due(&self, every_ms: u64, applied: u64, mono_ms: u64, time_ms: u64) -> bool {
         let expired = self.earliest_ms.is_some_and(|at| at <= time_ms);
-        mono_ms >= self.at_ms + every_ms && (expired || writes != self.writes)
+        mono_ms >= self.at_ms + every_ms && (expired || applied != self.applied)
     }
 }
 
@@ -87,22 +87,24 @@ pub async fn run(node: Arc<Node>) {
             pass_every_ms(node.shared.subscriptions())
         };
         swept.retain(|id, _| led.iter().any(|(range, _)| range.id == *id));
-        for (range, term) in led {
-            let Some(cell) = node.shared.cell(range.id) else {
-                continue;
-            };
+        let engine = node.engine.clone();
+        let with_index = move |(range, term): (RangeDescriptor, u64)| {
+            let applied = Applied::decode(&engine.get(&applied_key(range.id))?)?;
+            Some((range, term, applied.index))
+        };
+        let read = || Vec::from_iter(led.into_iter().filter_map(with_index));
+        for (range, term, applied) in node.world.blocking(read).await.unwrap_or_default() {
             let (id, now) = (range.id, node.world.now());
             let (at_ms, time_ms) = (now.mono_ms() as u64, node.shared.time_ms(now));
-            let writes = cell.writes.load(Ordering::Relaxed);
             let last = swept.get(&id);
-            if last.is_some_and(|last| !last.is_due(every_ms, writes, at_ms, time_ms)) {
+            if last.is_some_and(|last| !last.is_due(every_ms, applied, at_ms, time_ms)) {
                 continue;
             }
             // A pass that was stopped begins anew with the next look.
             if let Some(earliest_ms) = pass(&node, &range, term).await {
                 let pass = Swept {
                     at_ms,
-                    writes,
+                    applied,
                     earliest_ms,
                 };
                 swept.insert(id, pass);
@@ -178,10 +180,10 @@ mod tests {
     fn only_changed_ranges_are_due_and_not_at_once() {
         let swept = |earliest_ms| Swept {
             at_ms: 100_000,
-            writes: 7,
+            applied: 7,
             earliest_ms,
         };
-        for (earliest_ms, writes, mono_ms, time_ms, expected) in [
+        for (earliest_ms, applied, mono_ms, time_ms, expected) in [
             (None, 7, 1_000_000, 1_000_000, false),
             (None, 8, 1_000_000, 1_000_000, true),
             (None, 8, 100_000 + PASS_EVERY_MS - 1, 1_000_000, false),
@@ -189,10 +191,10 @@ mod tests {
             (Some(500_000), 7, 1_000_000, 500_000, true),
             (Some(1), 7, 100_001, 1_000_000, false),
         ] {
-            let due = swept(earliest_ms).is_due(PASS_EVERY_MS, writes, mono_ms, time_ms);
+            let due = swept(earliest_ms).is_due(PASS_EVERY_MS, applied, mono_ms, time_ms);
             assert_eq!(
                 due, expected,
-                "{earliest_ms:?} {writes} {mono_ms} {time_ms}"
+                "{earliest_ms:?} {applied} {mono_ms} {time_ms}"
             );
         }
     }

@@ -62,6 +62,8 @@ pub struct Heartbeats {
 pub struct HeartbeatTrigger {
     wake: Notify,
     has_missed_route: AtomicBool,
+    /// It is taken before the store is measured, so a later change gets a heartbeat of its own.
+    has_changed: AtomicBool,
     /// Of the store's routes, as the router's cache has last taken them.
     generation: AtomicU64,
 }
@@ -149,7 +151,7 @@ impl Heartbeats {
 
     /// Something has changed that the placement driver should hear of.
     pub(crate) fn report_soon(&self) {
-        self.state.lock().changed();
+        self.trigger.has_changed.store(true, Relaxed);
         self.trigger.wake.notify_one();
     }
 
@@ -177,6 +179,9 @@ pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
     let mut metrics = AllMetrics::new();
     loop {
         node.learn_own_routes();
+        if trigger.has_changed.swap(false, Relaxed) {
+            state.lock().changed();
+        }
         if trigger.take_missed_route() {
             state.lock().want_routes();
         }
@@ -235,7 +240,7 @@ impl Node {
         let now = self.shared.routes_generation();
         if self.heartbeats.trigger.generation.swap(now, Relaxed) != now {
             self.cache.apply_routes(self.shared.routes());
-            self.heartbeats.state.lock().changed();
+            self.heartbeats.report_soon();
         }
     }
 

@@ -28,7 +28,6 @@ use rangekv_pd::config::ReplicationFactor;
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::internal::Initialise;
 use rangekv_proto::{ClusterVersion, StoreId};
-use std::io::ErrorKind;
 use std::sync::Arc;
 
 /// The id of a cluster whose directories were prepared.
@@ -257,7 +256,7 @@ impl Cluster {
         self.nodes[node].store = me.store_id();
         let floor = self.metadata_floor();
         match guarded(|| self.nodes[node].start(now, has_placement)) {
-            Ran::Done(Err(why)) if why.contains(&ErrorKind::StorageFull.to_string()) => {
+            Ran::Done(Err(why)) if why.contains("OPENED is full") => {
                 return self.exited(node, &why)
             }
             Ran::Done(started) => started?,

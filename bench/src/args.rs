@@ -3,6 +3,7 @@
 use super::keys::Distribution;
 use super::load::{Load, Mix, Op};
 use super::pace::Stop;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ pub struct BenchArgs {
     pub cluster: bool,
 
     /// Command that each request sends.
-    #[arg(long, visible_alias = "workload", value_enum, default_value_t = Command::Set)]
+    #[arg(long, visible_alias = "workload", value_parser = command_parser(), default_value = "set")]
     pub command: Command,
 
     /// Share of reads, 0.0 to 1.0 [with --command mixed; default: 0.5].
@@ -130,71 +131,13 @@ pub enum Protocol {
     Dynamodb,
 }
 
-/// Command that each request sends.
-#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Command {
-    /// SET key value; DynamoDB: PutItem
-    Set,
-    /// GET key; DynamoDB: GetItem, strongly consistent
-    Get,
-    /// INCR key; DynamoDB: UpdateItem ADD
-    Incr,
-    /// GET or SET, see --reads
-    Mixed,
-    /// HSET key field value
-    Hset,
-    /// HGET key field
-    Hget,
-    /// SADD key member
-    Sadd,
-    /// SISMEMBER key member
-    Sismember,
-    /// ZADD key score member
-    Zadd,
-    /// ZSCORE key member
-    Zscore,
-    /// ZRANK key member
-    Zrank,
-    /// ZRANGEBYSCORE key score +inf LIMIT 0 10
-    Zrange,
-    /// LPUSH key value
-    Lpush,
-    /// LRANGE key 0 9
-    Lrange,
-    /// LINDEX key index
-    Lindex,
-    /// MSET of two random keys; etcd: Txn of two puts
-    Mset2,
-    /// MSET of ten random keys
-    Mset10,
-    /// A script that moves 1 between two random accounts. --keys is the number of accounts
-    Bank,
-}
+/// The operation of each request; `None` = GET or SET.
+pub type Command = Option<Op>;
 
-impl Command {
-    /// The command's only operation. `None` = it mixes several.
-    pub fn op(self) -> Option<Op> {
-        Some(match self {
-            Command::Mixed => return None,
-            Command::Set => Op::Set,
-            Command::Get => Op::Get,
-            Command::Incr => Op::Incr,
-            Command::Hset => Op::Hset,
-            Command::Hget => Op::Hget,
-            Command::Sadd => Op::Sadd,
-            Command::Sismember => Op::Sismember,
-            Command::Zadd => Op::Zadd,
-            Command::Zscore => Op::Zscore,
-            Command::Zrank => Op::Zrank,
-            Command::Zrange => Op::Zrange,
-            Command::Lpush => Op::Lpush,
-            Command::Lrange => Op::Lrange,
-            Command::Lindex => Op::Lindex,
-            Command::Mset2 => Op::Mset2,
-            Command::Mset10 => Op::Mset10,
-            Command::Bank => Op::Bank,
-        })
-    }
+fn command_parser() -> impl TypedValueParser<Value = Command> {
+    let ops = Op::value_variants().iter().flat_map(Op::to_possible_value);
+    let mixed = PossibleValue::new("mixed").help("GET or SET, see --reads");
+    PossibleValuesParser::new(ops.chain([mixed])).map(|name| Op::from_str(&name, false).ok())
 }
 
 /// How requests spread over the keys.
@@ -214,7 +157,7 @@ impl BenchArgs {
     /// The load to generate. An error names the flag to change.
     pub fn load(&self) -> Result<Load, String> {
         self.check()?;
-        let mix = match self.command.op() {
+        let mix = match self.command {
             Some(op) => Mix::Only(op),
             None => Mix::Mixed {
                 reads: self.reads.unwrap_or(0.5),
@@ -230,7 +173,7 @@ impl BenchArgs {
             },
             Spread::Sequential => Distribution::Sequential,
         };
-        let key_prefix = self.command.op().map_or("key:", Op::key_prefix);
+        let key_prefix = self.command.map_or("key:", Op::key_prefix);
         Ok(Load {
             mix,
             distribution,
@@ -262,7 +205,7 @@ impl BenchArgs {
         share("--hot-share", self.hot_share)?;
         if let Some(reads) = self.reads {
             share("--reads", reads)?;
-            if self.command != Command::Mixed {
+            if self.command.is_some() {
                 return Err("--reads has a meaning with --command mixed only".into());
             }
         }
@@ -299,14 +242,8 @@ impl BenchArgs {
         }
         let has = match self.protocol {
             Protocol::Resp => true,
-            Protocol::Etcd => matches!(
-                self.command,
-                Command::Set | Command::Get | Command::Mixed | Command::Mset2
-            ),
-            Protocol::Dynamodb => matches!(
-                self.command,
-                Command::Set | Command::Get | Command::Mixed | Command::Incr
-            ),
+            Protocol::Etcd => matches!(self.command, None | Some(Op::Set | Op::Get | Op::Mset2)),
+            Protocol::Dynamodb => matches!(self.command, None | Some(Op::Set | Op::Get | Op::Incr)),
         };
         if !has {
             let value = |value: Option<clap::builder::PossibleValue>| {
@@ -314,7 +251,7 @@ impl BenchArgs {
             };
             return Err(format!(
                 "--command {}: --protocol {} has no such request",
-                value(self.command.to_possible_value()),
+                value(self.command.and_then(|op| op.to_possible_value())),
                 value(self.protocol.to_possible_value())
             ));
         }

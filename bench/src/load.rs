@@ -53,41 +53,41 @@ pub enum Mix {
 }
 
 /// The command of one request. Its discriminant is an index into the tallies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// SET, etcd's Put, DynamoDB's PutItem.
+    /// SET key value; DynamoDB: PutItem
     Set,
-    /// GET, etcd's Range of one key, DynamoDB's GetItem.
+    /// GET key; DynamoDB: GetItem, strongly consistent
     Get,
-    /// INCR, DynamoDB's UpdateItem.
+    /// INCR key; DynamoDB: UpdateItem ADD
     Incr,
-    /// HSET of one field.
+    /// HSET key field value
     Hset,
-    /// HGET.
+    /// HGET key field
     Hget,
-    /// SADD of one member.
+    /// SADD key member
     Sadd,
-    /// SISMEMBER.
+    /// SISMEMBER key member
     Sismember,
-    /// ZADD of one member, whose score is its number.
+    /// ZADD key score member
     Zadd,
-    /// ZSCORE.
+    /// ZSCORE key member
     Zscore,
-    /// ZRANK.
+    /// ZRANK key member
     Zrank,
-    /// ZRANGEBYSCORE of ten members.
+    /// ZRANGEBYSCORE key score +inf LIMIT 0 10
     Zrange,
-    /// LPUSH of one value.
+    /// LPUSH key value
     Lpush,
-    /// LRANGE of the first ten elements.
+    /// LRANGE key 0 9
     Lrange,
-    /// LINDEX.
+    /// LINDEX key index
     Lindex,
-    /// MSET of two keys.
+    /// MSET of two random keys; etcd: Txn of two puts
     Mset2,
-    /// MSET of ten keys.
+    /// MSET of ten random keys
     Mset10,
-    /// EVAL of [`TRANSFER`] between two keys.
+    /// A script that moves 1 between two random accounts. --keys is the number of accounts
     Bank,
 }
 

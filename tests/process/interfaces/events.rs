@@ -160,17 +160,12 @@ fn keys_expire_after_their_range_is_merged_into_an_idle_one() {
     });
     call(&mut door, "CONFIG SET notify-keyspace-events Ex");
     call(&mut subscriber, "SUBSCRIBE __keyevent@0__:expired");
-    let mut expired = || {
-        until("a key expires", || {
-            subscriber.receive().map_err(|it| it.to_string())
-        })
-    };
     // After two events, range 2 has had a pass. The key lies in its right neighbour.
     let first = [0, 1].map(|_| {
         call(&mut door, "SET k78 1 PX 1");
-        expired()
+        next(&mut subscriber)
     });
     call(&mut door, "SET k78 1 PX 2000");
     until("a merge", || ask(&cluster, &["range", "merge", "2"]));
-    assert_eq!(expired(), first[0]);
+    assert_eq!(next(&mut subscriber), first[0]);
 }

@@ -25,7 +25,7 @@ use model::pursue;
 use proptest::prelude::*;
 use rangekv_pd::config::{self, Config};
 use rangekv_pd::operator::{Goal, Proposal, Scheduler};
-use rangekv_pd::schedule::schedule;
+use rangekv_pd::schedule::{merge_ranges, schedule};
 use rangekv_pd::view::{ClusterView, RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +60,18 @@ fn scripts() {
             let why = format!("{path:?}; UPDATE_GOLDEN=1 rewrites it");
             assert!(difference.is_empty(), "{why}\n{difference}");
         }
+    }
+}
+
+#[test]
+fn a_requested_merge_waits_until_a_new_learner_is_gone() {
+    for (left, goes_on) in [("1 2 3", true), ("1 2 3 4?", false)] {
+        let mut script = Script::default();
+        command(&mut script, &format!("range 2 on {left} led-by 1"));
+        command(&mut script, "range 3 on 1 2 3 led-by 1");
+        let [left, right] = [0, 1].map(|at| &script.view.ranges[at]);
+        let step = merge_ranges::step(left, right, Scheduler::Manual, String::new());
+        assert_eq!(step.is_some(), goes_on);
     }
 }
 

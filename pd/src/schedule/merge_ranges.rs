@@ -57,7 +57,8 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     verdict
 }
 
-/// The next operator on the way to merging `right` into `left`; `None` = a range has no leader.
+/// The next operator on the way to merging `right` into `left`; `None` = a range has no leader, or `left` has a learner. Tries to merge
+/// would fail, and keep that learner from being removed.
 pub fn step(
     left: &RangeView,
     right: &RangeView,
@@ -67,7 +68,7 @@ pub fn step(
     let on = |range: &RangeView| -> BTreeSet<StoreId> {
         range.range.replicas.iter().map(|r| r.store).collect()
     };
-    let leader = left.leader?;
+    let leader = left.leader.filter(|_| left.learners().next().is_none())?;
     let (range, goal) = if on(left) != on(right) {
         let place = Goal::only_voters(on(left));
         (right, place)

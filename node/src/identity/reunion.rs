@@ -7,7 +7,8 @@
 //! find together. In the same way a store that was down finds one that has joined meanwhile, and now leads range 1.
 //!
 //! Invariant: a store's address is taken only from that store, or from the placement driver. An address that
-//! a third store names is only a place to ask at, because it may be out of date.
+//! a third store names is only a place to ask at, because it may be out of date. A store that the book lacks must also be
+//! named by one that it has, so the stores that `ctl recover` has given up stay out.
 
 use super::book::{store_address, AddressBook, StoreEntry};
 use super::membership::Membership;
@@ -45,6 +46,7 @@ async fn ask_around(node: &Node, contacts: &Contacts) {
     places.extend(contacts.grpc.iter().cloned());
     places.extend(book.all().into_values().map(|entry| entry.grpc));
     let mut asked = BTreeSet::from([String::new(), membership.addresses().grpc.clone()]);
+    let mut introduced = BTreeSet::new();
     loop {
         let new: Vec<String> = places.difference(&asked).cloned().collect();
         if new.is_empty() {
@@ -56,9 +58,12 @@ async fn ask_around(node: &Node, contacts: &Contacts) {
             .map(|place| Peer::at(place).identify(world, Some(me.clone())));
         let answers = futures::future::join_all(asking).await;
         asked.extend(new);
-        for other in answers.into_iter().flatten() {
-            // A store names others only to a member of its own cluster.
-            meet(membership, book, &other, !other.others.is_empty());
+        let mut answers = Vec::from_iter(answers.into_iter().flatten());
+        answers.sort_by_key(|it| book.get(StoreId(it.store)).is_none());
+        for other in answers {
+            if meet(membership, book, &other, introduced.contains(&other.store)) {
+                introduced.extend(other.others.iter().map(|it| it.store));
+            }
             places.extend(other.others.into_iter().map(|store| store.grpc_address));
         }
     }
@@ -79,17 +84,17 @@ pub fn answer(
 }
 
 /// Notes where a store of this cluster says that it is. Returns whether it belongs to the cluster: another data
-/// directory than the one that is known in its place does not. Neither does a store that the book lacks, unless it `may_be_new`.
+/// directory than the one that is known in its place does not. Neither does a store that the book lacks, unless it `is_introduced`.
 fn meet(
     membership: &Membership,
     book: &AddressBook,
     other: &pb::Identity,
-    may_be_new: bool,
+    is_introduced: bool,
 ) -> bool {
     let Some(me) = membership.identity() else {
         return false;
     };
-    let new = may_be_new.then(StoreEntry::default);
+    let new = is_introduced.then(StoreEntry::default);
     let Some(known) = book.get(StoreId(other.store)).or(new) else {
         return false;
     };

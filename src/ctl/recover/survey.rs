@@ -52,6 +52,7 @@ impl Stopped {
             identity.name
         );
         let engine = RocksEngine::open(&data.state(), &RocksConfig::default())?;
+        data.check_state(&engine)?;
         let (log, mut recovered) =
             SegmentedLog::open(FileDisk::open(&data.log())?, LogConfig::default())?;
         let mut survivors = BTreeMap::new();

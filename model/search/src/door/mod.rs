@@ -102,7 +102,7 @@ impl Door {
         }
     }
 
-    /// Frees what has been idle for too long. To be called every few seconds, with [`Cluster::now_ms`].
+    /// Frees what has been idle for too long. To be called every few seconds, with [`SearchNode::now_ms`].
     pub fn expire(&self, now_ms: u64) {
         self.cursors.expire(now_ms);
         self.definitions.expire(now_ms);

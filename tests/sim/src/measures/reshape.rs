@@ -146,6 +146,11 @@ impl Cluster {
         if change == Change::Merge {
             ranges.retain(|(d, _)| all.iter().any(|(r, _)| adjoins(d, r)));
         }
+        if change == Change::Split {
+            // A split is drawn near a key, so none would ever be found for a range without one.
+            let keys = self.workload.records();
+            ranges.retain(|(d, _)| keys.iter().any(|key| d.contains(key) && *key != d.start));
+        }
         let range = ranges.choose(&mut self.rng).cloned();
         range.ok_or_else(|| format!("no range for a {change}"))
     }

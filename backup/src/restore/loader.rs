@@ -29,6 +29,7 @@ use rangekv_proto::StoreId;
 use rangekv_router::client::{each_range, RangeIterator};
 use rangekv_store::meta::USER_END;
 use ring::digest::{digest, SHA256};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::Future;
 
@@ -245,9 +246,14 @@ impl<'a> Loader<'a> {
             noted_us: 0,
             clock_ms: time_ms.wrapping_sub(site.world.now_us() / 1_000),
         };
-        loader.fence();
-        loader.note().await?;
-        Ok(loader)
+        // A late copy of a repeated write can create the record again after its end, and let late loads of that owner in. So the owner
+        // changes until one change was sent only once: no copy leads to that owner, or to a later one.
+        loop {
+            loader.fence();
+            if loader.write_record().await? == 1 {
+                return Ok(loader);
+            }
+        }
     }
 
     /// The name of its record.
@@ -267,6 +273,11 @@ impl<'a> Loader<'a> {
 
     /// Writes the record. Fails for good if another process has taken the restore over.
     pub async fn note(&mut self) -> Result<(), Error> {
+        self.write_record().await.map(drop)
+    }
+
+    /// Returns how often the write was sent.
+    async fn write_record(&mut self) -> Result<u32, Error> {
         (self.noted_us, self.record.noted_ms) = (self.site.world.now_us(), self.time_ms());
         self.record.revision += 1;
         let set = order::Kind::SetRestore(SetRestore {
@@ -277,7 +288,12 @@ impl<'a> Loader<'a> {
                 ..self.record.clone()
             }),
         });
-        let stored = self.site.order(set).await?.restores.remove(&self.name);
+        let sent = Cell::new(0);
+        let send = || {
+            sent.set(sent.get() + 1);
+            self.site.order_once(set.clone())
+        };
+        let stored = self.site.persist(send).await?.restores.remove(&self.name);
         let stored = stored.unwrap_or_default();
         self.record.owner = self.next_owner;
         self.record.is_promoted |= stored.is_promoted;
@@ -287,7 +303,7 @@ impl<'a> Loader<'a> {
         if stored.revision > 0 && stored != self.record {
             return Err(Error::Cluster(format!("another process was loading the {} until now, and is stopped: run this command again", self.name)));
         }
-        Ok(())
+        Ok(sent.get())
     }
 
     /// Ends the restore. Its scope is open afterwards, at all stores that answer.

@@ -96,6 +96,12 @@ impl Admin {
         if !descriptor.contains(&at) || at == descriptor.start {
             return None;
         }
+        self.split_at(led, at)
+    }
+
+    /// A split at a key inside the range.
+    pub fn split_at(&mut self, led: &Led, at: Bytes) -> Option<(StoreId, Request)> {
+        let descriptor = &led.0;
         let new_range = RangeId(self.allocate());
         let new_replicas = descriptor
             .replicas

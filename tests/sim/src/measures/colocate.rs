@@ -8,6 +8,7 @@ use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
+use rangekv_model_redis::layout::keys::record_key;
 use rangekv_pd::operator::Scheduler;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
@@ -39,13 +40,28 @@ pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
     }
     (faults.stores, faults.sync_mean) = (5, MS / 2);
     (faults.duration, faults.idle) = (3_600 * SEC, 3_600 * SEC);
-    // Well above the 20 transactions a second at which ranges are co-located, wherever they are split.
+    // Well above the 20 transactions a second at which ranges are co-located.
     let mut workload = Workload::even(60, 8, 30 * MS);
     if steady != Steady::SingleKeys {
         workload.cross_range = Workload::cross_range(seed).cross_range;
     }
     let mut cluster = Cluster::with_workload(seed, faults, workload, false)?;
     cluster.run_until(2 * SEC)?;
+    // Random splits may leave all keys of the transactions in one range.
+    let names = cluster
+        .workload
+        .cross_range
+        .iter()
+        .flat_map(|it| it.names());
+    let hot = BTreeSet::from_iter(names.map(|name| record_key(0, &name)));
+    for cut in (1..5).filter_map(|n| hot.iter().nth(n * hot.len() / 5)) {
+        let holder = cluster.led().into_iter().find(|it| it.0.contains(cut));
+        if let Some((store, split)) = holder.and_then(|it| cluster.admin.split_at(&it, cut.clone()))
+        {
+            cluster.order(store, split)?;
+        }
+        cluster.run_until(cluster.schedule.now() + SEC / 2)?;
+    }
     while cluster.data_leaders().len() < 5 {
         cluster.reshape(Change::Split)?;
         cluster.run_until(cluster.schedule.now() + SEC / 2)?;

@@ -202,7 +202,7 @@ impl Cluster {
     }
 
     /// Sends a command, waits for its response, and then a little longer.
-    fn order(&mut self, store: StoreId, request: Request) -> Result<(), String> {
+    pub(super) fn order(&mut self, store: StoreId, request: Request) -> Result<(), String> {
         self.ask(Some((store, request)), Trouble::Repair);
         while !self.admin_open.is_empty() {
             self.run_until(self.schedule.now() + MS)?;

@@ -24,6 +24,9 @@ pub type Records = BTreeMap<String, Bytes>;
 /// The names of the records of restores begin with this.
 const PREFIX: &str = "restore/";
 
+/// The name of the record that counts the restores and imports which have ended.
+const ENDED: &str = "restores-ended";
+
 /// The names of the records of Redis's users and of access keys begin with these.
 const USER_PREFIXES: [&str; 2] = ["redis/", "dynamo/"];
 
@@ -44,7 +47,14 @@ pub fn restores(records: &Records) -> BTreeMap<String, Restore> {
     records.iter().filter_map(restore).collect()
 }
 
-/// Begins, changes or ends a restore. The error says why not, and nothing is changed then.
+/// How many restores and imports have ended.
+pub fn ended(records: &Records) -> u64 {
+    let count = |record: &Bytes| u64::decode(record.clone()).ok();
+    records.get(ENDED).and_then(count).unwrap_or(0)
+}
+
+/// Begins, changes or ends a restore. The error says why not, and nothing is changed then. It begins none if the sender's count of
+/// [`ended`] ones is out of date.
 pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String> {
     let mut all = restores(records);
     let (present, name) = (all.remove(&set.name), format!("{PREFIX}{}", set.name));
@@ -57,9 +67,15 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
         ));
     }
     let Some(mut restore) = set.restore.clone() else {
-        records.remove(&name);
+        if records.remove(&name).is_some() {
+            records.insert(ENDED.into(), (ended(records) + 1).encode_to_vec().into());
+        }
         return Ok(());
     };
+    // ended-stays-ended: this may be a late copy of the write that has begun a restore.
+    if present.is_none() && set.ended != ended(records) {
+        return Ok(());
+    }
     let databases = |it: &Restore| it.scope.as_ref().map_or(0, |scope| scope.databases);
     let overlaps = |(name, other): &(&String, &Restore)| {
         [*name, &set.name].iter().any(|it| *it == CLUSTER)

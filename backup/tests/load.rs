@@ -43,14 +43,13 @@ impl Store {
             scope: Some(database(self.restored)),
             ..Restore::default()
         });
-        closed::set_restore(
-            &mut self.metadata,
-            &SetRestore {
-                name: format!("database {}", self.restored),
-                expected,
-                restore,
-            },
-        )?;
+        let set = SetRestore {
+            name: format!("database {}", self.restored),
+            expected,
+            restore,
+            ended: closed::ended(&self.metadata),
+        };
+        closed::set_restore(&mut self.metadata, &set)?;
         self.closed.follow(&self.metadata);
         Ok(())
     }
@@ -189,6 +188,7 @@ fn an_import_excludes_what_overlaps_it_and_cannot_erase_a_cutover() {
     let import = |name: &str, scope, expected| SetRestore {
         name: name.into(),
         expected,
+        ended: 0,
         restore: Some(Restore {
             owner: 9,
             scope: Some(scope),
@@ -283,10 +283,39 @@ fn a_new_owner_that_has_read_an_earlier_record_changes_only_the_owner() {
                 name,
                 expected,
                 restore,
+                ended: 0,
             },
         )
         .unwrap();
     }
     let stored = &closed::restores(&records)[closed::CLUSTER];
     assert_eq!((stored.owner, stored.is_checked), (8, true));
+}
+
+/// Otherwise the scope is closed again, and a late load undoes what a client has written.
+#[test]
+fn a_late_copy_of_the_first_write_does_not_begin_an_ended_restore_again() {
+    let set = |expected, owner: Option<u64>, ended| SetRestore {
+        name: closed::CLUSTER.into(),
+        expected,
+        restore: owner.map(|owner| Restore {
+            owner,
+            ..Restore::default()
+        }),
+        ended,
+    };
+    let (mut records, begin, end) = (closed::Records::new(), set(0, Some(7), 0), set(7, None, 0));
+    for (set, owner, ended) in [
+        (&begin, Some(7), 0),
+        (&begin, Some(7), 0),
+        (&end, None, 1),
+        (&begin, None, 1),
+        (&end, None, 1),
+        (&set(0, Some(8), 1), Some(8), 1),
+    ] {
+        closed::set_restore(&mut records, set).unwrap();
+        let stored = closed::restores(&records).remove(closed::CLUSTER);
+        let found = (stored.map(|it| it.owner), closed::ended(&records));
+        assert_eq!(found, (owner, ended), "after {set:?}");
+    }
 }

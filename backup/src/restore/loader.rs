@@ -29,7 +29,6 @@ use rangekv_proto::StoreId;
 use rangekv_router::client::{each_range, RangeIterator};
 use rangekv_store::meta::USER_END;
 use ring::digest::{digest, SHA256};
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::Future;
 
@@ -219,6 +218,8 @@ pub struct Loader<'a> {
     pub record: Restore,
     /// The owner from the next write of the record on.
     next_owner: u64,
+    /// How many restores and imports have ended in the destination, as far as this process has heard.
+    ended: u64,
     /// The time of the restore point whose state the scope has, if it has that of one.
     pub reached_ms: Option<u64>,
     noted_us: u64,
@@ -242,15 +243,14 @@ impl<'a> Loader<'a> {
             name: name.to_owned(),
             record,
             next_owner: 0,
+            ended: 0,
             reached_ms: None,
             noted_us: 0,
             clock_ms: time_ms.wrapping_sub(site.world.now_us() / 1_000),
         };
-        // A late copy of a repeated write can create the record again after its end, and let late loads of that owner in. So the owner
-        // changes until one change was sent only once: no copy leads to that owner, or to a later one.
         loop {
             loader.fence();
-            if loader.write_record().await? == 1 {
+            if loader.write_record().await? {
                 return Ok(loader);
             }
         }
@@ -276,8 +276,8 @@ impl<'a> Loader<'a> {
         self.write_record().await.map(drop)
     }
 
-    /// Returns how often the write was sent.
-    async fn write_record(&mut self) -> Result<u32, Error> {
+    /// Returns false if the record was not created, because a restore has ended meanwhile (ended-stays-ended).
+    async fn write_record(&mut self) -> Result<bool, Error> {
         (self.noted_us, self.record.noted_ms) = (self.site.world.now_us(), self.time_ms());
         self.record.revision += 1;
         let set = order::Kind::SetRestore(SetRestore {
@@ -287,14 +287,13 @@ impl<'a> Loader<'a> {
                 owner: self.next_owner,
                 ..self.record.clone()
             }),
+            ended: self.ended,
         });
-        let sent = Cell::new(0);
-        let send = || {
-            sent.set(sent.get() + 1);
-            self.site.order_once(set.clone())
+        let mut outcome = self.site.order(set).await?;
+        self.ended = outcome.ended;
+        let Some(stored) = outcome.restores.remove(&self.name) else {
+            return Ok(false);
         };
-        let stored = self.site.persist(send).await?.restores.remove(&self.name);
-        let stored = stored.unwrap_or_default();
         self.record.owner = self.next_owner;
         self.record.is_promoted |= stored.is_promoted;
         self.record.is_loaded |= stored.is_loaded;
@@ -303,7 +302,7 @@ impl<'a> Loader<'a> {
         if stored.revision > 0 && stored != self.record {
             return Err(Error::Cluster(format!("another process was loading the {} until now, and is stopped: run this command again", self.name)));
         }
-        Ok(sent.get())
+        Ok(true)
     }
 
     /// Ends the restore. Its scope is open afterwards, at all stores that answer.
@@ -311,7 +310,7 @@ impl<'a> Loader<'a> {
         let set = SetRestore {
             name: self.name.clone(),
             expected: self.record.owner,
-            restore: None,
+            ..SetRestore::default()
         };
         self.site.order(order::Kind::SetRestore(set)).await?;
         if self.name == CLUSTER {

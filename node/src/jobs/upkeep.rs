@@ -111,7 +111,7 @@ async fn end_restore(ranges: &Ranges, name: &str, restore: &Restore) -> Result<u
     let end = order::Kind::SetRestore(SetRestore {
         name: name.to_owned(),
         expected: restore.owner,
-        restore: None,
+        ..SetRestore::default()
     });
     let ended = Cluster::of(&ranges.node).restore(end).await;
     ended.map_err(|failure| DynamoError::new(Exception::Internal, failure.to_string()))?;

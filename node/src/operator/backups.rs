@@ -76,9 +76,9 @@ impl Cluster<'_> {
             order::Kind::SetRestore(set) => {
                 let change = |records: &mut _| {
                     closed::set_restore(records, &set).map_err(Failure::Refused)?;
-                    Ok(closed::restores(records))
+                    Ok((closed::restores(records), closed::ended(records)))
                 };
-                outcome.restores = self.change_metadata(change).await?;
+                (outcome.restores, outcome.ended) = self.change_metadata(change).await?;
             }
             order::Kind::CutOver(request) => {
                 let change = |records: &mut _| {

@@ -1,7 +1,7 @@
 //! Restores an archive into the cluster, by the product's own loader: one database, all of it, or as a standby that is promoted.
 //!
-//! The archive grows meanwhile. The restore is killed and run again, at times beside a rival, and some loads arrive seconds late. Clients
-//! read all the time, and write once they have seen data. The checks:
+//! The archive grows meanwhile. The restore is killed and run again, at times beside a rival, and some loads and copies of other orders arrive
+//! seconds late. Clients read all the time, and write once they have seen data. The checks:
 //! - half a restore never serves: all that a client reads is of the point at which the restore ends.
 //! - At the end the cluster has exactly the records of that point, and what clients have written. No late load has overwritten either.
 //! - A standby has each point that was stored before its promotion.
@@ -11,7 +11,7 @@ use super::door::{Call, Door};
 use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
 use futures::future::{select, Either, LocalBoxFuture};
-use futures::join;
+use futures::{join, FutureExt};
 use rangekv_backup::archive::writer::Writer;
 use rangekv_backup::archive::{Archive, Keys};
 use rangekv_backup::outside::{self, Destination, Source, Target, World};
@@ -32,6 +32,9 @@ use std::time::Duration;
 
 /// Key 0 holds the number of the point. Clients read the even keys, and write the odd ones.
 const KEYS: u64 = 40;
+
+/// The copy of a write of the restore's record is at most so late, ns.
+const COPY_LATE_MAX: u64 = 4 * SEC;
 
 /// The value that clients write.
 const WRITTEN: u64 = u64::MAX;
@@ -334,18 +337,27 @@ impl Destination for Door {
             "the restore orders, late by {late:?}: {order:?}"
         ));
         self.world().loads_under_faults += u64::from(writes && !is_healed);
+        let is_copied = matches!(order, order::Kind::SetRestore(_)) && !is_healed;
+        let copy = is_copied.then(|| Duration::from_nanos(self.draw(COPY_LATE_MAX)));
         let serve = move |ranges: Ranges| async move {
-            let world = ranges.node.world.clone();
-            let served = async move { Cluster::of(&ranges.node).answer_restore(order).await };
-            let Some(late) = late else {
-                return served.await.map_err(|failure| failure.to_string());
+            let answer = |order, delay| {
+                let node = ranges.node.clone();
+                async move {
+                    node.world.sleep(delay).await;
+                    Cluster::of(&node).answer_restore(order).await
+                }
             };
-            let delay = world.sleep(late);
-            world.spawn(async {
-                delay.await;
-                drop(served.await)
-            });
-            Err("the connection broke".into())
+            let world = &ranges.node.world;
+            if let Some(delay) = late {
+                world.spawn(answer(order, delay).map(drop));
+                return Err("the connection broke".into());
+            }
+            let cluster = Cluster::of(&ranges.node);
+            let answered = cluster.answer_restore(order.clone()).await;
+            if let (Some(delay), Ok(_)) = (copy, &answered) {
+                world.spawn(answer(order, delay).map(drop));
+            }
+            answered.map_err(|failure| failure.to_string())
         };
         let door = self.clone();
         Box::pin(async move { door.on_node(None, serve).await.ok_or("no answer")? })

@@ -33,6 +33,7 @@ use rangekv_store::worker::Worker;
 use std::collections::BTreeMap;
 use std::future::{pending, Future};
 use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// Work that runs as long as the process. If it ends, the process must end with this error.
 pub type Task = BoxFuture<'static, anyhow::Error>;
@@ -51,6 +52,8 @@ pub struct NodeParts {
     pub placement: Arc<Placement>,
     /// What the store's data models heed of restores.
     pub closed: Arc<Closed>,
+    /// The signal of the store's [`WatchedPlacement`](crate::placement::writes::WatchedPlacement).
+    pub placement_writes: Arc<Notify>,
     /// Identifies this process to other stores.
     pub boot_id: u64,
     /// The targets of `--dynamo-bucket`, by name.
@@ -128,7 +131,7 @@ impl Node {
             heartbeats: Heartbeats::new(&identity, reports, parts.heartbeat_trigger),
             backups: Backups::new(parts.buckets, parts.closed, &metadata),
             eviction: Eviction::new(&metadata, machine.clone()),
-            jobs: Jobs::default(),
+            jobs: Jobs::new(parts.placement_writes),
             activity: Activity::default(),
             book: membership.book.clone(),
             shared: parts.shared,

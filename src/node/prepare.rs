@@ -145,6 +145,7 @@ pub async fn prepare(
         heartbeat_trigger: stores.heartbeat_trigger.clone(),
         placement: stores.placement.clone(),
         closed: opened.closed,
+        placement_writes: opened.placement_writes,
         boot_id: opened.boot_id,
         buckets: options.buckets.clone(),
         has_own_keys: options.dynamo_credentials_file.is_some(),

@@ -30,9 +30,12 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 
-/// The owner reads the records this often.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The owner reads the records this long after it was woken. So a write is applied by then, and many writes cost one read.
+const GAP: Duration = Duration::from_millis(100);
+/// It also reads them after this time, because some ask for a job only when they are old, or when a store has begun to lead.
+const IDLE_MAX: Duration = Duration::from_secs(1);
 /// The pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// For an external job, that pause grows with each failure up to this time.
@@ -41,6 +44,8 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 /// See the module's documentation.
 #[derive(Default)]
 pub struct Jobs {
+    /// Range 1 was written, or an attempt has ended.
+    wake: Arc<Notify>,
     /// By id; empty unless this store leads range 1. Held for a moment, never while waiting.
     owned: Mutex<BTreeMap<String, OwnedJob>>,
     /// One table at a time is scanned for expired items.
@@ -65,11 +70,21 @@ struct OwnedJob {
     error: Option<String>,
 }
 
+impl OwnedJob {
+    /// The uptime at which the next attempt may begin.
+    fn next_attempt(&self) -> Duration {
+        let backoff = RETRY_AFTER * self.failures * u32::from(self.is_external);
+        self.due + backoff.min(RETRY_AFTER_MAX)
+    }
+}
+
 /// Owns the jobs whenever this store leads range 1, until the process ends.
 pub async fn run(node: Arc<Node>) {
     let (ranges, jobs) = (Ranges::new(node.clone()), &node.jobs);
     loop {
-        node.world.sleep(LOOK_EVERY).await;
+        let wait = jobs.until_due(node.world.uptime());
+        node.world.timeout(wait, jobs.wake.notified()).await;
+        node.world.sleep(GAP).await;
         jobs.executions.expire(&node);
         // attempts-read-anew
         jobs.collect_ended(node.world.uptime());
@@ -85,6 +100,21 @@ pub async fn run(node: Arc<Node>) {
 }
 
 impl Jobs {
+    /// `wake` is that of the store's [`WatchedPlacement`](crate::placement::writes::WatchedPlacement).
+    pub(crate) fn new(wake: Arc<Notify>) -> Jobs {
+        Jobs {
+            wake,
+            ..Jobs::default()
+        }
+    }
+
+    fn until_due(&self, now: Duration) -> Duration {
+        let all = self.owned.lock();
+        let waiting = all.values().filter(|it| it.attempt.is_none());
+        let left = waiting.map(|it| it.next_attempt().saturating_sub(now));
+        left.fold(IDLE_MAX, Duration::min)
+    }
+
     /// A job as operators see it. Only the owner knows of attempts.
     pub(crate) fn describe(&self, job: Job) -> JobInfo {
         let (all, unknown) = (self.owned.lock(), OwnedJob::default());
@@ -152,9 +182,9 @@ impl Jobs {
         let mut before = std::mem::take(&mut *all);
         for job in found.into_iter().filter(|job| job.is_ready) {
             let earlier = before.remove(&job.id);
-            let (delay, backoff) = match &job.work {
-                Work::Upkeep(upkeep) => (upkeep.delay(), Duration::ZERO),
-                Work::External(_) => (Duration::ZERO, RETRY_AFTER),
+            let delay = match &job.work {
+                Work::Upkeep(upkeep) => upkeep.delay(),
+                Work::External(_) => Duration::ZERO,
                 Work::Command { .. } => continue,
             };
             let owned = all
@@ -164,10 +194,11 @@ impl Jobs {
                     is_external: matches!(job.work, Work::External(_)),
                     ..OwnedJob::default()
                 }));
-            let due = owned.due + (backoff * owned.failures).min(RETRY_AFTER_MAX);
-            if owned.attempt.is_none() && now >= due {
+            if owned.attempt.is_none() && now >= owned.next_attempt() {
                 owned.due = now + delay;
-                owned.attempt = Some(spawn(&ranges.node, attempt(ranges.clone(), job)));
+                let wake = self.wake.clone();
+                let attempt = attempt(ranges.clone(), job).inspect(move |_| wake.notify_one());
+                owned.attempt = Some(spawn(&ranges.node, attempt));
             }
         }
     }
@@ -179,7 +210,7 @@ async fn attempt(ranges: Ranges, job: Job) -> Result<Duration, String> {
     let Work::Upkeep(upkeep) = &job.work else {
         return external::supervise(node, &job.id)
             .await
-            .map(|()| Duration::ZERO);
+            .map(|()| RETRY_AFTER);
     };
     let _turn = match upkeep {
         upkeep::Upkeep::Expire(_) => Some(node.jobs.expiry_turn.lock().await),

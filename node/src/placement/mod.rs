@@ -5,5 +5,6 @@ pub mod heartbeat;
 pub mod orders;
 
 pub mod leader;
+pub mod writes;
 
 pub use leader::Placement;

@@ -10,7 +10,7 @@ use rangekv_model::eval::Evaluator;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_node::create_initial_ranges;
 use rangekv_node::identity::membership::Membership;
-use rangekv_pd::state::PlacementModel;
+use rangekv_node::placement::writes::WatchedPlacement;
 use rangekv_proto::{EvaluatorId, StoreId};
 use rangekv_store::config::{Config, DrawElectionTicks};
 use rangekv_store::engine::cached::Cached;
@@ -23,6 +23,7 @@ use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, Worker};
 use std::sync::{mpsc, Arc};
+use tokio::sync::Notify;
 
 /// A thread scans all cached records after a replica has gone or got a snapshot: some tens of milliseconds.
 const RECORDS_BYTES_MAX: u64 = 128 << 20;
@@ -39,6 +40,8 @@ pub struct Opened {
     pub evaluators: Evaluators,
     /// What they heed of restores. Nothing is closed yet.
     pub closed: Arc<Closed>,
+    /// They signal each write to range 1.
+    pub placement_writes: Arc<Notify>,
     /// The indexes over what it has applied.
     pub search: Search,
     /// Identifies this process to other stores.
@@ -66,7 +69,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     let engine: Arc<dyn StateEngine> = Arc::new(Cached::new(engine, records_bytes, rand::random()));
     membership.with_data(|data| data.check_state(&*engine))?;
     let (log, recovered) = SegmentedLog::open(FileDisk::open(&log)?, LogConfig::default())?;
-    let closed = Arc::<Closed>::default();
+    let (closed, placement_writes) = (Arc::<Closed>::default(), Arc::<Notify>::default());
     let shared = Arc::new(StoreShared::default());
     let journals = StoreJournals {
         store: me.store_id(),
@@ -77,7 +80,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     let evaluators = Evaluators::new([
         (
             EvaluatorId::PLACEMENT,
-            Arc::new(PlacementModel) as Arc<dyn Evaluator>,
+            Arc::new(WatchedPlacement(placement_writes.clone())) as Arc<dyn Evaluator>,
         ),
         (EvaluatorId::REDIS, Arc::new(GuardedRedis(closed.clone()))),
         (EvaluatorId::DYNAMO, Arc::new(DynamoModel)),
@@ -110,6 +113,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
         shared,
         evaluators,
         closed,
+        placement_writes,
         search,
         boot_id,
         is_new,

@@ -26,7 +26,7 @@ use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_node::identity::{Contacts, FirstStart};
 use rangekv_node::placement::Placement;
 use rangekv_node::{create_initial_ranges, NodeParts};
-use rangekv_pd::state::PlacementModel;
+use rangekv_node::placement::writes::WatchedPlacement;
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, RangeId, ReplySink, RequestError, Response, StoreId,
 };
@@ -283,8 +283,9 @@ impl Node {
             indexes: indexes.clone(),
             closed: Box::new(|| 0),
         };
+        let placement = Arc::new(WatchedPlacement(Arc::default()));
         let evaluators = Evaluators::new([
-            (EvaluatorId::PLACEMENT, Arc::new(PlacementModel) as _),
+            (EvaluatorId::PLACEMENT, placement.clone() as _),
             (
                 EvaluatorId::REDIS,
                 Arc::new(GuardedRedis(closed.clone())) as _,
@@ -322,7 +323,7 @@ impl Node {
             heartbeat_trigger: Arc::default(),
             gauges: Default::default(),
         });
-        let node = self.start_node(&machine, engine.clone(), closed, sends_heartbeats)?;
+        let node = self.start_node(&machine, engine.clone(), (closed, &placement), sends_heartbeats)?;
         let front = Front::new(&node, &machine.world, self.door);
         self.process = Some(Process {
             worker,
@@ -359,7 +360,7 @@ impl Node {
         &self,
         machine: &Arc<SimMachine>,
         engine: Arc<dyn StateEngine>,
-        closed: Arc<Closed>,
+        (closed, placement): (Arc<Closed>, &WatchedPlacement),
         sends_heartbeats: bool,
     ) -> Result<Arc<rangekv_node::Node>, String> {
         let (world, shared) = (Arc::new(machine.world.clone()), machine.shared.clone());
@@ -373,6 +374,7 @@ impl Node {
             boot_id: self.config().boot_id,
             buckets: [(BUCKET.into(), BUCKET.into())].into(),
             has_own_keys: false,
+            placement_writes: placement.0.clone(),
             world,
             shared,
             engine,

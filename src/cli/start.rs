@@ -1,7 +1,7 @@
 //! `rangekv start`: from flags and environment to [`NodeOptions`].
 //!
 //! How an empty data directory finds its cluster, in this order: `--bootstrap` makes one,
-//! `--join` asks a running one, a bare `--id` (or a Redis map) waits to be given its place by
+//! `--join` asks a running one, both together do whichever is due, a bare `--id` (or a Redis map) waits to be given its place by
 //! the member that bootstraps, and without any of these it becomes a cluster of one. On a data
 //! directory that has its place already, all of this changes nothing, so that a restart with the
 //! same flags is fine, even at another address. The addresses in it are places where to look for
@@ -141,7 +141,8 @@ pub struct StartArgs {
     )]
     pub data_dir: Option<PathBuf>,
 
-    /// Make a new cluster of the --bootstrap-members. Give this flag to only one of them.
+    /// Make a new cluster of the --bootstrap-members. Give this flag to only one of them. Or give it to all stores, with the same
+    /// --join: the first store of that list makes the cluster, once all others on it have answered that they have none.
     #[arg(
         long,
         alias = "raftBootstrap",
@@ -397,7 +398,7 @@ impl StartArgs {
             );
         let others: Vec<Address> = others.filter(|other| *other != advertised).collect();
         let remote = others.iter().any(|other| !other.is_own());
-        let waits = matches!(first_start, FirstStart::Wait | FirstStart::Join(_));
+        let waits = !matches!(first_start, FirstStart::Single | FirstStart::Bootstrap(_));
         if (remote && advertised.is_own()) || (waits && advertised.is_any()) {
             return Err(self.not_reached(&advertised));
         }
@@ -476,10 +477,13 @@ impl StartArgs {
         join: &[Address],
         mapped: bool,
     ) -> FirstStart {
+        let join = Vec::from_iter(join.iter().map(Address::to_string));
         if self.bootstrap && !members.is_empty() {
             FirstStart::Bootstrap(members.to_vec())
+        } else if self.bootstrap && !join.is_empty() {
+            FirstStart::BootstrapOrJoin(join)
         } else if !join.is_empty() {
-            FirstStart::Join(join.iter().map(Address::to_string).collect())
+            FirstStart::Join(join)
         } else if !self.bootstrap && (name.is_some() || mapped) {
             FirstStart::Wait
         } else {
@@ -495,10 +499,10 @@ impl StartArgs {
         members: &[Member],
         join: &[Address],
     ) -> Result<(), Invalid> {
-        if self.bootstrap && !join.is_empty() {
+        if self.bootstrap && !join.is_empty() && !members.is_empty() {
             return Err(Invalid(
-                "--join and --bootstrap contradict each other: expected --bootstrap on one \
-                 member of a new cluster, --join to enter a running one"
+                "--join and --bootstrap-members contradict each other: expected --bootstrap with \
+                 one of them"
                     .into(),
             ));
         }

@@ -143,7 +143,9 @@ fn booleans_take_true_and_false_after_an_equals_sign_only() {
 fn joining() {
     let line = "--id n4 --address 10.0.0.14:50051 --data-dir d --join 10.0.0.11:50051,n2:50051";
     let join = vec!["10.0.0.11:50051".to_string(), "n2:50051".to_string()];
-    assert_eq!(options(line).first_start, FirstStart::Join(join));
+    assert_eq!(options(line).first_start, FirstStart::Join(join.clone()));
+    let either = options(&format!("{line} --bootstrap"));
+    assert_eq!(either.first_start, FirstStart::BootstrapOrJoin(join));
 }
 
 /// Containers have variables instead of flags. Compose files set unused ones to nothing.
@@ -292,8 +294,8 @@ fn refusals_quote_the_entry_and_say_what_is_expected() {
 fn contradictions() {
     for (line, named) in [
         (
-            "--bootstrap --join a:1 --id n --address b:1 --data-dir d",
-            "--join and --bootstrap contradict",
+            "--bootstrap --bootstrap-members n=b:1 --join a:1 --id n --address b:1 --data-dir d",
+            "--join and --bootstrap-members contradict",
         ),
         ("--workers 0", "1..=16"),
         ("--initial-ranges 0", "1..=16384"),

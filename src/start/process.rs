@@ -27,7 +27,7 @@ use rangekv_net::gate::Gate;
 use rangekv_node::identity;
 use rangekv_node::identity::book::AddressBook;
 use rangekv_node::identity::membership::{Addresses, Membership};
-use rangekv_node::identity::{DataDir, FirstStart, Identity};
+use rangekv_node::identity::{is_loopback, DataDir, FirstStart, Identity};
 use rangekv_node::operator::history;
 use rangekv_proto::StoreId;
 use rangekv_store::event::Event;
@@ -327,28 +327,4 @@ pub fn has_remote_members(options: &NodeOptions, data: &DataDir, book: &AddressB
     let contacts = options.contacts.grpc.iter().chain(&options.contacts.http);
     let mut addresses = others.map(|(_, e)| &e.grpc).chain(contacts);
     addresses.any(|a| !is_loopback(a))
-}
-
-fn is_loopback(address: &str) -> bool {
-    ["127.", "localhost:", "[::1]:"]
-        .iter()
-        .any(|own| address.starts_with(own))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn loopback_by_any_name() {
-        for (address, own) in [
-            ("127.0.0.1:50051", true),
-            ("localhost:1", true),
-            ("[::1]:1", true),
-            ("10.0.0.11:50051", false),
-            ("node1:50051", false),
-        ] {
-            assert_eq!(is_loopback(address), own, "{address}");
-        }
-    }
 }

@@ -95,22 +95,15 @@ class Drill(Base):
     @apart
     def test_D4_pods_of_the_manifest(self):
         manifest = (DEPLOY / "kubernetes/rangekv.yaml").read_text()
-        kinds = [document["kind"] for document in yaml.safe_load_all(manifest)]
-        assert kinds.count("StatefulSet") == 2, kinds
-        sets = re.split(r"^---$", manifest, flags=re.M)
-        pods = {}
-        for part in sets:
-            if "kind: StatefulSet" in part:
-                name = re.search(r"^  name: (\S+)", part, re.M)[1]
-                replicas = int(re.search(r"^  replicas: (\d+)", part, re.M)[1])
-                arguments = re.findall(r"^            - (--\S+)", part, re.M)
-                pods.update({f"{name}-{n}": arguments for n in range(replicas)})
-        assert sorted(pods) == ["rangekv-0", "rangekv-1", "rangekv-first-0"], pods
+        [stores] = [document for document in yaml.safe_load_all(manifest) if document["kind"] == "StatefulSet"]
+        [container] = stores["spec"]["template"]["spec"]["containers"]
+        pods = [f"{stores['metadata']['name']}-{n}" for n in range(stores["spec"]["replicas"])]
+        assert pods == ["rangekv-0", "rangekv-1", "rangekv-2"], pods
         hosts = {pod: self.host(f"{pod}.rangekv", 230 + n) for n, pod in enumerate(pods)}
         for pod, host in hosts.items():
             # As in Kubernetes, the volume belongs to the pod's group and is mounted at the manifest's path.
             os.chown(host.disk, 65532, 65532)
-            arguments = [word.replace("$(POD_NAME)", pod).replace("/data/rangekv", f"{host.data}/rangekv") for word in pods[pod]]
+            arguments = [word.replace("$(POD_NAME)", pod).replace("/data/rangekv", f"{host.data}/rangekv") for word in container["args"]]
             host.run(["/app", "start", *arguments], {"POD_NAME": pod},
                      ["--user", "65532:65532", "--read-only", "--cap-drop", "ALL", "--tmpfs", "/run/rangekv:mode=1777"])
         hosts = list(hosts.values())

@@ -136,6 +136,62 @@ fn a_node_started_alone_waits_and_never_leads() {
     );
 }
 
+/// The founder loses its directory while the others are down. All nodes have one command line, as the pods of Kubernetes have.
+#[test]
+fn a_wiped_founder_makes_no_second_cluster() {
+    let mut cluster = Cluster::new(3);
+    let with_members = cluster.nodes[0].flags.clone();
+    let all = Vec::from_iter(cluster.nodes.iter().map(|node| node.grpc.to_string()));
+    let with_join = vec!["--bootstrap".into(), "--join".into(), all.join(",")];
+    for node in &mut cluster.nodes {
+        node.flags.clone_from(&with_join);
+    }
+    cluster.start_all();
+    cluster.wait_until_serving();
+    let writers = Writers::start("founder", 2, &cluster.doors());
+    writers.wait_for(20, TIME_BUDGET);
+    until("the others can do without the founder", || {
+        ask(&cluster, &["store", "can-stop", "n1"])
+    });
+    let ledger = writers.finish();
+    cluster.nodes.iter_mut().for_each(Node::kill);
+
+    let founder = &mut cluster.nodes[0];
+    std::fs::remove_dir_all(&founder.data_dir).unwrap();
+    for (flags, waits) in [
+        (with_members, "waiting for a majority"),
+        (with_join, "waiting for the stores"),
+    ] {
+        let before = founder.output().len();
+        founder.flags = flags;
+        founder.start();
+        until("the founder waits", || {
+            let output = founder.output().split_off(before);
+            output.contains(waits).then_some(()).ok_or(output)
+        });
+        let reply = founder.door().call(&[b"SET", b"lock", b"1", b"NX"]);
+        let is_refused = matches!(&reply, Ok(Reply::Error(e)) if e.starts_with("CLUSTERDOWN"));
+        assert!(is_refused, "{}", describe(&reply));
+        founder.kill();
+        assert!(!founder.data_dir.join("IDENTITY").exists());
+    }
+
+    cluster.start_all();
+    let founder = &mut cluster.nodes[0];
+    let status = founder.take_process().wait(TIME_BUDGET).expect("it ends");
+    let output = founder.output();
+    assert!(
+        !status.success() && output.contains("store remove n1"),
+        "{output}"
+    );
+    until("n1 is removed", || {
+        ask(&cluster, &["store", "remove", "n1"])
+    });
+    cluster.start_all();
+    cluster.wait_until_serving();
+    ledger.verify(&cluster.doors());
+}
+
 /// Members are killed at random steps of the bootstrap.
 #[test]
 fn a_cluster_is_made_though_its_members_are_killed() {

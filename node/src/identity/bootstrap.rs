@@ -1,6 +1,6 @@
 //! Makes a cluster of a list of members. One member, the founder, does this once, and needs no quorum.
 //!
-//! 1. The founder asks all members that it can reach. If one of them belongs to a cluster, the founder makes
+//! 1. The founder asks the members until a majority of them has answered. If one of them belongs to a cluster, the founder makes
 //!    none: its directory was wiped, or the flags are wrong. If several members were told to found a cluster,
 //!    one goes ahead. Each answers calls before it asks, so of two that ask at the same time at least one
 //!    sees the other, and the first on the list wins.
@@ -9,6 +9,9 @@
 //! 3. The founder offers each other member its membership until the offer is taken. It records durably which
 //!    incarnation it makes an offer to, *before* the offer leaves. A member that took its membership and lost its
 //!    directory never gets a second offer, because it may have voted.
+//!
+//! Invariant silence-founds-nothing: a store never takes unanswered questions for proof that there is no cluster. So a founder that has
+//! lost its directory makes no second one.
 
 use super::durable::{self, DurableError};
 use super::membership::{Founding, Membership};
@@ -17,6 +20,7 @@ use crate::identity::{wiped, Member};
 use crate::rpc::Peer;
 use crate::world::World;
 use crate::Node;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use rangekv_net::dial::Backoff;
 use rangekv_pd::bootstrap::{Bootstrap, BootstrapError, Member as Planned, DATA_RANGES_DEFAULT};
@@ -32,6 +36,8 @@ use std::time::Duration;
 const FORMAT: u32 = 1;
 /// A member that finds its cluster made by another is offered its membership within this.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
+/// The pause between two rounds of questions.
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// Why no cluster is made.
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +58,9 @@ pub enum FoundError {
         /// This member.
         me: String,
     },
+    /// A store of a cluster has called this address, and has expected another data directory there.
+    #[error("{0}")]
+    Wiped(String),
     /// This process is not among the members.
     #[error("the bootstrap members don't include this node, {0:?}: add {0}=host:port, or correct its name")]
     NotAMember(String),
@@ -128,7 +137,7 @@ async fn found_by(
         return Err(FoundError::NotAMember(me));
     };
     membership.set_founding(Founding::Asking);
-    match ask_around(world, membership, members, mine).await {
+    match ask_around(world, membership, members, mine).await? {
         ProbeResult::Nobody => membership.set_founding(Founding::Decided),
         ProbeResult::Another(name) => {
             membership.set_founding(Founding::No);
@@ -178,35 +187,76 @@ async fn ask_around(
     membership: &Membership,
     members: &[Member],
     mine: usize,
-) -> ProbeResult {
+) -> Result<ProbeResult, FoundError> {
+    let mut last_silent = Vec::new();
     loop {
         let others = members.iter().enumerate().filter(|(i, _)| *i != mine);
         let answers = others
             .map(|(i, m)| async move { (i, Peer::at(&m.address).identify(world, None).await) });
-        let answers = futures::future::join_all(answers).await;
-        let mut wait = false;
-        for (i, answer) in answers {
-            let Ok(other) = answer else { continue };
-            if other.incarnation == membership.incarnation() {
-                continue; // Two names of one address: this process itself.
-            }
+        let (mut wait, mut silent) = (false, Vec::new());
+        for (i, answer) in join_all(answers).await {
+            // Two names may lead to this process.
+            let is_other = |it: &pb::Identity| it.incarnation != membership.incarnation();
+            let Some(other) = answer.ok().filter(is_other) else {
+                silent.push(&members[i].name);
+                continue;
+            };
             match other.founding {
                 _ if other.cluster != 0 && !is_planted("wiped_founder_founds_again") => {
-                    return ProbeResult::Exists(other)
+                    return Ok(ProbeResult::Exists(other))
                 }
                 founding if founding == Founding::Decided as u32 => {
-                    return ProbeResult::Another(other.name)
+                    return Ok(ProbeResult::Another(other.name))
                 }
                 founding if founding == Founding::Asking as u32 && i < mine => {
-                    return ProbeResult::Another(other.name)
+                    return Ok(ProbeResult::Another(other.name))
                 }
                 founding => wait |= founding == Founding::Asking as u32,
             }
         }
-        if !wait {
-            return ProbeResult::Nobody;
+        if membership.identity().is_some() {
+            return Ok(ProbeResult::Another("another member".into()));
         }
-        world.sleep(Duration::from_millis(100)).await;
+        if let Some(why) = membership.notice() {
+            return Err(FoundError::Wiped(why));
+        }
+        // silence-founds-nothing
+        if 2 * silent.len() >= members.len() && !is_planted("cut_off_founder_founds") {
+            if silent != last_silent {
+                tracing::info!(?silent, "waiting for a majority of the bootstrap members");
+            }
+            last_silent = silent;
+        } else if !wait {
+            return Ok(ProbeResult::Nobody);
+        }
+        world.sleep(PAUSE).await;
+    }
+}
+
+/// Whether this store is to make a cluster of one, which the stores at the other `addresses` then join. That is so if it has the first
+/// address, and all others say that they belong to no cluster. It waits for their answers (silence-founds-nothing).
+pub async fn is_founder(world: &dyn World, membership: &Membership, addresses: &[String]) -> bool {
+    let mut last_silent = Vec::new();
+    loop {
+        let asking = addresses.iter().map(|it| Peer::at(it).identify(world, None));
+        let answers = join_all(asking).await;
+        let is_other = |it: &pb::Identity| it.incarnation != membership.incarnation();
+        if answers.iter().take(1).flatten().any(is_other)
+            || answers.iter().flatten().any(|it| it.cluster != 0)
+            || membership.notice().is_some()
+        {
+            return false;
+        }
+        let silent = addresses.iter().zip(&answers).filter(|it| it.1.is_err());
+        let silent = Vec::from_iter(silent.map(|it| it.0));
+        if silent.is_empty() {
+            return true;
+        }
+        if silent != last_silent {
+            tracing::info!(?silent, "waiting for the stores of --join");
+        }
+        last_silent = silent;
+        world.sleep(PAUSE).await;
     }
 }
 
@@ -242,7 +292,7 @@ async fn register_members(node: Arc<Node>) -> Result<(), DurableError> {
     });
     let count = founder.plan.stores.len();
     let offers = (0..count).map(|i| founder.clone().register_member(i));
-    futures::future::join_all(offers).await;
+    join_all(offers).await;
     Ok(())
 }
 

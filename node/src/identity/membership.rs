@@ -127,6 +127,11 @@ impl Membership {
         }
     }
 
+    /// Whether the operator has named this store.
+    pub fn has_asked_name(&self) -> bool {
+        self.asked_name.is_some()
+    }
+
     /// What this store is for.
     pub fn role(&self) -> StoreRole {
         self.role

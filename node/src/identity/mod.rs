@@ -23,6 +23,10 @@ pub use store::{wiped, Identity};
 use crate::world::World;
 use membership::Membership;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A founder's port is open for so long before it decides. The stores of a running cluster call a missing store at least once a second.
+const LISTEN: Duration = Duration::from_millis(1_500);
 
 /// How an empty store finds its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +39,8 @@ pub enum FirstStart {
     Wait,
     /// Asks these stores (`host:port`) for a place in their cluster.
     Join(Vec<String>),
+    /// As `Join`, but if none of these stores belongs to a cluster, the first one makes a cluster of one.
+    BootstrapOrJoin(Vec<String>),
     /// Makes a cluster of placement nodes with those whose status HTTP is at these addresses
     /// (`host:port`), or enters theirs.
     Peers(Vec<String>),
@@ -73,24 +79,63 @@ pub async fn obtain(
         ?first_start,
         "the data directory is empty"
     );
+    let address = &membership.addresses().grpc;
+    let may_found_again = match first_start {
+        FirstStart::Single => membership.has_asked_name() || !is_loopback(address),
+        FirstStart::Bootstrap(_) | FirstStart::BootstrapOrJoin(_) => !is_loopback(address),
+        FirstStart::Wait | FirstStart::Join(_) | FirstStart::Peers(_) => false,
+    };
+    if may_found_again {
+        // The command line may name none of the stores that have joined this one's earlier directory.
+        world.sleep(LISTEN).await;
+    }
+    let alone = [Member {
+        name: membership.name(),
+        address: address.clone(),
+    }];
     match first_start {
-        FirstStart::Single => {
-            let me = Member {
-                name: membership.name(),
-                address: membership.addresses().grpc.clone(),
-            };
-            bootstrap::found(world, membership, &[me], data_ranges).await?;
-        }
+        FirstStart::Single => bootstrap::found(world, membership, &alone, data_ranges).await?,
         FirstStart::Bootstrap(members) => {
             bootstrap::found(world, membership, members, data_ranges).await?;
         }
+        FirstStart::BootstrapOrJoin(all) if bootstrap::is_founder(world, membership, all).await => {
+            bootstrap::found(world, membership, &alone, data_ranges).await?;
+        }
+        FirstStart::BootstrapOrJoin(addresses) => {
+            let joined = join::join(world, membership, addresses, None).await;
+            joined.map_err(anyhow::Error::msg)?;
+        }
         FirstStart::Join(addresses) => {
-            join::join(world, membership, addresses, data_ranges)
-                .await
-                .map_err(anyhow::Error::msg)?;
+            let joined = join::join(world, membership, addresses, data_ranges).await;
+            joined.map_err(anyhow::Error::msg)?;
         }
         FirstStart::Peers(peers) => peers::meet(world, membership, peers).await?,
         FirstStart::Wait => drop(membership.taken().await),
     }
     Ok(())
+}
+
+/// Whether `host:port` means something only on this machine.
+pub fn is_loopback(address: &str) -> bool {
+    ["127.", "localhost:", "[::1]:"]
+        .iter()
+        .any(|own| address.starts_with(own))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_by_any_name() {
+        for (address, own) in [
+            ("127.0.0.1:50051", true),
+            ("localhost:1", true),
+            ("[::1]:1", true),
+            ("10.0.0.11:50051", false),
+            ("node1:50051", false),
+        ] {
+            assert_eq!(is_loopback(address), own, "{address}");
+        }
+    }
 }

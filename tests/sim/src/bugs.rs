@@ -14,9 +14,10 @@ use rangekv_store::bugs::Bug as StoreBug;
 use std::ops::ControlFlow;
 
 /// The bugs that the node and the simulation itself ask for by name, and the clients that find them.
-const NAMED: [(&str, Clients); 11] = [
+const NAMED: [(&str, Clients); 12] = [
     ("deposed_placement_leader", Clients::Plain),
     ("wiped_founder_founds_again", Clients::Plain),
+    ("cut_off_founder_founds", Clients::Plain),
     ("condition_below_overlay", Clients::Items),
     ("token_forgotten", Clients::Items),
     ("plan_not_copied", Clients::Tables),

@@ -316,11 +316,8 @@ impl Cluster {
         }
         match *message {
             RpcMessage::Request(rpc) => self.serve_rpc(from, to, rpc, sender),
-            RpcMessage::Reply(reply) => {
-                if sender.send(reply.clone()).is_ok() && reply.is_ok() {
-                    self.note_rpc_reply(to);
-                }
-            }
+            // The caller may have stopped waiting.
+            RpcMessage::Reply(reply) => drop(sender.send(reply)),
         }
     }
 

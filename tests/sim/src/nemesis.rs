@@ -611,6 +611,9 @@ impl Cluster {
             return Ok(());
         }
         trace!(self, "n{node} is lost for ever");
+        if founder == Some(node) && self.rng.random() {
+            self.isolate(node);
+        }
         self.replace_machine(node)
     }
 

@@ -6,7 +6,7 @@
 //!
 //! Checked:
 //! - All members belong to one cluster, and no two directories ever get the same id.
-//! - A founder that was wiped, and has had an answer of any member, founds no second cluster.
+//! - A founder that was wiped founds no second cluster, even if it reaches nobody.
 //! - No store uses a cluster version for which another member is not sealed.
 //! - A process ends itself only for a full disk, or because it was wiped.
 
@@ -39,8 +39,6 @@ pub(crate) struct Program {
     pub membership: Arc<Membership>,
     /// The times of its alarms in the schedule.
     pub alarms: Vec<Time>,
-    /// Another process has answered one of its calls to an address.
-    was_answered: bool,
 }
 
 /// The address of a machine for other stores.
@@ -211,7 +209,6 @@ impl Cluster {
             runtime,
             membership: membership.clone(),
             alarms: Vec::new(),
-            was_answered: false,
         });
         trace!(
             self,
@@ -230,23 +227,11 @@ impl Cluster {
         Ok(())
     }
 
-    pub(crate) fn note_rpc_reply(&mut self, node: usize) {
-        if let Some(program) = &mut self.nodes[node].program {
-            program.was_answered = true;
-        }
-    }
-
     /// Starts the worker and the node of a process that has a membership.
     pub(crate) fn open_store(&mut self, node: usize) -> Result<(), String> {
         let program = self.nodes[node].program.as_ref().expect("it runs");
         let me = program.membership.identity().expect("it is a member");
-        let is_ours = *self.cluster_id.get_or_insert(me.cluster) == me.cluster;
-        if self.nodes[node].wiped && !is_ours && !program.was_answered {
-            // It can't know of the cluster. No member takes its offers, so it never has a majority.
-            self.crash_node(node, false);
-            return Ok(());
-        }
-        if !is_ours {
+        if *self.cluster_id.get_or_insert(me.cluster) != me.cluster {
             return Err(format!("n{node} belongs to a second cluster"));
         }
         if self.nodes[node].wiped || self.node_of(me.store_id()).is_some_and(|it| it != node) {

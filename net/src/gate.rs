@@ -13,6 +13,7 @@ use crate::tls::{Principal, Protocol, Role, Tls};
 use pre_auth::{PreAuthLimit, Ticket, Watched};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,6 +96,11 @@ impl Gate {
     /// The address that is listened on.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
+    }
+
+    /// Keeps the port open for as long as the result lives. Once the gate is dropped, new connections wait, and are then reset.
+    pub fn hold_open(&self) -> io::Result<OwnedFd> {
+        self.listener.as_fd().try_clone_to_owned()
     }
 
     /// The next connection. No connection is lost if the future is dropped.

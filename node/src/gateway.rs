@@ -2,6 +2,9 @@
 //!
 //! That is the [gateway](rangekv_pd::gateway) of the placement driver. A node does not wait for the driver to notice that the gateway is
 //! gone: it then names the usable store with the lowest id, as the others do.
+//!
+//! Clients that subscribe to `+switch-master` cut their connections when they learn of another master, by that message or by asking, and
+//! send their unanswered commands again. So while a node has such subscribers, it names the same store for as long as that one serves.
 
 use crate::Node;
 use rangekv_pd::state::StoreState;
@@ -57,23 +60,30 @@ impl Node {
         stores.any(|it| it.store == store.0 && StoreState::of(it) != StoreState::Up)
     }
 
-    /// Whether clients may use `store`: it is reached, and is neither draining nor about to stop.
+    /// Whether new clients may use `store`: it serves, and is not draining.
     pub fn is_usable(&self, store: StoreId) -> bool {
+        self.serves(store) && !self.is_draining(store)
+    }
+
+    /// Whether `store` carries out commands: it is reached, and is not about to stop.
+    fn serves(&self, store: StoreId) -> bool {
         let is_leaving = if store == self.identity.store_id() {
             self.heartbeats.standing.stopping.load(Relaxed)
         } else {
             self.shared.presence(store) == Some(Presence::Leaving)
         };
-        self.reaches(store) && !is_leaving && !self.is_draining(store)
+        self.reaches(store) && !is_leaving
     }
 
     /// The store that clients should use; `None` = this node is cut off.
     pub fn gateway(&self) -> Option<StoreId> {
-        let chosen = self.chosen_gateway();
+        let (chosen, standing) = (self.chosen_gateway(), &self.heartbeats.standing);
+        let announced = StoreId(standing.announced_gateway.load(Relaxed));
+        let stays = |store| store == announced && self.serves(store);
         self.stores_for_clients()
             .into_iter()
             .filter(|it| self.reaches(*it))
-            .min_by_key(|it| (!self.is_usable(*it), *it != chosen, *it))
+            .min_by_key(|it| (!stays(*it), !self.is_usable(*it), *it != chosen, *it))
             .filter(|_| !self.is_cut_off())
     }
 }

@@ -41,10 +41,14 @@ fn view(node: &Node) -> SentinelView {
 
 /// Runs until the process ends.
 pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
-    let (me, mut master) = (node.identity.store_id(), None);
+    let (me, mut master) = (node.identity.store_id(), None::<StoreView>);
     let (mut fit, mut has_closed) = (node.world.uptime(), false);
     loop {
-        let is_used = node.heartbeats.standing.has_sentinel_clients.load(Relaxed);
+        let standing = &node.heartbeats.standing;
+        let is_used = standing.has_sentinel_clients.load(Relaxed);
+        let is_heard = is_used && door.pubsub.has_switch_master_subscribers();
+        let announced = master.as_ref().filter(|_| is_heard).map_or(0, |it| it.id.0);
+        standing.announced_gateway.store(announced, Relaxed);
         let now = view(&node);
         let new = now.master();
         if let Some(new) = new.filter(|it| master.is_none() || node.may_announce(it.id)) {
@@ -56,6 +60,9 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
                     "sentinels send clients to another store"
                 );
                 door.switch_master(&old, new);
+                // The old master may serve again before the next look.
+                let announced = if is_heard { new.id.0 } else { 0 };
+                standing.announced_gateway.store(announced, Relaxed);
             }
         }
         let unfit_max = now.master.map_or(CUT_OFF_FOR, |_| DRAINED_FOR);

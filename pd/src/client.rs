@@ -60,6 +60,8 @@ pub struct Vitals {
     pub evicted_keys: u64,
     /// Clients use the nodes as sentinels.
     pub has_sentinel_clients: bool,
+    /// The store that this node's subscribers of `+switch-master` take for the master; 0 = it has none.
+    pub announced_gateway: u64,
 }
 
 /// The contents of a reply.
@@ -229,6 +231,7 @@ impl HeartbeatState {
             busy_percent: vitals.busy_percent,
             evicted_keys: vitals.evicted_keys,
             has_sentinel_clients: vitals.has_sentinel_clients,
+            announced_gateway: vitals.announced_gateway,
         };
         self.ticket += 1;
         self.urgent = false;

@@ -452,6 +452,7 @@ impl Leader {
         };
         self.stores.insert(store, status);
         self.has_sentinel_clients |= heartbeat.has_sentinel_clients;
+        self.gateway.hear(now_ms, heartbeat.announced_gateway);
         if let Some(said) = &heartbeat.slow {
             self.slow.adopt(store, said);
         }

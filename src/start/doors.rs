@@ -1,6 +1,7 @@
 //! The doors for clients: opened one by one, closed together.
 
 use super::files;
+use crate::doors::http::door::CLOSE_DELAY;
 use crate::doors::http::site::Site;
 use crate::doors::redis::info::NodeInfo;
 use crate::doors::{dynamo, kv};
@@ -9,6 +10,7 @@ use crate::node::running::{Here, Running};
 use crate::pages::Pages;
 use crate::trace::RedisTracer;
 use anyhow::Context;
+use futures::future::{maybe_done, try_join_all};
 use rangekv_net::gate::Gate;
 use rangekv_node::sentinel;
 use rangekv_router_redis::server::{self, Workplace};
@@ -16,17 +18,27 @@ use rangekv_router_redis::session::{self, Door};
 use rangekv_router_redis::settings::Values;
 use rangekv_router_redis::users::{PasswordHash, Users};
 use std::future::Future;
+use std::os::fd::OwnedFd;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 /// An HTTP door waits no longer for its clients to take their last answers.
-const HTTP_CLOSE_MAX: Duration = Duration::from_secs(1);
+const HTTP_CLOSE_MAX: Duration = CLOSE_DELAY.saturating_add(Duration::from_secs(3));
+
+/// The other stores hear of the stop after this time, even if a slow Redis command has no answer yet.
+const REDIS_ANSWERS_MAX: Duration = Duration::from_millis(500);
+
+/// Then they have this long to name another master, before new Redis connections are refused.
+const SWITCH_TIME: Duration = Duration::from_millis(200);
 
 /// Those that this node has.
 pub struct Doors {
     redis: Option<OpenDoor>,
+    /// Keeps the Redis port open after its door has closed.
+    redis_port: Option<OwnedFd>,
     dynamo: Option<OpenDoor>,
     kv: Option<OpenDoor>,
 }
@@ -60,6 +72,7 @@ impl Doors {
         });
         Doors {
             redis: None,
+            redis_port: None,
             dynamo,
             kv,
         }
@@ -74,7 +87,8 @@ impl Doors {
         places: Vec<Workplace>,
         config: session::Config,
         password: Option<PasswordHash>,
-    ) {
+    ) -> anyhow::Result<()> {
+        self.redis_port = Some(listener.hold_open().context("the Redis port")?);
         let info = Arc::new(NodeInfo::new(node.clone()));
         let mut door = Door::new(config, node.cache.clone(), node.transactions.clone(), info);
         door.set_hub(node.hub.clone());
@@ -95,6 +109,7 @@ impl Doors {
         self.redis = Some(OpenDoor::open("the Redis port", |closing| {
             server::run(listener, door, epoch, places, closing)
         }));
+        Ok(())
     }
 
     /// Why a door has ended by itself; waits until one does.
@@ -106,18 +121,31 @@ impl Doors {
         }
     }
 
-    /// Answers what was read, then hangs up.
-    pub async fn close(self) -> anyhow::Result<()> {
-        for door in [self.dynamo, self.kv].into_iter().flatten() {
+    /// Answers what was read, then hangs up. `hand_over` tells the other stores of the stop.
+    ///
+    /// Redis clients get their replies before that. Sentinels then name another master, and some clients cut their connections at
+    /// once, and send their unanswered commands again. A client that connects in between waits, and does not use up its retries.
+    pub async fn close(self, hand_over: impl Future<Output = ()>) -> anyhow::Result<()> {
+        let close_http = |door: OpenDoor| async {
             // A connection that is idle, yet kept open, is not waited for.
-            if let Ok(closed) = tokio::time::timeout(HTTP_CLOSE_MAX, door.close()).await {
-                closed?;
-            }
-        }
-        match self.redis {
-            Some(redis) => redis.close().await,
-            None => Ok(()),
-        }
+            let closed = tokio::time::timeout(HTTP_CLOSE_MAX, door.close()).await;
+            closed.unwrap_or(Ok(()))
+        };
+        let http = try_join_all([self.dynamo, self.kv].into_iter().flatten().map(close_http));
+        let (door, port) = (self.redis, self.redis_port);
+        let redis = async {
+            let mut closed = pin!(maybe_done(try_join_all(door.map(OpenDoor::close))));
+            // The door is waited for below, too.
+            _ = tokio::time::timeout(REDIS_ANSWERS_MAX, &mut closed).await;
+            let close_port = async {
+                tokio::time::sleep(SWITCH_TIME).await;
+                drop(port);
+            };
+            tokio::join!(&mut closed, hand_over, close_port);
+            closed.take_output().expect("it has ended")
+        };
+        let (http, redis) = tokio::join!(http, redis);
+        http.and(redis).map(drop)
     }
 }
 

@@ -3,7 +3,7 @@
 //! 1. Lock the data directory and open the ports, so that other stores can ask who this store is.
 //! 2. If the store has no membership, get one or wait for one. Redis clients are told to come again.
 //! 3. Open the data, start the worker, register, and report.
-//! 4. When asked to stop: hand leaderships over, answer what clients have sent, flush, and exit. This takes
+//! 4. When asked to stop: answer what clients have sent, hand leaderships over, flush, and exit. This takes
 //!    at most 8 s.
 
 use super::doors::Doors;
@@ -131,7 +131,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     if let Some(listener) = ports.redis.take() {
         let replies_bytes = usize::try_from(options.memory().replies)?;
         let config = super::doors::redis_config(&options, replies_bytes);
-        doors.open_redis(listener, &node, &site, places, config, password);
+        doors.open_redis(listener, &node, &site, places, config, password)?;
     }
     start_background_work((&node, &site), backup, &mut background);
     announce(&node, &here.access, ports.kv_address.as_deref());
@@ -145,12 +145,8 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
         site.stop();
         health_reports.abort();
         port::report(&health, ServingStatus::NotServing).await;
-        let leave = async {
-            drain(&node).await;
-            doors.close().await
-        };
         tokio::select! {
-            left = leave => left?,
+            closed = doors.close(drain(&node)) => closed?,
             () = asked(&mut hurry, |stop| stop == Stop::AtOnce) => {}
         }
     }

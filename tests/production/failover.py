@@ -1,6 +1,6 @@
 """Applications work through Sentinel and HAProxy while their node is drained, stopped, killed and cut off.
 
-A second cluster has TLS and passwords. With `plain` or `secure` after the binary, only that cluster runs.
+A second cluster has TLS and passwords. A third one only has planned changes. With `plain`, `secure` or `planned` after the binary, only that cluster runs.
 """
 
 import base64
@@ -16,6 +16,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from pathlib import Path
 
@@ -141,10 +142,10 @@ def applications():
 class Site(Cluster):
     """A cluster, with or without `--secure`, and its clients' settings."""
 
-    def __init__(self, name, size, is_secure):
+    def __init__(self, name, size, is_secure, ranges=None):
         self.proxy, self.is_secure = Node(f"{name}-haproxy"), is_secure
         self.password, self.login, self.has_lost_majority = None, {}, False
-        super().__init__(name, size, "--secure certs --open health" if is_secure else "")
+        super().__init__(name, size, "--secure certs --open health" if is_secure else "", ranges)
         self.sentinels = [(node.host, node.ports["Redis"]) for node in self.nodes]
 
     def bootstrap(self, flags=""):
@@ -370,6 +371,92 @@ def check_announcement(site):
     site.wait_until_whole()
 
 
+class Resending:
+    """Fails over as go-redis does: it cuts all connections when a sentinel names another master, and sends unanswered commands again."""
+
+    def __init__(self, site):
+        self.site, self.lock, self.local = site, threading.Lock(), threading.local()
+        self.sentinel, self.master, self.sockets, self.switches = site.nodes[0], None, [], 0
+        self.subscriber, self.acknowledged = None, itertools.count()
+
+    def learn(self, address):
+        with self.lock:
+            if address != self.master:
+                self.master, self.switches = address, self.switches + 1
+                for connection in self.sockets:
+                    with contextlib.suppress(OSError):
+                        connection.shutdown(socket.SHUT_RDWR)
+                self.sockets.clear()
+
+    def listen(self):
+        """Follows one sentinel. It also asks, as the client does for each new connection."""
+        try:
+            if not self.subscriber:
+                self.subscriber = self.site.redis(self.sentinel).pubsub(ignore_subscribe_messages=True)
+                self.subscriber.subscribe("+switch-master")
+            if message := self.subscriber.get_message(timeout=0.1):
+                words = message["data"].decode().split()
+                self.learn((words[3], int(words[4])))
+            elif master := self.site.master(self.sentinel):
+                self.learn((master.host, master.ports["Redis"]))
+        except redis.ConnectionError:
+            nodes = self.site.nodes
+            self.sentinel, self.subscriber = nodes[(nodes.index(self.sentinel) + 1) % len(nodes)], None
+
+    def increment(self):
+        while True:
+            with contextlib.suppress(OSError):
+                with self.lock:
+                    if getattr(self.local, "socket", None) not in self.sockets:
+                        self.local.socket = socket.create_connection(self.master)
+                        self.sockets.append(self.local.socket)
+                self.local.socket.sendall(b"INCR resent\r\n")
+                if reply := self.local.socket.recv(200):
+                    assert reply.startswith(b":"), reply
+                    return next(self.acknowledged)
+            self.local.socket = None
+            time.sleep(0.01)
+
+
+def check_planned_changes():
+    """Transfers of the leader and restarts of the master run no write twice, and fail no request through HAProxy."""
+    site = Site("p", 3, is_secure=False, ranges=1)
+    proxy, client = Proxy(site), Resending(site)
+    [data] = [it["id"] for it in site.ask("ctl range list") if it["id"] != 1]
+
+    def put_item():
+        proxy.dynamo.put_item(TableName="orders", Item={"id": {"N": "0"}})
+
+    def master():
+        return next(it for it in site.nodes if it.host == client.master[0])
+
+    first = until("a master", lambda: site.master(site.nodes[0]))
+    client.sentinel = next(it for it in site.nodes if it is not first)
+    with Clients(client.listen) as listener:
+        listener.wait(15)
+        with Clients(put_item, put_item, *[client.increment] * 4) as writers:
+            switches = client.switches
+            # The last leader is not the master, and would be a better one.
+            for node in sorted(site.nodes, key=lambda it: it is not master()):
+                until("a transfer", lambda: site.ask(f"ctl range transfer-leader {data} {node.name}") or True)
+                listener.wait(25)
+            assert client.switches == switches, "a healthy master was replaced"
+            for choose in (lambda: client.sentinel), master, master:
+                node = choose()
+                site.ask(f"ctl store can-stop {node.name} --wait=2m")
+                node.stop()
+                writers.wait()
+                site.start(node)
+                site.wait_until_whole()
+                proxy.wait_until_it_uses(site.nodes)
+            assert client.switches > switches
+    assert not writers.failed, writers.failed
+    assert int(site.redis(site.nodes[0]).get("resent")) == next(client.acknowledged)
+    print(f"Planned changes: {writers.done} requests, none failed or run twice")
+    for node in [*site.nodes, site.proxy]:
+        node.process.kill()
+
+
 def check_plain():
     site = Site("n", 4, is_secure=False)
     check_answers(site)
@@ -387,4 +474,5 @@ def check_secure():
     check_load(site, [kill])
 
 
-run(lambda: [{"plain": check_plain, "secure": check_secure}[name]() for name in sys.argv[2:] or ["plain", "secure"]])
+CHECKS = {"plain": check_plain, "secure": check_secure, "planned": check_planned_changes}
+run(lambda: [CHECKS[name]() for name in sys.argv[2:] or CHECKS])

@@ -238,7 +238,9 @@ async fn ask_around(
 pub async fn is_founder(world: &dyn World, membership: &Membership, addresses: &[String]) -> bool {
     let mut last_silent = Vec::new();
     loop {
-        let asking = addresses.iter().map(|it| Peer::at(it).identify(world, None));
+        let asking = addresses
+            .iter()
+            .map(|it| Peer::at(it).identify(world, None));
         let answers = join_all(asking).await;
         let is_other = |it: &pb::Identity| it.incarnation != membership.incarnation();
         if answers.iter().take(1).flatten().any(is_other)

@@ -99,6 +99,8 @@ pub struct Standing {
     pub stop_is_known: AtomicBool,
     /// The store to which sentinels send clients, as the placement driver last said; 0 = it has not yet.
     pub gateway: AtomicU64,
+    /// The store that this node's subscribers of `+switch-master` take for the master; 0 = it has none.
+    pub announced_gateway: AtomicU64,
     /// A client has asked this node or another one as a sentinel.
     pub has_sentinel_clients: AtomicBool,
     /// The `election-timeout` that the worker has been told, ms; 0 = none.
@@ -468,6 +470,7 @@ impl Node {
             },
             stopping: standing.stopping.load(Relaxed),
             has_sentinel_clients: standing.has_sentinel_clients.load(Relaxed),
+            announced_gateway: standing.announced_gateway.load(Relaxed),
             ..of_machine
         }
     }

@@ -22,9 +22,10 @@ use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::pin::{pin, Pin};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::task::{ready, Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tower::ServiceExt;
@@ -33,6 +34,10 @@ use tower::ServiceExt;
 const STATUS_CONNECTIONS_MAX: u64 = 512;
 /// Unauthenticated connections get half of them, so that they can't keep readers out.
 pub const STATUS_UNAUTHENTICATED_MAX: usize = STATUS_CONNECTIONS_MAX as usize / 2;
+
+/// A door that has been used goes on serving for so long after it was told to close. Load balancers see meanwhile that the node is not
+/// ready: deploy/haproxy takes one second.
+pub const CLOSE_DELAY: Duration = Duration::from_secs(2);
 
 /// So many connections are accepted whatever memory is left.
 const CONNECTIONS_MIN: u64 = 64;
@@ -112,7 +117,7 @@ impl Counted {
         Counted { gate, door }
     }
 
-    /// Serves `app` until `closing` ends; requests that were read are answered. The app must check each [`Guest`].
+    /// Serves `app` until [`CLOSE_DELAY`] after `closing` ends; requests that were read are answered. The app must check each [`Guest`].
     pub async fn serve(self, app: Router, closing: impl Future<Output = ()>) {
         let handle = move |visitor, mut request: Request<Incoming>| {
             request.extensions_mut().insert(ConnectInfo(Guest(visitor)));
@@ -130,17 +135,26 @@ impl Counted {
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: std::error::Error + Send + Sync,
     {
+        let (door, is_closing) = (self.door.clone(), Arc::<AtomicBool>::default());
+        let closing = async {
+            closing.await;
+            is_closing.store(true, Ordering::Relaxed);
+            if door.accepted() > 0 {
+                tokio::time::sleep(CLOSE_DELAY).await;
+            }
+        };
         let (mut closing, close) = (pin!(closing), watch::Sender::new(()));
         loop {
             let (stream, visitor) = tokio::select! {
                 accepted = self.accept() => accepted,
                 () = &mut closing => break,
             };
-            let handle = handle.clone();
+            let (handle, is_closing) = (handle.clone(), is_closing.clone());
             let service = service_fn(move |request: Request<Incoming>| {
                 let (visitor, version) = (visitor.clone(), request.version());
                 let responds = handle(visitor.clone(), request);
-                responds.map_ok(move |response| see_off(&visitor, version, response))
+                let is_last = is_closing.load(Ordering::Relaxed);
+                responds.map_ok(move |response| see_off(&visitor, version, is_last, response))
             });
             let mut closes = close.subscribe();
             tokio::spawn(async move {
@@ -190,9 +204,14 @@ impl Counted {
     }
 }
 
-/// Ends an unauthenticated connection with its answer. Otherwise its deadline could cut a later request.
-fn see_off<B>(visitor: &Visitor, version: Version, mut response: Response<B>) -> Response<B> {
-    if !visitor.is_trusted() && version < Version::HTTP_2 {
+/// Ends a connection with its answer if that `is_last`, or if it is unauthenticated. Otherwise its end could cut a later request.
+fn see_off<B>(
+    visitor: &Visitor,
+    version: Version,
+    is_last: bool,
+    mut response: Response<B>,
+) -> Response<B> {
+    if (is_last || !visitor.is_trusted()) && version < Version::HTTP_2 {
         let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }

@@ -24,9 +24,9 @@ use rangekv_backup::load::LoadModel;
 use rangekv_model::eval::View;
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_node::identity::{Contacts, FirstStart};
+use rangekv_node::placement::writes::WatchedPlacement;
 use rangekv_node::placement::Placement;
 use rangekv_node::{create_initial_ranges, NodeParts};
-use rangekv_node::placement::writes::WatchedPlacement;
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, RangeId, ReplySink, RequestError, Response, StoreId,
 };
@@ -323,7 +323,12 @@ impl Node {
             heartbeat_trigger: Arc::default(),
             gauges: Default::default(),
         });
-        let node = self.start_node(&machine, engine.clone(), (closed, &placement), sends_heartbeats)?;
+        let node = self.start_node(
+            &machine,
+            engine.clone(),
+            (closed, &placement),
+            sends_heartbeats,
+        )?;
         let front = Front::new(&node, &machine.world, self.door);
         self.process = Some(Process {
             worker,

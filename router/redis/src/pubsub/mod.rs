@@ -185,6 +185,15 @@ impl Hub {
         }
     }
 
+    /// Whether a client of this node would hear of a new master.
+    pub fn has_switch_master_subscribers(&self) -> bool {
+        let ask = Ask::Receivers {
+            shard: false,
+            channel: Bytes::from_static(SWITCH_MASTER.as_bytes()),
+        };
+        !matches!(self.answer(&ask), Answer::Count(0))
+    }
+
     /// Tells this node's subscribers of a new master.
     pub(crate) fn switch_master(&self, payload: &Bytes) {
         self.deliver(

@@ -50,8 +50,8 @@ def run_queues(words):
 
 
 def usage():
-    lines = [f"  {name:11}{description(name).splitlines()[0]}" for name in SCENARIOS]
-    return "\n".join([__doc__, *lines, "  --rtt 1ms  Measures job queues on five stores that are a network apart."])
+    lines = [f"  {name:13}{description(name).splitlines()[0]}" for name in SCENARIOS]
+    return "\n".join([__doc__, *lines, "  --rtt 1ms    Measures job queues on five stores that are a network apart."])
 
 
 def description(name):

@@ -2,10 +2,12 @@
 
 use super::frame::{FRAME_BYTES, MESSAGE_BYTES_MAX};
 use crate::gate::pre_auth::Watched;
+use crate::relay::{FindRelays, Relays};
 use crate::stream::Stream;
 use crate::tls::{Principal, Protocol, Tls, HTTP2};
 use hyper_util::rt::TokioIo;
 use rangekv_proto::internal::internal_client::InternalClient;
+use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,19 +34,29 @@ pub struct Dialer {
     tls: Option<Arc<Tls>>,
     /// The name that the other side's certificate must have; `None` = that of any store.
     store: Option<String>,
+    relays: Arc<Relays>,
 }
 
 impl Dialer {
     /// With `tls`, it connects only to holders of a store's certificate.
     pub fn new(tls: Option<Arc<Tls>>) -> Self {
-        Dialer { tls, store: None }
+        Dialer {
+            tls,
+            ..Dialer::default()
+        }
+    }
+
+    /// From now on, this dialer and all that were made of it go through [relays](crate::relay) where the direct way fails. Only the
+    /// first call counts.
+    pub fn use_relays(&self, find: FindRelays) {
+        self.relays.find.get_or_init(|| find);
     }
 
     /// A dialer that accepts only the certificate of the store `name`.
     pub fn expecting(&self, name: &str) -> Self {
         Dialer {
-            tls: self.tls.clone(),
             store: Some(name.to_owned()),
+            ..self.clone()
         }
     }
 
@@ -71,15 +83,29 @@ impl Dialer {
     /// A connection to any port of a store, without a time limit. If this process allows plain connections and the
     /// store has no TLS, the connection is plain. A wrong certificate is always an error.
     pub async fn open(&self, address: &str, protocol: Option<Protocol>) -> io::Result<Stream> {
+        self.secure(protocol, || self.relays.connect(self, address))
+            .await
+    }
+
+    /// As [`open`](Self::open), on what `connect` returns: a connection, and the name of its relay.
+    pub(crate) async fn secure<F: Future<Output = io::Result<(TcpStream, Option<String>)>>>(
+        &self,
+        protocol: Option<Protocol>,
+        connect: impl Fn() -> F,
+    ) -> io::Result<Stream> {
+        let through = |relay, mut stream: Stream| {
+            stream.relay = relay;
+            stream
+        };
         if let Some(tls) = &self.tls {
-            let tcp = tcp(address).await?;
+            let (tcp, relay) = connect().await?;
             let host = tcp.peer_addr()?.ip().into();
             match tls
                 .connector(protocol)
                 .connect(host, Watched::trusted(tcp))
                 .await
             {
-                Ok(stream) => return self.checked(Stream::tls(stream), tls),
+                Ok(stream) => return self.checked(through(relay, Stream::tls(stream)), tls),
                 Err(error) if !has_no_tls(&error) => return Err(error),
                 Err(_) if tls.allows_plain() => {}
                 Err(error) => {
@@ -90,7 +116,8 @@ impl Dialer {
                 }
             }
         }
-        Ok(Stream::plain(Watched::trusted(tcp(address).await?)))
+        let (tcp, relay) = connect().await?;
+        Ok(through(relay, Stream::plain(Watched::trusted(tcp))))
     }
 
     /// Waits until `other`, the far end of a connection, is revoked, and says so. Without TLS, waits for ever.
@@ -120,7 +147,7 @@ impl Dialer {
     }
 }
 
-async fn tcp(address: &str) -> io::Result<TcpStream> {
+pub(crate) async fn tcp(address: &str) -> io::Result<TcpStream> {
     let tcp = TcpStream::connect(address).await?;
     tcp.set_nodelay(true)?;
     Ok(tcp)

@@ -4,6 +4,7 @@
 //! [`link`] is the TCP connection that one store opens to another. It begins with a [`greeting`], and carries
 //! frames ([`frame`], [`reader`]). [`lane`] sends requests on a link, and [`tokens`] finds their callers again; [`replies`]
 //! sends the responses. Both write through an [`outlet`]. [`dial`] opens gRPC connections, for rare calls.
+//! Either kind goes through a [`relay`] while the direct way fails.
 //! [`listen`] opens ports, and says who has one that is taken ([`occupied`]). Doors tell [`audit`] who did what.
 //!
 //! A [`gate`] accepts a port's connections, with or without [`tls`]. Tasks use a connection as a [`stream`], and threads
@@ -29,6 +30,7 @@ mod tokens;
 mod outlet;
 
 pub mod dial;
+pub mod relay;
 
 pub mod gate;
 pub mod socket;

@@ -10,7 +10,7 @@
 //! within [`SILENCE_MAX`], and sooner if the caller doubts it already.
 
 use super::dial::{Dialer, CONNECT_TIME_MAX};
-use super::frame::{Frame, MAGIC, MAGIC_FIRST};
+use super::frame::{Frame, MAGIC, MAGIC_FIRST, MAGIC_RELAY};
 use super::greeting::Greeting;
 use super::reader::Reader;
 use crate::poll::ports::{Entrance, Next, Port};
@@ -18,6 +18,8 @@ use crate::poll::Readiness;
 use crate::socket::Socket;
 use crate::stream::Stream;
 use crate::tls::LINK;
+use rangekv_proto::StoreId;
+use std::future::Future;
 use std::io;
 use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -57,18 +59,17 @@ pub async fn open(
     greeting: &Greeting,
 ) -> Result<(Stream, PeerCapabilities), String> {
     let hello = [&MAGIC[..], &greeting.to_bytes()].concat();
-    let opened = greet(dialer, address, &hello).await;
+    let opened = greet(dialer.open(address, Some(LINK)), &hello).await;
     opened.map_err(|e| format!("{address}: {e}"))?
 }
 
 /// Says `hello`; the link, or why the other end refuses it.
-async fn greet(
-    dialer: &Dialer,
-    address: &str,
+pub(crate) async fn greet(
+    connecting: impl Future<Output = io::Result<Stream>>,
     hello: &[u8],
 ) -> io::Result<Result<(Stream, PeerCapabilities), String>> {
     let opening = async {
-        let mut stream = dialer.open(address, Some(LINK)).await?;
+        let mut stream = connecting.await?;
         stream.write_all(hello).await?;
         stream.flush().await?;
         Ok::<_, io::Error>(stream)
@@ -86,13 +87,15 @@ async fn greet(
     Ok(answer.map(|capabilities| (stream, capabilities)))
 }
 
-/// Reads what [`open`] sends, on a connection that [is a link](Stream::is_link).
-pub async fn read_greeting(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Greeting> {
+/// Reads what [`open`] sends, on a connection that [is a link](Stream::is_link). A request to a [relay](crate::relay) also has its target.
+pub async fn read_greeting(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<(Greeting, Option<StoreId>)> {
     let mut magic = [0; MAGIC.len()];
     stream.read_exact(&mut magic).await?;
     let mut greeting = [0; Greeting::BYTES];
     let said = match &magic {
-        MAGIC => &mut greeting[..],
+        MAGIC | MAGIC_RELAY => &mut greeting[..],
         MAGIC_FIRST => &mut greeting[..Greeting::FIRST_BYTES],
         _ => {
             let why = format!("a link of another version: {magic:02x?}");
@@ -100,7 +103,11 @@ pub async fn read_greeting(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<
         }
     };
     stream.read_exact(said).await?;
-    Ok(Greeting::from_bytes(&greeting))
+    let target = match &magic {
+        MAGIC_RELAY => Some(StoreId(stream.read_u64_le().await?)),
+        _ => None,
+    };
+    Ok((Greeting::from_bytes(&greeting), target))
 }
 
 /// Accepts a link, and says what is understood here besides what every store understands, or says
@@ -374,7 +381,7 @@ mod tests {
         for refusal in [None, Some("who are you")] {
             let answering = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                let greeted = read_greeting(&mut stream).await.unwrap();
+                let greeted = read_greeting(&mut stream).await.unwrap().0;
                 answer(&mut stream, refusal).await.unwrap();
                 (greeted, stream)
             };
@@ -411,7 +418,7 @@ mod tests {
         };
         let answering = async {
             let (mut stream, _) = listener.accept().await.unwrap();
-            read_greeting(&mut stream).await.unwrap()
+            read_greeting(&mut stream).await.unwrap().0
         };
         let (_stream, greeted) = tokio::join!(calling, answering);
         let supports = ClusterVersion(0);

@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{ready, Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
@@ -25,6 +26,8 @@ pub struct Stream {
     pub(crate) visitor: Option<Arc<Visitor>>,
     /// Follows what is read while the visitor is unauthenticated.
     frames: Frames,
+    /// The name of the [relay](crate::relay) through which it was opened; `None` = it is direct, or was accepted.
+    pub relay: Option<String>,
 }
 
 enum Kind {
@@ -41,6 +44,7 @@ impl Stream {
             kind: Kind::Plain(tcp),
             visitor: None,
             frames: Frames::default(),
+            relay: None,
         }
     }
 
@@ -49,6 +53,7 @@ impl Stream {
             kind: Kind::Tls(Box::new(tls.into())),
             visitor: None,
             frames: Frames::default(),
+            relay: None,
         }
     }
 
@@ -80,7 +85,7 @@ impl Stream {
     /// Takes the connection out of tokio's epoll, and out of its port's pre-authentication limit. It stays non-blocking.
     pub fn into_socket(self) -> io::Result<Socket> {
         let (tcp, connection) = match self.kind {
-            Kind::Plain(tcp) => return Ok(tcp.into_std()?.into()),
+            Kind::Plain(tcp) => return Ok(tcp.into_tcp().into_std()?.into()),
             Kind::Tls(tls) => match *tls {
                 TlsStream::Client(tls) => {
                     let (tcp, connection) = tls.into_inner();
@@ -92,7 +97,18 @@ impl Stream {
                 }
             },
         };
-        Ok(Socket::with_tls(tcp.into_std()?, connection))
+        Ok(Socket::with_tls(tcp.into_tcp().into_std()?, connection))
+    }
+
+    /// The connection below TLS. Neither end may have sent bytes that the other has not read.
+    pub(crate) fn into_tcp(self) -> TcpStream {
+        match self.kind {
+            Kind::Plain(tcp) => tcp.into_tcp(),
+            Kind::Tls(tls) => match *tls {
+                TlsStream::Client(tls) => tls.into_inner().0.into_tcp(),
+                TlsStream::Server(tls) => tls.into_inner().0.into_tcp(),
+            },
+        }
     }
 
     /// Reads from an unauthenticated connection. Fails before the server sees more requests than the port's limit allows.

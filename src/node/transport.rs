@@ -7,21 +7,23 @@
 //! nothing else.
 //!
 //! A store that can't be reached costs its callers nothing. Envelopes to it are dropped, and the worker is
-//! told. Requests are answered at once. A task per store and link keeps trying to connect.
+//! told. Requests are answered at once. A task per store and link keeps trying to connect, also through [relays](rangekv_net::relay).
 
 use super::memory::MemoryWatch;
 use super::worker::mailbox::Mailbox;
 use super::world::RealWorld;
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rangekv_net::dial::Backoff;
 use rangekv_net::frame::Frame;
 use rangekv_net::lane::Lane;
 use rangekv_net::link::{self, Open};
 use rangekv_net::poll::ports::Entrance;
 use rangekv_net::reader::Reader;
+use rangekv_net::relay::{self, Relay};
+use rangekv_net::stream::Stream;
 use rangekv_net::SentCall;
-use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::book::{AddressBook, StoreEntry};
 use rangekv_node::identity::Identity;
 use rangekv_proto::{RequestError, StoreId};
 use rangekv_store::event::Event;
@@ -64,6 +66,14 @@ struct Peer {
     /// By [`Way`].
     lanes: Vec<Arc<Lane>>,
     reported_ns: AtomicU64,
+    /// The name of the relay of the worker's latest link; `None` = that is direct.
+    relay: Mutex<Option<String>>,
+}
+
+impl Peer {
+    fn is_direct(&self) -> bool {
+        self.lanes[MAIN].is_open() && self.relay.lock().is_none()
+    }
 }
 
 impl Transport {
@@ -77,7 +87,7 @@ impl Transport {
         readers: Vec<Arc<Entrance>>,
         memory: Arc<MemoryWatch>,
     ) -> Arc<Self> {
-        Arc::new(Transport {
+        let transport = Arc::new(Transport {
             me,
             book,
             mailbox,
@@ -87,7 +97,57 @@ impl Transport {
             memory,
             peers: RwLock::default(),
             callers: watch::Sender::default(),
-        })
+        });
+        let this = Arc::downgrade(&transport);
+        let find = move |address: &str| this.upgrade().map_or(Vec::new(), |it| it.relays(address));
+        transport.process.dialer.use_relays(Box::new(find));
+        transport
+    }
+
+    /// All stores that this one reaches directly, as relays to the store at `address`.
+    fn relays(&self, address: &str) -> Vec<Relay> {
+        let mut all = self.book.all();
+        all.remove(&self.me.store_id());
+        let Some((&target, _)) = all.iter().find(|(_, entry)| entry.grpc == address) else {
+            return Vec::new();
+        };
+        all.retain(|store, _| *store != target && self.is_direct(*store));
+        let relay = |(store, entry): (StoreId, StoreEntry)| Relay {
+            greeting: self.me.greeting(store, entry.incarnation),
+            name: entry.name,
+            address: entry.grpc,
+            target,
+        };
+        all.into_iter().map(relay).collect()
+    }
+
+    fn is_direct(&self, store: StoreId) -> bool {
+        self.peers
+            .read()
+            .get(&store)
+            .is_some_and(|it| it.is_direct())
+    }
+
+    /// Passes the bytes of another store on to `target`, if this store reaches that directly.
+    pub async fn relay(&self, mut stream: Stream, target: StoreId) -> std::io::Result<()> {
+        match self.book.grpc(target).filter(|_| self.is_direct(target)) {
+            Some(address) => relay::serve(stream, &address).await,
+            None => link::answer(&mut stream, Some("it has no direct link to that store")).await,
+        }
+    }
+
+    /// A sentence for each store that is reached only through a relay.
+    pub fn troubles(&self) -> Vec<String> {
+        let trouble = |peer: &Arc<Peer>| {
+            let relay = peer.relay.lock().clone();
+            let relay = relay.filter(|_| peer.lanes[MAIN].is_open())?;
+            let StoreEntry { name, grpc, .. } = self.book.get(peer.store)?;
+            Some(format!(
+                "it reaches {name} only through {relay}: mend the network to {grpc}"
+            ))
+        };
+        let peers = Vec::from_iter(self.peers.read().values().cloned());
+        peers.iter().filter_map(trouble).collect()
     }
 
     /// Sends encoded envelopes, or drops them: whether they are on their way.
@@ -191,6 +251,7 @@ impl Transport {
                 store,
                 lanes,
                 reported_ns: AtomicU64::new(0),
+                relay: Mutex::default(),
             });
             for way in 0..self.readers.len() {
                 self.process
@@ -258,6 +319,10 @@ impl Transport {
             Err(why) => return why,
         };
         let revoked = self.process.dialer.revoked(stream.principal());
+        let relay = stream.relay.clone();
+        if way == MAIN {
+            peer.relay.lock().clone_from(&relay);
+        }
         let stream = match stream.into_socket() {
             Ok(socket) => Arc::new(socket),
             Err(error) => return error.to_string(),
@@ -265,7 +330,7 @@ impl Transport {
         let lane = peer.lanes[way].clone();
         let session = lane.open(stream.clone(), capabilities);
         self.callers.send_modify(|_| {});
-        tracing::info!(store = %peer.store, way, address, tls = stream.is_tls(), "link to store is up");
+        tracing::info!(store = %peer.store, way, address, relay, tls = stream.is_tls(), "link to store is up");
         let link = Open {
             stream,
             sending: lane.clone(),
@@ -284,6 +349,7 @@ impl Transport {
         tokio::select! {
             ended = link::run(link, &self.readers[way], reader, take, is_silent) => ended.to_string(),
             why = revoked => why,
+            () = relay::direct_way_mended(&address), if relay.is_some() => "the direct way works again".into(),
         }
     }
 }

@@ -217,10 +217,11 @@ impl Machine for RealMachine {
             }
         }
         let troubles = [self.disk.trouble(), self.memory.trouble()];
+        let troubles = troubles.into_iter().flatten();
         Vitals {
             disk_used_bytes: self.disk.used_bytes(),
             disk_free_bytes: self.disk.free_bytes(),
-            troubles: troubles.into_iter().flatten().collect(),
+            troubles: troubles.chain(self.transport.troubles()).collect(),
             busy_percent: self.mailbox.busy_percent.load(Ordering::Relaxed),
             pace: self.mailbox.pacer.lock().pace(clock::mono_ns() / 1_000),
             ..Vitals::default()

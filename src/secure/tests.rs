@@ -5,10 +5,14 @@ use super::watch::Watch;
 use super::{issue, SecureOptions};
 use rangekv_net::dial::Dialer;
 use rangekv_net::gate::{Gate, Rules, Visitor};
+use rangekv_net::greeting::Greeting;
+use rangekv_net::link;
 use rangekv_net::poll::{Events, Poll, Readiness};
+use rangekv_net::relay::{self, Relay};
 use rangekv_net::socket::Socket;
 use rangekv_net::stream::Stream;
-use rangekv_net::tls::{Principal, Role, Tls};
+use rangekv_net::tls::{Principal, Role, Tls, LINK};
+use rangekv_proto::StoreId;
 use std::io::{self, ErrorKind, Write};
 use std::net::Shutdown;
 use std::sync::Arc;
@@ -89,6 +93,58 @@ async fn a_dialer_accepts_only_the_store_that_it_means() {
     ] {
         let error = connect(&dialer, server).await.err().unwrap();
         assert!(error.to_string().contains(why), "{error}");
+    }
+}
+
+/// The relay must not be able to pose as the target, nor to hand the caller to another store.
+#[tokio::test]
+async fn tls_goes_through_a_relay_to_the_store_that_is_meant() {
+    const UNREACHABLE: &str = "127.0.0.1:1";
+    let ours = Authority::new();
+    let gate_of = |who| {
+        gate(Rules {
+            tls: ours.tls(who, false),
+            protocols: &[LINK],
+            ..Rules::default()
+        })
+    };
+    let (mut target, mut between) = (gate_of("store/n2").await, gate_of("store/n3").await);
+    let [to_target, to_relay] = [&target, &between].map(|it| it.local_addr().unwrap().to_string());
+    tokio::spawn(async move {
+        loop {
+            let (mut stream, _) = between.next().await;
+            let (_, wanted) = link::read_greeting(&mut stream).await.unwrap();
+            assert_eq!(wanted, Some(StoreId(2)));
+            drop(relay::serve(stream, &to_target).await);
+        }
+    });
+    let dialer = Dialer::new(ours.tls("store/n1", false));
+    dialer.use_relays(Box::new(move |_| {
+        vec![Relay {
+            name: "n3".into(),
+            address: to_relay.clone(),
+            greeting: Greeting::from_bytes(&[0; Greeting::BYTES]),
+            target: StoreId(2),
+        }]
+    }));
+    for name in ["n2", "n3"] {
+        let dialer = dialer.expecting(name);
+        let (near, (mut far, visitor)) =
+            tokio::join!(dialer.open(UNREACHABLE, None), target.next());
+        if name == "n3" {
+            let error = near.err().unwrap().to_string();
+            assert!(
+                error.contains("that of store/n2, not of store/n3"),
+                "{error}"
+            );
+            continue;
+        }
+        let mut near = near.unwrap();
+        assert_eq!(near.relay.as_deref(), Some("n3"));
+        assert_eq!(visitor.principal, "store/n1".parse().ok());
+        near.write_u8(7).await.unwrap();
+        near.flush().await.unwrap();
+        assert_eq!(far.read_u8().await.unwrap(), 7);
     }
 }
 

@@ -94,6 +94,34 @@ class Drill(Base):
         self.cut("two pairs, one in the middle", *((one, other) for one in left for other in right))
 
     @apart
+    def test_F13_one_dead_link(self):
+        """Both ends serve all ranges while the link between them stays dead. One of them leads range 1, and each leads data."""
+        def relayed():
+            stores = until("the stores", lambda: self.ctl("store list"))
+            return {(store["name"], why.split()[2]) for store in stores for why in store["troubles"] if " only through " in why}
+
+        ends = one, other = self.hosts[:2]
+        settle(self.hosts, keys=8)
+        until("leaders stay", lambda: self.ctl("config set leader-balance off"))
+        for n, it in enumerate(until("the ranges", lambda: self.ctl("range list"))):
+            until("a transfer", lambda: self.ctl(f"range transfer-leader {it['id']} {ends[n % 2].name}"))
+        with Load(ends) as load:
+            load.wait_for()
+            load.mark()
+            one.refuse(other)
+            settle(ends)
+            load.wait_for()
+            gap = load.mark()
+            until("the status names both ends", lambda: relayed() == {(one.name, other.name), (other.name, one.name)})
+            # A call of gRPC, from one end to the other.
+            type_(f"rangekv ctl --endpoints {other.grpc} operators list")
+            self.heal()
+            until("the links are direct again", lambda: not relayed())
+            load.wait_for()
+        until("leaders are balanced", lambda: self.ctl("config set leader-balance on"))
+        print(f"    one dead link: longest without a success {gap:.1f} s; {load.verdict()}")
+
+    @apart
     def test_F5_loss(self):
         def begin():
             for host in self.hosts:

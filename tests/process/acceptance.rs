@@ -48,7 +48,7 @@ drills! {
 /// The rows of the drill `faults` that every change must pass.
 #[test]
 fn partitions_between_hosts() {
-    run(&["--only", "F1,F2,F4"]);
+    run(&["--only", "F1,F2,F4,F13"]);
 }
 
 #[test]

@@ -216,8 +216,8 @@ impl Watched {
         Watched::trusted(self.tcp)
     }
 
-    pub fn into_std(self) -> io::Result<std::net::TcpStream> {
-        self.tcp.into_std()
+    pub fn into_tcp(self) -> TcpStream {
+        self.tcp
     }
 
     /// Waits for the first byte, and leaves it unread.

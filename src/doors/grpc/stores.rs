@@ -71,13 +71,21 @@ impl Service {
     /// Serves a connection that began as a link until it ends.
     pub async fn link(self, mut stream: Stream, visitor: &Arc<Visitor>) {
         let greeting = tokio::time::timeout(CONNECT_TIME_MAX, link::read_greeting(&mut stream));
-        let Ok(Ok(greeting)) = greeting.await else {
+        let Ok(Ok((greeting, target))) = greeting.await else {
             return tracing::debug!("a link without a greeting");
         };
         let caller = self.here.access.admit(visitor, None, "link", Role::Store);
         let greeted = caller
             .map_err(Status::from)
             .and_then(|caller| self.greeted(&caller, &greeting));
+        if let (Ok(running), Some(target)) = (&greeted, target) {
+            let relayed = running.stores.transport.relay(stream, target);
+            let ended = tokio::select! {
+                ended = relayed => format!("{ended:?}"),
+                why = running.process.dialer.revoked(visitor.principal.clone()) => why,
+            };
+            return tracing::debug!(from = %greeting.from, %target, ended, "a tunnel has ended");
+        }
         let refusal = greeted.as_ref().err().map(Status::message);
         if let Err(error) = link::answer(&mut stream, refusal).await {
             return tracing::debug!(from = %greeting.from, %error, "a link broke at once");

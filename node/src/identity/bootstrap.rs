@@ -11,7 +11,7 @@
 //!    directory never gets a second offer, because it may have voted.
 //!
 //! Invariant silence-founds-nothing: a store never takes unanswered questions for proof that there is no cluster. So a founder that has
-//! lost its directory makes no second one.
+//! lost its directory makes no second one, unless the members that it needs have lost theirs, too.
 
 use super::durable::{self, DurableError};
 use super::membership::{Founding, Membership};

@@ -40,6 +40,8 @@ impl ClusterVersion {
     pub const ZONES: ClusterVersion = ClusterVersion(9);
     /// Stores know JSON documents, and answer searches.
     pub const SEARCH: ClusterVersion = ClusterVersion(9);
+    /// DynamoDB's doors know the result that says that a key of an index is empty.
+    pub const EMPTY_KEYS: ClusterVersion = ClusterVersion(9);
 }
 
 impl Default for ClusterVersion {

@@ -8,7 +8,7 @@ use super::effects::Effect;
 use super::encoded::EncodedItems;
 use super::keys::TOKENS;
 use super::plan::Plan;
-use super::schema::{KeyAttribute, KeySchema, KeyType};
+use super::schema::{Invalid, KeyAttribute, KeySchema, KeyType};
 use super::stream::Shard;
 use super::token::Token;
 use super::value::{Item, Value};
@@ -177,8 +177,8 @@ pub enum Ended {
     Done(Done),
     /// The item does not fulfil the condition. Contains the item if it was wanted and exists.
     ConditionFailed(Option<Item>),
-    /// The operation can't be carried out on this item. Contains the reason, in DynamoDB's words.
-    Invalid(String),
+    /// The operation can't be carried out on this item.
+    Invalid(Invalid),
 }
 
 /// See [`Ended::Done`].
@@ -667,8 +667,12 @@ impl Ended {
                 out.push(2);
                 optional(out, item.as_ref(), put_map);
             }
-            Ended::Invalid(why) => {
+            Ended::Invalid(Invalid::Other(why)) => {
                 out.push(3);
+                text(out, why);
+            }
+            Ended::Invalid(Invalid::EmptyKey(why)) => {
+                out.push(5);
                 text(out, why);
             }
         }
@@ -687,7 +691,8 @@ impl Ended {
                 },
             }),
             2 => Ended::ConditionFailed(maybe(input, item)?),
-            3 => Ended::Invalid(input.text()?),
+            3 => Ended::Invalid(Invalid::Other(input.text()?)),
+            5 => Ended::Invalid(Invalid::EmptyKey(input.text()?)),
             _ => return None,
         })
     }

@@ -80,7 +80,7 @@ proptest! {
     #[test]
     fn replies_are_read_back(old in prop::option::of(items()), found in prop::collection::vec(items(), 0..4), n in any::<u32>()) {
         let done = Done { old: old.clone(), new: None, old_bytes: n, new_bytes: 0, entries: vec![(n, 7); found.len()] };
-        let ended = vec![Ended::Done(done), Ended::ConditionFailed(old), Ended::Invalid("why".into())];
+        let ended = vec![Ended::Done(done), Ended::ConditionFailed(old), Ended::Invalid(Invalid::Other("why".into())), Ended::Invalid(Invalid::EmptyKey("why".into()))];
         let page = PageFound { items: found.iter().collect(), count: n, scanned: n, bytes: n, stopped_at: Some(Bytes::from_static(b"k")), covered_to: Bytes::new() };
         let replies = [
             Reply::Ended(ended.clone()),

@@ -11,6 +11,7 @@ use super::command::{bytes, maybe, optional, small, Operation, Verb};
 use super::evaluate::{is_inside, Stop};
 use super::index::Index;
 use super::plan::{self, Plan};
+use super::schema::Invalid;
 use super::stream::{self, Change, Event, Shard};
 use super::value::{item_size, Item};
 use bytes::Bytes;
@@ -94,7 +95,7 @@ impl Effects {
     }
 
     /// Runs one of the checks of [`Index`] for all indexes.
-    pub fn check(&self, check: impl Fn(&Index) -> Result<(), String>) -> Result<(), String> {
+    pub fn check(&self, check: impl Fn(&Index) -> Result<(), Invalid>) -> Result<(), Invalid> {
         self.plan.indexes.iter().try_for_each(check)
     }
 

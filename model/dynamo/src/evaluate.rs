@@ -18,12 +18,14 @@ use super::expr::{ExpressionKind, Placeholders};
 use super::keys;
 use super::plain;
 use super::plan;
+use super::schema::Invalid;
 use super::stream::{self, Shard};
 use super::token::{self, Token};
 use super::value::{item_size, Item, DEPTH_MAX, ITEM_BYTES_MAX};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View, Visitor};
 use rangekv_model::quarantine;
+use rangekv_proto::ClusterVersion;
 use std::ops::{ControlFlow, Range};
 
 /// How long after its expiry an item can still expire. An attribute that is further in the past
@@ -335,7 +337,7 @@ fn operate(
         _ => Ok(()),
     });
     if let Err(why) = checked {
-        return Ok(Ended::Invalid(why));
+        return Ok(invalid(context, why));
     }
     if let Some(text) = &e.condition {
         let wanted = parse_condition(ExpressionKind::Condition, text, &placeholders)
@@ -372,12 +374,12 @@ fn operate(
         Verb::Put => new = Some(one.item.clone()),
         Verb::Update => match updated(one, changes.as_ref(), old.as_ref(), effects) {
             Ok(updated) => new = updated,
-            Err(why) => return Ok(Ended::Invalid(why)),
+            Err(why) => return Ok(invalid(context, why)),
         },
     }
     let new_bytes = new.as_ref().map_or(0, item_size);
     if new_bytes > ITEM_BYTES_MAX {
-        return Ok(Ended::Invalid(update::UpdateError::TooLarge.to_string()));
+        return Ok(too_large());
     }
     if let Some(new) = &new {
         txn.put(key.clone(), encode_item(new));
@@ -396,13 +398,25 @@ fn operate(
     }))
 }
 
+/// The result of an invalid operation, in a form that all doors can decode.
+fn invalid(context: &Context<'_>, why: Invalid) -> Ended {
+    Ended::Invalid(match why {
+        Invalid::EmptyKey(why) if context.cluster < ClusterVersion::EMPTY_KEYS => Invalid::Other(why),
+        why => why,
+    })
+}
+
+fn too_large() -> Ended {
+    Ended::Invalid(update::UpdateError::TooLarge.to_string().into())
+}
+
 /// The item that an update leaves in place of `old`; `None` = there is still none. The error is for the client.
 fn updated(
     one: &Operation,
     changes: Option<&Update>,
     old: Option<&Item>,
     effects: &Effects,
-) -> Result<Option<Item>, String> {
+) -> Result<Option<Item>, Invalid> {
     let before = old.unwrap_or(&one.item);
     let after = match changes {
         Some(changes) => update::apply(changes, before).map_err(|why| why.to_string())?,
@@ -410,7 +424,7 @@ fn updated(
     };
     // Each value is within the limit, but values nested in one another may exceed it.
     if after.values().any(|value| value.deeper_than(DEPTH_MAX)) {
-        return Err(NESTED_TOO_DEEP.into());
+        return Err(Invalid::Other(NESTED_TOO_DEEP.into()));
     }
     // An update that only removes creates no item.
     if old.is_none() && changes.is_some_and(|changes| !changes.gives()) {
@@ -427,7 +441,7 @@ fn replace(key: Bytes, old: Option<&[u8]>, new: &Item, txn: &mut Txn<'_>) -> Res
         .ok_or_else(|| unreadable(&key))?;
     let new_bytes = item_size(new);
     if new_bytes > ITEM_BYTES_MAX {
-        return Ok(Ended::Invalid(update::UpdateError::TooLarge.to_string()));
+        return Ok(too_large());
     }
     txn.put(key, encode_item(new));
     Ok(Ended::Done(Done {

@@ -163,7 +163,7 @@ fn an_update_creates_counts_and_keeps_to_the_size_limit() {
     let why = "Item size to update has exceeded the maximum allowed size".to_string();
     assert_eq!(
         run(&mut records, &Command::One(add)),
-        Reply::Ended(vec![Ended::Invalid(why)])
+        Reply::Ended(vec![Ended::Invalid(why.into())])
     );
 }
 
@@ -476,7 +476,7 @@ fn an_update_can_not_nest_deeper_than_a_put() {
     update.expressions.values = Item::from([(":deep".into(), deep)]);
     let before = records.clone();
     let reply = run(&mut records, &Command::One(update));
-    let refused = Reply::Ended(vec![Ended::Invalid(NESTED_TOO_DEEP.into())]);
+    let refused = Reply::Ended(vec![Ended::Invalid(NESTED_TOO_DEEP.to_owned().into())]);
     assert_eq!((reply, &records), (refused, &before));
 }
 
@@ -559,4 +559,28 @@ fn transactions_and_effects_use_several_keys_and_batches_do_not() {
         &records,
         &Command::One(operation(Verb::Get, item("a", 1, &[])))
     ));
+}
+
+#[test]
+fn an_empty_key_has_its_own_result_only_if_all_doors_know_it() {
+    let at = |cluster| {
+        let (start, end) = (&[][..], &[][..]);
+        let context = Context {
+            now_ms: 0,
+            latest_ms: 0,
+            seed: 0,
+            start,
+            end,
+            cluster,
+        };
+        invalid(&context, Invalid::EmptyKey("why".into()))
+    };
+    assert_eq!(
+        at(ClusterVersion::OLDEST),
+        Ended::Invalid(Invalid::Other("why".into()))
+    );
+    assert_eq!(
+        at(ClusterVersion::CURRENT),
+        Ended::Invalid(Invalid::EmptyKey("why".into()))
+    );
 }

@@ -10,7 +10,7 @@
 
 use super::expr::ast::{SetOperand, Update};
 use super::keys;
-use super::schema::{check_key_sizes, KeyAttribute, KeySchema, EMPTY_KEY};
+use super::schema::{check_key_sizes, Invalid, KeyAttribute, KeySchema, EMPTY_KEY};
 use super::schema::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use super::value::{Item, Value};
 use bytes::Bytes;
@@ -77,7 +77,7 @@ impl Index {
     }
 
     /// Refuses a whole item with a value that can't be a key of this index. Errors here and below are in DynamoDB's words.
-    pub fn check(&self, item: &Item) -> Result<(), String> {
+    pub fn check(&self, item: &Item) -> Result<(), Invalid> {
         match self.invalid_keys(|name| item.get(name)).next() {
             Some((key, value, invalid_key)) => Err(self.refusal(key, value, &invalid_key)),
             None => self.check_sums(item),
@@ -85,7 +85,7 @@ impl Index {
     }
 
     /// Refuses an update that assigns a value of the wrong type or size to a key attribute. This needs no item.
-    pub fn check_assignments(&self, update: &Update) -> Result<(), String> {
+    pub fn check_assignments(&self, update: &Update) -> Result<(), Invalid> {
         let assigned = |name: &str| {
             update.set.iter().find_map(|(path, operand)| match operand {
                 SetOperand::Value(value) if path.attribute == name && path.steps.is_empty() => {
@@ -102,19 +102,22 @@ impl Index {
     }
 
     /// Refuses the result of an update. Values that the item had `before` are not checked: they may be older than the index.
-    pub fn check_updated(&self, item: &Item, before: Option<&Item>) -> Result<(), String> {
+    pub fn check_updated(&self, item: &Item, before: Option<&Item>) -> Result<(), Invalid> {
         const ATTEMPTED: &str = "The update expression attempted to update";
         let changed = |name: &str| {
             let old = before.and_then(|old| old.get(name));
             item.get(name).filter(|value| old != Some(*value))
         };
-        let too_large =
-            || format!("{ATTEMPTED} the secondary index key beyond allowed size limits");
+        let too_large = || {
+            Invalid::Other(format!(
+                "{ATTEMPTED} the secondary index key beyond allowed size limits"
+            ))
+        };
         match self.invalid_keys(changed).next().map(|(.., invalid_key)| invalid_key) {
-            Some(InvalidKey::Type) => Err(format!("{ATTEMPTED} the secondary index key to unsupported type")),
-            Some(InvalidKey::Empty(what)) => Err(format!(
+            Some(InvalidKey::Type) => Err(format!("{ATTEMPTED} the secondary index key to unsupported type").into()),
+            Some(InvalidKey::Empty(what)) => Err(Invalid::EmptyKey(format!(
                 "One or more parameter values are not valid. {ATTEMPTED} a secondary index key to a value that is not supported. {EMPTY_KEY} {what} value."
-            )),
+            ))),
             Some(InvalidKey::Size(_)) => Err(too_large()),
             None if self.attributes().all(|key| changed(&key.name).is_none()) => Ok(()),
             // An item with an older value that does not fit gets no entry.
@@ -124,7 +127,7 @@ impl Index {
     }
 
     /// Refuses an item whose key attributes are too large together. An older such item has an entry all the same.
-    fn check_sums(&self, item: &Item) -> Result<(), String> {
+    fn check_sums(&self, item: &Item) -> Result<(), Invalid> {
         if self.partition.len() == 1 && self.sort.len() <= 1 {
             return Ok(());
         }
@@ -134,7 +137,7 @@ impl Index {
         };
         let both = sizes(&self.partition).zip(sizes(&self.sort));
         both.map_or(Ok(()), |(partition, sort)| {
-            check_key_sizes(&partition, &sort)
+            check_key_sizes(&partition, &sort).map_err(Invalid::Other)
         })
     }
 
@@ -158,21 +161,21 @@ impl Index {
         })
     }
 
-    fn refusal(&self, key: &KeyAttribute, value: &Value, invalid_key: &InvalidKey) -> String {
+    fn refusal(&self, key: &KeyAttribute, value: &Value, invalid_key: &InvalidKey) -> Invalid {
         let (index, name) = (&self.name, &key.name);
         match invalid_key {
-            InvalidKey::Type => format!(
+            InvalidKey::Type => Invalid::Other(format!(
                 "One or more parameter values were invalid: Type mismatch for Index Key {name} Expected: {} Actual: {} IndexName: {index}",
                 key.kind.name(),
                 value.type_name()
-            ),
-            InvalidKey::Empty(what) => format!(
+            )),
+            InvalidKey::Empty(what) => Invalid::EmptyKey(format!(
                 "One or more parameter values are not valid. A value specified for a secondary index key is not supported. {EMPTY_KEY} {what} value. IndexName: {index}, IndexKey: {name}"
-            ),
-            InvalidKey::Size(bytes_max) => format!(
+            )),
+            InvalidKey::Size(bytes_max) => Invalid::Other(format!(
                 "One or more parameter values were invalid: Size limit exceeded for Index Key {name} Actual Size: {} bytes Max Size: {bytes_max} bytes IndexName: {index}",
                 value.size()
-            ),
+            )),
         }
     }
 }

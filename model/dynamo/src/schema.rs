@@ -10,6 +10,23 @@ pub const SORT_KEY_BYTES_MAX: usize = 1024;
 /// A part of every error about an empty key, of a table or of an index. The value's type follows.
 pub const EMPTY_KEY: &str = "The AttributeValue for a key attribute cannot contain an empty";
 
+/// Why an operation can't be carried out on an item, in DynamoDB's words.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Invalid {
+    /// A key of a table or of an index is empty. That makes a whole transaction invalid.
+    #[error("{0}")]
+    EmptyKey(String),
+    /// Any other reason. It cancels a transaction.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for Invalid {
+    fn from(why: String) -> Self {
+        Invalid::Other(why)
+    }
+}
+
 /// The type of a key attribute.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyType {

@@ -1,5 +1,6 @@
 //! Errors in DynamoDB's dialect.
 
+use rangekv_model_dynamo::schema::Invalid;
 use rangekv_proto::BusyReason;
 use rangekv_router::retry::DoorError;
 use serde_json::{json, Value as Json};
@@ -276,6 +277,12 @@ impl DynamoError {
             body[*name] = detail.clone();
         }
         body
+    }
+}
+
+impl From<Invalid> for DynamoError {
+    fn from(why: Invalid) -> Self {
+        DynamoError::validation(why.to_string())
     }
 }
 

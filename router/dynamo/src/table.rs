@@ -6,7 +6,9 @@ use crate::api::{backups, throughput};
 use rangekv_model_dynamo::command::Table;
 use rangekv_model_dynamo::index::Index;
 use rangekv_model_dynamo::plan::Plan;
-use rangekv_model_dynamo::schema::{check_key_sizes, KeyAttribute, KeySchema, KeyType, EMPTY_KEY};
+use rangekv_model_dynamo::schema::{
+    check_key_sizes, Invalid, KeyAttribute, KeySchema, KeyType, EMPTY_KEY,
+};
 use rangekv_model_dynamo::value::{Item, Value};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
@@ -167,13 +169,13 @@ pub fn table_not_found(name: &str) -> DynamoError {
 pub const NOT_THE_SCHEMA: &str = "The provided key element does not match the schema";
 
 /// Refuses an item (or a key, if `exact`) that does not fit the schema.
-pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> Result<()> {
+pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> std::result::Result<(), Invalid> {
     if exact && item.len() != schema.attributes().count() {
-        return Err(DynamoError::validation(NOT_THE_SCHEMA));
+        return Err(Invalid::Other(NOT_THE_SCHEMA.into()));
     }
     for key in schema.attributes() {
         let Some(value) = item.get(&key.name) else {
-            return Err(DynamoError::validation(if exact {
+            return Err(Invalid::Other(if exact {
                 NOT_THE_SCHEMA.to_string()
             } else {
                 format!(
@@ -183,7 +185,7 @@ pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> Result<()> {
             }));
         };
         if !key.kind.fits(value) {
-            return Err(DynamoError::validation(if exact {
+            return Err(Invalid::Other(if exact {
                 NOT_THE_SCHEMA.to_string()
             } else {
                 format!(
@@ -200,7 +202,7 @@ pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> Result<()> {
             _ => continue,
         };
         if length == 0 {
-            return Err(DynamoError::validation(format!(
+            return Err(Invalid::EmptyKey(format!(
                 "One or more parameter values are not valid. {EMPTY_KEY} {kind} value. Key: {}",
                 key.name
             )));
@@ -208,5 +210,5 @@ pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> Result<()> {
     }
     let bytes = |key: &KeyAttribute| item[&key.name].size();
     let sort = schema.sort.as_ref().map(bytes);
-    check_key_sizes(&[bytes(&schema.partition)], sort.as_slice()).map_err(DynamoError::validation)
+    check_key_sizes(&[bytes(&schema.partition)], sort.as_slice()).map_err(Invalid::Other)
 }

@@ -219,7 +219,7 @@ impl Files<'_> {
             layout
                 .indexes
                 .iter()
-                .try_for_each(|index| index.check(&item))?;
+                .try_for_each(|index| index.check(&item).map_err(|why| why.to_string()))?;
             Ok((layout.key_of(&item)?, item))
         });
         let why = match checked {

@@ -203,7 +203,7 @@ pub async fn write_all<B: Backend>(
                 check_key(&table.schema, &item, verb != Verb::Put)?;
                 // The leaders check this, too. But nothing of an invalid batch should be written.
                 for index in &indexes {
-                    index.check(&item).map_err(DynamoError::validation)?;
+                    index.check(&item)?;
                 }
             }
             let key = key.ok_or_else(|| DynamoError::validation(NOT_THE_SCHEMA))?;
@@ -318,7 +318,7 @@ async fn run<'p, B: Backend>(
                     for (at, ended) in group.into_iter().zip(ended) {
                         match ended {
                             Ended::Done(found) => results[at] = Some(found),
-                            Ended::Invalid(why) => return Err(DynamoError::validation(why)),
+                            Ended::Invalid(why) => return Err(why.into()),
                             other => return Err(not_understood(&Reply::Ended(vec![other]))),
                         }
                     }

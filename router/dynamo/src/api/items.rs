@@ -280,7 +280,7 @@ pub(crate) fn only(reply: Reply) -> Result<Done> {
         Reply::Ended(mut ended) if ended.len() == 1 => match ended.remove(0) {
             Ended::Done(done) => Ok(done),
             Ended::ConditionFailed(item) => Err(condition_failed(item)),
-            Ended::Invalid(why) => Err(DynamoError::validation(why)),
+            Ended::Invalid(why) => Err(why.into()),
         },
         other => Err(not_understood(&other)),
     }

@@ -18,7 +18,7 @@ use crate::request::{constraint, missing, Parameters};
 use crate::table::check_key;
 use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
 use rangekv_model_dynamo::keys;
-use rangekv_model_dynamo::schema::EMPTY_KEY;
+use rangekv_model_dynamo::schema::Invalid;
 use rangekv_model_dynamo::token::Token;
 use rangekv_model_dynamo::value::{item_size, Value};
 use rangekv_proto::internal::TableRecord;
@@ -190,8 +190,8 @@ async fn operations<B: Backend>(
     for (at, draft) in drafts.iter().enumerate() {
         let (record, table) = usable(backend, &draft.table).await?;
         // A key that does not fit is the fault of its operation. DynamoDB reports only the first.
-        if let Err(error) = check_key(&table.schema, &draft.item, draft.verb != Verb::Put) {
-            invalid_key = invalid_key.or(Some((at, error.message)));
+        if let Err(why) = check_key(&table.schema, &draft.item, draft.verb != Verb::Put) {
+            invalid_key = invalid_key.or(Some((at, why)));
             continue;
         }
         let operation = draft.operation(&table)?;
@@ -270,7 +270,7 @@ fn in_one_range<B: Backend>(
 /// request invalid. Every other failure cancels the transaction.
 fn refusal(ended: &[Ended]) -> DynamoError {
     let empty_key = ended.iter().find_map(|one| match one {
-        Ended::Invalid(why) if why.contains(EMPTY_KEY) => Some(why),
+        Ended::Invalid(Invalid::EmptyKey(why)) => Some(why),
         _ => None,
     });
     empty_key.map_or_else(|| cancelled(ended, None), DynamoError::validation)
@@ -292,7 +292,7 @@ pub(crate) fn cancelled(ended: &[Ended], held: Option<usize>) -> DynamoError {
             }
             reason
         }
-        Ended::Invalid(why) => json!({ "Code": "ValidationError", "Message": why }),
+        Ended::Invalid(why) => json!({ "Code": "ValidationError", "Message": why.to_string() }),
     };
     DynamoError::cancelled(ended.iter().enumerate().map(reason).collect())
 }

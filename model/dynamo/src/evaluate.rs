@@ -329,7 +329,12 @@ fn operate(
         .update
         .as_deref()
         .map(|text| parse_update(text, &placeholders));
-    let changes = changes.transpose().map_err(Stop::Failed)?;
+    let mut changes = changes.transpose().map_err(Stop::Failed)?;
+    if let (Some(changes), None) = (&mut changes, &old) {
+        // Nothing can be removed from a missing item. DynamoDB does not ask for the parents of these paths then.
+        changes.remove.clear();
+        changes.delete.clear();
+    }
     // As in DynamoDB, these faults of the request come before the condition.
     let checked = effects.check(|index| match (one.verb, &changes) {
         (Verb::Put, _) => index.check(&one.item),
@@ -401,7 +406,9 @@ fn operate(
 /// The result of an invalid operation, in a form that all doors can decode.
 fn invalid(context: &Context<'_>, why: Invalid) -> Ended {
     Ended::Invalid(match why {
-        Invalid::EmptyKey(why) if context.cluster < ClusterVersion::EMPTY_KEYS => Invalid::Other(why),
+        Invalid::EmptyKey(why) if context.cluster < ClusterVersion::EMPTY_KEYS => {
+            Invalid::Other(why)
+        }
         why => why,
     })
 }

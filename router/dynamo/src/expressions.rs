@@ -32,7 +32,7 @@ pub struct Parsed {
 
 /// Reads the expressions of the kinds that an operation allows.
 pub fn read(request: &Parameters<'_>, kinds: &[ExpressionKind]) -> Result<Parsed> {
-    check_dialect(request, kinds)?;
+    check_dialect(|name| request.has(name), kinds)?;
     let texts: Vec<(ExpressionKind, Option<&str>)> = kinds
         .iter()
         .map(|kind| Ok((*kind, request.text(kind.name())?)))
@@ -81,17 +81,17 @@ pub fn read(request: &Parameters<'_>, kinds: &[ExpressionKind]) -> Result<Parsed
 }
 
 /// Refuses a request that has both expressions and older parameters. But `KeyConditions` goes with every expression
-/// except the one that has replaced it.
-fn check_dialect(request: &Parameters<'_>, kinds: &[ExpressionKind]) -> Result<()> {
+/// except the one that has replaced it. `has` says whether the request has a parameter.
+pub fn check_dialect(has: impl Fn(&str) -> bool, kinds: &[ExpressionKind]) -> Result<()> {
     let older: Vec<&str> = legacy::parameters(kinds)
         .into_iter()
-        .filter(|name| request.has(name))
-        .filter(|name| *name != "KeyConditions" || request.has(ExpressionKind::KeyCondition.name()))
+        .filter(|name| has(name))
+        .filter(|name| *name != "KeyConditions" || has(ExpressionKind::KeyCondition.name()))
         .collect();
     let newer: Vec<&str> = kinds
         .iter()
         .map(|kind| kind.name())
-        .filter(|name| request.has(name))
+        .filter(|name| has(name))
         .collect();
     if older.is_empty() || newer.is_empty() {
         return Ok(());

@@ -476,3 +476,61 @@ fn update_table_makes_one_kind_of_change() {
     c.ok("UpdateTable", add("g"));
     assert_eq!(c.record("tab").partition_type, "S");
 }
+
+#[test]
+fn a_nested_path_needs_its_parent_unless_it_is_removed_from_a_missing_item() {
+    let c = indexed();
+    let key = typed(json!({ "pk": "a", "sk": 1 }));
+    let update = |expression: &str| of_table(json!({ "Key": key, "UpdateExpression": expression }));
+    let item = || c.ok("GetItem", of_table(json!({ "Key": key })))["Item"].take();
+    for expression in ["REMOVE devices.phone", "REMOVE l[0], a.b[1].c"] {
+        c.ok("UpdateItem", update(expression));
+        c.ok(
+            "TransactWriteItems",
+            json!({ "TransactItems": [{ "Update": update(expression) }] }),
+        );
+        assert_eq!(item(), Json::Null, "{expression}");
+    }
+    refuses(&c, "UpdateItem", update("SET a.b = sk"), "document path");
+    c.ok("UpdateItem", update("SET x = sk REMOVE devices.phone"));
+    assert_eq!(item(), typed(json!({ "pk": "a", "sk": 1, "x": 1 })));
+    refuses(
+        &c,
+        "UpdateItem",
+        update("REMOVE devices.phone"),
+        "document path",
+    );
+}
+
+#[test]
+fn only_a_transaction_leaves_out_an_item_whose_projection_is_empty() {
+    let c = indexed();
+    put(&c, json!({ "pk": "a", "sk": 1 }));
+    let key = typed(json!({ "pk": "a", "sk": 1 }));
+    let get = of_table(json!({ "Key": key, "ProjectionExpression": "nothing" }));
+    assert_eq!(c.ok("GetItem", get.clone()), json!({ "Item": {} }));
+    let got = c.ok(
+        "TransactGetItems",
+        json!({ "TransactItems": [{ "Get": get }] }),
+    );
+    assert_eq!(got, json!({ "Responses": [{}] }));
+}
+
+#[test]
+fn the_tables_of_a_batch_project_in_one_dialect() {
+    let c = indexed();
+    c.ok("CreateTable", create("other", "pk", Some("sk")));
+    let keys = [typed(json!({ "pk": "a", "sk": 1 }))];
+    let newer = json!({ "Keys": keys, "ProjectionExpression": "pk" });
+    let older = json!({ "Keys": keys, "AttributesToGet": ["pk"] });
+    let batch = |a: &Json, b: &Json| json!({ "RequestItems": { "tab": a, "other": b } });
+    c.ok("BatchGetItem", batch(&older, &older));
+    c.ok("BatchGetItem", batch(&newer, &json!({ "Keys": keys })));
+    for mixed in [batch(&newer, &older), batch(&older, &newer)] {
+        let (name, why) = c.refused("BatchGetItem", mixed);
+        assert!(
+            name == "ValidationException" && why.contains("Can not use both"),
+            "{why}"
+        );
+    }
+}

@@ -51,10 +51,15 @@ impl BatchItem {
 pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
     let wanted = Wanted::of(&request)?;
     let tables = tables_of(&request)?;
+    let kinds = [crate::ExpressionKind::Projection];
+    let bodies = tables
+        .values()
+        .map(Parameters::of)
+        .collect::<Result<Vec<_>>>()?;
+    crate::expressions::check_dialect(|name| bodies.iter().any(|body| body.has(name)), &kinds)?;
     let mut drafts = Vec::new();
-    for (name, body) in tables {
-        let body = Parameters::of(body)?;
-        let parsed = crate::expressions::read(&body, &[crate::ExpressionKind::Projection])?;
+    for (name, body) in tables.keys().zip(bodies) {
+        let parsed = crate::expressions::read(&body, &kinds)?;
         let keys = body.required_array("Keys")?;
         if keys.is_empty() {
             let rule = "Member must have length greater than or equal to 1";

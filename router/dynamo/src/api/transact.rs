@@ -55,8 +55,9 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     let responses: Vec<Json> = done
         .iter()
         .map(|done| match &done.old {
-            Some(item) => json!({ "Item": item_json(item) }),
-            None => json!({}),
+            // Unlike GetItem, it leaves out an item of which the projection has found nothing.
+            Some(item) if !item.is_empty() => json!({ "Item": item_json(item) }),
+            _ => json!({}),
         })
         .collect();
     let mut response = json!({ "Responses": responses });

@@ -8,7 +8,7 @@ use crate::pb::{Cutover, Restore, Scope, SetRestore};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use prost::Message;
-use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model::eval::{Context, Evaluator, Txn, UnitChange};
 use rangekv_model::keyspace::TABLE_TAG;
 use rangekv_model_dynamo::keys as items;
 use rangekv_model_redis::closed::{self as redis, ALL_DATABASES};
@@ -249,6 +249,10 @@ impl Evaluator for GuardedRedis {
 
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
         RedisModel.named(command)
+    }
+
+    fn change(&self, command: &Bytes, unit: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
+        RedisModel.change(command, unit, records)
     }
 
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {

@@ -255,6 +255,19 @@ pub enum Line {
     One(u64),
 }
 
+/// What a command's writes to a unit mean for the clients that an earlier write to it has [woken](Parking::Wait).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UnitChange {
+    /// Their elements are still there.
+    Keeps,
+    /// It takes elements, and is no command that waits. So the woken clients go first.
+    Takes,
+    /// It may be the command of a woken client, and leaves the unit's own record alone.
+    Serves,
+    /// Anything else, such as the pop of a woken client.
+    Other,
+}
+
 /// Says which spans an evaluation may [clear](Txn::clear_span).
 #[derive(Clone, Copy)]
 pub struct Clearing<'a> {
@@ -864,6 +877,13 @@ pub trait Evaluator: Send + Sync {
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
         let _ = command;
         Vec::new()
+    }
+
+    /// Classifies the writes of `command` to `unit`. `records` has the unit's own record before and after them. The leader asks only
+    /// while a client that waited for the unit has been woken.
+    fn change(&self, command: &Bytes, unit: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
+        let _ = (command, unit, records);
+        UnitChange::Other
     }
 
     /// For statistics: each use of a unit by a client's command in `command`, and whether that may write. `writes` says so of the whole.

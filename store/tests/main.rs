@@ -15,6 +15,7 @@ mod storage_scripts;
 mod threads;
 mod tombstone_spans;
 mod transactions;
+mod woken;
 
 // Shared by the tests.
 mod alone;

@@ -35,7 +35,7 @@ impl ReplySink for Replies {
 }
 
 /// A store that leads all its ranges.
-struct Store {
+pub struct Store {
     worker: Worker,
     shared: Arc<StoreShared>,
     replies: Arc<Replies>,
@@ -49,7 +49,7 @@ struct Store {
 
 impl Store {
     /// With one range over all keys.
-    fn new(configure: impl Fn(&mut Config)) -> Store {
+    pub fn new(configure: impl Fn(&mut Config)) -> Store {
         let mut config = Config::new(StoreId(1), 1);
         configure(&mut config);
         let now = Now {
@@ -96,6 +96,11 @@ impl Store {
         self.evaluations.extend(outbox.offloaded);
     }
 
+    /// Lets so many milliseconds pass. No evaluation ends meanwhile.
+    pub fn pass(&mut self, ms: u64) {
+        (0..ms).for_each(|_| self.round());
+    }
+
     /// Ends the oldest evaluation on another thread.
     fn end_evaluation(&mut self) {
         if let Some(evaluation) = self.evaluations.pop_front() {
@@ -104,7 +109,7 @@ impl Store {
     }
 
     /// Ends everything that is under way.
-    fn settle(&mut self) {
+    pub fn settle(&mut self) {
         for _ in 0..100 {
             self.round();
             self.end_evaluation();
@@ -116,7 +121,7 @@ impl Store {
         route.and_then(|route| route.leader).expect("it leads").term
     }
 
-    fn request(&mut self, range: RangeId, body: Body) -> u64 {
+    pub fn request(&mut self, range: RangeId, body: Body) -> u64 {
         self.sent += 1;
         let cell = self.shared.cell(range).expect("a range of the store");
         let is_participant = matches!(body, Body::Txn(_));
@@ -138,7 +143,7 @@ impl Store {
     }
 
     /// Sends a Redis command. Returns its token.
-    fn send(&mut self, range: RangeId, line: &str) -> u64 {
+    pub fn send(&mut self, range: RangeId, line: &str) -> u64 {
         let body = Body::Command {
             evaluator: EvaluatorId::REDIS,
             read_only: ["\0COUNT", "MGET", "EVAL_RO"]
@@ -150,7 +155,7 @@ impl Store {
     }
 
     /// Sends commands of one connection to range 2. Returns their tokens.
-    fn pipeline(&mut self, lines: &[&str]) -> Vec<u64> {
+    pub fn pipeline(&mut self, lines: &[&str]) -> Vec<u64> {
         let send = |(n, line): (usize, &&str)| {
             self.lane = LaneTag::new(std::num::NonZeroU64::MIN, n == 0);
             self.send(RangeId(2), line)
@@ -159,7 +164,7 @@ impl Store {
     }
 
     /// The reply to a command of another connection, if it comes while no evaluation ends.
-    fn peek(&mut self, line: &str) -> Option<Bytes> {
+    pub fn peek(&mut self, line: &str) -> Option<Bytes> {
         let token = self.send(RangeId(2), line);
         (0..10).for_each(|_| self.round());
         self.take_reply(token).map(Result::unwrap)
@@ -196,12 +201,12 @@ impl Store {
         self.request(range, Body::Admin(command.encode_to_vec().into()))
     }
 
-    fn take_reply(&mut self, token: u64) -> Option<Response> {
+    pub fn take_reply(&mut self, token: u64) -> Option<Response> {
         self.replies.0.lock().unwrap().remove(&token)
     }
 
     /// The reply to a command when everything has ended.
-    fn ask(&mut self, line: &str) -> Response {
+    pub fn ask(&mut self, line: &str) -> Response {
         let token = self.send(RangeId(2), line);
         self.settle();
         self.take_reply(token).expect("an answer")

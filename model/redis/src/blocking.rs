@@ -11,15 +11,17 @@ use super::float;
 use super::number::parse_int;
 use super::reply::{self, Reply};
 use crate::internal::Internal;
+use crate::layout::meta::Meta;
 use crate::layout::position::End;
-use crate::layout::value::ValueKind;
-use crate::table::key_specs::Movable;
-use crate::table::spec;
+use crate::layout::value::{Value, ValueKind};
+use crate::table::key_specs::{Movable, Uses, TAKES};
+use crate::table::spec::{self, Flags, Group, Spec};
 use crate::types::list;
-use crate::types::stream;
+use crate::types::stream::follow::Follow;
+use crate::types::stream::{self, Stream};
 use crate::types::zset::zset_pop;
 use bytes::Bytes;
-use rangekv_model::eval::{Line, Parking, WOKEN};
+use rangekv_model::eval::{Line, Parking, UnitChange, WOKEN};
 
 /// The name of a wait for a value of this type. No other wait has this `id`.
 ///
@@ -75,6 +77,49 @@ pub fn timeout_ms(args: &[Bytes]) -> Result<u64, CommandError> {
         return Err(CommandError::Of("ERR timeout is out of range"));
     }
     Ok(ms as u64)
+}
+
+/// Whether the command waits if there is nothing.
+#[inline]
+pub fn may_block(spec: &Spec, args: &[Bytes]) -> bool {
+    // `WAIT` and `WAITAOF` wait for replicas, not for keys.
+    let never_waits = spec.group == Group::Generic
+        || spec.group == Group::Stream && Follow::parse(args).is_none();
+    spec.flags.contains(Flags::BLOCKING) && !never_waits
+}
+
+/// Whether the command takes elements from a list or a sorted set, and answers them.
+pub fn pops(spec: &Spec) -> bool {
+    matches!(spec.group, Group::List | Group::SortedSet)
+        && matches!(spec.uses, Uses::All(TAKES) | Uses::FirstThen(TAKES, _))
+}
+
+/// See [`Evaluator::change`](rangekv_model::eval::Evaluator::change). It goes by the number of elements, and so holds for scripts and
+/// transactions, too.
+pub(crate) fn change(args: &[Bytes], key: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
+    let spec = spec::lookup(&args[0]);
+    let waits = spec.is_some_and(|spec| may_block(spec, args));
+    // A delivery leaves its entries in the stream.
+    if spec.is_some_and(|spec| spec.group == Group::Stream && spec.flags.contains(Flags::BLOCKING))
+    {
+        return if waits {
+            UnitChange::Serves
+        } else {
+            UnitChange::Takes
+        };
+    }
+    let elements = |record: Bytes| {
+        let value = Value::parse(record);
+        match value.kind {
+            ValueKind::List | ValueKind::SortedSet => Meta::parse(&value).map(|meta| meta.size),
+            _ => Stream::parse(key, &value).map(|stream| stream.length),
+        }
+    };
+    match records.map(|record| record.and_then(elements).unwrap_or(0)) {
+        [before, after] if after < before && !waits => UnitChange::Takes,
+        [before, after] if after >= before && before > 0 => UnitChange::Keeps,
+        _ => UnitChange::Other,
+    }
 }
 
 /// `BLPOP key … timeout` and `BRPOP`: from the first list that exists.
@@ -196,6 +241,19 @@ pub(super) fn park(call: &mut Call<'_, '_>, line: Line, found: Vec<(Bytes, u64)>
 #[cfg(test)]
 mod tests {
     use super::super::harness::Keyspace;
+
+    #[test]
+    fn only_the_option_block_of_xreadgroup_is_left_out() {
+        let words =
+            |line: &'static str| line.split(' ').map(bytes::Bytes::from).collect::<Vec<_>>();
+        let plain = |line| crate::types::stream::follow::without_block(&words(line));
+        assert_eq!(
+            plain("XREADGROUP GROUP block 1 BLOCK 5 NOACK STREAMS block >"),
+            Some(words("XREADGROUP GROUP block 1 NOACK STREAMS block >"))
+        );
+        assert_eq!(plain("XREADGROUP GROUP g c STREAMS s >"), None);
+        assert_eq!(plain("XREAD BLOCK 5 STREAMS s 0"), None);
+    }
 
     /// The replies of Redis 7.2.11 where nothing has to be waited for, or in `MULTI`.
     #[test]

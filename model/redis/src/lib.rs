@@ -59,7 +59,7 @@ use call::{Call, Outcome};
 use error::CommandError;
 use internal::migrate;
 use layout::keys;
-use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, UNITS};
+use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, UnitChange, UNITS};
 use rangekv_model::quarantine;
 use table::plan::Plan;
 use table::spec::{Flags, Spec};
@@ -93,6 +93,11 @@ impl Evaluator for RedisModel {
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
         let command = codec::decode_command(command);
         command.map_or(Vec::new(), |command| record_keys(command.db, &command.args))
+    }
+
+    fn change(&self, command: &Bytes, unit: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
+        let command = codec::decode_command(command);
+        command.map_or(UnitChange::Other, |command| blocking::change(&command.args, unit, records))
     }
 
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {

@@ -90,7 +90,7 @@ impl Replica {
             lead.memory.forget();
         }
         lead.slow.wrote_all();
-        lead.parked.wake_all();
+        lead.wake_all();
         self.reply_at(ctx, index, waiter, reply, true);
     }
 

@@ -348,15 +348,13 @@ impl Replica {
         let (parking, notes) = (txn.take_parking(), txn.take_notes());
         let (author, cleared) = (txn.author(), txn.take_cleared());
         let (footprint, steps_left) = (txn.footprint(), txn.steps_left());
-        let is_handed_back = txn.is_handed_back();
-        let writes = txn.into_writes();
+        let (is_handed_back, writes) = (txn.is_handed_back(), txn.into_writes());
         if is_sampled {
             // A plain SET reads nothing.
             let key = first.into_key().or_else(|| writes.keys().next().cloned());
             key.into_iter().for_each(|key| self.cell.samples.add(key));
-            ctx.metrics
-                .activity
-                .sample(&**model, &command, reply.len(), !writes.is_empty());
+            let activity = &ctx.metrics.activity;
+            activity.sample(&**model, &command, reply.len(), !writes.is_empty());
         }
         // The removal of an expired record is a write like all others (only-the-holder-writes).
         let removes_only = read_only && !writes.is_empty();
@@ -375,9 +373,12 @@ impl Replica {
             return self.propose_clear(ctx, waiter, reply, &cleared, latest_ms);
         }
         let parking = parking.filter(|_| writes.is_empty());
-        if let Some(wait) = parking.and_then(|it| lead.parked.decide(it)) {
+        if let Some(wait) = parking.and_then(|it| lead.decide_wait(it, &model.named(&command))) {
             return self.park(ctx, waiter, wait, &model.named(&command));
         }
+        let Some(waiter) = lead.heed_promises(waiter, (&**model, &command), &view, &writes) else {
+            return;
+        };
         let written = Written::new(writes, &**model, Limits::of(ctx.config));
         if let Written::InChunks(chunks) = &written {
             if !read_only && self.yields(ctx.now) {

@@ -140,6 +140,8 @@ struct Waiting<W> {
     who: Who,
     /// It will be slow, and write.
     is_slow: bool,
+    /// It is or was [suspended](LockTable::suspend).
+    was_suspended: bool,
     touched: Touched,
     since_ns: u64,
     /// The unit that was last in its way; empty = none.
@@ -328,6 +330,7 @@ impl<W> LockTable<W> {
             request: None,
             who,
             is_slow,
+            was_suspended: false,
             touched: Touched::default(),
             since_ns: now_ns,
             behind: Bytes::new(),
@@ -339,6 +342,37 @@ impl<W> LockTable<W> {
         }
         waiting.touched.spans = touched.spans;
         self.look_at(place);
+    }
+
+    /// Lets a command wait until it is [resumed](Self::resume), because of `unit`. It stands in no unit's queue, so others pass it.
+    /// Returns its place.
+    pub fn suspend(&mut self, request: W, place: u64, unit: Bytes, now_ns: u64) -> u64 {
+        let place = match place {
+            NEW => self.next_place(),
+            place => place,
+        };
+        self.leave(place);
+        let waiting = Waiting {
+            request: Some(request),
+            who: Who::Command,
+            is_slow: false,
+            was_suspended: true,
+            touched: Touched::default(),
+            since_ns: now_ns,
+            behind: unit,
+        };
+        self.waiting.insert(place, waiting);
+        place
+    }
+
+    /// The suspended request at `place` may go on.
+    pub fn resume(&mut self, place: u64) {
+        self.look_at(place);
+    }
+
+    /// Whether the request at `place` has been suspended.
+    pub fn was_suspended(&self, place: u64) -> bool {
+        self.waiting.get(&place).is_some_and(|it| it.was_suspended)
     }
 
     /// Notes whether the request at `place` may go on.

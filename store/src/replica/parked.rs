@@ -7,6 +7,8 @@
 //!
 //! A woken client needs a round trip to take its element. Meanwhile the element is *promised*: a new request waits behind it, and is
 //! woken by that client's write. So a client that pushes an element and then waits does not take it from those who were there before.
+//! A command that [takes](UnitChange::Takes) without waiting, such as `LPOP`, is suspended until the promise ends. That happens once
+//! to a command, and its [lane](super::lanes) keeps later ones behind it. Commands that only add never wait.
 //!
 //! A client may wait in several ranges. When one of them has woken it, its door [leaves](Parked::leave) the others. If one of
 //! those has just woken it as well, it wakes the next client instead.
@@ -15,15 +17,17 @@
 //! another range.
 
 use super::{Lead, Waiter};
+use crate::payload::Writes;
 use crate::watch;
 use bytes::Bytes;
-use rangekv_model::eval::{Line, Parking, WOKEN};
+use rangekv_model::eval::{Evaluator, Line, Parking, UnitChange, View, WOKEN};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 
 /// A request waits so long, ns.
 const WAITS_NS: u64 = 1_000_000_000;
 
-/// All promises end once in so many ns. Their clients may be gone.
+/// A promise ends after so many ns. Its clients may be gone.
 const PROMISES_NS: u64 = 500_000_000;
 
 /// Requests that wait in one range, at most.
@@ -43,6 +47,18 @@ struct Sleeper {
     line: Line,
 }
 
+/// Elements of a unit are meant for woken clients of one line.
+#[derive(Default)]
+struct Promise {
+    /// How many writes have woken somebody.
+    count: u64,
+    since_ns: u64,
+    /// The write that is being evaluated [keeps](UnitChange::Keeps) the elements.
+    is_kept: bool,
+    /// The places in the lock table of the commands that wait for its end.
+    suspended: Vec<u64>,
+}
+
 /// The names of requests that were woken, with the unit and the line.
 type Woken = BTreeMap<Bytes, (u64, Line)>;
 
@@ -57,10 +73,11 @@ pub(super) struct Parked {
     since_ns: VecDeque<(u64, Turn)>,
     /// `woken.1` has those of the second before.
     woken: (Woken, Woken),
-    /// How many of the last writes in a row have woken somebody, by the unit's hash and the line. A promise ends with a write that
-    /// wakes nobody, or after [`PROMISES_NS`].
-    promises: BTreeMap<(u64, Line), u64>,
-    promised_ns: u64,
+    /// By the unit's hash and the line. A promise ends with a write that wakes nobody and does not keep the elements, with a wait
+    /// that finds the unit empty, or after [`PROMISES_NS`].
+    promises: BTreeMap<(u64, Line), Promise>,
+    /// The places of suspended commands whose promises have ended.
+    to_resume: Vec<u64>,
     turned_ns: u64,
     last: u64,
 }
@@ -71,11 +88,11 @@ impl Parked {
         self.waiters.is_empty() && self.promises.is_empty()
     }
 
-    /// Takes in what an evaluation has asked for. Returns the wait, unless the request is to be answered now.
-    pub fn decide(&mut self, parking: Parking) -> Option<Wait> {
+    /// Takes in what an evaluation has asked for about these units. Returns the wait, unless the request is to be answered now.
+    fn decide(&mut self, parking: Parking, units: &[Bytes], now_ns: u64) -> Option<Wait> {
         match parking {
             Parking::Leave(name) => {
-                self.leave(&name);
+                self.leave(&name, now_ns);
                 None
             }
             Parking::Wait {
@@ -83,10 +100,23 @@ impl Parked {
                 waited_ms,
                 line,
                 found,
-            } => self
-                .are_promised(&found, line)
-                .then_some((name, waited_ms, line)),
+            } => {
+                if !self.are_promised(&found, line) {
+                    return None;
+                }
+                let is_empty = |unit: &&Bytes| found.iter().all(|(full, _)| full != *unit);
+                for unit in units.iter().filter(is_empty) {
+                    self.end_promise((watch::hash(unit), line));
+                }
+                Some((name, waited_ms, line))
+            }
         }
+    }
+
+    fn end_promise(&mut self, place: (u64, Line)) {
+        let ended = self.promises.remove(&place);
+        self.to_resume
+            .extend(ended.into_iter().flat_map(|it| it.suspended));
     }
 
     /// Whether clients of this line that have come before will take so many elements of these units.
@@ -94,7 +124,7 @@ impl Parked {
         found.iter().all(|(unit, size)| {
             let place = (watch::hash(unit), line);
             let promised = self.promises.get(&place);
-            promised.is_some_and(|count| count >= size || self.units.contains_key(&place))
+            promised.is_some_and(|it| it.count >= *size || self.units.contains_key(&place))
         })
     }
 
@@ -145,35 +175,45 @@ impl Parked {
     }
 
     /// These units are written: wakes all who read each, and the first of every other line.
-    pub fn wake(&mut self, units: impl Iterator<Item = u64>) {
+    fn wake(&mut self, units: impl Iterator<Item = u64>, now_ns: u64) {
         for unit in units {
-            let lines = (unit, Line::All)..=(unit, Line::One(u64::MAX));
-            let promised = self.promises.range(lines.clone()).map(|(line, _)| *line);
-            let waiting = self.units.range(lines).map(|(line, _)| *line);
+            let promised = self.promises.range(lines_of(unit)).map(|(line, _)| *line);
+            let waiting = self.units.range(lines_of(unit)).map(|(line, _)| *line);
             let lines: BTreeSet<_> = waiting.chain(promised).collect();
-            lines.into_iter().for_each(|line| self.wake_line(line));
+            lines
+                .into_iter()
+                .for_each(|line| self.wake_line(line, now_ns));
         }
-        if self.waiters.is_empty() {
+        if self.is_empty() {
             self.woken = Default::default();
         }
     }
 
     /// Any unit may be written: wakes everybody.
-    pub fn wake_all(&mut self) {
-        for sleeper in std::mem::take(self).waiters.into_values() {
+    fn wake_all(&mut self) {
+        let all = std::mem::take(self);
+        self.to_resume
+            .extend(all.promises.into_values().flat_map(|it| it.suspended));
+        for sleeper in all.waiters.into_values() {
             sleeper.waiter.complete(Ok(WOKEN));
         }
     }
 
-    fn wake_line(&mut self, place: (u64, Line)) {
+    fn wake_line(&mut self, place: (u64, Line), now_ns: u64) {
         let (_, line) = place;
         let most = if line == Line::All { usize::MAX } else { 1 };
         let queue = self.units.get(&place).into_iter().flatten();
         let turns: Vec<Turn> = queue.take(most).copied().collect();
-        if turns.is_empty() {
-            self.promises.remove(&place);
-        } else if line != Line::All {
-            *self.promises.entry(place).or_default() += 1;
+        let promise = self.promises.get_mut(&place);
+        let is_kept = promise.is_some_and(|it| std::mem::take(&mut it.is_kept));
+        if turns.is_empty() && !is_kept {
+            self.end_promise(place);
+        } else if !turns.is_empty() && line != Line::All {
+            let new = || Promise {
+                since_ns: now_ns,
+                ..Promise::default()
+            };
+            self.promises.entry(place).or_insert_with(new).count += 1;
         }
         for turn in turns {
             let Some(sleeper) = self.take(turn) else {
@@ -187,19 +227,19 @@ impl Parked {
     }
 
     /// The client of this wait no longer needs an answer.
-    pub fn leave(&mut self, name: &Bytes) {
+    fn leave(&mut self, name: &Bytes, now_ns: u64) {
         if let Some(sleeper) = self.names.get(name).copied().and_then(|at| self.take(at)) {
             sleeper.waiter.complete(Ok(Bytes::from_static(b":0\r\n")));
             return;
         }
         let woken = self.woken.0.remove(name);
         if let Some(place) = woken.or_else(|| self.woken.1.remove(name)) {
-            self.wake_line(place);
+            self.wake_line(place, now_ns);
         }
     }
 
-    /// Answers the requests that have waited long enough.
-    pub fn tick(&mut self, now_ns: u64) {
+    /// Answers the requests that have waited long enough, and ends old promises.
+    fn tick(&mut self, now_ns: u64) {
         while let Some((since_ns, turn)) = self.since_ns.front().copied() {
             if now_ns < since_ns + WAITS_NS {
                 break;
@@ -209,12 +249,14 @@ impl Parked {
                 sleeper.waiter.complete(Ok(Bytes::from_static(b":0\r\n")));
             }
         }
-        if now_ns >= self.promised_ns + PROMISES_NS || self.promises.is_empty() {
-            self.promised_ns = now_ns;
+        let old = self
+            .promises
+            .iter()
+            .filter(|(_, it)| now_ns >= it.since_ns + PROMISES_NS);
+        for place in old.map(|(place, _)| *place).collect::<Vec<_>>() {
             // Those who have waited behind a promise find out whether it was kept.
-            let promised = std::mem::take(&mut self.promises).into_keys();
-            promised.for_each(|place| self.wake_line(place));
-            self.promises.clear();
+            self.wake_line(place, now_ns);
+            self.end_promise(place);
         }
         if now_ns >= self.turned_ns + WAITS_NS {
             self.turned_ns = now_ns;
@@ -228,12 +270,116 @@ impl Parked {
     }
 }
 
+fn lines_of(unit: u64) -> RangeInclusive<(u64, Line)> {
+    (unit, Line::All)..=(unit, Line::One(u64::MAX))
+}
+
 impl Lead {
     /// Units of these hashes are written.
     pub(super) fn wake(&mut self, units: impl Iterator<Item = u64>) {
         // Most often nobody waits.
         if !self.parked.is_empty() {
-            self.parked.wake(units);
+            self.parked.wake(units, self.active_ns);
+            self.resume();
+        }
+    }
+
+    /// Any unit may be written.
+    pub(super) fn wake_all(&mut self) {
+        self.parked.wake_all();
+        self.resume();
+    }
+
+    /// See [`Parked::decide`].
+    pub(super) fn decide_wait(&mut self, parking: Parking, units: &[Bytes]) -> Option<Wait> {
+        let wait = self.parked.decide(parking, units, self.active_ns);
+        self.resume();
+        wait
+    }
+
+    /// See [`Parked::tick`].
+    pub(super) fn tick_waits(&mut self, now_ns: u64) {
+        self.parked.tick(now_ns);
+        self.resume();
+    }
+
+    /// Takes in the writes that a command has evaluated over `view`. Suspends it if it takes promised elements, and otherwise returns
+    /// its request.
+    #[inline]
+    pub(super) fn heed_promises(
+        &mut self,
+        waiter: Waiter,
+        evaluated: (&dyn Evaluator, &Bytes),
+        view: &dyn View,
+        writes: &Writes,
+    ) -> Option<Waiter> {
+        if self.parked.promises.is_empty() {
+            return Some(waiter);
+        }
+        self.heed_open_promises(waiter, evaluated, view, writes)
+    }
+
+    #[cold]
+    fn heed_open_promises(
+        &mut self,
+        waiter: Waiter,
+        (model, command): (&dyn Evaluator, &Bytes),
+        view: &dyn View,
+        writes: &Writes,
+    ) -> Option<Waiter> {
+        let promises = &mut self.parked.promises;
+        let mut units: Vec<Bytes> = writes
+            .keys()
+            .map(|key| key.slice(..model.unit(key).len()))
+            .collect();
+        units.dedup();
+        let classify = |unit: Bytes| {
+            let (place, _) = promises.range(lines_of(watch::hash(&unit))).next()?;
+            let before = view.get(&unit);
+            let after = writes.get(&unit).unwrap_or(&before).clone();
+            Some((model.change(command, &unit, [before, after]), *place, unit))
+        };
+        let changes: Vec<_> = units.into_iter().filter_map(classify).collect();
+        // Without a lane, later commands of its connection would pass it.
+        let (lane, place) = (waiter.request.lane, waiter.place);
+        let may_wait = lane.connection().is_some() && !self.table.was_suspended(place);
+        let taken = changes
+            .iter()
+            .find(|(change, ..)| *change == UnitChange::Takes);
+        if let Some((_, promised, unit)) = taken.filter(|_| may_wait) {
+            let place = self
+                .table
+                .suspend(waiter, place, unit.clone(), self.active_ns);
+            self.lanes.stall(lane, place);
+            promises
+                .get_mut(promised)
+                .expect("just seen")
+                .suspended
+                .push(place);
+            return None;
+        }
+        for (change, (hash, _), unit) in changes {
+            let lines = self.parked.promises.range_mut(lines_of(hash));
+            match change {
+                UnitChange::Keeps => {
+                    lines.for_each(|(_, it)| it.is_kept = writes.contains_key(&unit))
+                }
+                UnitChange::Serves => {
+                    let places: Vec<_> = lines.map(|(place, _)| *place).collect();
+                    places
+                        .into_iter()
+                        .for_each(|place| self.parked.end_promise(place));
+                }
+                UnitChange::Takes | UnitChange::Other => {}
+            }
+        }
+        self.resume();
+        Some(waiter)
+    }
+
+    fn resume(&mut self) {
+        for place in self.parked.to_resume.drain(..) {
+            self.table.resume(place);
         }
     }
 }
@@ -317,13 +463,13 @@ mod tests {
         world.wait(4, 9_000, READS, &[7], 10_300);
         world.wait(5, 0, OTHER, &[7], 10_400);
         world.wait(6, 0, OTHER, &[7], 10_500);
-        world.parked.wake([7].into_iter());
+        world.parked.wake([7].into_iter(), 0);
         assert_eq!(world.answers(), [(4, 1), (3, 1), (2, 1), (5, 1)]);
-        world.parked.wake([8].into_iter());
+        world.parked.wake([8].into_iter(), 0);
         assert_eq!(world.answers(), []);
-        world.parked.wake([7].into_iter());
+        world.parked.wake([7].into_iter(), 0);
         assert_eq!(world.answers(), [(1, 1), (6, 1)]);
-        world.parked.wake([7].into_iter());
+        world.parked.wake([7].into_iter(), 0);
         assert!(world.parked.is_empty() && world.parked.units.is_empty());
         assert!(world.parked.names.is_empty());
     }
@@ -334,13 +480,13 @@ mod tests {
         for token in [1, 2, 3] {
             world.wait(token, 0, TAKES, &[7], 0);
         }
-        world.parked.leave(&name(2));
+        world.parked.leave(&name(2), 0);
         assert_eq!(world.answers(), [(2, 0)]);
-        world.parked.wake([7].into_iter());
+        world.parked.wake([7].into_iter(), 0);
         assert_eq!(world.answers(), [(1, 1)]);
-        world.parked.leave(&name(1));
+        world.parked.leave(&name(1), 0);
         assert_eq!(world.answers(), [(3, 1)], "the element is still there");
-        world.parked.leave(&name(1));
+        world.parked.leave(&name(1), 0);
         assert_eq!(world.answers(), []);
     }
 
@@ -352,12 +498,12 @@ mod tests {
         assert!(!waits(&world, 1));
         world.wait(1, 0, TAKES, &[hash], 0);
         world.wait(2, 0, TAKES, &[hash], 0);
-        world.parked.wake([hash].into_iter());
+        world.parked.wake([hash].into_iter(), 0);
         assert!(
             waits(&world, 1) && waits(&world, 5),
             "the second is before it"
         );
-        world.parked.wake([hash].into_iter());
+        world.parked.wake([hash].into_iter(), 0);
         assert!(waits(&world, 2) && !waits(&world, 3));
         world.wait(3, 0, TAKES, &[hash], 0);
         // Neither takes its element.
@@ -375,7 +521,7 @@ mod tests {
         assert_eq!(world.answers(), []);
         world.parked.tick(11_000 * 1_000_000);
         assert_eq!(world.answers(), [(1, 0)]);
-        world.parked.wake([7].into_iter());
+        world.parked.wake([7].into_iter(), 0);
         world.parked.tick(12_000 * 1_000_000);
         assert_eq!(world.answers(), [(2, 1)]);
     }

@@ -174,3 +174,18 @@ fn a_pop_locks_nothing_to_find_its_keys_empty() {
         "*2\r\n$1\r\nc\r\n$3\r\njob\r\n"
     );
 }
+
+#[test]
+fn a_pop_behind_a_push_to_its_key_is_no_member_of_a_batch() {
+    // With the pop, the commands behind it go to a second batch.
+    for (pop, transactions) in [("LPOP other", 1), ("LPOP q", 2), ("RPOPLPUSH q q", 2)] {
+        let mut world = world(16);
+        let sets = |world: &mut World| (0..9).for_each(|n| world.send(&format!("SET k{n} 1")));
+        sets(&mut world);
+        world.send("RPUSH q x");
+        world.send(pop);
+        sets(&mut world);
+        assert_eq!(replies(&mut world).len(), 20);
+        assert_eq!(world.fake.attempts(), (transactions, 0), "{pop}");
+    }
+}

@@ -135,7 +135,7 @@ impl Replica {
             });
         }
         ctx.metrics.orphans.add(orphans.len() as u64);
-        lead.parked.tick(now_ns);
+        lead.tick_waits(now_ns);
         let is_old = |participant: &&super::Participant| {
             !participant.locked.is_empty() && now_ns >= participant.since_ns + OLD_NS
         };

@@ -93,6 +93,16 @@ impl Follow {
     }
 }
 
+/// An `XREADGROUP` with `BLOCK`, without that option. A range answers both alike. `None` for any other command.
+pub fn without_block(args: &[Bytes]) -> Option<Vec<Bytes>> {
+    Follow::parse(args)?;
+    let at = Reading::parse(args, "xreadgroup")
+        .ok()
+        .filter(|it| it.group.is_some())?
+        .block_at;
+    Some([&args[..at], &args[at + 2..]].concat())
+}
+
 // ---- `XREADGROUP` over several ranges
 
 /// The group of an `XREADGROUP` whose arguments are right.

@@ -135,12 +135,15 @@ pub(super) struct Reading<'a> {
     pub without_ack: bool,
     /// How long to wait for entries; 0 = for ever.
     pub block_ms: Option<u64>,
+    /// Index of the option `BLOCK`, if there is one.
+    pub block_at: usize,
     /// `CLAIM`: pending entries that have been idle for so long come before new ones.
     pub claim_idle_ms: Option<u64>,
 }
 
 impl<'a> Reading<'a> {
     pub fn parse(args: &'a [Bytes], name: &'static str) -> Result<Reading<'a>, CommandError> {
+        let mut block_at = 0;
         let in_group = name == "xreadgroup";
         let (mut limit, mut group, mut without_ack) = (u64::MAX, None, false);
         let (mut waits_ms, mut claim_idle_ms) = (None, None);
@@ -149,6 +152,7 @@ impl<'a> Reading<'a> {
             let more = args.len() - at - 1;
             match &option.to_ascii_lowercase()[..] {
                 b"block" if more > 0 => {
+block_at = at;
                     waits_ms = Some(block_ms(&args[at + 1])?);
                     at += 1;
                 }
@@ -170,6 +174,7 @@ impl<'a> Reading<'a> {
                         group,
                         without_ack,
                         block_ms: waits_ms,
+                        block_at,
                         claim_idle_ms,
                     });
                 }

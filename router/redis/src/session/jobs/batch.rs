@@ -9,6 +9,9 @@
 //!   it. The member that has the key goes alone, and waits at its leader.
 //! - After any other failure without effect, the members go one by one.
 //!
+//! A batch ends before a pop from a key to which the pipeline has pushed. The pop goes alone, so its leader can serve the clients
+//! first that the push has woken.
+//!
 //! Scripts whose keys lie in several ranges would take several round trips each. So a pipeline that begins with one runs [on predicted
 //! replies](rangekv_router::txn::batch), and may be forwarded to a sequencer. It waits for keys as each of its scripts would.
 
@@ -20,6 +23,7 @@ use crate::session::pushed::Pushed;
 use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::blocking::pops;
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::script;
 use rangekv_model_redis::table::action::Action;
@@ -29,6 +33,7 @@ use rangekv_proto::RangeId;
 use rangekv_router::txn::run::Ended;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::{self, Failure, TxnRun};
+use std::collections::BTreeSet;
 
 /// The most members of a batch, and of one whose scripts run on predictions.
 const MEMBERS_MAX: usize = 256;
@@ -58,9 +63,16 @@ impl PipelineBatch {
             return None;
         }
         session.calls.refresh();
-        let (members, keys, scripts) = with_predictions(session, first, now_ms)
+        let (mut members, keys, scripts) = with_predictions(session, first, now_ms)
             .map(|members| (members, Vec::new(), Scripts::Predicted))
             .or_else(|| in_their_ranges(session, first, now_ms))?;
+        if let Some(pop) = pop_behind_push(session, first, members) {
+            session.pipeline.ungroup(first + pop as u64, 1);
+            members = pop;
+        }
+        if members < 2 {
+            return None;
+        }
         let commands = || session.pipeline.waiting_from(first).take(members);
         let pipelined = |command: &Pending| Pipelined {
             protocol: command.context.protocol,
@@ -141,6 +153,34 @@ fn candidates(session: &Session, first: u64) -> impl Iterator<Item = &Pending> {
             && !Internal::is_reserved(&args[0])
             && !command.context.is_tracked
         })
+}
+
+/// The position of the first of `members` that pops from a key which an earlier command may have pushed to.
+fn pop_behind_push(session: &Session, first: u64, members: usize) -> Option<usize> {
+    let commands = || session.pipeline.waiting_from(first).take(members);
+    commands().find(|command| pops(command.spec))?;
+    let mut pushed = BTreeSet::new();
+    if let Some(LastWrite {
+        pushed: Pushed::At(key),
+        ..
+    }) = &session.last_write
+    {
+        pushed.insert(key.clone());
+    }
+    commands().position(|command| {
+        let (mut keys, pops) = (record_keys(command), pops(command.spec));
+        if pops && keys.iter().any(|key| pushed.contains(key)) {
+            return true;
+        }
+        // Of the pops, only those that move an element add one, at their last key.
+        if pops {
+            let moves = matches!(command.spec.plan, Plan::MoveElement | Plan::MoveLastElement);
+            pushed.extend(keys.pop().filter(|_| moves));
+        } else if !command.spec.is_readonly() {
+            pushed.extend(keys);
+        }
+        false
+    })
 }
 
 fn record_keys(command: &Pending) -> Vec<Bytes> {

@@ -24,13 +24,13 @@ use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
 use rangekv_model_redis::answer::Verdict;
+use rangekv_model_redis::blocking::{self, may_block};
 use rangekv_model_redis::internal::records;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::ValueKind;
+use rangekv_model_redis::reply;
 use rangekv_model_redis::table::plan::Plan;
-use rangekv_model_redis::table::spec::{self, Flags, Group, Spec};
-use rangekv_model_redis::types::stream::follow::Follow;
-use rangekv_model_redis::{blocking, reply};
+use rangekv_model_redis::table::spec::{self, Group, Spec};
 use rangekv_proto::ClusterVersion;
 use rangekv_router::txn::run::Ended;
 use rangekv_router::txn::TxnRun;
@@ -73,15 +73,6 @@ pub(crate) struct Blocked {
     run: Option<TxnRun>,
     /// When there is something to do. It ends a run, even if leaders that are at work have given that more time.
     timer_ms: u64,
-}
-
-/// Whether the command waits if there is nothing.
-#[inline]
-pub(crate) fn may_block(spec: &Spec, args: &[Bytes]) -> bool {
-    // `WAIT` and `WAITAOF` wait for replicas, not for keys.
-    let never_waits = spec.group == Group::Generic
-        || spec.group == Group::Stream && Follow::parse(args).is_none();
-    spec.flags.contains(Flags::BLOCKING) && !never_waits
 }
 
 /// The record keys whose writes may give a blocking command something.

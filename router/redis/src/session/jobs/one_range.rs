@@ -3,7 +3,6 @@
 //! The [`Dispatcher`](rangekv_router::dispatch::Dispatcher) keeps the order of the calls to one range, retries them, and
 //! keeps their deadlines. So many such jobs run at a time.
 
-use super::blocking::may_block;
 use super::cross_range::{self, CrossRange};
 use super::download::Download;
 use super::{Job, JobContext, JobInput, Step};
@@ -12,8 +11,11 @@ use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFo
 use crate::session::{door_error, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::blocking::may_block;
 use rangekv_model_redis::codec::{encode_command, with_author};
 use rangekv_model_redis::table::action::Action;
+use rangekv_model_redis::table::spec::Flags;
+use rangekv_model_redis::types::stream::follow::without_block;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::{Call, CallId};
@@ -50,6 +52,13 @@ impl OneRange {
         let reads_alone = is_get && session.reads_alone();
         let encoded = if is_get {
             session.get_command(protocol, db, &command.args[1], reads_alone)
+        } else if spec.flags.contains(Flags::BLOCKING)
+            && command.state.is_none()
+            && !session.calls.is_idle()
+        {
+            // It may follow its connection's `XADD`. Without `BLOCK`, its leader serves the consumers first that this has woken.
+            let plain = without_block(&command.args);
+            encode_command(protocol, db, plain.as_ref().unwrap_or(&command.args))
         } else {
             encode_command(protocol, db, &command.args)
         };

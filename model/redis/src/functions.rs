@@ -413,6 +413,14 @@ mod tests {
             ("#!lua name=a\nreturn 1", "-ERR No functions registered"),
             ("#!lua name=a-b\nx", OF_NAMES),
             ("#!lua name=\nx", OF_NAMES),
+            ("#!lua name=\"a\"\nreturn 1", "-ERR No functions registered"),
+            (
+                "#!'lua' \"name=\\x61\"\nreturn 1",
+                "-ERR No functions registered",
+            ),
+            ("#!lua name=\"a b\"\nx", OF_NAMES),
+            ("#!lua name=\"a\nx", "-ERR Invalid library metadata"),
+            ("#!lua name=\"a\"b\nx", "-ERR Invalid library metadata"),
             ("#!js name=a\nx", "-ERR Engine 'js' not found"),
             (
                 "#!lua name=a name=b\nx",

@@ -231,7 +231,12 @@ fn a_pause_holds_commands_and_nothing_else() {
 fn a_pause_of_writes_holds_all_that_may_write() {
     let library = "#!lua name=l\nredis.register_function('rw', function() return 1 end) \
                    redis.register_function{function_name='ro', callback=function() return 1 end, flags={'no-writes'}}";
-    let commands: [(&[&[&str]], bool); 9] = [
+    let commands: [(&[&[&str]], bool); 14] = [
+        (&[&["EVAL", "#!lua flags='no-writes'\nreturn 1", "0"]], false),
+        (&[&["MULTI"], &["EVAL", "#!lua flags=no-writes\nreturn 1", "0"], &["EXEC"]], false),
+        (&[&["MULTI"], &["FCALL", "ro", "0"], &["GET", "k"], &["EXEC"]], false),
+        (&[&["MULTI"], &["FCALL", "ro", "0"], &["DEL", "k"], &["EXEC"]], true),
+        (&[&["MULTI"], &["EVAL", "return 1", "0"], &["EXEC"]], true),
         (&[&["EVAL", "return 1", "0"]], true),
         (&[&["EVAL_RO", "return 1", "0"]], false),
         (&[&["EVAL", "#!lua flags=no-writes\nreturn 1", "0"]], false),

@@ -440,6 +440,23 @@ async fn pipelines_meet_subscriber_mode_in_their_order() {
 }
 
 #[tokio::test]
+async fn a_subscriber_gets_its_own_message_behind_the_reply() {
+    let [with_another, _other] = pair().await;
+    for node in [start(Config::default(), false).await, with_another] {
+        let mut client = Client::new(node.address).await;
+        client
+            .send(&["HELLO 3", "SUBSCRIBE c", "SSUBSCRIBE c"])
+            .await;
+        client.until_marker().await;
+        let (plain, shard) = (">3 $7 message $1 c $1 x ", ">3 $8 smessage $1 c $1 y ");
+        let lines = ["PUBLISH c x", "SPUBLISH c y", "PING", "PUBLISH c x"];
+        client
+            .expect(&lines, &format!(":1 {plain}:1 {shard}+PONG :1 {plain}"))
+            .await;
+    }
+}
+
+#[tokio::test]
 async fn a_ping_behind_a_queued_subscription_answers_as_a_subscriber() {
     let node = start(Config::default(), false).await;
     let mut client = Client::new(node.address).await;
@@ -561,8 +578,8 @@ async fn a_node_that_does_not_answer_is_not_waited_for_long() {
         .await;
     assert_eq!(
         client.until("+PONG\r\n").await,
-        ":0\r\n>3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n>3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\n2\r\n\
-         :1\r\n+PONG\r\n"
+        ":0\r\n>3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n:1\r\n>3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\n2\r\n\
+         +PONG\r\n"
     );
     assert_eq!(node.hub.metrics().unreached, 2);
 }

@@ -37,6 +37,7 @@ mod msgpack;
 mod packing;
 mod patterns;
 mod suspended;
+pub mod words;
 
 use super::acl::carried::{self, Caller};
 use super::call::{Call, Outcome};
@@ -85,6 +86,13 @@ pub struct Source {
     library: Option<String>,
 }
 
+/// The words of a line that begins with `#!`; `None` if it has unbalanced quotes or a zero byte.
+fn shebang_words(line: Bytes) -> Option<Vec<String>> {
+    let mut words = Vec::new();
+    words::split(&line, &mut words).ok().filter(|()| !line.contains(&0))?;
+    Some(words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect())
+}
+
 impl Source {
     /// Reads the first line. The error is the reply to the client.
     pub fn new(text: Bytes) -> Result<Source, Bytes> {
@@ -104,8 +112,10 @@ impl Source {
             return refuse("ERR Invalid script shebang".into());
         };
         source.shebang = end;
-        let line = String::from_utf8_lossy(&source.text[..end]).into_owned();
-        let mut words = line.split_whitespace();
+        let Some(words) = shebang_words(source.text.slice(..end)) else {
+            return refuse("ERR Invalid engine in script shebang".into());
+        };
+        let mut words = words.into_iter();
         let engine = words.next().unwrap_or_default();
         if engine != "#!lua" {
             return refuse(format!("ERR Unexpected engine in script shebang: {engine}"));
@@ -132,17 +142,12 @@ impl Source {
         if !text.starts_with(b"#!") {
             return refuse("Missing library metadata".into());
         }
-        let Some(shebang) = text.iter().position(|byte| *byte == b'\n') else {
+        let shebang = text.iter().position(|byte| *byte == b'\n');
+        let words = shebang.and_then(|end| shebang_words(text.slice(..end)));
+        let Some((shebang, words)) = shebang.zip(words) else {
             return refuse("Invalid library metadata".into());
         };
-        let line = String::from_utf8_lossy(&text[2..shebang]).into_owned();
-        let starts_with_engine = !line.starts_with(char::is_whitespace);
-        let mut words = line.split_whitespace();
-        let engine = words.next().filter(|_| starts_with_engine);
-        let engine = engine.unwrap_or_default();
-        let options = line
-            .split_whitespace()
-            .skip(usize::from(starts_with_engine));
+        let (engine, options) = (&words[0]["#!".len()..], &words[1..]);
         let mut library = None;
         for option in options {
             let (name, value) = option.split_at_checked(5).unwrap_or_default();

@@ -159,7 +159,7 @@ pub(crate) enum Stage {
     OneRange(OneRange),
     /// Any other job.
     Running(Box<dyn Job>),
-    /// Ranges have answered a `WATCH` or an `EXEC` with this. The reply is made when the command is the first.
+    /// A `WATCH`, an `EXEC` or a subscriber's `PUBLISH` was answered with this. The reply is made when the command is the first.
     Answered(Bytes),
     /// The reply is a large string, whose rest waits for the client.
     Streaming(Box<Streamed>),

@@ -137,13 +137,10 @@ fn of_members(call: &mut Call<'_, '_>, push: fn(&mut Reply, Option<Place>)) -> O
 }
 
 fn push_place(reply: &mut Reply, place: Place) -> &mut Reply {
-    reply.array(2);
-    for degrees in [place.longitude, place.latitude] {
-        let text = format!("{degrees:.17}");
-        let text = text.trim_end_matches('0').trim_end_matches('.');
-        reply.number(text);
-    }
     reply
+        .array(2)
+        .double(place.longitude)
+        .double(place.latitude)
 }
 
 /// The commands that search. They read the same options, but not all of them.
@@ -563,7 +560,7 @@ mod tests {
             ("GEOHASH g Palermo x", "*2 $11 sqc8b49rny0 $-1 "),
             (
                 "GEOPOS g Palermo x",
-                "*2 *2 $20 13.36138933897018433 $20 38.11555639549629859 *-1 ",
+                "*2 *2 $18 13.361389338970184 $16 38.1155563954963 *-1 ",
             ),
             ("GEOPOS none x", "*1 *-1 "),
             (

@@ -12,10 +12,11 @@ use crate::session::jobs::cross_range::is_exec;
 use crate::session::Session;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rangekv_model_redis::codec::Command;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::script::Source;
 use rangekv_model_redis::table::action::{Action, Broadcast, Local};
-use rangekv_model_redis::table::spec::{Flags, Spec};
+use rangekv_model_redis::table::spec::{lookup, Flags, Spec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, number, reply};
 use std::collections::BTreeMap;
@@ -147,8 +148,10 @@ impl Session {
 /// Whether a pause of writes holds this command. A script may write unless it says otherwise.
 fn may_write(spec: &Spec, args: &[Bytes], functions: &Functions) -> bool {
     if is_exec(spec) {
-        return std::ptr::eq(spec, &exec::WRITES)
-            || exec::has(args, |spec, _| spec.action.publishes());
+        let writes = |command: &Command| {
+            lookup(&command.args[0]).is_some_and(|spec| may_write(spec, &command.args, functions))
+        };
+        return exec::commands(args).is_none_or(|all| all.iter().any(writes));
     }
     match spec.name {
         "eval" => !Source::new(args[1].clone()).is_ok_and(|source| source.is_read_only()),
@@ -173,7 +176,6 @@ fn pause_ms(timeout: &[u8]) -> Result<u64, Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rangekv_model_redis::table::spec::lookup;
 
     #[test]
     fn a_pause_only_grows() {

@@ -6,6 +6,7 @@
 //! - `PUBLISH` runs after the connection's earlier commands on data, so a subscriber that hears of a write can read it.
 //!   It replies when all other nodes have answered, or after [`Config::others_ms`](crate::session::Config::others_ms), and
 //!   counts the subscribers of the nodes that answered.
+//! - A subscriber gets its own message behind the reply to its `PUBLISH`. That command therefore runs when all earlier ones are answered.
 //! - `PUBSUB` asks the whole cluster in the same way.
 //! - Between `MULTI` and `EXEC`, all these commands are queued. They run when the transaction has been executed
 //!   ([`super::transaction`]).
@@ -459,10 +460,23 @@ impl Asking {
         now_ms: u64,
         stores: &dyn Stores,
     ) -> Stage {
-        if !session.may_start(command, WaitsFor::AllCalls) {
+        let may_hear_itself = matches!(action, Broadcast::Publish(_)) && !session.pubsub.is_empty();
+        let waits_for = if may_hear_itself {
+            WaitsFor::AllReplies
+        } else {
+            WaitsFor::AllCalls
+        };
+        if !session.may_start(command, waits_for) {
             return Stage::Waiting;
         }
-        match session.ask(command.number, 0, action, &command.args, now_ms, stores) {
+        let asked = session.ask(command.number, 0, action, &command.args, now_ms, stores);
+        if may_hear_itself {
+            session.pubsub.behind_reply.get_or_insert_default();
+            session.take_messages(now_ms);
+        }
+        match asked {
+            // The reply must pass through the pipeline, for the messages to follow it.
+            Ok(reply) if may_hear_itself => Stage::Answered(reply),
             Ok(reply) => Stage::Done(reply),
             Err(asking) => Stage::Running(asking),
         }

@@ -255,6 +255,10 @@ impl Evaluator for GuardedRedis {
         RedisModel.change(command, unit, records)
     }
 
+    fn refusal_behind(&self, slow: &Bytes, running_ms: u64, waiting: &Bytes) -> Option<Bytes> {
+        RedisModel.refusal_behind(slow, running_ms, waiting)
+    }
+
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
         RedisModel.accesses(command, writes)
     }

@@ -886,6 +886,13 @@ pub trait Evaluator: Send + Sync {
         UnitChange::Other
     }
 
+    /// The reply to a `waiting` command that shall no longer wait for a `slow` one, which has run for so many milliseconds. It says that
+    /// the command has had no effect.
+    fn refusal_behind(&self, slow: &Bytes, running_ms: u64, waiting: &Bytes) -> Option<Bytes> {
+        let _ = (slow, running_ms, waiting);
+        None
+    }
+
     /// For statistics: each use of a unit by a client's command in `command`, and whether that may write. `writes` says so of the whole.
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
         self.named(command)

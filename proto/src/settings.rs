@@ -121,8 +121,12 @@ settings! {
     STORE_SNAPSHOTS_MAX = Placement, "store-snapshots-max", "2", Count(1, 64),
         "replicas that one store may be receiving at one time";
 
+    NEW_CHANNELS = Redis, "acl-pubsub-default", "resetchannels", Word(&["allchannels", "resetchannels"]),
+        "Redis: the channels that a new user, a new selector and a user after the rule reset may use";
     REFUSALS_MAX = Redis, "acllog-max-len", "128", Integer(0, 100_000),
         "Redis: entries of ACL LOG that each node keeps";
+    BUSY_AFTER = Redis, "busy-reply-threshold", "0", Integer(0, i64::MAX),
+        "Redis: milliseconds that a script may run before commands that wait for its keys get BUSY; 0 = for ever";
     LATENCY = Redis, "latency-monitor-threshold", "0", Integer(0, i64::MAX),
         "Redis: milliseconds from which on LATENCY records a command; 0 = never";
     CLIENTS_MAX = Redis, "maxclients", "10000", Integer(1, u32::MAX as i64),

@@ -30,6 +30,7 @@ use crate::clock;
 use crate::trace::Tracer;
 use anyhow::Context;
 use crossbeam::channel::{unbounded, Receiver};
+use rangekv_model_redis::script::busy;
 use rangekv_net::poll::ports::Ports;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::metadata::Metadata;
@@ -40,7 +41,7 @@ use rangekv_pd::state::StoreRole;
 use rangekv_proto::StoreId;
 use rangekv_router_redis::pubsub::Hub;
 use rangekv_router_redis::server::Workplace;
-use rangekv_router_redis::settings::{events, Values};
+use rangekv_router_redis::settings::{events, Values, BUSY_AFTER};
 use rangekv_store::event::{Offloaded, SnapshotToSend};
 use rangekv_store::metrics::{MessageDrop, Metrics};
 use rangekv_store::reader::LocalReader;
@@ -285,9 +286,9 @@ fn publish(
     let hub = Arc::<Hub>::default();
     let follower = hub.clone();
     metadata.watch(Box::new(move |set, _| {
-        follower
-            .news
-            .set_classes(events(&Values::new(&set.records)));
+        let values = Values::new(&set.records);
+        follower.news.set_classes(events(&values));
+        busy::set_threshold(values.number(&BUSY_AFTER) as u64);
     }));
     let pubsub = Inbound::start(hub.clone(), metadata.clone()).context("the Pub/Sub thread")?;
     // The clock may have gone back since the last start. Then others take this process for another one a little later.

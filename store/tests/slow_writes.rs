@@ -770,3 +770,25 @@ fn a_command_that_has_waited_is_refused_if_memory_has_run_out_meanwhile() {
         }
     });
 }
+
+#[test]
+fn commands_that_wait_for_a_script_get_busy_after_the_threshold() {
+    rangekv_testing::in_own_process(|| {
+        let mut store = Store::new(|_| {});
+        store.send(
+            RangeId(2),
+            "EVAL for\ti=1,1e6\tdo\tend\treturn(redis.call('incr',KEYS[1])) 1 k",
+        );
+        let tokens = store.pipeline(&["INCR k", "INCR other"]);
+        store.pass(200);
+        rangekv_model_redis::script::busy::set_threshold(400);
+        store.pass(100);
+        assert_eq!(store.take_reply(tokens[0]), None);
+        store.pass(200);
+        let [refused, behind] = [0, 1].map(|n| store.take_reply(tokens[n]).unwrap().unwrap());
+        assert!(refused.starts_with(b"-BUSY "), "{refused:?}");
+        assert_eq!(behind, ":1\r\n");
+        store.settle();
+        assert_eq!(store.ask("INCR k").unwrap(), ":2\r\n");
+    });
+}

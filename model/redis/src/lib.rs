@@ -97,7 +97,13 @@ impl Evaluator for RedisModel {
 
     fn change(&self, command: &Bytes, unit: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
         let command = codec::decode_command(command);
-        command.map_or(UnitChange::Other, |command| blocking::change(&command.args, unit, records))
+        command.map_or(UnitChange::Other, |command| {
+            blocking::change(&command.args, unit, records)
+        })
+    }
+
+    fn refusal_behind(&self, slow: &Bytes, running_ms: u64, waiting: &Bytes) -> Option<Bytes> {
+        script::busy::refusal(slow, running_ms, waiting)
     }
 
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {

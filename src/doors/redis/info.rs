@@ -133,12 +133,6 @@ impl Node for NodeInfo {
                     line("used_cpu_user", format!("{:.6}", stat.user_seconds));
                 }
             }
-            "replication" => {
-                let others = self.cluster();
-                let me = others.me;
-                let up = others.stores.iter().filter(|s| s.is_up && s.id != me);
-                line("connected_slaves", up.count().to_string());
-            }
             "stats" => {
                 let metrics = &node.shared.metrics;
                 for (name, count) in [

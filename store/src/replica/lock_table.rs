@@ -617,6 +617,32 @@ impl<W> LockTable<W> {
             .collect()
     }
 
+    /// Removes the commands that wait for a unit of `holder`, and for which `reply` has one. Returns them with their replies.
+    pub fn take_behind<R>(
+        &mut self,
+        holder: Holder,
+        reply: impl Fn(&W) -> Option<R>,
+    ) -> Vec<(W, R)> {
+        let is_barred = |(unit, access): (&Bytes, &Access)| {
+            let mut holders = self.units.get(unit).into_iter().flat_map(|it| &it.holders);
+            holders.any(|held| held.by == holder && !held.lets(Who::Command, *access))
+        };
+        let answered = |(place, waiting): (&u64, &Waiting<W>)| {
+            let reply = reply(waiting.request.as_ref()?)?;
+            waiting
+                .touched
+                .units
+                .iter()
+                .any(is_barred)
+                .then_some((*place, reply))
+        };
+        let all: Vec<(u64, R)> = self.waiting.iter().filter_map(answered).collect();
+        let taken = all.into_iter();
+        taken
+            .filter_map(|(place, reply)| Some((self.leave(place)?, reply)))
+            .collect()
+    }
+
     /// Removes the waiting requests of a transaction.
     pub fn take_requests_of(&mut self, attempt: Attempt) -> Vec<W> {
         let of = |waiting: &Waiting<W>| waiting.who == Who::Attempt(attempt);

@@ -244,6 +244,8 @@ struct Running {
     locks: Arc<[(Bytes, u64)]>,
     /// [`SlowWork::writes`] when the evaluation began.
     since: u64,
+    /// When it began, monotonic ns.
+    began_ns: u64,
     /// The newest entry that the evaluation has seen.
     seen: u64,
     /// The evaluation's [`Context::latest_ms`].
@@ -473,6 +475,7 @@ impl Replica {
             locks,
             waiter,
             since: lead.slow.writes,
+            began_ns: ctx.now.mono_ns,
             seen: self.raw.raft.raft_log.last_index(),
             latest_ms,
         });
@@ -754,6 +757,30 @@ impl Replica {
     pub(super) fn count_wait(&self, ctx: &Ctx<'_>, waited_ns: u64) {
         ctx.metrics.transaction_waits.observe(waited_ns);
         self.cell.transactions.waited(waited_ns);
+    }
+
+    /// Answers the commands that the model [lets wait no longer](Evaluator::refusal_behind) for a slow command.
+    pub(super) fn refuse_behind_slow(&mut self, ctx: &mut Ctx<'_>) {
+        let lead = self.lead.as_mut().expect("only a leader evaluates");
+        for running in &lead.slow.running {
+            let Some((evaluator, _, slow)) = running.waiter.request.body.command() else {
+                continue;
+            };
+            let running_ms = ctx.now.mono_ns.saturating_sub(running.began_ns) / 1_000_000;
+            let refusal = |waiter: &Waiter| {
+                let command = waiter.request.body.command();
+                let (.., waiting) = command.filter(|(of, ..)| *of == evaluator)?;
+                ctx.evaluators
+                    .get(evaluator)?
+                    .refusal_behind(slow, running_ms, waiting)
+            };
+            for (waiter, reply) in lead
+                .table
+                .take_behind(Holder::Evaluation(running.number), refusal)
+            {
+                ctx.answers.push((waiter.sink, waiter.token, Ok(reply)));
+            }
+        }
     }
 
     /// Tells the clients of slow requests, and of those that wait for units, that their requests are being worked on.

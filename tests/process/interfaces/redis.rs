@@ -5,6 +5,7 @@
 use super::grpc::python;
 use crate::cluster::{rangekv, until, Cluster};
 use crate::operator::keep_leaders_through_stalls;
+use crate::resp::Reply;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -47,6 +48,36 @@ fn migrate_keeps_the_last_copy_of_a_value() {
     let mut cluster = with_steady_leaders();
     let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
     run("migrate.py", &nodes, &mut cluster);
+}
+
+#[test]
+fn busy_reply_threshold_reaches_the_leader_and_info_names_the_other_nodes() {
+    let cluster = with_steady_leaders();
+    let ask = |node: usize, line: &str| {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        match cluster.nodes[node].door().call(&words) {
+            Ok(Reply::Bulk(Some(text))) => String::from_utf8(text).expect("text"),
+            other => format!("{other:?}"),
+        }
+    };
+    let until_it_has = |node: usize, line: &str, part: &str| {
+        until(line, || match ask(node, line) {
+            reply if reply.contains(part) => Ok(()),
+            reply => Err(reply),
+        })
+    };
+    for other in &cluster.doors()[1..] {
+        let line = format!(":ip={},port={},state=online,", other.ip(), other.port());
+        until_it_has(0, "INFO replication", &line);
+    }
+    until_it_has(1, "CONFIG SET lua-time-limit 50", "OK");
+    until_it_has(2, "CONFIG GET busy-reply-threshold", "\"50\"");
+    let mut endless = cluster.nodes[0].door();
+    endless
+        .send(&[b"EVAL", b"while true do end", b"1", b"k"])
+        .expect("sent");
+    until_it_has(2, "INCR k", "BUSY ");
+    until_it_has(2, "SCRIPT KILL", "OK");
 }
 
 /// A cluster whose leaders stay, even if a busy machine stalls a node. A new leader can't tell whether another `MIGRATE` has

@@ -25,6 +25,7 @@
 
 mod allowlist;
 mod bits;
+pub mod busy;
 mod convert;
 mod counts;
 mod fault;
@@ -89,8 +90,15 @@ pub struct Source {
 /// The words of a line that begins with `#!`; `None` if it has unbalanced quotes or a zero byte.
 fn shebang_words(line: Bytes) -> Option<Vec<String>> {
     let mut words = Vec::new();
-    words::split(&line, &mut words).ok().filter(|()| !line.contains(&0))?;
-    Some(words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect())
+    words::split(&line, &mut words)
+        .ok()
+        .filter(|()| !line.contains(&0))?;
+    Some(
+        words
+            .iter()
+            .map(|word| String::from_utf8_lossy(word).into_owned())
+            .collect(),
+    )
 }
 
 impl Source {

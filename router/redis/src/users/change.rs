@@ -1,6 +1,7 @@
 //! `ACL SETUSER`, `ACL DELUSER` and `CONFIG SET requirepass`, as changes of the records of users.
 
 use super::{record_name, stored, PasswordHash, Records, Users, DEFAULT};
+use crate::settings::{Values, NEW_CHANNELS};
 use bytes::Bytes;
 use rangekv_model_redis::acl::has_blank;
 use rangekv_model_redis::reply;
@@ -8,6 +9,10 @@ use std::fmt;
 
 /// Most words of rules in one command. Each rule is compared with the user's other rules.
 const RULES_MAX: usize = 10_000;
+
+/// A rule, and the value of `acl-pubsub-default` with which new users and selectors begin with that rule. Records don't depend on the
+/// setting: they name all channels that their users have.
+const ALL_CHANNELS: &str = "allchannels";
 
 /// A change that a client has asked for.
 #[derive(Clone)]
@@ -94,8 +99,21 @@ impl Change {
         if let Some(hash) = required.filter(|_| user.takes_any_password) {
             user.add_password(hash.clone());
         }
+        let gets_channels = Values::new(records).text(&NEW_CHANNELS) == ALL_CHANNELS;
+        if gets_channels && !records.contains_key(&record_name(&user.name)) {
+            user.apply(ALL_CHANNELS.as_bytes())?;
+        }
         for rule in rules {
-            user.apply(rule).map_err(|why| {
+            let applied = match &rule[..] {
+                [b'(', rest @ ..] if gets_channels => {
+                    user.apply(&[b"(", ALL_CHANNELS.as_bytes(), b" ", rest].concat())
+                }
+                _ if gets_channels && rule.eq_ignore_ascii_case(b"reset") => user
+                    .apply(rule)
+                    .and_then(|()| user.apply(ALL_CHANNELS.as_bytes())),
+                _ => user.apply(rule),
+            };
+            applied.map_err(|why| {
                 let rule = String::from_utf8_lossy(rule);
                 format!("Error in ACL SETUSER modifier '{rule}': {why}")
             })?;

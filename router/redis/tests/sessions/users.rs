@@ -211,3 +211,29 @@ fn a_node_that_has_just_started_serves_no_data_by_the_users_that_it_remembers() 
         assert_eq!(replies(&mut world), [expected]);
     }
 }
+
+/// As in Redis 8.8.
+#[test]
+fn acl_pubsub_default_gives_channels_to_new_users_and_selectors_only() {
+    let mut world = World::new(5, 3, Faults::default());
+    world.ask("ACL DELUSER old again new");
+    for line in [
+        "ACL SETUSER old (~a)",
+        "ACL SETUSER again",
+        "CONFIG SET acl-pubsub-default ALLCHANNELS",
+        "ACL SETUSER old off",
+        "ACL SETUSER again reset",
+        "ACL SETUSER new (~a) (resetchannels &x)",
+        "CONFIG SET acl-pubsub-default resetchannels",
+    ] {
+        assert_eq!(world.ask(line), OK, "{line}");
+    }
+    let list = world.ask("ACL LIST").replace(" off sanitize-payload", "");
+    for user in [
+        "old resetchannels -@all (~a resetchannels -@all)",
+        "again &* -@all",
+        "new &* -@all (~a &* -@all) (resetchannels &x -@all)",
+    ] {
+        assert!(list.contains(&format!("user {user}\r")), "{list}");
+    }
+}

@@ -163,6 +163,7 @@ impl Replica {
                 self.refuse(waiter, Refusal::Locked, error.clone());
             }
         }
+        self.refuse_behind_slow(ctx);
         orphans
     }
 }

@@ -9,7 +9,7 @@ use crate::session::pipeline::Pending;
 use crate::session::{ClusterMode, Config, Door, Session};
 use crate::settings::{self, Change, Scope, Setting, Values};
 use crate::settings::{
-    CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOWER_THAN, SLOW_MAX_LEN, TIMEOUT,
+    BUSY_AFTER, CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOWER_THAN, SLOW_MAX_LEN, TIMEOUT,
 };
 use crate::users;
 use bytes::Bytes;
@@ -20,6 +20,9 @@ use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{glob, BOUNDS};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+
+/// The name that [`BUSY_AFTER`] had before Redis 7.
+const BUSY_AFTER_ALIAS: &str = "lua-time-limit";
 
 const HELP: &[&str] = &[
     "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -154,12 +157,8 @@ impl Door {
 fn why_not(name: &str) -> &'static str {
     match name {
         "appendonly" | "appendfsync" => "every write is on disk before it is answered",
-        "acl-pubsub-default" => "a new user has no channels; give it the rule allchannels",
         name if BOUNDS.iter().any(|(bound, _)| *bound == name) => {
             "it only decides what OBJECT ENCODING answers"
-        }
-        "busy-reply-threshold" | "lua-time-limit" => {
-            "a long script delays only requests for its keys, and SCRIPT KILL works at any time"
         }
         _ => "can't set immutable config",
     }
@@ -250,8 +249,8 @@ impl Session {
             messages.soft_bytes,
             messages.soft_ms / 1000,
         );
+        let port = self.client.local_address.rsplit(':').next();
         let mut all = vec![
-            ("acl-pubsub-default", "resetchannels".to_owned()),
             ("aclfile", String::new()),
             // A write is synced on a majority before it is answered.
             ("appendfsync", "always".to_owned()),
@@ -261,15 +260,17 @@ impl Session {
                 "client-query-buffer-limit",
                 config.limits.request_bytes_max.to_string(),
             ),
-            // A script never makes the node busy for others.
-            ("busy-reply-threshold", "0".to_owned()),
-            ("lua-time-limit", "0".to_owned()),
+            (
+                BUSY_AFTER_ALIAS,
+                self.door.settings.shown(&BUSY_AFTER, pending),
+            ),
             (
                 "cluster-enabled",
                 if is_cluster { "yes" } else { "no" }.to_owned(),
             ),
             ("databases", keys::DATABASES.to_string()),
             ("maxmemory-clients", config.clients_bytes_max().to_string()),
+            ("port", port.unwrap_or_default().to_owned()),
             ("proto-max-bulk-len", bulk_max.to_string()),
             // Only hashes of passwords are kept.
             ("requirepass", String::new()),
@@ -326,7 +327,9 @@ impl Session {
             if name == "requirepass" {
                 continue;
             }
-            let Some(parameter) = Scope::Redis.find(&name) else {
+            let is_alias = name == BUSY_AFTER_ALIAS;
+            let Some(parameter) = Scope::Redis.find(if is_alias { BUSY_AFTER.name } else { &name })
+            else {
                 // Setting the current value changes nothing.
                 if pair[1].eq_ignore_ascii_case(current.as_bytes()) {
                     continue;

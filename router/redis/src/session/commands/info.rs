@@ -3,7 +3,7 @@
 //! All metrics are true. Metrics of Redis that would mean nothing here are absent: `docs/INFO.md` lists both.
 
 use crate::metrics::{DoorMetricsSnapshot, Outcomes, OTHER};
-use crate::session::{Door, Session};
+use crate::session::{ClusterView, Door, Session};
 use crate::settings::{MEMORY_MAX, POLICY};
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
@@ -114,16 +114,16 @@ impl Session {
 
     /// The lines of the requested sections.
     pub(crate) fn info_text(&self, args: &[Bytes]) -> String {
-        self.door.info_text(args)
+        self.door.info_text(args, &self.here())
     }
 }
 
 impl Door {
-    /// The lines of the sections that an `INFO` requests.
-    pub(crate) fn info_text(&self, args: &[Bytes]) -> String {
+    /// The lines of the sections that an `INFO` requests. `here` is the host under which the client has reached this node.
+    pub(crate) fn info_text(&self, args: &[Bytes], here: &str) -> String {
         let mut text = String::new();
         for section in SECTIONS.iter().filter(|section| shows(args, section)) {
-            let mut lines = own_lines(self, section);
+            let mut lines = own_lines(self, section, here);
             self.node.info(section, &mut lines);
             if !text.is_empty() {
                 text.push_str("\r\n");
@@ -177,7 +177,7 @@ pub fn human_bytes(bytes: u64) -> String {
     format!("{size:.2}{}", units[at])
 }
 
-fn own_lines(door: &Door, section: &str) -> Vec<(String, String)> {
+fn own_lines(door: &Door, section: &str, here: &str) -> Vec<(String, String)> {
     match section {
         "server" => server(door),
         "clients" => clients(door),
@@ -216,8 +216,7 @@ fn own_lines(door: &Door, section: &str) -> Vec<(String, String)> {
                 .map(|(kind, count)| (format!("errorstat_{kind}"), format!("count={count}")))
                 .collect()
         }
-        // Any node answers as a master does: it takes writes, and reads are linearizable.
-        "replication" => lines([("role", "master".into())]),
+        "replication" => replication(&door.node.cluster(), here),
         "cluster" => {
             let is_enabled =
                 u8::from(door.config.cluster_mode == crate::session::ClusterMode::Announced);
@@ -241,6 +240,21 @@ const PERSISTENCE: [(&str, &str); 7] = [
 
 fn lines<const N: usize>(lines: [(&str, String); N]) -> Vec<(String, String)> {
     lines.map(|(name, value)| (name.to_owned(), value)).into()
+}
+
+/// Any node answers as a master does: it takes writes, and reads are linearizable. The other nodes that it reaches are its replicas.
+fn replication(view: &ClusterView, here: &str) -> Vec<(String, String)> {
+    let others = || view.stores.iter().filter(|it| it.is_up && it.id != view.me);
+    let count = others().count().to_string();
+    let mut all = lines([("role", "master".into()), ("connected_slaves", count)]);
+    all.extend(others().enumerate().map(|(n, store)| {
+        let (host, port) = (store.host(here), store.port);
+        (
+            format!("slave{n}"),
+            format!("ip={host},port={port},state=online,offset=0,lag=0"),
+        )
+    }));
+    all
 }
 
 fn server(door: &Door) -> Vec<(String, String)> {
@@ -444,7 +458,7 @@ mod tests {
         let node = Arc::<Resets>::default();
         let door = Arc::new(door(node.clone()));
         assert!(node.door.set(Arc::downgrade(&door)).is_ok());
-        let lines = own_lines(&door, "stats");
+        let lines = own_lines(&door, "stats", "");
         let received = ("total_net_input_bytes".to_owned(), "0".to_owned());
         assert!(lines.contains(&received), "{lines:?}");
     }
@@ -452,7 +466,7 @@ mod tests {
     #[test]
     fn nothing_is_left_to_save() {
         let door = door(Arc::<Resets>::default());
-        let text = door.info_text(&["INFO".into(), "persistence".into()]);
+        let text = door.info_text(&["INFO".into(), "persistence".into()], "");
         for line in ["rdb_changes_since_last_save:0\r", "rdb_last_save_time:0\r"] {
             assert!(text.contains(line), "{text}");
         }

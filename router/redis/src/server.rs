@@ -156,8 +156,9 @@ impl Threads {
     fn mailbox(&mut self) -> Arc<Mailbox> {
         self.connections += 1;
         let id = self.connections;
-        let inbox = self.inboxes[id as usize % self.inboxes.len()].clone();
-        Arc::new(Mailbox { inbox, id })
+        let thread = id as usize % self.inboxes.len();
+        let inbox = self.inboxes[thread].clone();
+        Arc::new(Mailbox { inbox, thread, id })
     }
 
     /// Returns when all threads have ended.

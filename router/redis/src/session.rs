@@ -408,6 +408,7 @@ impl Session {
                 self.drain(now_ms, stores);
             }
             self.client.set_paused(self.pipeline.is_paused());
+            self.client.set_answered(self.pipeline.first());
         }
         self.send_messages(stores);
         self.take_messages(now_ms);
@@ -452,6 +453,8 @@ impl Session {
             held_bytes: self.pipeline.held_bytes(),
             redirect: self.tracking.redirect(),
             broadcasts: self.tracking.broadcasts(),
+            answered: self.pipeline.first(),
+            pipelines: self.telemetry.tally.pipelines(),
         }
     }
 

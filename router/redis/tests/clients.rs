@@ -114,7 +114,11 @@ fn clients_are_chosen_by_the_filters_of_valkey() {
     ] {
         assert_eq!(world.ask(line), "+OK\r\n", "{line}");
     }
-    assert!(world.ask("CLIENT INFO").contains(" lib-ver=5 capa=r\n"));
+    let info = world.ask("CLIENT INFO");
+    assert!(
+        info.contains(" lib-ver=5 ") && info.contains(" capa=r\n"),
+        "{info}"
+    );
     std::mem::swap(&mut world.session, &mut other);
     let address = world.door.clients.all()[1].address.clone();
     let (ip, _) = address.rsplit_once(':').unwrap();
@@ -232,10 +236,26 @@ fn a_pause_of_writes_holds_all_that_may_write() {
     let library = "#!lua name=l\nredis.register_function('rw', function() return 1 end) \
                    redis.register_function{function_name='ro', callback=function() return 1 end, flags={'no-writes'}}";
     let commands: [(&[&[&str]], bool); 14] = [
-        (&[&["EVAL", "#!lua flags='no-writes'\nreturn 1", "0"]], false),
-        (&[&["MULTI"], &["EVAL", "#!lua flags=no-writes\nreturn 1", "0"], &["EXEC"]], false),
-        (&[&["MULTI"], &["FCALL", "ro", "0"], &["GET", "k"], &["EXEC"]], false),
-        (&[&["MULTI"], &["FCALL", "ro", "0"], &["DEL", "k"], &["EXEC"]], true),
+        (
+            &[&["EVAL", "#!lua flags='no-writes'\nreturn 1", "0"]],
+            false,
+        ),
+        (
+            &[
+                &["MULTI"],
+                &["EVAL", "#!lua flags=no-writes\nreturn 1", "0"],
+                &["EXEC"],
+            ],
+            false,
+        ),
+        (
+            &[&["MULTI"], &["FCALL", "ro", "0"], &["GET", "k"], &["EXEC"]],
+            false,
+        ),
+        (
+            &[&["MULTI"], &["FCALL", "ro", "0"], &["DEL", "k"], &["EXEC"]],
+            true,
+        ),
         (&[&["MULTI"], &["EVAL", "return 1", "0"], &["EXEC"]], true),
         (&[&["EVAL", "return 1", "0"]], true),
         (&[&["EVAL_RO", "return 1", "0"]], false),

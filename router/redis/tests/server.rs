@@ -624,3 +624,19 @@ async fn unauthenticated_get_little_time() {
     exchange(&mut user, b"PING\r\nRESET\r\n", b"+PONG\r\n+RESET\r\n").await;
     ends(&mut user).await;
 }
+
+#[tokio::test]
+async fn a_connection_shows_its_traffic_and_its_port() {
+    let server = start(Config::default()).await;
+    let mut stream = TcpStream::connect(server.address).await.unwrap();
+    exchange(&mut stream, b"SET k v\r\nGET k\r\n", b"+OK\r\n$1\r\nv\r\n").await;
+    stream
+        .write_all(b"CLIENT INFO\r\nCONFIG GET port\r\nQUIT\r\n")
+        .await
+        .unwrap();
+    let text = rest(&mut stream).await;
+    let counters = " tot-net-in=52 tot-net-out=12 tot-cmds=2 read-events=2 avg-pipeline-len-sum=3 avg-pipeline-len-cnt=2\n";
+    assert!(text.contains(counters), "{text}");
+    let port = server.address.port();
+    assert!(text.ends_with(&format!("\n{port}\r\n+OK\r\n")), "{text}");
+}

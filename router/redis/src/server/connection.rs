@@ -107,7 +107,7 @@ impl Connection {
             }
             return None;
         };
-        client.socket(tcp.as_raw_fd());
+        client.socket(tcp.as_raw_fd(), mailbox.thread);
         let sink: Arc<dyn ReplySink> = mailbox.clone();
         let seed = door.node.unix_micros() ^ client.id.rotate_left(32);
         let session = Session::new(door.clone(), client.clone(), sink, seed);
@@ -402,6 +402,7 @@ impl Connection {
             Ok(Some(count)) => {
                 self.buffer.extend_from_slice(&scratch[..count]);
                 self.door.metrics.stripe(self.client.id).received(count);
+                self.client.count_received(count);
                 return true;
             }
             Ok(None) => {}
@@ -418,6 +419,7 @@ impl Connection {
                 Ok(0) => self.broke(&ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     self.door.metrics.stripe(self.client.id).sent(written);
+                    self.client.count_sent(written);
                     self.session.replies().advance(written);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.ready.write = false,

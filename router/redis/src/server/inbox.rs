@@ -88,6 +88,8 @@ impl Inbox {
 /// connection.
 pub(super) struct Mailbox {
     pub(super) inbox: Arc<Inbox>,
+    /// The index of the inbox's thread.
+    pub(super) thread: usize,
     pub(super) id: u64,
 }
 

@@ -20,6 +20,8 @@ pub(super) struct Tally {
     run: (usize, u64),
     /// Commands since the last [`flush`](Self::flush).
     commands: u64,
+    /// Commands of all earlier flushes, and the number of those that had any.
+    flushed: (u64, u64),
     /// Commands taken in and answered in this turn: the index of each name, and how many. Most turns have few names.
     fresh: Vec<(usize, u64)>,
     /// When this turn began.
@@ -105,7 +107,17 @@ impl Tally {
     /// Adds the counts to the door's counters. Returns the number of commands.
     pub(super) fn flush(&mut self, metrics: &DoorMetrics) -> u64 {
         self.end_run(metrics);
+        self.flushed = self.pipelines();
         std::mem::take(&mut self.commands)
+    }
+
+    /// How many commands were taken in, and in how many batches.
+    pub(super) fn pipelines(&self) -> (u64, u64) {
+        let (commands, batches) = self.flushed;
+        (
+            commands + self.commands,
+            batches + u64::from(self.commands > 0),
+        )
     }
 
     fn end_run(&mut self, metrics: &DoorMetrics) {

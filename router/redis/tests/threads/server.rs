@@ -23,7 +23,11 @@ fn mail_wakes_a_thread_that_sleeps() {
         loom::thread::spawn(move || sender.send(Mail::HangUp(1)));
         let (sender, id) = (inbox.clone(), 2);
         loom::thread::spawn(move || {
-            let mailbox = Mailbox { inbox: sender, id };
+            let mailbox = Mailbox {
+                inbox: sender,
+                thread: 0,
+                id,
+            };
             mailbox.deposit(0, Err(RequestError::AtWork));
             mailbox.nudge();
         });

@@ -106,6 +106,10 @@ pub(crate) struct Holdings {
     pub redirect: Option<u64>,
     /// The client hears of all keys with some prefix.
     pub broadcasts: bool,
+    /// Commands that have been answered.
+    pub answered: u64,
+    /// Commands that have been taken in, and the number of turns that have taken in any.
+    pub pipelines: (u64, u64),
 }
 
 /// A connection, as other connections see it.
@@ -127,6 +131,13 @@ pub struct Client {
     capacities: [AtomicUsize; 2],
     /// The number of the connection's socket; -1 = it has none.
     socket: AtomicI32,
+    /// The index of the thread that serves it.
+    io_thread: AtomicUsize,
+    /// Bytes that were received and sent, reads that brought bytes, and answered commands. Only its own thread writes them.
+    received: AtomicU64,
+    sent: AtomicU64,
+    reads: AtomicU64,
+    answered: AtomicU64,
     /// Created with the first subscription.
     outbox: OnceLock<Arc<Outbox>>,
     /// Whether a blocking command waits, and what `CLIENT UNBLOCK` has said: [`RUNS`], [`WAITS`], or an [`Interruption`].
@@ -280,6 +291,11 @@ impl Clients {
             unsent: AtomicUsize::new(0),
             capacities: Default::default(),
             socket: AtomicI32::new(-1),
+            io_thread: AtomicUsize::new(0),
+            received: AtomicU64::new(0),
+            sent: AtomicU64::new(0),
+            reads: AtomicU64::new(0),
+            answered: AtomicU64::new(0),
             outbox: OnceLock::new(),
             waits: AtomicU8::new(RUNS),
             lost_redirect: AtomicBool::new(false),
@@ -445,6 +461,14 @@ impl Clients {
     }
 }
 
+/// Adds to a counter that has one writer, and so needs no locked instruction.
+fn add(counter: &AtomicU64, count: usize) {
+    counter.store(
+        counter.load(Ordering::Relaxed) + count as u64,
+        Ordering::Relaxed,
+    );
+}
+
 impl Client {
     /// A connection that holds more is closed when memory is short.
     pub(crate) const LARGE_BYTES: usize = 128 << 10;
@@ -454,6 +478,7 @@ impl Client {
         let mut seen = self.seen.lock();
         seen.last_ms = now_ms;
         seen.holdings = holdings;
+        self.set_answered(holdings.answered);
         let old = &mut seen.state;
         old.last_command = state.last_command;
         old.db = state.db;
@@ -476,9 +501,26 @@ impl Client {
         self.capacities[1].store(replies, Ordering::Relaxed);
     }
 
-    /// Shows others the number of the connection's socket.
-    pub(crate) fn socket(&self, number: i32) {
+    /// Shows others the number of the connection's socket, and the index of its thread.
+    pub(crate) fn socket(&self, number: i32, io_thread: usize) {
         self.socket.store(number, Ordering::Relaxed);
+        self.io_thread.store(io_thread, Ordering::Relaxed);
+    }
+
+    /// Counts a read that has brought so many bytes.
+    pub(crate) fn count_received(&self, bytes: usize) {
+        add(&self.received, bytes);
+        add(&self.reads, 1);
+    }
+
+    /// Counts bytes that the socket has taken.
+    pub(crate) fn count_sent(&self, bytes: usize) {
+        add(&self.sent, bytes);
+    }
+
+    /// Shows others how many commands have been answered.
+    pub(crate) fn set_answered(&self, commands: u64) {
+        self.answered.store(commands, Ordering::Relaxed);
     }
 
     /// Bytes that are unparsed or unsent.
@@ -686,13 +728,17 @@ impl Client {
             messages_bytes,
         ];
         let total = size_of::<crate::session::Session>() + kept.iter().sum::<usize>();
+        let counters = [&self.received, &self.sent, &self.reads, &self.answered];
+        let [received, sent, reads, answered] = counters.map(|it| it.load(Ordering::Relaxed));
+        let (taken, turns) = holdings.pipelines;
         let written = write!(
             line,
             " name={} age={} idle={} flags={flags} db={} sub={channels} psub={patterns} \
              ssub={shards} multi={queued} watch={} qbuf={unread} qbuf-free={free} argv-mem={} \
              multi-mem={queued_bytes} rbs={replies} rbp={replies} obl={unsent} oll={messages} omem={messages_bytes} \
-             tot-mem={total} events={events} cmd={command} user={user} redir={} resp={} \
-             lib-name={} lib-ver={}",
+             omem-shared={messages_bytes} omem-unshared=0 tot-mem={total} events={events} cmd={command} user={user} redir={} resp={} \
+             lib-name={} lib-ver={} io-thread={} tot-net-in={received} tot-net-out={sent} tot-cmds={answered} \
+             read-events={reads} avg-pipeline-len-sum={taken} avg-pipeline-len-cnt={turns}",
             state.name,
             self.age_ms(now_ms) / 1000,
             now_ms.saturating_sub(*last_ms) / 1000,
@@ -703,6 +749,7 @@ impl Client {
             state.protocol.version(),
             state.lib_name,
             state.lib_version,
+            self.io_thread.load(Ordering::Relaxed),
         );
         debug_assert!(written.is_ok(), "a String takes whatever is written to it");
         // Only if it is set: some libraries refuse a line with a field that Redis does not have.

@@ -25,10 +25,12 @@
 //!
 //! The leader has no thread and no timer.
 
+mod disks;
 mod manual;
 mod status;
 mod stopping;
 
+pub use disks::{BALANCE_SPARE_BYTES, DISK_FREE_BYTES_MIN};
 pub use manual::STOPPED_BY_HAND;
 pub use status::{DrainProgress, SchedulerStatus, UnderReplicated};
 
@@ -46,7 +48,7 @@ use crate::schedule::{self, Reason};
 use crate::slow::SlowStores;
 use crate::state::{check_incarnation, StoreRole, StoreState};
 use crate::version::{self, StoreVersions};
-use crate::view::{ClusterView, RangeView, StoreView};
+use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use bytes::Bytes;
 use rangekv_proto::internal::placement_command::NoteTransactions;
 use rangekv_proto::internal::{
@@ -68,9 +70,6 @@ pub const HELD_MS: u64 = 10 * 60_000;
 /// A range is split because of its load only after the load has lasted this long.
 pub const HOT_MS: u64 = 10_000;
 
-/// A store gets no replica that would leave it fewer free bytes.
-pub const DISK_FREE_BYTES_MIN: u64 = 256 << 20;
-
 /// A store's state according to its heartbeats.
 #[derive(Clone, Debug, Default)]
 pub struct StoreStatus {
@@ -80,6 +79,8 @@ pub struct StoreStatus {
     pub disk_used_bytes: u64,
     /// Bytes free on the disk of the data directory.
     pub disk_free_bytes: u64,
+    /// Whether that is enough. It depends on the earlier reports, too.
+    pub disk: DiskSpace,
     /// Time since the store's process started.
     pub uptime_ms: u64,
     /// How far the store's clock is ahead of the majority's clocks.
@@ -365,6 +366,7 @@ impl Leader {
                 lost: !live && now_ms.saturating_sub(heard_ms) >= config.max_store_down_ms,
                 draining: StoreState::of(s) == StoreState::Draining,
                 spare_bytes: status.map_or(u64::MAX, StoreStatus::spare_bytes),
+                disk: status.map_or(DiskSpace::Enough, |s| s.disk),
                 busy_percent: status.map_or(0, |s| s.busy_percent),
                 placement: StoreRole::of(s) == StoreRole::Placement,
                 slow: self.slow.of(id).map(|s| s.why.clone()),
@@ -390,6 +392,7 @@ impl Leader {
             placement: any_placement && !data.contains(&id),
             ..StoreView::default()
         }));
+        disks::tolerate_low(&mut views);
         views
     }
 
@@ -434,7 +437,9 @@ impl Leader {
 
     fn receive(&mut self, now_ms: u64, heartbeat: &Heartbeat, config: &Config) {
         let store = StoreId(heartbeat.store);
+        let before = self.stores.get(&store).map(|s| s.disk);
         let status = StoreStatus {
+            disk: disks::judge(heartbeat.disk_used_bytes, heartbeat.disk_free_bytes, before),
             heard_ms: now_ms,
             disk_used_bytes: heartbeat.disk_used_bytes,
             disk_free_bytes: heartbeat.disk_free_bytes,

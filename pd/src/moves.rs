@@ -118,14 +118,8 @@ mod tests {
             id: StoreId(id),
             name: format!("n{id}"),
             live: true,
-            lost: false,
-            draining: false,
             spare_bytes: u64::MAX,
-            busy_percent: 0,
-            placement: false,
-            slow: None,
-            is_slow_too: false,
-            zone: String::new(),
+            ..StoreView::default()
         };
         let range = |id| {
             let mut range = RangeView {

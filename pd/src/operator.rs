@@ -96,6 +96,8 @@ pub enum Scheduler {
     Manual,
     /// Leaves joint configurations that nobody else leaves.
     FinishJoint,
+    /// Moves leaders off stores that are short of disk space.
+    RelieveFull,
     /// Replaces replicas on lost stores.
     ReplaceLost,
     /// Adds missing replicas.
@@ -128,8 +130,9 @@ pub enum Scheduler {
 
 impl Scheduler {
     /// Every scheduler, in order of urgency.
-    pub const ALL: [Scheduler; 15] = [
+    pub const ALL: [Scheduler; 16] = [
         Self::FinishJoint,
+        Self::RelieveFull,
         Self::ReplaceLost,
         Self::AddMissing,
         Self::RemoveExtra,
@@ -151,6 +154,7 @@ impl Scheduler {
         match self {
             Self::Manual => "manual",
             Self::FinishJoint => "finish-joint",
+            Self::RelieveFull => "relieve-full",
             Self::ReplaceLost => "replace-lost",
             Self::AddMissing => "add-missing",
             Self::RemoveExtra => "remove-extra",
@@ -171,7 +175,7 @@ impl Scheduler {
     /// The setting that switches the scheduler off; `None` = it can't be switched off.
     pub fn setting(self) -> Option<&'static str> {
         Some(match self {
-            Self::Manual => return None,
+            Self::Manual | Self::RelieveFull => return None,
             Self::FinishJoint
             | Self::ReplaceLost
             | Self::AddMissing

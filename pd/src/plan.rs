@@ -149,7 +149,7 @@ fn exchange(
         let stay = range.voters().map(|r| r.store);
         let stays = stay
             .filter(|s| voters.contains(s) && healthy(s))
-            .min_by_key(|s| find(stores, *s).is_some_and(|s| s.slow.is_some()));
+            .min_by_key(|s| find(stores, *s).map(|s| (s.disk, s.slow.is_some())));
         return match stays {
             Some(to) => Next::Step(Step::TransferLeader(to)),
             // No voter stays when a single one is replaced. So for a moment there are two or more.

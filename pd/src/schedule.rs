@@ -5,7 +5,8 @@
 //! They run in order of urgency, and each treats the proposals of earlier ones as done. Rules for
 //! all of them:
 //! - A range has at most one operator. A repair replaces an operator that only evens out.
-//! - A leader moves only to a voter that doesn't lag, on a live store that is neither draining nor slow.
+//! - A leader moves only to a voter that doesn't lag, on a live store that is not draining, slow or short of disk space.
+//!   A leader on a full disk takes any store with more space.
 //! - A replica moves only to a store that is live, isn't draining, has disk space, and isn't receiving
 //!   its maximum number of replicas already.
 //! - While a range needs repair, nothing is moved to even out.
@@ -22,6 +23,7 @@ pub mod replace_lost;
 
 pub mod drain_replicas;
 pub mod evict_leaders;
+pub mod relieve_full;
 pub mod relieve_slow;
 
 pub mod prefer_zone;
@@ -86,6 +88,7 @@ fn run(scheduler: Scheduler, view: &ClusterView) -> Verdict {
         // Requests from people are handled outside of rounds.
         Scheduler::Manual => Verdict::default(),
         Scheduler::FinishJoint => finish_joint::schedule(view),
+        Scheduler::RelieveFull => relieve_full::schedule(view),
         Scheduler::ReplaceLost => replace_lost::schedule(view),
         Scheduler::AddMissing => add_missing::schedule(view),
         Scheduler::RemoveExtra => remove_extra::schedule(view),

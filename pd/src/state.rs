@@ -172,6 +172,7 @@ pub fn read_state(view: &dyn View) -> Result<PlacementState, String> {
         config: settings.into_iter().collect(),
         cluster_version: version::read(view)?,
         hints: None,
+        stop_leases: None,
     })
 }
 
@@ -236,6 +237,9 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
             hints.registered(state.next_id, given, &Config::of(&state), txn);
         }
         Kind::SetStoreState(c) => set_store_state(&state, c, now_ms, txn)?,
+        Kind::GrantStopLease(_) => {
+            return refuse("a placement command that this version doesn't know")
+        }
         Kind::RaiseVersion(c) => version::raise(&state, &c, txn)?,
         Kind::CreateTable(_)
         | Kind::UpdateTable(_)

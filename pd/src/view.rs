@@ -46,6 +46,8 @@ pub struct StoreView {
     pub draining: bool,
     /// How many bytes of further replicas the store's disk can take; 0 = it is too full for any.
     pub spare_bytes: u64,
+    /// Whether its disk has the space that a leader needs.
+    pub disk: DiskSpace,
     /// The part of a core that the store's busiest worker takes.
     pub busy_percent: u64,
     /// The store is a placement node: it may hold range 1 and nothing else.
@@ -56,9 +58,26 @@ pub struct StoreView {
     pub is_slow_too: bool,
 }
 
+/// How much space a store's disk has left, from best to worst. `leader/disks.rs` has the thresholds.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum DiskSpace {
+    /// The store may lead.
+    #[default]
+    Enough,
+    /// The store still takes all writes, but may soon be full.
+    Low,
+    /// Where the store leads, writes that may add data are refused.
+    Full,
+}
+
 impl StoreView {
     /// Whether leaders may move to the store.
     pub fn can_lead(&self) -> bool {
+        self.can_lead_but_for_disk() && self.disk == DiskSpace::Enough
+    }
+
+    /// As [`can_lead`](Self::can_lead), whatever space its disk has.
+    pub fn can_lead_but_for_disk(&self) -> bool {
         self.live && !self.draining && self.slow.is_none() && !self.is_slow_too
     }
 }
@@ -164,6 +183,11 @@ impl ClusterView {
     /// Whether `store` is being emptied.
     pub fn is_draining(&self, store: StoreId) -> bool {
         self.store(store).is_some_and(|s| s.draining)
+    }
+
+    /// The disk space of `store`. A removed store has none.
+    pub fn disk(&self, store: StoreId) -> DiskSpace {
+        self.store(store).map_or(DiskSpace::Full, |s| s.disk)
     }
 
     /// Stores to which leaders may move.

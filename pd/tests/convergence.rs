@@ -11,7 +11,7 @@ use rangekv_pd::config::ReplicationFactor;
 use rangekv_pd::operator::Goal;
 use rangekv_pd::plan::{next, Next};
 use rangekv_pd::schedule::schedule;
-use rangekv_pd::view::{ClusterView, RangeView, StoreView};
+use rangekv_pd::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,11 +45,7 @@ fn any_cluster() -> impl Strategy<Value = ClusterView> {
                 lost: trouble && kind < 2,
                 draining: trouble && kind == 2,
                 spare_bytes: u64::MAX,
-                busy_percent: 0,
-                placement: false,
-                slow: None,
-                is_slow_too: false,
-                zone: String::new(),
+                ..StoreView::default()
             });
         }
         view.ranges = (1..)
@@ -187,6 +183,35 @@ proptest! {
         }
         let busy: Vec<_> = view.ranges.iter().filter_map(|r| Some((r.range.id, r.goal_of?, r.goal.clone()?))).collect();
         prop_assert!(false, "never quiet: {busy:?} of {view:?}");
+    }
+
+    /// At rest, no data is led from a disk that is worse than that of another voter, whichever disks are low or full.
+    #[test]
+    fn disks_come_to_rest_with_the_leaders_on_the_best_ones(
+        view in any_cluster(),
+        disks in prop::collection::vec(prop::sample::select(vec![DiskSpace::Enough, DiskSpace::Low, DiskSpace::Full]), 9),
+    ) {
+        let mut view = view;
+        for (store, disk) in view.stores.iter_mut().zip(disks) {
+            store.disk = disk;
+            if disk == DiskSpace::Full {
+                store.spare_bytes = 0;
+            }
+        }
+        let mut quiet = 0;
+        for _ in 0..ROUNDS_MAX {
+            quiet = if round(&mut view, 3) { 0 } else { quiet + 1 };
+            if quiet == 3 {
+                break;
+            }
+        }
+        prop_assert!(quiet == 3, "never quiet: {view:?}");
+        for range in view.ranges.iter().filter(|r| r.range.id.0 > 1) {
+            let voters = range.voters().filter_map(|r| view.store(r.store));
+            let best = voters.filter(|s| s.can_lead_but_for_disk()).map(|s| s.disk).min();
+            let own = view.disk(range.leader.unwrap());
+            prop_assert!(best.is_none_or(|best| own <= best), "{range:?} on {:?}", view.stores);
+        }
     }
 
     /// At rest, no other choice of stores would be better for any range.

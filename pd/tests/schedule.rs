@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! config NAME=VALUE      (range-merge is off until a script switches it on)
-//! store ID NAME [@ZONE] [silent] [lost] [draining] [full] [placement] [slow]
+//! store ID NAME [@ZONE] [silent] [lost] [draining] [low] [full] [placement] [slow]
 //! only SCHEDULER...      (shows only the results of these)
 //! range ID[-ID] on STORE... led-by STORE|nobody [moving-to STORE] [lagging STORE] [cooling]
 //!     [held] [backing-off] [hot] [reshaped] [going-to STORE... [for SCHEDULER]]
@@ -26,7 +26,7 @@ use proptest::prelude::*;
 use rangekv_pd::config::{self, Config};
 use rangekv_pd::operator::{Goal, Proposal, Scheduler};
 use rangekv_pd::schedule::{merge_ranges, schedule};
-use rangekv_pd::view::{ClusterView, RangeView, StoreView};
+use rangekv_pd::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -108,7 +108,15 @@ fn command(script: &mut Script, line: &str) {
             let (zones, rest): (Vec<&str>, Vec<&str>) = words.partition(|w| w.starts_with('@'));
             let zone = zones.first().map_or("", |it| &it[1..]);
             let is = |word: &str| rest.contains(&word);
-            let known = ["silent", "lost", "draining", "full", "placement", "slow"];
+            let known = [
+                "silent",
+                "lost",
+                "draining",
+                "low",
+                "full",
+                "placement",
+                "slow",
+            ];
             assert!(rest.iter().all(|w| known.contains(w)), "{line}");
             view.stores.retain(|s| s.id != id);
             view.stores.push(StoreView {
@@ -118,11 +126,15 @@ fn command(script: &mut Script, line: &str) {
                 lost: is("lost"),
                 draining: is("draining"),
                 spare_bytes: if is("full") { 0 } else { u64::MAX },
-                busy_percent: 0,
+                disk: match (is("full"), is("low")) {
+                    (true, _) => DiskSpace::Full,
+                    (_, true) => DiskSpace::Low,
+                    _ => DiskSpace::Enough,
+                },
                 placement: is("placement"),
                 slow: is("slow").then(|| "syncs take long".into()),
-                is_slow_too: false,
                 zone: zone.into(),
+                ..StoreView::default()
             });
             view.stores.sort_by_key(|s| s.id);
         }
@@ -292,11 +304,9 @@ fn any_view() -> impl Strategy<Value = ClusterView> {
                 lost: false,
                 draining,
                 spare_bytes: u64::MAX,
-                busy_percent: 0,
                 placement,
                 slow: (id == slow).then(String::new),
-                is_slow_too: false,
-                zone: String::new(),
+                ..StoreView::default()
             })
             .collect();
         let ranges = ranges

@@ -38,6 +38,8 @@ impl ClusterVersion {
     pub const IMPORTS: ClusterVersion = ClusterVersion(9);
     /// Stores keep zones, and heed `election-timeout` and `maxmemory`.
     pub const ZONES: ClusterVersion = ClusterVersion(9);
+    /// The registry keeps the successor of a store that is being replaced.
+    pub const SUCCESSORS: ClusterVersion = ClusterVersion(9);
     /// Stores know JSON documents, and answer searches.
     pub const SEARCH: ClusterVersion = ClusterVersion(9);
     /// DynamoDB's doors know the result that says that a key of an index is empty.

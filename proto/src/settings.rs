@@ -109,11 +109,13 @@ settings! {
     REPLICA_REPAIR = Placement, "replica-repair", "on", Word(ON_OFF),
         "whether replicas on lost stores are replaced, missing ones added, and extra ones removed";
     REPLICATION_FACTOR = Placement, "replication-factor", "auto", Word(&["auto", "1", "3", "5"]),
-        "voters per range; auto = the largest odd number ≤ min(stores, 5)";
+        "voters per range; auto = the largest odd number ≤ min(stores, 5). Ranges keep their healthy replicas when a store leaves, until this is lowered";
     SLOW_STORE_RELIEF = Placement, "slow-store-relief", "on", Word(ON_OFF),
         "whether leaders are moved away from a store that is several times slower than the others";
     SLOW_STORE_WELL_AFTER = Placement, "slow-store-well-after", "30000", Millis(SECOND, 24 * HOUR),
         "how long a store that was slow must be well before it leads again";
+    STOP_LEASE_TIME = Placement, "stop-lease-time", "90000", Millis(SECOND, HOUR),
+        "how long a yes of `store can-stop` holds the other stores back, unless the store has restarted and caught up by then";
     STORE_DRAIN = Placement, "store-drain", "on", Word(ON_OFF),
         "whether leaders and replicas are moved off draining stores";
     STORE_SILENT_AFTER = Placement, "store-silent-after", "5000", Millis(SECOND, HOUR),

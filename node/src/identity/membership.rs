@@ -212,6 +212,7 @@ impl Membership {
             starts: self.book.starts(),
             removed_ms: 0,
             zone: self.addresses.zone.clone(),
+            successor: String::new(),
         }
     }
 

@@ -614,3 +614,54 @@ fn what_a_store_misses_is_known_until_it_has_caught_up() {
     after(8, &[], 0);
     assert_eq!(after(9, &[], 0), None);
 }
+
+/// A full heartbeat of `store`, whose disk has so many MiB free.
+fn with_free_mib(store: u64, ranges: &[u64], mib: u64) -> Heartbeat {
+    Heartbeat {
+        disk_used_bytes: 1 << 20,
+        disk_free_bytes: mib << 20,
+        ..full(store, 6, ranges)
+    }
+}
+
+#[test]
+fn a_disk_is_low_before_it_is_full_and_until_it_has_clearly_more_space() {
+    use DiskSpace::{Enough, Full, Low};
+    let (mut leader, state) = (Leader::default(), state(3));
+    for (term, own_mib, others_mib, expected) in [
+        (7, 9_000, 9_000, Enough),
+        (7, 512, 9_000, Enough),
+        (7, 511, 9_000, Low),
+        (7, 200, 9_000, Full),
+        (7, 767, 9_000, Low),
+        // The next leader of range 1 gives nothing back either.
+        (8, 767, 9_000, Low),
+        (8, 768, 9_000, Enough),
+        // Among small disks only a full one stands out.
+        (8, 300, 400, Enough),
+        (8, 255, 400, Full),
+    ] {
+        for (store, mib) in [(1, own_mib), (2, others_mib), (3, others_mib)] {
+            leader.heartbeat(0, term, &with_free_mib(store, &[], mib), &state);
+        }
+        let disk = leader.view(0, &state).disk(StoreId(1));
+        assert_eq!(disk, expected, "{own_mib} MiB beside {others_mib}");
+    }
+}
+
+#[test]
+fn a_store_that_is_low_on_disk_space_loses_its_leader_and_is_no_gateway() {
+    let (mut leader, state) = (Leader::default(), state(3));
+    let mut second = |second: u64, mib| {
+        for store in [2, 3] {
+            let heartbeat = with_free_mib(store, &[], 9_000);
+            leader.heartbeat(second * 1_000, 7, &heartbeat, &state);
+        }
+        let heartbeat = with_free_mib(1, &[2], mib);
+        let reply = leader.heartbeat(second * 1_000, 7, &heartbeat, &state);
+        (transfers(&reply), reply.gateway)
+    };
+    second(0, 9_000);
+    assert_eq!(second(1, 400), (vec![], 1), "the round came first");
+    assert_eq!(second(2, 400), (vec![(2, 2)], 2));
+}

@@ -7,6 +7,8 @@
 //! reduces the sum of squares, and an unbalanced cluster becomes balanced. Moving a replica back
 //! would require the weights to change by half of its weight first, so a balanced cluster is quiet.
 //!
+//! A store that is short of disk space outweighs all others, so it gives its replicas to stores that have ample space.
+//!
 //! Load doesn't matter here. It is spread by splits, and by moving leaders (spread_hot_leaders.rs),
 //! which costs nothing. Range 1 counts but stays, because its members are not chosen for balance.
 //! Placement nodes take no part. A range that is co-located keeps the replica of its leader.
@@ -16,7 +18,7 @@ use super::spread_zones::moved;
 use super::Verdict;
 use crate::config::ReplicationFactor;
 use crate::operator::{Goal, Proposal, Scheduler};
-use crate::view::{ClusterView, RangeView};
+use crate::view::{ClusterView, DiskSpace, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -25,6 +27,9 @@ const ME: Scheduler = Scheduler::BalanceReplicas;
 
 /// Weight of an empty replica.
 const REPLICA: u64 = 1_000;
+
+/// Additional weight of a store that is short of disk space.
+const SHORT_OF_DISK: u64 = u64::MAX / 2;
 
 /// Keeps at most `replica-moves-max` moves running. Proposes none while a range needs repair.
 pub fn schedule(view: &ClusterView) -> Verdict {
@@ -50,6 +55,10 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     }
     let mean = held.values().sum::<u64>() / held.len() as u64;
     let tolerance = (view.config.replica_balance_tolerance * REPLICA).max(mean / 20);
+    let is_short = |store: StoreId| view.disk(store) != DiskSpace::Enough;
+    for (_, weight) in held.iter_mut().filter(|(store, _)| is_short(**store)) {
+        *weight += SHORT_OF_DISK;
+    }
     let moving = |r: &&RangeView| matches!(r.goal, Some(Goal::Place { .. })) && r.goal_can_wait();
     let moving = view.ranges.iter().filter(moving).count() as u64;
     let proposals_max = view.config.replica_moves_max.saturating_sub(moving);
@@ -79,7 +88,11 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             range: range.range.id,
             goal: Goal::only_voters(voters),
             scheduler: ME,
-            reason: format!("{} holds more than {}", view.name(from), view.name(to)),
+            reason: if is_short(from) {
+                format!("{} is short of disk space", view.name(from))
+            } else {
+                format!("{} holds more than {}", view.name(from), view.name(to))
+            },
         };
         *held.get_mut(&from).expect("a source") -= weight;
         *held.get_mut(&to).expect("a target") += weight;
@@ -171,6 +184,7 @@ fn best_move<'a>(
                     && r.preferred_store != Some(from)
                     && gap >= weight(view, r) * 5 / 4
                     && chooser.refusal(r, &voters, to).is_none()
+                    && chooser.has_ample_space(r, to)
                     && view.fits_as_well(r, &moved(&voters, from, to))
             };
             let best = view.ranges.iter().filter(fits).min_by_key(|r| {

@@ -1,6 +1,7 @@
 //! Chooses the stores that should hold a range. Shared by the schedulers that change members.
 
-use crate::view::{ClusterView, RangeView};
+use crate::leader::BALANCE_SPARE_BYTES;
+use crate::view::{ClusterView, DiskSpace, RangeView};
 use rangekv_proto::{ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -88,6 +89,14 @@ impl<'a> Chooser<'a> {
         }
     }
 
+    /// Whether `store` would still have enough disk space to lead with a replica of `range`.
+    pub fn has_ample_space(&self, range: &RangeView, store: StoreId) -> bool {
+        let arriving_bytes = self.arriving_bytes.get(&store).copied().unwrap_or(0);
+        let needed_bytes = arriving_bytes + range.size_bytes + BALANCE_SPARE_BYTES;
+        let store = self.view.store(store);
+        store.is_some_and(|s| s.disk == DiskSpace::Enough && s.spare_bytes > needed_bytes)
+    }
+
     /// Chooses a store for another voter of `range`, in addition to the stores in `taken`. The zones
     /// come first, then a store with a learner, then the store with the fewest replicas. The error gives the
     /// reason for each store.
@@ -168,6 +177,7 @@ impl<'a> Chooser<'a> {
             draining,
             lagging,
             std::cmp::Reverse(left),
+            self.view.disk(store),
             !leads,
             self.replicas(store),
             store,

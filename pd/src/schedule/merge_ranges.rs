@@ -10,7 +10,7 @@
 
 use super::Verdict;
 use crate::operator::{Goal, Proposal, Scheduler};
-use crate::view::{ClusterView, RangeView};
+use crate::view::{ClusterView, DiskSpace, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
 
@@ -45,6 +45,9 @@ pub fn schedule(view: &ClusterView) -> Verdict {
                 .leader
                 .is_some_and(|it| view.can_lead_data().any(|able| able == it))
                 || view.config.leader_zone.is_empty())
+            // The leader of the left range is to lead both.
+            && (left.leader == right.leader
+                || left.leader.map(|it| view.disk(it)) == Some(DiskSpace::Enough))
             && left.size_bytes + right.size_bytes < view.config.range_merge_bytes
     };
     let Some((left, right)) = pairs.into_iter().find(fit) else {

@@ -34,14 +34,8 @@ impl Cluster {
             id: *id,
             name: format!("n{id}"),
             live: !self.silent.contains(&id.0),
-            lost: false,
-            draining: false,
             spare_bytes: u64::MAX,
-            busy_percent: 0,
-            placement: false,
-            slow: None,
-            is_slow_too: false,
-            zone: String::new(),
+            ..StoreView::default()
         };
         self.paces.keys().map(view).collect()
     }

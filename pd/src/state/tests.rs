@@ -101,6 +101,7 @@ pub(crate) fn set_state(store: u64, state: StoreState) -> Kind {
     Kind::SetStoreState(SetStoreState {
         store,
         state: state as u32,
+        successor: String::new(),
     })
 }
 
@@ -353,6 +354,7 @@ impl Reference {
             Kind::ReadBackupRecords(_) | Kind::WriteBackupRecord(_) => {
                 unreachable!("backups.rs has tests of its own")
             }
+            Kind::GrantStopLease(_) => unreachable!("the leader's tests cover stop leases"),
             Kind::NoteTransactions(_) => unreachable!("hints.rs has tests of its own"),
             Kind::ReadMetadata(_) | Kind::WriteMetadata(_) => {
                 unreachable!("metadata.rs has tests of its own")
@@ -380,7 +382,7 @@ impl Reference {
                 matches.then(|| self.catalog += 1)?;
                 Some(0)
             }
-            Kind::SetStoreState(SetStoreState { store, state }) => {
+            Kind::SetStoreState(SetStoreState { store, state, .. }) => {
                 let known = self.stores.get_mut(store)?;
                 if *state > 2 || (known.state == 2 && *state != 2) {
                     return None;
@@ -464,6 +466,7 @@ impl Reference {
             config: self.config.clone().into_iter().collect(),
             cluster_version: self.version,
             hints: None,
+            stop_leases: None,
         }
     }
 }
@@ -523,7 +526,7 @@ fn any_kind() -> impl Strategy<Value = Kind> {
     prop_oneof![
         8 => any_register(),
         3 => (id, 0u32..4).prop_map(|(store, state)| {
-            Kind::SetStoreState(SetStoreState { store, state })
+            Kind::SetStoreState(SetStoreState { store, state, successor: String::new() })
         }),
         2 => prop_oneof![0u64..4, Just(u64::MAX), Just(ALLOCATE_IDS_MAX)]
             .prop_map(|count| Kind::AllocateIds(AllocateIds { count, ..AllocateIds::default() })),

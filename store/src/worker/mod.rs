@@ -726,7 +726,9 @@ impl Worker {
             }
             if r.is_leader() && (self.draining || r.must_hand_over()) {
                 let leaving = |store| quiesce::is_leaving(&self.neighbours, store);
-                if let Some(to) = r.best_successor(&leaving) {
+                let is_unfit = |store| leaving(store) || self.full_stores.contains(&store);
+                let successor = r.best_successor(&is_unfit);
+                if let Some(to) = successor.or_else(|| r.best_successor(&leaving)) {
                     r.transfer_to(&mut ctx, to);
                 }
             }

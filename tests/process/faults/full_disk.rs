@@ -1,8 +1,10 @@
-//! A store on a small disk is filled and emptied.
+//! A store on a small disk is filled and emptied, alone and in a cluster.
 
-use crate::cluster::{until, Cluster};
+use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::disk::{own_mounts, SmallDisk};
+use crate::operator::ask;
 use crate::resp::{describe, Reply};
+use crate::writers::Writers;
 
 const DISK_MIB: u64 = 400;
 /// What a store keeps free.
@@ -57,4 +59,40 @@ fn an_emptied_store_gives_its_space_back_and_takes_writes_again() {
             other => Err(describe(&other)),
         }
     });
+}
+
+#[test]
+fn leaders_leave_a_disk_that_another_program_fills_and_return_when_it_has_space() {
+    let mut cluster = Cluster::new(3);
+    let path = cluster.root().join("n1");
+    let disk = match own_mounts().and_then(|()| SmallDisk::new(&path, 1_000)) {
+        Ok(disk) => disk,
+        Err(why) => rangekv_testing::skip!("{why}"),
+    };
+    cluster.start_all();
+    cluster.wait_until_serving();
+    let wait_until_n1_leads = |wanted: bool| {
+        until(&format!("n1 leads: {wanted}"), || {
+            let store = &ask(&cluster, &["store", "show", "n1"])?["store"];
+            let is_so = store["state"] == "up" && (store["leaders"] != 0) == wanted;
+            is_so.then_some(()).ok_or(store.to_string())
+        });
+    };
+    until("a short cooldown", || {
+        ask(
+            &cluster,
+            &["config", "set", "leader-transfer-cooldown", "1s"],
+        )
+    });
+    wait_until_n1_leads(true);
+    let other = std::fs::File::create(path.join("other")).unwrap();
+    let bytes = (disk.free_mib() - 200) << 20;
+    rustix::fs::fallocate(&other, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+    wait_until_n1_leads(false);
+    // The full store is a follower, and its door still serves.
+    let writers = Writers::start("beside", 3, &cluster.doors());
+    writers.wait_for(200, TIME_BUDGET);
+    other.set_len(0).unwrap();
+    wait_until_n1_leads(true);
+    writers.finish().verify(&cluster.doors());
 }

@@ -582,7 +582,7 @@ impl Cluster {
         if self.rng.random_bool(0.3) {
             self.nodes[node].disk.set_bytes_max(Some(0));
         }
-        self.deliver(node, StoreEvent::DiskFull(true));
+        self.report_free_space(node, Some(0));
         let time = self.rng.random_range(100 * MS..3_000 * MS);
         self.schedule
             .after(time, Event::Trouble(Trouble::DiskFree(node)));
@@ -592,7 +592,16 @@ impl Cluster {
         self.nodes[node].engine.set_full(false);
         *self.nodes[node].files.full.lock() = None;
         self.nodes[node].disk.set_bytes_max(None);
-        self.deliver(node, StoreEvent::DiskFull(false));
+        self.report_free_space(node, None);
+    }
+
+    /// Tells the worker and the heartbeats of a running process how many bytes are free; `None` = plenty.
+    pub(crate) fn report_free_space(&mut self, node: usize, bytes: Option<u64>) {
+        if let Some(process) = &self.nodes[node].process {
+            process.machine.gauges.lock().disk_free_bytes = bytes;
+        }
+        let is_full = bytes.is_some_and(|it| it < rangekv_pd::leader::DISK_FREE_BYTES_MIN);
+        self.deliver(node, StoreEvent::DiskFull(is_full));
     }
 
     fn wipe(&mut self) -> Result<(), String> {

@@ -121,7 +121,11 @@ impl Cluster {
     /// Sets the state of a store, as an administrator does: 0 = up, 1 = draining, 2 = removed.
     fn set_store_state(&mut self, store: StoreId, state: u32) {
         let store = store.0;
-        self.administrate(Kind::SetStoreState(SetStoreState { store, state }));
+        self.administrate(Kind::SetStoreState(SetStoreState {
+            store,
+            state,
+            successor: String::new(),
+        }));
     }
 
     /// Has some running store send a command to range 1, until it is accepted or the store ends.

@@ -9,6 +9,7 @@ use rangekv_sim::cluster::Cluster;
 use rangekv_sim::faults::{Class, Faults};
 use rangekv_sim::measures::colocate::{settle, Steady};
 use rangekv_sim::measures::failover::{failover, Case};
+use rangekv_sim::measures::full_disk::fill_disks;
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
 use rangekv_sim::measures::narrow::drain_slowly;
 use rangekv_sim::measures::zones::lose_zones;
@@ -489,6 +490,17 @@ fn limp_everywhere(seeds: std::ops::Range<u64>) {
     }
 }
 
+#[test]
+fn leaders_leave_a_disk_that_fills() {
+    each_seed("fill_disks", fill_disks, 1..4);
+}
+
+/// Runs a scenario, and prints the times that it has measured.
+fn each_seed(name: &str, scenario: fn(u64) -> Result<u64, String>, seeds: std::ops::Range<u64>) {
+    let time = |seed| scenario(seed).unwrap_or_else(|e| panic!("{name}({seed}): {e}")) / MS;
+    println!("{name}: {:?} ms", Vec::from_iter(seeds.map(time)));
+}
+
 /// Many more seeds, which differ from night to night.
 mod seeds {
     use super::*;
@@ -526,6 +538,7 @@ mod seeds {
         settle_under_each_load(seeds(3));
         limp_in_each_way(seeds(20));
         limp_everywhere(seeds(10));
+        each_seed("fill_disks", fill_disks, seeds(20));
     }
 }
 

@@ -160,7 +160,7 @@ fn calm(seed: u64) -> Result<(Cluster, rand::rngs::SmallRng), String> {
 
 impl Cluster {
     /// Numbers of leaders by store, without range 1.
-    fn leaders(&self) -> BTreeMap<StoreId, usize> {
+    pub(super) fn leaders(&self) -> BTreeMap<StoreId, usize> {
         let mut leaders: BTreeMap<StoreId, usize> =
             self.nodes.iter().map(|node| (node.store, 0)).collect();
         let led = self.led().into_iter();
@@ -196,7 +196,7 @@ impl Cluster {
         self.nodes.iter().filter_map(pace).collect()
     }
 
-    fn leader_of_range_1(&self) -> Result<StoreId, String> {
+    pub(super) fn leader_of_range_1(&self) -> Result<StoreId, String> {
         let led = self.led();
         let range_1 = led.iter().find(|(d, _)| d.id == PLACEMENT_RANGE);
         let leader = range_1.map(|(_, hint)| hint.store);

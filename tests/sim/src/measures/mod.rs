@@ -2,6 +2,7 @@
 
 pub mod colocate;
 pub mod failover;
+pub mod full_disk;
 pub mod limp;
 pub mod narrow;
 pub mod reshape;

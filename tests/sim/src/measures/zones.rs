@@ -125,7 +125,7 @@ impl Cluster {
     }
 
     /// Runs until each range has a leader, each key is written anew, and range 1 has answered. Returns how long that took.
-    fn serve_everything(&mut self) -> Result<Time, String> {
+    pub(super) fn serve_everything(&mut self) -> Result<Time, String> {
         let (began, heartbeats) = (self.schedule.now(), self.counts.heartbeats);
         let is_new = |record: &Record| {
             let is_replied = matches!(record.outcome, Outcome::Replied { .. });

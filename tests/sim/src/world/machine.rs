@@ -39,6 +39,8 @@ pub(crate) struct Gauges {
     /// The stores to which its links are up.
     pub connected: Vec<StoreId>,
     pub local_reads: u64,
+    /// The free space that the store reports; `None` = plenty.
+    pub disk_free_bytes: Option<u64>,
 }
 
 impl Machine for SimMachine {
@@ -73,16 +75,14 @@ impl Machine for SimMachine {
     }
 
     fn vitals(&self, is_slow: bool) -> Vitals {
-        let (pacer, now_us) = (
-            &mut self.gauges.lock().pacer,
-            self.world.now().mono_ns / 1_000,
-        );
+        let gauges = &mut *self.gauges.lock();
+        let (pacer, now_us) = (&mut gauges.pacer, self.world.now().mono_ns / 1_000);
         if is_slow && now_us >= pacer.last_sync_us() + SEC / 1_000 {
             pacer.synced(now_us, self.world.disk_time() / 1_000);
         }
         Vitals {
             disk_used_bytes: 1 << 30,
-            disk_free_bytes: 1 << 40,
+            disk_free_bytes: gauges.disk_free_bytes.unwrap_or(1 << 40),
             pace: pacer.pace(now_us),
             ..Vitals::default()
         }

@@ -20,14 +20,18 @@ impl ReplicationFactor {
         value.parse().map_or(Self::Auto, Self::Fixed)
     }
 
+    /// The number of voters that a range should have if there are enough stores.
+    pub fn replicas_max(self) -> usize {
+        match self {
+            Self::Auto => 5,
+            Self::Fixed(n) => n,
+        }
+    }
+
     /// The number of voters that a range should have in a cluster of `stores` stores. It is always
     /// odd: an even number survives no more failures than the odd number below it.
     pub fn replicas(self, stores: usize) -> usize {
-        let wanted = match self {
-            Self::Auto => 5,
-            Self::Fixed(n) => n,
-        };
-        match stores.min(wanted) {
+        match stores.min(self.replicas_max()) {
             0 | 1 => 1,
             n => n - (n + 1) % 2,
         }

@@ -311,8 +311,10 @@ impl Leader {
             .filter(|r| r.range.replica_on(store).is_some())
             .count();
         if holds > 0 && self.is_live(now_ms, store, &Config::of(state)) {
+            let obstacle = schedule::departure::obstacle(&self.view(now_ms, state), store);
             return Err(format!(
-                "store {store} is up and holds {holds} replicas; drain it first, or stop it"
+                "store {store} is up and holds {holds} replicas; drain it first, or stop it{}",
+                obstacle.map_or(String::new(), |why| format!(". Note that {why}"))
             ));
         }
         Ok(())
@@ -365,6 +367,7 @@ impl Leader {
                 live,
                 lost: !live && now_ms.saturating_sub(heard_ms) >= config.max_store_down_ms,
                 draining: StoreState::of(s) == StoreState::Draining,
+                successor: s.successor.clone(),
                 spare_bytes: status.map_or(u64::MAX, StoreStatus::spare_bytes),
                 disk: status.map_or(DiskSpace::Enough, |s| s.disk),
                 busy_percent: status.map_or(0, |s| s.busy_percent),

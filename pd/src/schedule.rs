@@ -14,6 +14,7 @@
 //! - Only a repair or a drain makes a range lie worse in the [zones](crate::zones).
 //! - The same view always gives the same result. Ties go to the lower id.
 
+pub mod departure;
 pub mod members;
 
 pub mod add_missing;

@@ -33,7 +33,7 @@ use rangekv_proto::internal::{
     PlacementCommand, PlacementReply, PlacementState, RangeDescriptor, StoreRecord,
 };
 use rangekv_proto::settings::{self, Scope};
-use rangekv_proto::StoreId;
+use rangekv_proto::{ClusterVersion, StoreId};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -328,18 +328,52 @@ fn set_store_state(
     if StoreState::of(record) == StoreState::Removed && c.state != StoreState::Removed as u32 {
         return refuse(was_removed(record));
     }
-    if record.state != c.state {
+    if !c.successor.is_empty() {
+        check_successor(state, record, &c)?;
+    }
+    if record.state != c.state || record.successor != c.successor {
         let is_removed = c.state == StoreState::Removed as u32;
         put_store(
             txn,
             &StoreRecord {
                 state: c.state,
+                successor: c.successor,
                 removed_ms: if is_removed { now_ms } else { 0 },
                 ..record.clone()
             },
         );
     }
     Ok(())
+}
+
+fn check_successor(
+    state: &PlacementState,
+    old: &StoreRecord,
+    c: &command::SetStoreState,
+) -> Result<(), Refused> {
+    let name = &c.successor;
+    if version::of(state) < ClusterVersion::SUCCESSORS {
+        return refuse("a store can be replaced only when all nodes are upgraded; use `rangekv ctl store drain`");
+    }
+    if c.state != StoreState::Draining as u32 || name.len() > NAME_BYTES_MAX {
+        return refuse(format!(
+            "only a draining store has a successor, whose name has up to {NAME_BYTES_MAX} bytes"
+        ));
+    }
+    match store_named(state, name) {
+        Some(new) if new.store == old.store => refuse(format!(
+            "{name} can't replace itself. To use its name again, stop it, run `rangekv ctl store remove {name}`, and join anew"
+        )),
+        Some(new) if new.role != old.role => refuse(format!(
+            "{name} is a {}, and {} is not",
+            StoreRole::of(new).name(),
+            old.name
+        )),
+        Some(new) if StoreState::of(new) == StoreState::Draining => refuse(format!(
+            "{name} is draining; `rangekv ctl store drain {name} --undo` ends that"
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Adds a store, or updates its addresses. Returns its id and the data ranges with which it begins.
@@ -378,6 +412,7 @@ fn register_store(
             check_role(known, &record)?;
             record.store = known.store;
             record.state = known.state;
+            record.successor.clone_from(&known.successor);
         }
         // Only bootstrap and `AllocateIds` assign ids.
         None if record.store >= state.next_id.max(FIRST_ALLOCATED_ID) => {

@@ -44,6 +44,8 @@ pub struct StoreView {
     pub lost: bool,
     /// The store is being emptied.
     pub draining: bool,
+    /// The name of the store that is to get its replicas, and may not have joined yet; empty = any store.
+    pub successor: String,
     /// How many bytes of further replicas the store's disk can take; 0 = it is too full for any.
     pub spare_bytes: u64,
     /// Whether its disk has the space that a leader needs.
@@ -163,6 +165,11 @@ impl ClusterView {
     /// The store with this id, unless it was removed.
     pub fn store(&self, id: StoreId) -> Option<&StoreView> {
         find(&self.stores, id)
+    }
+
+    /// The store with this name, unless it was removed.
+    pub fn store_named(&self, name: &str) -> Option<&StoreView> {
+        self.stores.iter().find(|s| s.name == name)
     }
 
     /// The range with this id.
@@ -288,33 +295,64 @@ impl ClusterView {
         counts
     }
 
-    /// The number of voters that `range` should have: odd, and at most one per store.
+    /// The number of voters that `range` should have. It is odd, unless people choose the members.
     ///
-    /// Only stores on which the range belongs count. Stores that are down count, so losing a store
-    /// never shrinks a range. Draining stores don't count, but draining alone never reduces a range
-    /// below three voters. Neither does moving range 1 to placement nodes.
+    /// It grows with the stores on which the range belongs. Stores that are down count, and draining ones only if their
+    /// successor has yet to join. It does not fall with them (copies-stay): see [`kept_voters`](Self::kept_voters). Moving
+    /// range 1 to placement nodes never reduces it below three voters.
     pub fn target(&self, range: &RangeView) -> usize {
-        let factor = if range.range.id == PLACEMENT_RANGE {
-            match self.config.placement_replicas {
-                Some(factor) => factor,
-                // Members are chosen by hand: keep as many as there are.
-                None => return range.voters().count().max(1),
-            }
-        } else {
-            self.config.replication_factor
+        let Some(factor) = self.factor(range) else {
+            return range.voters().count().max(1);
         };
         let id = range.range.id;
         let all = self.eligible_stores(range).count();
-        let staying = self.stores.iter().filter(|s| !s.draining);
+        let is_awaited = |name: &str| !name.is_empty() && self.store_named(name).is_none();
+        let stays = |s: &&StoreView| !s.draining || is_awaited(&s.successor);
+        let staying = self.stores.iter().filter(stays);
         let staying = staying.filter(|s| self.belongs(id, s.id)).count();
         let least = factor.replicas(all).min(3);
-        factor.replicas(staying).max(least)
+        let kept = self.kept_voters(range).min(factor.replicas_max());
+        factor.replicas(staying).max(least).max(kept)
+    }
+
+    /// The setting for the voters of `range`; `None` = its members are chosen by hand.
+    fn factor(&self, range: &RangeView) -> Option<ReplicationFactor> {
+        if range.range.id == PLACEMENT_RANGE {
+            self.config.placement_replicas
+        } else {
+            Some(self.config.replication_factor)
+        }
+    }
+
+    /// The number of voters below which `range` falls only if a person lowers its factor.
+    ///
+    /// Invariant copies-stay: a store that leaves never costs a range a copy on another store. The range remembers its own
+    /// factor, because the voter of a draining or removed store stays a member until it is replaced. Two removed voters
+    /// are dropped together: that costs no copy, and the smaller majority survives one more failure.
+    fn kept_voters(&self, range: &RangeView) -> usize {
+        let (id, voters) = (range.range.id, range.voters().count());
+        // An even number was made by hand, or in the middle of a move.
+        if voters.is_multiple_of(2) {
+            return 0;
+        }
+        let is_copy = |r: &&Replica| self.store(r.store).is_some() && self.belongs(id, r.store);
+        let kept = range.voters().filter(is_copy).count() | 1;
+        // On the stores of the data, range 1 need not survive more than the data does.
+        let follows_data = id == PLACEMENT_RANGE
+            && !self.has_placement_nodes()
+            && self.factor(range) == Some(ReplicationFactor::Auto);
+        if follows_data {
+            kept.min(self.config.replication_factor.replicas_max())
+        } else {
+            kept
+        }
     }
 
     /// Whether a range with more voters than its target may lose some. It keeps at least three,
-    /// unless the replication factor is 1 or there is only one store.
+    /// unless a factor is 1 or there is only one store.
     pub fn may_shrink_to(&self, range: &RangeView, target: usize) -> bool {
-        let one = self.config.replication_factor == ReplicationFactor::Fixed(1);
+        let factors = [self.factor(range), Some(self.config.replication_factor)];
+        let one = factors.contains(&Some(ReplicationFactor::Fixed(1)));
         target >= 3 || one || self.eligible_stores(range).count() == 1
     }
 }

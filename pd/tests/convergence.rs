@@ -214,6 +214,21 @@ proptest! {
         }
     }
 
+    /// copies-stay: whichever stores leave, a range keeps its number of voters up to the factor.
+    #[test]
+    fn no_range_shrinks_because_a_store_leaves(view in any_cluster()) {
+        let mut view = view;
+        let most = view.config.replication_factor.replicas_max();
+        let voters = |view: &ClusterView| Vec::from_iter(view.ranges.iter().map(|r| r.voters().count()));
+        let before = voters(&view);
+        for _ in 0..30 {
+            round(&mut view, 50);
+        }
+        for (before, after) in before.into_iter().zip(voters(&view)).filter(|it| it.0 % 2 == 1) {
+            prop_assert!(after >= before.min(most), "{before} voters, then {after}: {view:?}");
+        }
+    }
+
     /// At rest, no other choice of stores would be better for any range.
     #[test]
     fn zones_come_to_rest_as_well_as_the_stores_allow(

@@ -6,11 +6,12 @@
 //!
 //! ```text
 //! config NAME=VALUE      (range-merge is off until a script switches it on)
-//! store ID NAME [@ZONE] [silent] [lost] [draining] [low] [full] [placement] [slow]
+//! store ID NAME [@ZONE] [silent] [lost] [draining] [low] [full] [placement] [slow] [>SUCCESSOR]
 //! only SCHEDULER...      (shows only the results of these)
 //! range ID[-ID] on STORE... led-by STORE|nobody [moving-to STORE] [lagging STORE] [cooling]
 //!     [held] [backing-off] [hot] [reshaped] [going-to STORE... [for SCHEDULER]]
 //!     [size BYTES] [reads QPS] [writes QPS] [load-key KEY]
+//! leaving ID             (shows in this block why the store can't be emptied)
 //! cooled                 (ends the cooldown of all ranges)
 //! gone ID                (removes the store)
 //! ```
@@ -25,7 +26,7 @@ use model::pursue;
 use proptest::prelude::*;
 use rangekv_pd::config::{self, Config};
 use rangekv_pd::operator::{Goal, Proposal, Scheduler};
-use rangekv_pd::schedule::{merge_ranges, schedule};
+use rangekv_pd::schedule::{departure, merge_ranges, schedule};
 use rangekv_pd::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,7 @@ struct Script {
     view: ClusterView,
     settings: BTreeMap<String, String>,
     shown: BTreeSet<String>,
+    leaving: Option<StoreId>,
 }
 
 #[test]
@@ -107,6 +109,7 @@ fn command(script: &mut Script, line: &str) {
             let name = words.next().unwrap().to_owned();
             let (zones, rest): (Vec<&str>, Vec<&str>) = words.partition(|w| w.starts_with('@'));
             let zone = zones.first().map_or("", |it| &it[1..]);
+            let successor = rest.iter().find_map(|it| it.strip_prefix('>'));
             let is = |word: &str| rest.contains(&word);
             let known = [
                 "silent",
@@ -117,7 +120,10 @@ fn command(script: &mut Script, line: &str) {
                 "placement",
                 "slow",
             ];
-            assert!(rest.iter().all(|w| known.contains(w)), "{line}");
+            assert!(
+                rest.iter().all(|w| known.contains(w) || w.starts_with('>')),
+                "{line}"
+            );
             view.stores.retain(|s| s.id != id);
             view.stores.push(StoreView {
                 id,
@@ -125,6 +131,7 @@ fn command(script: &mut Script, line: &str) {
                 live: !is("silent") && !is("lost"),
                 lost: is("lost"),
                 draining: is("draining"),
+                successor: successor.unwrap_or_default().into(),
                 spare_bytes: if is("full") { 0 } else { u64::MAX },
                 disk: match (is("full"), is("low")) {
                     (true, _) => DiskSpace::Full,
@@ -153,6 +160,7 @@ fn command(script: &mut Script, line: &str) {
             }
             view.ranges.sort_by_key(|r| r.range.id);
         }
+        Some("leaving") => script.leaving = Some(StoreId(words.next().unwrap().parse().unwrap())),
         Some("cooled") => view.ranges.iter_mut().for_each(|r| r.cooling = false),
         Some(other) => panic!("unknown command {other}"),
     }
@@ -255,6 +263,10 @@ fn round(script: &mut Script) -> String {
             .range
             .map_or(String::new(), |r| format!(" of range {r}"));
         writeln!(out, "{}{about}: {}", reason.scheduler.name(), reason.text).unwrap();
+    }
+    if let Some(store) = script.leaving.take() {
+        let why = departure::obstacle(view, store).unwrap_or("nothing is in the way".into());
+        writeln!(out, "{}: {why}", view.name(store)).unwrap();
     }
     out
 }

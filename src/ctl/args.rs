@@ -113,6 +113,7 @@ const AFTER_HELP: &str = "\
 Examples:
   rangekv ctl --endpoints 10.0.0.11:50051,10.0.0.12:50051 status
   rangekv ctl store drain n3 --wait && rangekv ctl store remove n3
+  rangekv ctl store replace n3 n6 --wait && rangekv ctl store remove n3
   rangekv ctl store can-stop n2 --wait && ssh n2 systemctl restart rangekv
   rangekv ctl range move 7 n1 n4
   rangekv ctl why 7
@@ -134,7 +135,7 @@ Exit status:
 pub enum CtlSubcommand {
     /// Show the health of the cluster and its stores
     Status,
-    /// List, drain and remove stores
+    /// List, drain, replace and remove stores
     #[command(subcommand)]
     Store(StoreCommand),
     /// List, split, merge and move ranges
@@ -209,8 +210,19 @@ pub enum StoreCommand {
         /// Name or number of the store
         store: String,
     },
-    /// Move all leaderships and replicas off a store, and give it no new ones
+    /// Move all leaderships and replicas off a store, and give it no new ones. A replica stays until another store can take it
     Drain(DrainArgs),
+    /// Drain a store into another one. Run this before the new store joins, so that each range is copied once
+    Replace {
+        /// Name or number of the store that leaves. `store drain --undo` takes the order back
+        old: String,
+        /// Name or number of the store that gets its replicas, or the --id with which it will join
+        new: String,
+        /// Wait until the old store is empty, at most this long
+        #[arg(long, value_parser = parse_duration, num_args = 0..=1, require_equals = true,
+              default_missing_value = "1h", value_name = "DURATION")]
+        wait: Option<Duration>,
+    },
     /// Check that all ranges keep a majority if a store stops now. Exit status 5 means that some would not
     CanStop {
         /// Name or number of the store [default: the store that answers]
@@ -447,7 +459,9 @@ impl CtlSubcommand {
                 (!drain.undo).then(|| drain.wait.unwrap_or_default())
             }
             Self::Promote { wait } | Self::HotKeys { wait, .. } => Some(*wait),
-            Self::Store(StoreCommand::CanStop { wait, .. }) => Some(wait.unwrap_or_default()),
+            Self::Store(
+                StoreCommand::CanStop { wait, .. } | StoreCommand::Replace { wait, .. },
+            ) => Some(wait.unwrap_or_default()),
             Self::Range(RangeCommand::Move { wait, .. })
             | Self::Placement(PlacementCommand::Members(
                 MembersCommand::Add { wait, .. } | MembersCommand::Remove { wait, .. },
@@ -467,6 +481,10 @@ impl StoreCommand {
             Self::Drain(DrainArgs { store, undo, .. }) => CtlCommand::StoreDrain {
                 store: store.clone(),
                 undo: *undo,
+            },
+            Self::Replace { old, new, .. } => CtlCommand::StoreReplace {
+                store: old.clone(),
+                successor: new.clone(),
             },
             Self::CanStop { store, .. } => CtlCommand::StoreCanStop {
                 store: store.clone(),
@@ -665,6 +683,7 @@ mod tests {
             ("store drain n3 --wait", Some(3_600)),
             ("store drain n3 --wait=90s", Some(90)),
             ("store drain n3 --undo", None),
+            ("store replace n3 n6 --wait", Some(3_600)),
             ("range move 7 n1 n2", Some(300)),
             ("range move 7 n1 n2 --wait 0s", Some(0)),
             ("placement members remove n2", Some(300)),

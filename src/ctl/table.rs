@@ -35,11 +35,13 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         | CtlCommand::NodeColumns { .. } => json.to_owned(),
         CtlCommand::StoreList => stores(&parse::<Vec<StoreInfo>>(json)?),
         CtlCommand::StoreShow { .. } => store(&parse(json)?, names),
-        CtlCommand::StoreDrain { .. } => drain(&parse(json)?),
+        CtlCommand::StoreDrain { .. } | CtlCommand::StoreReplace { .. } => drain(&parse(json)?),
         CtlCommand::StoreCanStop { .. } => stopping(&parse(json)?),
         CtlCommand::StoreRemove { .. } => {
             let store: StoreInfo = parse(json)?;
-            format!("store {} ({}) is removed", store.id, store.name)
+            let troubles = store.troubles.iter().map(|why| format!("; {why}"));
+            let troubles = Vec::from_iter(troubles).concat();
+            format!("store {} ({}) is removed{troubles}", store.id, store.name)
         }
         CtlCommand::KeyList => access_keys(parse(json)?),
         CtlCommand::KeySet { .. } => access_keys(vec![parse(json)?]),

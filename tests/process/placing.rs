@@ -5,13 +5,13 @@ use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::operator::ask;
 use crate::writers::Writers;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 /// Number of writers. Each has one request in flight, so a killed node can fail this many requests.
 const WRITERS: usize = 3;
 
-/// The cluster grows from 3 to 5 stores, and shrinks to 4.
+/// The cluster grows from 3 to 5 stores, has two of them replaced, and shrinks to 4.
 #[test]
 fn stores_join_are_lost_and_replaced_and_leave_under_load() {
     let mut cluster = Cluster::serving(3);
@@ -56,11 +56,40 @@ fn stores_join_are_lost_and_replaced_and_leave_under_load() {
     writers.wait_for(100, TIME_BUDGET);
     assert_eq!(writers.failed(), lost, "replacing is nobody's business");
 
-    // A store is stopped for good. Four stores remain, and so each range gets three replicas.
+    // A live store is replaced. Each range is copied once, and no other store gives up a replica.
+    let replicas = |cluster: &Cluster| {
+        let ranges = until("the ranges", || ask(cluster, &["range", "list"]));
+        let ranges = ranges.as_array().cloned().unwrap_or_default();
+        let members = ranges
+            .iter()
+            .filter_map(|range| range["replicas"].as_array());
+        let ids = members.flatten().map(|replica| replica["id"].as_u64());
+        (ranges.len(), BTreeSet::from_iter(ids))
+    };
+    set(&cluster, "max-store-down-time", "default");
+    let (ranges, before) = replicas(&cluster);
+    let replace = ["store", "replace", "n6", "n7"];
+    let said = until("n6 is to be replaced", || ask(&cluster, &replace));
+    assert!(said.to_string().contains("wait for n7"), "{said}");
+    cluster.join();
+    all_ranges(&cluster, "n7 for n6", |voters| {
+        *voters == ["n1", "n2", "n3", "n4", "n7"]
+    });
+    assert_eq!(replicas(&cluster).1.difference(&before).count(), ranges);
+    assert_eq!(writers.failed(), lost, "replacing is nobody's business");
     cluster.nodes[5].stop();
     until("n6 is removed", || {
         ask(&cluster, &["store", "remove", "n6"])
     });
+
+    // A store is stopped for good. The four copies stay until a person lowers the factor.
+    cluster.nodes[6].stop();
+    until("n7 is removed, and the remedy is named", || {
+        let said = ask(&cluster, &["store", "remove", "n7"])?.to_string();
+        let is_named = said.contains("`rangekv ctl config set replication-factor 3`");
+        is_named.then_some(()).ok_or(said)
+    });
+    set(&cluster, "replication-factor", "3");
     all_ranges(&cluster, "three voters of n1 to n4", |voters| {
         voters.len() == 3 && voters.iter().all(|name| name.as_str() < "n5")
     });

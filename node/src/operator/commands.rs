@@ -44,6 +44,9 @@ pub async fn carry_out(
         CtlCommand::StoreList => encode(cluster.stores().await),
         CtlCommand::StoreShow { store } => encode(cluster.store(&store).await),
         CtlCommand::StoreDrain { store, undo } => encode(cluster.drain(&store, undo).await),
+        CtlCommand::StoreReplace { store, successor } => {
+            encode(cluster.replace(&store, &successor).await)
+        }
         CtlCommand::StoreCanStop { store } => encode(cluster.can_stop(store.as_deref()).await),
         CtlCommand::StoreRemove { store } => encode(cluster.remove(&store).await),
 

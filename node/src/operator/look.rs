@@ -20,6 +20,7 @@ use crate::Node;
 use rangekv_pd::affinity::Load;
 use rangekv_pd::config::Config;
 use rangekv_pd::leader::{Leader, RangeStatus, StoreStatus};
+use rangekv_pd::schedule::departure;
 use rangekv_pd::schedule::split_ranges::SplitVeto;
 use rangekv_pd::state::{StoreRole, StoreState};
 use rangekv_pd::version;
@@ -199,6 +200,12 @@ pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) ->
     });
     let view = leader.view(now, state);
     add_transactions(&mut overview, &view);
+    for (record, info) in state.stores.iter().zip(&mut overview.status.stores) {
+        if StoreState::of(record) != StoreState::Up && info.replicas > 0 {
+            info.troubles
+                .extend(departure::obstacle(&view, StoreId(info.id)));
+        }
+    }
     overview.status.zone_warnings = view.zone_warnings();
     overview.settings = settings(state, &node.metadata.latest());
     overview.schedulers = schedulers(leader);

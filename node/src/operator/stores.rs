@@ -7,6 +7,7 @@ use super::wire::{CtlCommand, Drain, Overview, ReplicaInfo, Stopping, StoreDetai
 use super::{placement_state, Cluster};
 use crate::Node;
 use rangekv_pd::leader::Leader;
+use rangekv_pd::schedule::departure;
 use rangekv_pd::state::{store_named, StoreState};
 use rangekv_proto::internal::placement_command::{Kind, ReadState, SetStoreState};
 use rangekv_proto::internal::{PlacementState, StoreRecord};
@@ -49,7 +50,7 @@ impl Cluster<'_> {
             Ok(StoreDetail {
                 store: of_status(status.stores, record)?,
                 moves: status.moves,
-                drain: draining.then(|| progress(leader, record, state)),
+                drain: draining.then(|| progress(self.node, leader, record, state)),
                 ranges: ranges.collect(),
             })
         })
@@ -62,7 +63,22 @@ impl Cluster<'_> {
             store: store.into(),
             undo,
         };
-        self.of_leader(command, || drain(self.node, store, undo))
+        self.of_leader(command, || drain(self.node, store, undo, None))
+            .await
+    }
+
+    /// Has a store emptied into `successor`, which need not have joined yet; says how far that is.
+    pub async fn replace(self, store: &str, successor: &str) -> Result<Drain, Failure> {
+        if successor.is_empty() {
+            return Err(Failure::Invalid(
+                "the name of the new store is missing".into(),
+            ));
+        }
+        let command = CtlCommand::StoreReplace {
+            store: store.into(),
+            successor: successor.into(),
+        };
+        self.of_leader(command, || drain(self.node, store, false, Some(successor)))
             .await
     }
 
@@ -131,16 +147,27 @@ pub fn find_store<'a>(state: &'a PlacementState, store: &str) -> Result<&'a Stor
     })
 }
 
-async fn drain(node: &Node, store: &str, undo: bool) -> Result<Drain, NotHere> {
-    let record = inspect(node, |_, state| find_store(state, store).cloned()).await?;
-    let wanted = if undo {
-        StoreState::Up
+/// Without a `successor`, a drain keeps the one that it has.
+async fn drain(
+    node: &Node,
+    store: &str,
+    undo: bool,
+    successor: Option<&str>,
+) -> Result<Drain, NotHere> {
+    let (record, successor) = inspect(node, |_, state| {
+        let record = find_store(state, store)?;
+        let name_of = |typed| find_store(state, typed).map_or(typed, |it| it.name.as_str());
+        let successor = successor.map_or(record.successor.as_str(), name_of);
+        Ok((record.clone(), successor.to_owned()))
+    })
+    .await?;
+    if undo {
+        set_state(node, &record, StoreState::Up, "").await?;
     } else {
-        StoreState::Draining
-    };
-    set_state(node, &record, wanted).await?;
+        set_state(node, &record, StoreState::Draining, &successor).await?;
+    }
     inspect(node, |leader, state| {
-        Ok(progress(leader, find_store(state, store)?, state))
+        Ok(progress(node, leader, find_store(state, store)?, state))
     })
     .await
 }
@@ -155,18 +182,24 @@ async fn remove(node: &Node, store: &str) -> Result<StoreInfo, NotHere> {
         Ok(record.clone())
     })
     .await?;
-    set_state(node, &record, StoreState::Removed).await?;
+    set_state(node, &record, StoreState::Removed, "").await?;
     inspect(node, |leader, state| {
         of_status(of_leader(node, leader, state).status.stores, &record)
     })
     .await
 }
 
-async fn set_state(node: &Node, store: &StoreRecord, state: StoreState) -> Result<(), Failure> {
-    if StoreState::of(store) != state {
+async fn set_state(
+    node: &Node,
+    store: &StoreRecord,
+    state: StoreState,
+    successor: &str,
+) -> Result<(), Failure> {
+    if StoreState::of(store) != state || store.successor != successor {
         let set = SetStoreState {
             store: store.store,
             state: state as u32,
+            successor: successor.into(),
         };
         placement_state(node, Kind::SetStoreState(set)).await?;
     }
@@ -178,7 +211,7 @@ fn of_status(stores: Vec<StoreInfo>, record: &StoreRecord) -> Result<StoreInfo, 
     info.ok_or_else(|| Failure::NotFound(format!("there is no store {}", record.store)))
 }
 
-fn progress(leader: &Leader, record: &StoreRecord, state: &PlacementState) -> Drain {
+fn progress(node: &Node, leader: &Leader, record: &StoreRecord, state: &PlacementState) -> Drain {
     let drains = leader.drain_progress(state);
     let drain = drains.iter().find(|d| d.store.0 == record.store);
     let (leaders, replicas, at_first, done) = drain.map_or((0, 0, 0, true), |d| {
@@ -195,7 +228,10 @@ fn progress(leader: &Leader, record: &StoreRecord, state: &PlacementState) -> Dr
         waits_for: if done {
             String::new()
         } else {
-            format!("{replicas} of {at_first} replicas and {leaders} leaders are left")
+            let view = leader.view(node.world.now_ms(), state);
+            let obstacle = departure::obstacle(&view, StoreId(record.store));
+            let obstacle = obstacle.map_or(String::new(), |why| format!("; {why}"));
+            format!("{replicas} of {at_first} replicas and {leaders} leaders are left{obstacle}")
         },
     }
 }

@@ -50,6 +50,13 @@ pub enum CtlCommand {
         /// Use it again.
         undo: bool,
     },
+    /// Has a store emptied into another one. → [`Drain`]
+    StoreReplace {
+        /// Its id or name.
+        store: String,
+        /// The id or name of the other one, or the name under which it will join.
+        successor: String,
+    },
     /// Whether a store may be stopped now. → [`Stopping`]
     StoreCanStop {
         /// Its id or name; `None` = the store that is asked.
@@ -212,6 +219,7 @@ impl CtlCommand {
             | Self::ConfigList
             | Self::ConfigGet { .. } => false,
             Self::StoreDrain { .. }
+            | Self::StoreReplace { .. }
             | Self::StoreRemove { .. }
             | Self::KeyCreate { .. }
             | Self::KeySet { .. }

@@ -417,7 +417,8 @@ fn a_store_that_serves_is_not_removed() {
     leader.heartbeat(0, 7, &full(2, 6, &[]), &state);
     assert_eq!(
         check(&leader, 100, 2).unwrap_err(),
-        "store 2 is up and holds 2 replicas; drain it first, or stop it"
+        "store 2 is up and holds 2 replicas; drain it first, or stop it. Note that no store can take 2 of its replicas. \
+         Add a store with `rangekv start --join`, or keep fewer copies: `rangekv ctl config set replication-factor 1`"
     );
     assert_eq!(check(&leader, 100, 3), Ok(()));
     assert_eq!(check(&leader, 60_000, 2), Ok(()));

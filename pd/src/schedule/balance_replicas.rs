@@ -127,9 +127,13 @@ fn weight(view: &ClusterView, range: &RangeView) -> u64 {
     REPLICA + REPLICA.saturating_mul(range.size_bytes) / half
 }
 
-/// The weight of the replicas on each store that can give or take one.
+/// The weight of the replicas on each store that can give or take one. A successor first gets those of the store that it replaces.
 fn weights(view: &ClusterView) -> BTreeMap<StoreId, u64> {
+    let replicas = view.replicas();
+    let replaced = || view.stores.iter().filter(|s| replicas[&s.id] > 0);
+    let is_successor = |name: &str| replaced().any(|s| !name.is_empty() && s.successor == name);
     let able = view.data_stores().filter(|s| s.live && !s.draining);
+    let able = able.filter(|s| !is_successor(&s.name));
     let mut held: BTreeMap<StoreId, u64> = able.map(|s| (s.id, 0)).collect();
     for range in &view.ranges {
         let weight = weight(view, range);
@@ -179,7 +183,7 @@ fn best_move<'a>(
             let gap = held[&from] - held[&to];
             let fits = |r: &&RangeView| {
                 let voters = r.expected_voters();
-                is_movable(r)
+                is_movable(view, r)
                     && voters.contains(&from)
                     && r.preferred_store != Some(from)
                     && gap >= weight(view, r) * 5 / 4
@@ -199,8 +203,12 @@ fn best_move<'a>(
     None
 }
 
-fn is_movable(range: &RangeView) -> bool {
+fn is_movable(view: &ClusterView, range: &RangeView) -> bool {
+    // A move could take the place to which the replica of a draining store is about to go.
+    let is_drained =
+        view.config.is_on("store-drain") && range.voters().any(|r| view.is_draining(r.store));
     range.range.id != PLACEMENT_RANGE
+        && !is_drained
         && range.leader.is_some()
         && range.goal.is_none()
         && !range.range.is_joint()

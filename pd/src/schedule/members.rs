@@ -142,8 +142,12 @@ impl<'a> Chooser<'a> {
         }
     }
 
-    /// Formats refusals, for example "n1 and n2 holding one already, n4 silent".
+    /// Formats refusals, for example "n1 and n2 holding one already, n4 silent". There are none if a voter waits for a
+    /// store that does not exist yet.
     pub fn explain(&self, refusals: &BTreeMap<StoreId, Refusal>) -> String {
+        if refusals.is_empty() {
+            return "its successor has not joined yet".into();
+        }
         let mut by_kind: BTreeMap<Refusal, Vec<String>> = BTreeMap::new();
         for (store, refusal) in refusals {
             let name = self.view.name(*store);
@@ -201,6 +205,27 @@ impl<'a> Chooser<'a> {
         voters
     }
 
+    /// The store that a person has named for the voter of `range` on `store`. An error: the voter waits for that store, so
+    /// that it is copied once. `None`: any store will do. The repair of a lost store waits only for its turn.
+    fn successor(
+        &self,
+        range: &RangeView,
+        taken: &BTreeSet<StoreId>,
+        store: StoreId,
+    ) -> Option<Result<StoreId, BTreeMap<StoreId, Refusal>>> {
+        let old = self.view.store(store).filter(|s| !s.successor.is_empty())?;
+        let Some(new) = self.view.store_named(&old.successor) else {
+            return (!old.lost).then(|| Err(BTreeMap::new()));
+        };
+        let wait = |why| Some(Err(BTreeMap::from([(new.id, why)])));
+        match self.refusal(range, taken, new.id) {
+            None => Some(Ok(new.id)),
+            Some(Refusal::Busy) => wait(Refusal::Busy),
+            Some(Refusal::Silent) if !old.lost && !new.lost => wait(Refusal::Silent),
+            Some(_) => None,
+        }
+    }
+
     /// The voters of `range` after those on `leaving` are replaced, as far as other stores can take
     /// them, and extra voters are removed. The error says why no voter can be replaced.
     pub fn replace(
@@ -213,6 +238,22 @@ impl<'a> Chooser<'a> {
         let target = self.view.target(range);
         let mut voters = staying.clone();
         let mut refusals = None;
+        for store in leaving.intersection(&now) {
+            if voters.len() >= target {
+                break;
+            }
+            match self.successor(range, &(&voters | leaving), *store) {
+                Some(Ok(successor)) => {
+                    self.take(range, successor);
+                    voters.insert(successor);
+                }
+                Some(Err(why)) => {
+                    voters.insert(*store);
+                    refusals = Some(why);
+                }
+                None => {}
+            }
+        }
         while voters.len() < target {
             let taken = &voters | leaving;
             match self.choose(range, &taken) {

@@ -35,7 +35,14 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         let orphans = range.learners().count();
         let shrink = extra > 0 && view.may_shrink_to(range, target);
         kept += usize::from(extra > 0 && !shrink);
-        if !shrink && orphans == 0 {
+        // A new leader of range 1 finds the learners of a drain that is under way. The drain promotes them.
+        let is_drained = view.config.is_on("store-drain")
+            && extra == 0
+            && now.iter().any(|store| view.is_draining(*store))
+            && range
+                .learners()
+                .all(|r| chooser.refusal(range, &now, r.store).is_none());
+        if !shrink && (orphans == 0 || is_drained) {
             continue;
         }
         affected += 1;

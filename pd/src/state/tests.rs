@@ -683,3 +683,29 @@ fn a_cluster_of_stores_is_given_no_ranges_when_others_join() {
         "16385 initial data ranges; expected 1 to 16384"
     );
 }
+
+#[test]
+fn a_successor_outlasts_a_restart_and_ends_with_the_drain() {
+    let mut range = Range1::default();
+    range.register(store(1, "n1", 7, "a:1"));
+    range.register(store(2, "n2", 8, "a:2"));
+    let replace = |store, successor: &str| {
+        Kind::SetStoreState(SetStoreState {
+            store,
+            state: StoreState::Draining as u32,
+            successor: successor.into(),
+        })
+    };
+    let refusal = range.run(replace(1, "n6")).error;
+    assert!(refusal.contains("when all nodes are upgraded"), "{refusal}");
+    range.run(Kind::RaiseVersion(RaiseVersion {
+        version: ClusterVersion::SUCCESSORS.0,
+        sealed: vec![1, 2],
+    }));
+    assert!(range.run(replace(1, "n1")).error.contains("itself"));
+    assert_eq!(range.run(replace(1, "n6")).error, "");
+    assert!(range.run(replace(2, "n1")).error.contains("is draining"));
+    let successor = |reply: PlacementReply| reply.state.unwrap().stores[0].successor.clone();
+    assert_eq!(successor(range.register(store(1, "n1", 7, "b:1"))), "n6");
+    assert_eq!(successor(range.run(set_state(1, StoreState::Up))), "");
+}

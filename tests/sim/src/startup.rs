@@ -46,7 +46,7 @@ pub(crate) fn address(node: usize) -> String {
     format!("n{node}:1")
 }
 
-fn member(node: usize) -> Member {
+pub(crate) fn member(node: usize) -> Member {
     Member {
         name: format!("n{node}"),
         address: address(node),
@@ -124,6 +124,11 @@ impl Cluster {
             self.counts.wiped_founders += 1;
             self.start_node(node)?;
         }
+        self.add_machine()
+    }
+
+    /// Adds a machine, and starts its store.
+    pub(crate) fn add_machine(&mut self) -> Result<(), String> {
         let new = self.add_node();
         self.nodes[new].supports = self.newest();
         if self.has_placement() {

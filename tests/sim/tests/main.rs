@@ -11,6 +11,7 @@ use rangekv_sim::measures::colocate::{settle, Steady};
 use rangekv_sim::measures::failover::{failover, Case};
 use rangekv_sim::measures::full_disk::fill_disks;
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
+use rangekv_sim::measures::maintenance::replace_store;
 use rangekv_sim::measures::narrow::drain_slowly;
 use rangekv_sim::measures::zones::lose_zones;
 use rangekv_sim::run::{run, Clients, Report, RunParameters};
@@ -495,6 +496,11 @@ fn leaders_leave_a_disk_that_fills() {
     each_seed("fill_disks", fill_disks, 1..4);
 }
 
+#[test]
+fn a_replacement_copies_each_range_once() {
+    each_seed("replace_store", replace_store, 1..4);
+}
+
 /// Runs a scenario, and prints the times that it has measured.
 fn each_seed(name: &str, scenario: fn(u64) -> Result<u64, String>, seeds: std::ops::Range<u64>) {
     let time = |seed| scenario(seed).unwrap_or_else(|e| panic!("{name}({seed}): {e}")) / MS;
@@ -539,6 +545,7 @@ mod seeds {
         limp_in_each_way(seeds(20));
         limp_everywhere(seeds(10));
         each_seed("fill_disks", fill_disks, seeds(20));
+        each_seed("replace_store", replace_store, seeds(20));
     }
 }
 

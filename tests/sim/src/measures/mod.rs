@@ -4,6 +4,7 @@ pub mod colocate;
 pub mod failover;
 pub mod full_disk;
 pub mod limp;
+pub mod maintenance;
 pub mod narrow;
 pub mod reshape;
 pub mod zones;

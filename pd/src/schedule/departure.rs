@@ -1,0 +1,88 @@
+//! Explains why the replicas of a draining or removed store stay where they are, and what a person can do about it.
+
+use super::members::{Chooser, Refusal};
+use crate::config::ReplicationFactor;
+use crate::view::{ClusterView, RangeView};
+use rangekv_proto::settings::{PLACEMENT_REPLICAS, REPLICATION_FACTOR};
+use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use std::collections::BTreeMap;
+
+/// Why `store` can't be emptied until a person acts, with the commands that help; `None` = it can. The store need not be
+/// draining yet.
+pub fn obstacle(view: &ClusterView, store: StoreId) -> Option<String> {
+    let mut view = view.clone();
+    if let Some(leaving) = view.stores.iter_mut().find(|s| s.id == store) {
+        leaving.draining = true;
+    }
+    let successor = view.store(store).map_or("", |s| &s.successor);
+    let holds_any = view
+        .ranges
+        .iter()
+        .any(|r| r.range.replica_on(store).is_some());
+    if holds_any && !successor.is_empty() && view.store_named(successor).is_none() {
+        return Some(format!(
+            "its replicas wait for {successor}. Start that store with `rangekv start --id {successor} --join`"
+        ));
+    }
+    let stuck = stuck_ranges(&view, store);
+    let (_, refusals) = stuck.first()?;
+    let mut text = format!("no store can take {} of its replicas", stuck.len());
+    if !refusals.is_empty() {
+        text += &format!(" ({})", Chooser::new(&view).explain(refusals));
+    }
+    let is_placement = |(range, _): &Stuck<'_>| range.range.id == PLACEMENT_RANGE;
+    text += if view.has_placement_nodes() && stuck.iter().all(is_placement) {
+        ". Add a placement node with `rangekv pd --join`"
+    } else {
+        ". Add a store with `rangekv start --join`"
+    };
+    let commands = lower_factors(view.clone(), store);
+    if !commands.is_empty() {
+        text += &format!(", or keep fewer copies: `{}`", commands.join(" && "));
+    }
+    Some(text)
+}
+
+/// A range, and why the stores that could hold it, and don't, refuse it.
+type Stuck<'a> = (&'a RangeView, BTreeMap<StoreId, Refusal>);
+
+/// The ranges that need their voter on `store`, because no other store can take it.
+fn stuck_ranges(view: &ClusterView, store: StoreId) -> Vec<Stuck<'_>> {
+    let chooser = Chooser::new(view);
+    let stuck = view.ranges.iter().filter_map(|range| {
+        let voters = range.expected_voters();
+        if !voters.contains(&store) || staying(view, range) >= view.target(range) {
+            return None;
+        }
+        let mut refusals = chooser.choose(range, &voters).err()?;
+        refusals.retain(|_, why| !matches!(why, Refusal::Holds | Refusal::Role));
+        let will_pass = refusals.values().any(|why| *why == Refusal::Busy);
+        (!will_pass).then_some((range, refusals))
+    });
+    stuck.collect()
+}
+
+/// The number of voters of `range` on stores that are neither draining nor removed.
+fn staying(view: &ClusterView, range: &RangeView) -> usize {
+    let stays = |store: &StoreId| view.store(*store).is_some_and(|s| !s.draining);
+    range.expected_voters().into_iter().filter(stays).count()
+}
+
+/// The commands after which no range needs its voter on `store`, as far as there are any.
+fn lower_factors(mut view: ClusterView, store: StoreId) -> Vec<String> {
+    let fitting = |view: &ClusterView, is_placement: bool| {
+        let stuck = stuck_ranges(view, store).into_iter();
+        let stuck = stuck.filter(|(range, _)| (range.range.id == PLACEMENT_RANGE) == is_placement);
+        let least = stuck.map(|(range, _)| staying(view, range)).min()?;
+        (least > 0).then(|| ReplicationFactor::Auto.replicas(least))
+    };
+    let set = |name: &str, voters: usize| format!("rangekv ctl config set {name} {voters}");
+    let mut commands = Vec::new();
+    if let Some(voters) = fitting(&view, false) {
+        commands.push(set(REPLICATION_FACTOR.name, voters));
+        // Range 1 may follow.
+        view.config.replication_factor = ReplicationFactor::Fixed(voters);
+    }
+    commands.extend(fitting(&view, true).map(|voters| set(PLACEMENT_REPLICAS.name, voters)));
+    commands
+}

@@ -82,6 +82,8 @@ pub struct Config {
     pub replication_factor: ReplicationFactor,
     /// `slow-store-well-after`.
     pub slow_store_well_after_ms: u64,
+    /// `stop-lease-time`.
+    pub stop_lease_ms: u64,
     /// `store-silent-after`.
     pub store_silent_after_ms: u64,
     /// `store-snapshots-max`.
@@ -126,6 +128,7 @@ impl Config {
             replica_moves_max: number(&REPLICA_MOVES_MAX),
             replication_factor: ReplicationFactor::of(values.text(&REPLICATION_FACTOR)),
             slow_store_well_after_ms: number(&SLOW_STORE_WELL_AFTER),
+            stop_lease_ms: number(&STOP_LEASE_TIME),
             store_silent_after_ms: number(&STORE_SILENT_AFTER),
             store_snapshots_max: number(&STORE_SNAPSHOTS_MAX),
         }

@@ -8,6 +8,7 @@
 //! 01 05                   the cluster's version, u64 big-endian; see version.rs
 //! 01 06                   internal::MetadataSet, protobuf; see metadata.rs
 //! 01 07                   internal::LayoutHints, protobuf; see hints.rs
+//! 01 08                   internal::StopLeases, protobuf; see stop_leases.rs
 //! 01 10 <store, u64 BE>   internal::StoreRecord, protobuf
 //! 01 20 <name, UTF-8>     configuration value, UTF-8, in canonical form (see config.rs)
 //! 01 30 <name, UTF-8>     internal::TableRecord, protobuf
@@ -39,6 +40,8 @@ pub const CLUSTER_VERSION: &[u8] = &[0x01, 0x05];
 pub const METADATA: &[u8] = &[0x01, 0x06];
 /// Manual boundaries, and keyspaces with transactions.
 pub const LAYOUT_HINTS: &[u8] = &[0x01, 0x07];
+/// The stores that have been told that they may stop.
+pub const STOP_LEASES: &[u8] = &[0x01, 0x08];
 /// First key of the store records.
 pub const STORES: &[u8] = &[0x01, 0x10];
 /// Exclusive end of the store records.

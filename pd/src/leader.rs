@@ -366,6 +366,7 @@ impl Leader {
                 zone: s.zone.clone(),
                 live,
                 lost: !live && now_ms.saturating_sub(heard_ms) >= config.max_store_down_ms,
+                has_stop_lease: self.has_stop_lease(s, live, state),
                 draining: StoreState::of(s) == StoreState::Draining,
                 successor: s.successor.clone(),
                 spare_bytes: status.map_or(u64::MAX, StoreStatus::spare_bytes),

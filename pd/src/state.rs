@@ -20,6 +20,7 @@
 
 mod backups;
 mod metadata;
+mod stop_leases;
 mod tables;
 
 use crate::bootstrap::FIRST_ALLOCATED_ID;
@@ -135,7 +136,7 @@ pub fn encode(kind: Kind) -> Bytes {
     PlacementCommand { kind: Some(kind) }.encode_to_vec().into()
 }
 
-/// Reads the whole state, except for the [`hints`]. The error names a record that this version can't read.
+/// Reads the whole state, except for the [`hints`] and the stop leases. The error names a record that this version can't read.
 pub fn read_state(view: &dyn View) -> Result<PlacementState, String> {
     let mut stores = Vec::new();
     let mut unreadable = None;
@@ -211,8 +212,13 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
     match kind {
         Kind::ReadState(_) => {
             let hints = Some(hints::Stored::read(txn, now_ms)?.into_hints());
+            let stop_leases = stop_leases::read(txn, &state, now_ms)?;
             return Ok(PlacementReply {
-                state: Some(PlacementState { hints, ..state }),
+                state: Some(PlacementState {
+                    hints,
+                    stop_leases,
+                    ..state
+                }),
                 ..Default::default()
             });
         }
@@ -237,9 +243,7 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
             hints.registered(state.next_id, given, &Config::of(&state), txn);
         }
         Kind::SetStoreState(c) => set_store_state(&state, c, now_ms, txn)?,
-        Kind::GrantStopLease(_) => {
-            return refuse("a placement command that this version doesn't know")
-        }
+        Kind::GrantStopLease(c) => stop_leases::grant(&state, &c, now_ms, txn)?,
         Kind::RaiseVersion(c) => version::raise(&state, &c, txn)?,
         Kind::CreateTable(_)
         | Kind::UpdateTable(_)

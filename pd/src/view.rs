@@ -42,6 +42,8 @@ pub struct StoreView {
     pub live: bool,
     /// The store has been silent for `max-store-down-time`: its replicas are replaced.
     pub lost: bool,
+    /// The store has been told that it may stop, and has not come back yet.
+    pub has_stop_lease: bool,
     /// The store is being emptied.
     pub draining: bool,
     /// The name of the store that is to get its replicas, and may not have joined yet; empty = any store.
@@ -298,7 +300,7 @@ impl ClusterView {
     /// The number of voters that `range` should have. It is odd, unless people choose the members.
     ///
     /// It grows with the stores on which the range belongs. Stores that are down count, and draining ones only if their
-    /// successor has yet to join. It does not fall with them (copies-stay): see [`kept_voters`](Self::kept_voters). Moving
+    /// successor has yet to join. It does not fall with them (copies-stay): see `kept_voters`. Moving
     /// range 1 to placement nodes never reduces it below three voters.
     pub fn target(&self, range: &RangeView) -> usize {
         let Some(factor) = self.factor(range) else {

@@ -223,10 +223,14 @@ pub enum StoreCommand {
               default_missing_value = "1h", value_name = "DURATION")]
         wait: Option<Duration>,
     },
-    /// Check that all ranges keep a majority if a store stops now. Exit status 5 means that some would not
+    /// Ask for the permission to stop a store. Exit status 5 means that some range would lose its majority. After a yes, the store
+    /// counts as stopped until it has restarted and caught up, or for the setting stop-lease-time
     CanStop {
         /// Name or number of the store [default: the store that answers]
         store: Option<String>,
+        /// Only look: a yes is no permission, and holds no other store back
+        #[arg(long)]
+        dry_run: bool,
         /// Wait until the store may be stopped, at most this long
         #[arg(long, value_parser = parse_duration, num_args = 0..=1, require_equals = true,
               default_missing_value = "1h", value_name = "DURATION")]
@@ -485,6 +489,13 @@ impl StoreCommand {
             Self::Replace { old, new, .. } => CtlCommand::StoreReplace {
                 store: old.clone(),
                 successor: new.clone(),
+            },
+            Self::CanStop {
+                store,
+                dry_run: true,
+                ..
+            } => CtlCommand::StoreCheckStop {
+                store: store.clone(),
             },
             Self::CanStop { store, .. } => CtlCommand::StoreCanStop {
                 store: store.clone(),

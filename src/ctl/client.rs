@@ -123,8 +123,9 @@ async fn pursue(
                 "this cluster is open, and no standby: nothing was done".into(),
             ));
         }
-        // An order goes on. The answer to a question is final.
-        if done || wait.is_zero() && command.changes() {
+        // An order goes on. The answer to a question, and the refusal of a lease, are final.
+        let goes_on = command.changes() && !matches!(command, CtlCommand::StoreCanStop { .. });
+        if done || wait.is_zero() && goes_on {
             return Ok((json, true));
         }
         if began.elapsed() >= wait {

@@ -36,7 +36,9 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         CtlCommand::StoreList => stores(&parse::<Vec<StoreInfo>>(json)?),
         CtlCommand::StoreShow { .. } => store(&parse(json)?, names),
         CtlCommand::StoreDrain { .. } | CtlCommand::StoreReplace { .. } => drain(&parse(json)?),
-        CtlCommand::StoreCanStop { .. } => stopping(&parse(json)?),
+        CtlCommand::StoreCanStop { .. } | CtlCommand::StoreCheckStop { .. } => {
+            stopping(&parse(json)?)
+        }
         CtlCommand::StoreRemove { .. } => {
             let store: StoreInfo = parse(json)?;
             let troubles = store.troubles.iter().map(|why| format!("; {why}"));

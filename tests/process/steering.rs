@@ -183,3 +183,40 @@ fn exit_statuses_tell_what_happened() {
     let text = String::from_utf8_lossy(&silent.stderr);
     assert_eq!(silent.status.code(), Some(3), "sent to nobody: {text}");
 }
+
+#[test]
+fn of_stores_that_ask_at_once_one_may_stop_until_it_is_back() {
+    let mut cluster = Cluster::serving(3);
+    told(&cluster, &["config", "set", "stop-lease-time", "1h"]);
+    let can_stop = |cluster: &Cluster, n: usize| {
+        until("an answer", || {
+            match run(cluster, &["store", "can-stop", &cluster.nodes[n].name]) {
+                (0, _) => Ok(true),
+                (5, _) => Ok(false),
+                (_, text) => Err(text),
+            }
+        })
+    };
+    for name in ["n1", "n2", "n3"] {
+        told(&cluster, &["store", "can-stop", name, "--dry-run"]);
+    }
+    let allowed = until("a yes", || {
+        let (cluster, can_stop) = (&cluster, &can_stop);
+        let answers = std::thread::scope(|scope| {
+            let asking = [0, 1, 2].map(|n| scope.spawn(move || can_stop(cluster, n)));
+            asking.map(|it| it.join().unwrap())
+        });
+        assert!(answers.iter().filter(|it| **it).count() <= 1, "{answers:?}");
+        answers.iter().position(|it| *it).ok_or("none".into())
+    });
+    let (name, next) = (cluster.nodes[allowed].name.clone(), (allowed + 1) % 3);
+    let next_name = cluster.nodes[next].name.clone();
+    for leader in [&name, &next_name] {
+        told(&cluster, &["range", "transfer-leader", "1", leader]);
+        told(&cluster, &["store", "can-stop", &name]);
+        assert!(!can_stop(&cluster, next));
+    }
+    cluster.nodes[allowed].stop();
+    cluster.nodes[allowed].start();
+    told(&cluster, &["store", "can-stop", &next_name]);
+}

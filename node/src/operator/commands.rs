@@ -48,6 +48,7 @@ pub async fn carry_out(
             encode(cluster.replace(&store, &successor).await)
         }
         CtlCommand::StoreCanStop { store } => encode(cluster.can_stop(store.as_deref()).await),
+        CtlCommand::StoreCheckStop { store } => encode(cluster.check_stop(store.as_deref()).await),
         CtlCommand::StoreRemove { store } => encode(cluster.remove(&store).await),
 
         CtlCommand::KeyList => encode(cluster.keys().await),

@@ -13,6 +13,9 @@ use rangekv_proto::internal::placement_command::{Kind, ReadState, SetStoreState}
 use rangekv_proto::internal::{PlacementState, StoreRecord};
 use rangekv_proto::{ReplicaRole, StoreId};
 
+/// A request for a stop lease is decided so often, if other requests keep coming first. Then its caller repeats it.
+const GRANT_ATTEMPTS_MAX: usize = 8;
+
 impl Cluster<'_> {
     /// The registered store called `name`, or else the one with that number. It must be reached at `address`,
     /// unless that is empty.
@@ -82,23 +85,29 @@ impl Cluster<'_> {
             .await
     }
 
-    /// Whether a store may be stopped now without an interruption; `None` = this store.
+    /// Gives a store the lease to stop, if all ranges go on without it and the stores that have one; `None` = this store.
     pub async fn can_stop(self, store: Option<&str>) -> Result<Stopping, Failure> {
         let me = self.node.identity.store.to_string();
         let store = store.unwrap_or(&me);
         let command = CtlCommand::StoreCanStop {
             store: Some(store.into()),
         };
+        self.of_leader(command, || take_stop_lease(self.node, store))
+            .await
+    }
+
+    /// As [`can_stop`](Self::can_stop), but without a lease: another store may get a yes, too.
+    pub async fn check_stop(self, store: Option<&str>) -> Result<Stopping, Failure> {
+        let me = self.node.identity.store.to_string();
+        let store = store.unwrap_or(&me);
+        let command = CtlCommand::StoreCheckStop {
+            store: Some(store.into()),
+        };
         self.inspect(command, |leader, state| {
             let record = find_store(state, store)?;
             let id = StoreId(record.store);
             let obstacles = leader.obstacles_to_stop(self.node.world.now_ms(), id, state);
-            Ok(Stopping {
-                store: record.store,
-                name: record.name.clone(),
-                done: obstacles.is_empty(),
-                waits_for: obstacles.join("; "),
-            })
+            Ok(stopping(record, &obstacles))
         })
         .await
     }
@@ -170,6 +179,38 @@ async fn drain(
         Ok(progress(node, leader, find_store(state, store)?, state))
     })
     .await
+}
+
+async fn take_stop_lease(node: &Node, store: &str) -> Result<Stopping, NotHere> {
+    let mut refusal = String::new();
+    for _ in 0..GRANT_ATTEMPTS_MAX {
+        let (record, grant) = inspect(node, |leader, state| {
+            let record = find_store(state, store)?;
+            let grant = leader.stop_lease(node.world.now_ms(), StoreId(record.store), state);
+            Ok((record.clone(), grant))
+        })
+        .await?;
+        let grant = match grant {
+            Ok(grant) => Kind::GrantStopLease(grant),
+            Err(obstacles) => return Ok(stopping(&record, &obstacles)),
+        };
+        match placement_state(node, grant).await {
+            Ok(_) => return Ok(stopping(&record, &[])),
+            // Another grant came first, or an older program leads range 1 now. Decide anew.
+            Err(Failure::Refused(why)) => refusal = why,
+            Err(failure) => return Err(failure.into()),
+        }
+    }
+    Err(Failure::Unavailable(refusal).into())
+}
+
+fn stopping(record: &StoreRecord, obstacles: &[String]) -> Stopping {
+    Stopping {
+        store: record.store,
+        name: record.name.clone(),
+        done: obstacles.is_empty(),
+        waits_for: obstacles.join("; "),
+    }
 }
 
 async fn remove(node: &Node, store: &str) -> Result<StoreInfo, NotHere> {

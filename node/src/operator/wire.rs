@@ -57,8 +57,13 @@ pub enum CtlCommand {
         /// The id or name of the other one, or the name under which it will join.
         successor: String,
     },
-    /// Whether a store may be stopped now. → [`Stopping`]
+    /// Asks for the permission to stop a store. A yes is a lease, which holds other stores back. → [`Stopping`]
     StoreCanStop {
+        /// Its id or name; `None` = the store that is asked.
+        store: Option<String>,
+    },
+    /// What `StoreCanStop` would answer now. It takes no lease. → [`Stopping`]
+    StoreCheckStop {
         /// Its id or name; `None` = the store that is asked.
         store: Option<String>,
     },
@@ -205,7 +210,7 @@ impl CtlCommand {
             | Self::NodeColumns { .. }
             | Self::StoreList
             | Self::StoreShow { .. }
-            | Self::StoreCanStop { .. }
+            | Self::StoreCheckStop { .. }
             | Self::KeyList
             | Self::RangeList
             | Self::RangeShow { .. }
@@ -219,6 +224,7 @@ impl CtlCommand {
             | Self::ConfigList
             | Self::ConfigGet { .. } => false,
             Self::StoreDrain { .. }
+            | Self::StoreCanStop { .. }
             | Self::StoreReplace { .. }
             | Self::StoreRemove { .. }
             | Self::KeyCreate { .. }

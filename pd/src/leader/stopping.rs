@@ -5,13 +5,15 @@
 //!   commit in time. While a voter can't, its store is *catching up*.
 //! - stop-keeps-majorities: a store may be stopped only if the healthy voters on the other stores are a majority in
 //!   each range. In a joint configuration that holds for both majorities.
-//!
-//! The leaders' reports are a second or two old. So a store may be stopped only after the one before it has come back,
-//! and said so. Two stores that are stopped in the same moment are not held back.
+//! - stop-is-a-lease: a store that was told that it may stop counts as gone, although it still runs. The lease is replicated
+//!   (`state/stop_leases.rs`). It ends when the store has restarted and caught up, or after `stop-lease-time`. A store
+//!   that is down by then counts as gone anyway.
 
-use super::Leader;
+use super::{present, Leader};
+use crate::state::StoreRole;
 use crate::view::{ClusterView, RangeView};
-use rangekv_proto::internal::PlacementState;
+use rangekv_proto::internal::placement_command::GrantStopLease;
+use rangekv_proto::internal::{PlacementState, StoreRecord};
 use rangekv_proto::{RangeId, ReplicaRole, StoreId};
 use std::collections::BTreeMap;
 
@@ -51,6 +53,40 @@ impl Leader {
         behind
     }
 
+    /// Whether the lease of a store, if it has one, still holds (stop-is-a-lease).
+    pub(super) fn has_stop_lease(
+        &self,
+        store: &StoreRecord,
+        is_live: bool,
+        state: &PlacementState,
+    ) -> bool {
+        let mut leases = state.stop_leases.iter().flat_map(|all| &all.leases);
+        leases
+            .find(|it| it.store == store.store)
+            .is_some_and(|lease| {
+                let is_back = is_live && store.starts != lease.starts;
+                !is_back || self.voters_behind().contains_key(&StoreId(store.store))
+            })
+    }
+
+    /// The command that range 1 must accept before `store` is told that it may stop. The error has the
+    /// [obstacles](Self::obstacles_to_stop).
+    pub fn stop_lease(
+        &self,
+        now_ms: u64,
+        store: StoreId,
+        state: &PlacementState,
+    ) -> Result<GrantStopLease, Vec<String>> {
+        let obstacles = self.obstacles_to_stop(now_ms, store, state);
+        if !obstacles.is_empty() {
+            return Err(obstacles);
+        }
+        Ok(GrantStopLease {
+            store: store.0,
+            expected: state.stop_leases.as_ref().map_or(0, |all| all.revision),
+        })
+    }
+
     /// Why `store` must not be stopped now, a sentence for each reason; empty = it may be (stop-keeps-majorities).
     pub fn obstacles_to_stop(
         &self,
@@ -61,8 +97,17 @@ impl Leader {
         if !self.is_ready(state) {
             return vec![self.not_ready(state)];
         }
+        // Placement nodes have no data ranges until the first store joins.
+        let has_data = present(state).any(|s| StoreRole::of(s) == StoreRole::Store);
+        if has_data && !self.routes.cover_all_keys() {
+            return vec![
+                "some ranges have not been reported since the placement driver's leader took over"
+                    .into(),
+            ];
+        }
         let view = self.view(now_ms, state);
-        let held = view.ranges.iter().filter(|r| is_voter(r, store));
+        let is_held = |r: &&RangeView| is_voter(r, store) || r.expected_voters().contains(&store);
+        let held = view.ranges.iter().filter(is_held);
         let (mut leaderless, mut alone, mut at_risk) = (Vec::new(), Vec::new(), Vec::new());
         for range in held {
             let leads = |s: StoreId| view.store(s).is_some_and(|s| s.live);
@@ -101,6 +146,7 @@ impl Leader {
             _ if !s.live => Some(format!("{} is down", s.name)),
             Some(1) => Some(format!("{} is catching up: a replica lags", s.name)),
             Some(count) => Some(format!("{} is catching up: {count} replicas lag", s.name)),
+            None if s.has_stop_lease => Some(format!("{} has been allowed to stop", s.name)),
             None => None,
         })
     }
@@ -111,18 +157,23 @@ fn is_voter(range: &RangeView, store: StoreId) -> bool {
     replica.is_some_and(|r| r.role != ReplicaRole::Learner)
 }
 
-/// Whether the healthy voters of `range` that are not on `store` are a majority.
+/// Whether the healthy voters of `range` are a majority without `store` and the stores with leases. That must also hold when
+/// the running operator has finished.
 fn survives(view: &ClusterView, range: &RangeView, store: StoreId) -> bool {
-    CONFIGURATIONS.iter().all(|roles| {
-        let voters = range.range.replicas.iter();
-        let voters: Vec<StoreId> = voters
-            .filter(|r| roles.contains(&r.role))
-            .map(|r| r.store)
-            .collect();
-        let left = voters.iter().filter(|s| **s != store);
-        let healthy = left.filter(|s| range.is_healthy(&view.stores, **s));
-        healthy.count() > voters.len() / 2
-    })
+    let stays = |s: &StoreId| *s != store && view.store(*s).is_none_or(|s| !s.has_stop_lease);
+    let expected = range.expected_voters();
+    let will_survive = expected.iter().filter(|s| stays(s)).count() > expected.len() / 2;
+    will_survive
+        && CONFIGURATIONS.iter().all(|roles| {
+            let voters = range.range.replicas.iter();
+            let voters: Vec<StoreId> = voters
+                .filter(|r| roles.contains(&r.role))
+                .map(|r| r.store)
+                .collect();
+            let left = voters.iter().filter(|s| stays(s));
+            let healthy = left.filter(|s| range.is_healthy(&view.stores, **s));
+            healthy.count() > voters.len() / 2
+        })
 }
 
 /// For example "range 7" or "9 ranges (2, 3, 4, 5, 6, …)".

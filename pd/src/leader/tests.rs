@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::operator::{ManualOperator, Progress};
+use crate::state::{encode, tests::Range1};
+use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::{self as pb, StoreRecord};
 use rangekv_proto::{Epoch, Replica, ReplicaRole};
 
@@ -418,7 +420,8 @@ fn a_store_that_serves_is_not_removed() {
     assert_eq!(
         check(&leader, 100, 2).unwrap_err(),
         "store 2 is up and holds 2 replicas; drain it first, or stop it. Note that no store can take 2 of its replicas. \
-         Add a store with `rangekv start --join`, or keep fewer copies: `rangekv ctl config set replication-factor 1`"
+         Add a store with `rangekv start --join`, or keep a single copy, which survives no failure: \
+         `rangekv ctl config set replication-factor 1`"
     );
     assert_eq!(check(&leader, 100, 3), Ok(()));
     assert_eq!(check(&leader, 60_000, 2), Ok(()));
@@ -449,9 +452,11 @@ fn the_schedulers_leave_a_range_where_a_person_put_it_and_not_one_that_was_cut()
     assert_eq!(held, [false, true]);
 }
 
-/// A full heartbeat of store 1, which leads range 2. The replicas on `lagging` lag.
+/// A full heartbeat of store 1, which leads range 2 with all keys. The replicas on `lagging` lag.
 fn with_laggards(lagging: &[u64]) -> Heartbeat {
     let mut heartbeat = full(1, 6, &[2]);
+    let range = heartbeat.ranges[0].range.as_mut().unwrap();
+    (range.start, range.end) = Default::default();
     heartbeat.ranges[0].lagging = lagging.iter().map(|store| 20 + store).collect();
     heartbeat
 }
@@ -665,4 +670,101 @@ fn a_store_that_is_low_on_disk_space_loses_its_leader_and_is_no_gateway() {
     second(0, 9_000);
     assert_eq!(second(1, 400), (vec![], 1), "the round came first");
     assert_eq!(second(2, 400), (vec![(2, 2)], 2));
+}
+
+/// Range 1 with `n` stores, and a leader of `term` that has heard them all. Each has a voter of the only range.
+fn all_heard(n: u64, term: u64, lagging: &[u64]) -> (Range1, Leader) {
+    let (mut range_1, mut leader, state) = (Range1::default(), Leader::default(), state(n));
+    let mut first = with_laggards(lagging);
+    let replicas = &mut first.ranges[0].range.as_mut().unwrap().replicas;
+    replicas.extend((4..=n).map(|store| pb::Replica {
+        id: 20 + store,
+        store,
+        ..Default::default()
+    }));
+    leader.heartbeat(0, term, &first, &state);
+    for store in 2..=n {
+        leader.heartbeat(0, term, &full(store, 6, &[]), &state);
+    }
+    for record in state.stores {
+        assert_eq!(range_1.register(record).error, "");
+    }
+    (range_1, leader)
+}
+
+fn state_at(range_1: &mut Range1, now_ms: u64) -> PlacementState {
+    let reply = range_1.run_at(now_ms, encode(Kind::ReadState(ReadState {})));
+    reply.state.unwrap()
+}
+
+/// Whether `store` gets a lease at this time of range 1.
+fn ask_to_stop(range_1: &mut Range1, leader: &Leader, now_ms: u64, store: u64) -> bool {
+    let grant = leader.stop_lease(0, StoreId(store), &state_at(range_1, now_ms));
+    grant.is_ok_and(|grant| {
+        let reply = range_1.run_at(now_ms, encode(Kind::GrantStopLease(grant)));
+        reply.error.is_empty()
+    })
+}
+
+#[test]
+fn of_two_grants_that_were_decided_at_once_one_is_refused() {
+    let (mut range_1, leader) = all_heard(3, 7, &[]);
+    let state = state_at(&mut range_1, 0);
+    let grants = [2, 3].map(|store| leader.stop_lease(0, StoreId(store), &state).unwrap());
+    let accepted = grants.map(|it| range_1.run(Kind::GrantStopLease(it)).error.is_empty());
+    assert_eq!(accepted, [true, false]);
+    assert_eq!(
+        leader.obstacles_to_stop(0, StoreId(3), &state_at(&mut range_1, 0)),
+        [
+            "it has a replica of range 2 without a majority of healthy replicas elsewhere",
+            "n2 has been allowed to stop",
+        ]
+    );
+}
+
+#[test]
+fn as_many_get_a_lease_as_can_stop_together_also_under_the_next_leader() {
+    for (stores, expected) in [
+        (3, &[true, false, false][..]),
+        (5, &[true, true, false, false, false]),
+    ] {
+        let (mut range_1, _) = all_heard(stores, 7, &[]);
+        // Asking again changes nothing.
+        for term in [7, 7, 8] {
+            let (_, leader) = all_heard(stores, term, &[]);
+            let answers = (1..=stores).map(|store| ask_to_stop(&mut range_1, &leader, 0, store));
+            assert_eq!(Vec::from_iter(answers), expected);
+        }
+    }
+}
+
+#[test]
+fn a_lease_ends_in_time_or_when_its_store_has_restarted_and_caught_up() {
+    let (mut range_1, leader) = all_heard(3, 7, &[]);
+    let lease_ms = Config::default().stop_lease_ms;
+    assert!(ask_to_stop(&mut range_1, &leader, 0, 2));
+    assert!(!ask_to_stop(&mut range_1, &leader, lease_ms - 1, 3));
+    assert!(ask_to_stop(&mut range_1, &leader, lease_ms, 3));
+
+    let holds = |range_1: &mut Range1, leader: &Leader| {
+        leader.view(0, &state_at(range_1, lease_ms)).stores[2].has_stop_lease
+    };
+    assert!(holds(&mut range_1, &leader));
+    let record = state(3).stores.remove(2);
+    range_1.register(StoreRecord {
+        starts: 1,
+        ..record
+    });
+    assert!(holds(&mut range_1, &all_heard(3, 7, &[3]).1), "it lags");
+    assert!(ask_to_stop(&mut range_1, &leader, lease_ms, 1));
+}
+
+#[test]
+fn no_store_may_stop_while_a_range_is_unknown() {
+    let (mut leader, state) = (Leader::default(), state(3));
+    leader.heartbeat(0, 7, &full(1, 6, &[2]), &state);
+    leader.heartbeat(0, 7, &full(2, 6, &[]), &state);
+    leader.heartbeat(0, 7, &full(3, 6, &[]), &state);
+    let obstacles = leader.stop_lease(0, StoreId(2), &state).unwrap_err();
+    assert!(obstacles[0].starts_with("some ranges have not been reported"));
 }

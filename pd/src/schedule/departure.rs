@@ -38,7 +38,12 @@ pub fn obstacle(view: &ClusterView, store: StoreId) -> Option<String> {
     };
     let commands = lower_factors(view.clone(), store);
     if !commands.is_empty() {
-        text += &format!(", or keep fewer copies: `{}`", commands.join(" && "));
+        let copies = if commands[0].ends_with(" 1") {
+            "a single copy, which survives no failure"
+        } else {
+            "fewer copies"
+        };
+        text += &format!(", or keep {copies}: `{}`", commands.join(" && "));
     }
     Some(text)
 }
@@ -56,7 +61,9 @@ fn stuck_ranges(view: &ClusterView, store: StoreId) -> Vec<Stuck<'_>> {
         }
         let mut refusals = chooser.choose(range, &voters).err()?;
         refusals.retain(|_, why| !matches!(why, Refusal::Holds | Refusal::Role));
-        let will_pass = refusals.values().any(|why| *why == Refusal::Busy);
+        let will_pass = refusals
+            .values()
+            .any(|why| matches!(why, Refusal::Busy | Refusal::Stopping));
         (!will_pass).then_some((range, refusals))
     });
     stuck.collect()

@@ -22,6 +22,8 @@ pub enum Refusal {
     Full,
     /// It is receiving its maximum number of replicas.
     Busy,
+    /// It has been told that it may stop, by the replicas that it had then.
+    Stopping,
 }
 
 impl fmt::Display for Refusal {
@@ -32,6 +34,7 @@ impl fmt::Display for Refusal {
             Self::Silent => "silent",
             Self::Draining => "draining",
             Self::Full => "short of disk",
+            Self::Stopping => "about to stop",
             Self::Busy => "receiving as many as it may",
         })
     }
@@ -82,6 +85,7 @@ impl<'a> Chooser<'a> {
             _ if !self.view.belongs(range.range.id, store) => Some(Refusal::Role),
             _ if !s.live => Some(Refusal::Silent),
             _ if s.draining => Some(Refusal::Draining),
+            _ if s.has_stop_lease => Some(Refusal::Stopping),
             _ if learner => None,
             _ if s.spare_bytes <= arriving_bytes + range.size_bytes => Some(Refusal::Full),
             _ if arriving >= self.view.config.store_snapshots_max => Some(Refusal::Busy),
@@ -169,7 +173,10 @@ impl<'a> Chooser<'a> {
     ) -> impl Ord {
         let lost = self.view.is_lost(store);
         let draining = self.view.is_draining(store);
-        let silent = !self.view.store(store).is_some_and(|s| s.live);
+        let silent = self
+            .view
+            .store(store)
+            .is_none_or(|s| !s.live || s.has_stop_lease);
         let lagging = !range.is_healthy(&self.view.stores, store);
         let leads = range.expected_leader() == Some(store);
         let left = self
@@ -220,7 +227,7 @@ impl<'a> Chooser<'a> {
         let wait = |why| Some(Err(BTreeMap::from([(new.id, why)])));
         match self.refusal(range, taken, new.id) {
             None => Some(Ok(new.id)),
-            Some(Refusal::Busy) => wait(Refusal::Busy),
+            Some(why @ (Refusal::Busy | Refusal::Stopping)) => wait(why),
             Some(Refusal::Silent) if !old.lost && !new.lost => wait(Refusal::Silent),
             Some(_) => None,
         }

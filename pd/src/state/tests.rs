@@ -46,9 +46,13 @@ const RANGE_1: Context<'_> = Context {
 
 impl Range1 {
     fn run_bytes(&mut self, command: Bytes) -> PlacementReply {
+        self.run_at(0, command)
+    }
+
+    pub(crate) fn run_at(&mut self, now_ms: u64, command: Bytes) -> PlacementReply {
         let before = self.clone();
         let mut txn = Txn::new(&before);
-        let reply = PlacementModel.evaluate(&RANGE_1, &command, &mut txn);
+        let reply = PlacementModel.evaluate(&Context { now_ms, ..RANGE_1 }, &command, &mut txn);
         let reply = PlacementReply::decode(reply).unwrap();
         let writes = txn.into_writes();
         assert!(
@@ -69,7 +73,7 @@ impl Range1 {
         self.run_bytes(encode(kind))
     }
 
-    fn register(&mut self, record: StoreRecord) -> PlacementReply {
+    pub(crate) fn register(&mut self, record: StoreRecord) -> PlacementReply {
         self.run(Kind::RegisterStore(RegisterStore {
             record: Some(record),
             ..registration()

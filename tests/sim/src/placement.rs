@@ -28,12 +28,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The cluster's settings: nearly as quick as their bounds allow.
-const SETTINGS: [(&str, &str); 8] = [
+const SETTINGS: [(&str, &str); 9] = [
     ("heartbeat-interval", "300"),
     ("leader-transfer-cooldown", "1000"),
     ("max-store-down-time", "4000"),
     ("replication-factor", "3"),
     ("slow-store-well-after", "2000"),
+    ("stop-lease-time", "1000"),
     ("store-silent-after", "1500"),
     ("placement-replicas", "3"),
     ("range-merge-after", "1000"),

@@ -11,7 +11,7 @@ use rangekv_sim::measures::colocate::{settle, Steady};
 use rangekv_sim::measures::failover::{failover, Case};
 use rangekv_sim::measures::full_disk::fill_disks;
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
-use rangekv_sim::measures::maintenance::replace_store;
+use rangekv_sim::measures::maintenance::{replace_store, stop_together};
 use rangekv_sim::measures::narrow::drain_slowly;
 use rangekv_sim::measures::zones::lose_zones;
 use rangekv_sim::run::{run, Clients, Report, RunParameters};
@@ -493,12 +493,17 @@ fn limp_everywhere(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn leaders_leave_a_disk_that_fills() {
-    each_seed("fill_disks", fill_disks, 1..4);
+    each_seed("fill_disks", fill_disks, 2..4);
 }
 
 #[test]
 fn a_replacement_copies_each_range_once() {
-    each_seed("replace_store", replace_store, 1..4);
+    each_seed("replace_store", replace_store, 1..3);
+}
+
+#[test]
+fn stores_that_are_allowed_to_stop_can_stop_together() {
+    each_seed("stop_together", stop_together, 1..3);
 }
 
 /// Runs a scenario, and prints the times that it has measured.
@@ -546,6 +551,7 @@ mod seeds {
         limp_everywhere(seeds(10));
         each_seed("fill_disks", fill_disks, seeds(20));
         each_seed("replace_store", replace_store, seeds(20));
+        each_seed("stop_together", stop_together, seeds(20));
     }
 }
 

@@ -31,7 +31,7 @@ use rangekv_proto::{
     ClusterVersion, EvaluatorId, RangeId, ReplySink, RequestError, Response, StoreId,
 };
 use rangekv_router_redis::session::Config as DoorConfig;
-use rangekv_store::config::Config;
+use rangekv_store::config::{Config, DrawElectionTicks};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::write_buffer::{Bounds, Buffered};
@@ -295,12 +295,9 @@ impl Node {
             (EvaluatorId::SEARCH, Arc::new(search) as _),
             (FaultyCollector::ID, Arc::new(FaultyCollector) as _),
         ]);
-        let mut draws = stream_of(self.seed, "election", self.store.0 << 32 | self.incarnation);
-        let least = self.config().election_ticks;
-        let draw = Box::new(move |_: RangeId| draws.random_range(least..2 * least));
         let mut worker = Worker::recover(
             self.config(),
-            draw,
+            self.draw_election_ticks(),
             engine.clone(),
             log,
             recovered,
@@ -323,12 +320,8 @@ impl Node {
             heartbeat_trigger: Arc::default(),
             gauges: Default::default(),
         });
-        let node = self.start_node(
-            &machine,
-            engine.clone(),
-            (closed, &placement),
-            sends_heartbeats,
-        )?;
+        let models = (closed, &*placement);
+        let node = self.start_node(&machine, engine.clone(), models, sends_heartbeats)?;
         let front = Front::new(&node, &machine.world, self.door);
         self.process = Some(Process {
             worker,
@@ -358,6 +351,12 @@ impl Node {
             standstills: Standstills::default(),
         });
         Ok(())
+    }
+
+    fn draw_election_ticks(&self) -> DrawElectionTicks {
+        let mut draws = stream_of(self.seed, "election", self.store.0 << 32 | self.incarnation);
+        let least = self.config().election_ticks;
+        Box::new(move |_: RangeId| draws.random_range(least..2 * least))
     }
 
     /// Makes the product's node, and spawns its tasks.

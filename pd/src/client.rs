@@ -48,6 +48,8 @@ pub struct Vitals {
     pub clock_ahead_ms: i64,
     /// Why the store doesn't do all of its work, a sentence for each reason.
     pub troubles: Vec<String>,
+    /// The names of the stores through which this one reaches others.
+    pub relays: Vec<String>,
     /// The versions that the store supports, and for which it is sealed.
     pub versions: StoreVersions,
     /// The process is about to stop.
@@ -219,6 +221,7 @@ impl HeartbeatState {
             uptime_ms: vitals.uptime_ms,
             clock_ahead_ms: vitals.clock_ahead_ms,
             troubles: vitals.troubles,
+            relays: vitals.relays,
             full,
             replicas: if full { vitals.followed } else { Vec::new() },
             // If these outcomes are lost, the placement driver repeats its orders after a while.

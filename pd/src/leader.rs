@@ -87,6 +87,8 @@ pub struct StoreStatus {
     pub clock_ahead_ms: i64,
     /// Why the store doesn't do all of its work, a sentence for each reason.
     pub troubles: Vec<String>,
+    /// The names of the stores through which this one reaches others.
+    pub relays: Vec<String>,
     /// The versions that the store supports, and for which it is sealed.
     pub versions: StoreVersions,
     /// The store's process is about to stop.
@@ -450,6 +452,7 @@ impl Leader {
             uptime_ms: heartbeat.uptime_ms,
             clock_ahead_ms: heartbeat.clock_ahead_ms,
             troubles: heartbeat.troubles.clone(),
+            relays: heartbeat.relays.clone(),
             versions: StoreVersions {
                 supports: ClusterVersion(heartbeat.supports),
                 sealed: ClusterVersion(heartbeat.sealed),

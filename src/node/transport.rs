@@ -136,18 +136,15 @@ impl Transport {
         }
     }
 
-    /// A sentence for each store that is reached only through a relay.
-    pub fn troubles(&self) -> Vec<String> {
-        let trouble = |peer: &Arc<Peer>| {
+    /// The stores that are reached only through a relay, each with the name of that.
+    pub fn relayed(&self) -> Vec<(StoreEntry, String)> {
+        let relayed = |peer: &Arc<Peer>| {
             let relay = peer.relay.lock().clone();
             let relay = relay.filter(|_| peer.lanes[MAIN].is_open())?;
-            let StoreEntry { name, grpc, .. } = self.book.get(peer.store)?;
-            Some(format!(
-                "it reaches {name} only through {relay}: mend the network to {grpc}"
-            ))
+            Some((self.book.get(peer.store)?, relay))
         };
         let peers = Vec::from_iter(self.peers.read().values().cloned());
-        peers.iter().filter_map(trouble).collect()
+        peers.iter().filter_map(relayed).collect()
     }
 
     /// Sends encoded envelopes, or drops them: whether they are on their way.

@@ -17,6 +17,7 @@ use rangekv_model_redis::cache;
 use rangekv_net::dial::Dialer;
 use rangekv_net::tls::HTTP1;
 use rangekv_node::backups::barriers::Standstill;
+use rangekv_node::identity::book::StoreEntry;
 use rangekv_node::rpc::{Peer, Rpc};
 use rangekv_node::trace::Span;
 use rangekv_node::world::{LocalTask, Machine, World};
@@ -217,11 +218,17 @@ impl Machine for RealMachine {
             }
         }
         let troubles = [self.disk.trouble(), self.memory.trouble()];
-        let troubles = troubles.into_iter().flatten();
+        let relayed = self.transport.relayed();
+        let dead_links = relayed
+            .iter()
+            .map(|(StoreEntry { name, grpc, .. }, relay)| {
+                format!("it reaches {name} only through {relay}: mend the network to {grpc}")
+            });
         Vitals {
             disk_used_bytes: self.disk.used_bytes(),
             disk_free_bytes: self.disk.free_bytes(),
-            troubles: troubles.chain(self.transport.troubles()).collect(),
+            troubles: troubles.into_iter().flatten().chain(dead_links).collect(),
+            relays: relayed.into_iter().map(|(_, relay)| relay).collect(),
             busy_percent: self.mailbox.busy_percent.load(Ordering::Relaxed),
             pace: self.mailbox.pacer.lock().pace(clock::mono_ns() / 1_000),
             ..Vitals::default()

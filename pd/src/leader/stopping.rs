@@ -11,7 +11,7 @@
 
 use super::{present, Leader};
 use crate::state::StoreRole;
-use crate::view::{ClusterView, RangeView};
+use crate::view::{ClusterView, RangeView, StoreView};
 use rangekv_proto::internal::placement_command::GrantStopLease;
 use rangekv_proto::internal::{PlacementState, StoreRecord};
 use rangekv_proto::{RangeId, ReplicaRole, StoreId};
@@ -131,6 +131,15 @@ impl Leader {
         if !obstacles.is_empty() {
             obstacles.extend(self.others_behind(&view, store));
         }
+        // The replicas of these stores may be healthy only because this one passes their messages on.
+        let relays_for = |other: &&StoreView| {
+            let mut relays = self.store(other.id).into_iter().flat_map(|it| &it.relays);
+            other.live && relays.any(|name| view.store(store).is_some_and(|it| it.name == *name))
+        };
+        let relayed = view.stores.iter().filter(relays_for);
+        obstacles.extend(
+            relayed.map(|it| format!("it is a relay for {}, which has a dead link", it.name)),
+        );
         obstacles
     }
 

@@ -501,6 +501,13 @@ fn a_store_may_be_stopped_while_the_others_have_healthy_majorities() {
         ]
     );
 
+    let relayed = Heartbeat {
+        relays: vec!["n3".into()],
+        ..with_laggards(&[])
+    };
+    leader.heartbeat(15, 7, &relayed, &state);
+    assert_eq!(may_stop(&leader, 15), [true, true, false]);
+
     // A store that stops is gone at once, though it was heard a moment ago.
     leader.heartbeat(20, 7, &with_laggards(&[]), &state);
     let stopping = Heartbeat {

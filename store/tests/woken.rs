@@ -110,6 +110,18 @@ fn a_client_that_was_woken_for_nothing_holds_up_nobody() {
 }
 
 #[test]
+fn a_client_that_leaves_the_element_in_its_list_holds_up_nobody() {
+    for (pop, element) in [("BLPOP r q 0", "y"), ("BLMOVE q q LEFT RIGHT 0", "x")] {
+        let mut store = Store::new(|_| {});
+        wait(&mut store, ValueKind::List, 1);
+        let tokens = store.pipeline(&["RPUSH r y", "RPUSH q x", "LPOP q"]);
+        assert_eq!(replies(&mut store, &tokens), ":1 :1 ? ", "{pop}");
+        assert!(gets(&mut store, pop, element), "{pop}");
+        assert_eq!(replies(&mut store, &tokens[2..]), "$1 x ", "{pop}");
+    }
+}
+
+#[test]
 fn a_promise_to_a_client_that_is_gone_ends() {
     let mut store = Store::new(|_| {});
     wait(&mut store, ValueKind::List, 1);

@@ -117,7 +117,8 @@ pub(crate) fn change(args: &[Bytes], key: &Bytes, records: [Option<Bytes>; 2]) -
     };
     match records.map(|record| record.and_then(elements).unwrap_or(0)) {
         [before, after] if after < before && !waits => UnitChange::Takes,
-        [before, after] if after >= before && before > 0 => UnitChange::Keeps,
+        // A woken client may move its element to the same list.
+        [before, after] if before > 0 && after >= before + u64::from(waits) => UnitChange::Keeps,
         _ => UnitChange::Other,
     }
 }

@@ -152,7 +152,7 @@ impl<'a> Reading<'a> {
             let more = args.len() - at - 1;
             match &option.to_ascii_lowercase()[..] {
                 b"block" if more > 0 => {
-block_at = at;
+                    block_at = at;
                     waits_ms = Some(block_ms(&args[at + 1])?);
                     at += 1;
                 }

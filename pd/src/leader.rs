@@ -297,6 +297,13 @@ impl Leader {
         complete >= needed
     }
 
+    /// Whether each range has been reported in this term.
+    fn knows_all_ranges(&self, state: &PlacementState) -> bool {
+        // Placement nodes have no data ranges until the first store joins.
+        let has_data = present(state).any(|s| StoreRole::of(s) == StoreRole::Store);
+        !has_data || self.routes.cover_all_keys()
+    }
+
     /// Whether `store` may be removed from the registry. Refused while it is up and holds replicas.
     pub fn check_removal(
         &self,

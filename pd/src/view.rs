@@ -307,7 +307,13 @@ impl ClusterView {
             return range.voters().count().max(1);
         };
         let id = range.range.id;
-        let all = self.eligible_stores(range).count();
+        // A store and its successor count as one.
+        let is_replaced = |s: &&StoreView| {
+            let successor = self.store_named(&s.successor).filter(|_| s.draining);
+            self.belongs(id, s.id) && successor.is_some()
+        };
+        let replaced = self.stores.iter().filter(is_replaced).count();
+        let all = self.eligible_stores(range).count().saturating_sub(replaced);
         let is_awaited = |name: &str| !name.is_empty() && self.store_named(name).is_none();
         let stays = |s: &&StoreView| !s.draining || is_awaited(&s.successor);
         let staying = self.stores.iter().filter(stays);

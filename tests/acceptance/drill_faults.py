@@ -20,7 +20,7 @@ SHORT = 3  # seconds that each fault lasts
 SLOW = 10  # seconds from the end of a fault until all nodes serve; after a longer time, diagnostics are kept
 NODES = 5
 SEED = int(os.environ.get("RANGEKV_FIRST_SEED", 1))
-DISK_MIB = 480  # of these, 256 are the node's reserve
+DISK_MIB = 1024  # a node needs 768 of these free to lead
 
 
 class Drill(Base):

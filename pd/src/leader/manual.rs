@@ -251,6 +251,7 @@ fn vacant(range: &RangeView, view: &ClusterView, store: StoreId) -> Result<(), S
         )),
         () if !to.live => Err(format!("{name} is silent")),
         () if to.draining => Err(format!("{name} is draining")),
+        () if to.has_stop_lease => Err(format!("{name} has been allowed to stop")),
         () if to.spare_bytes <= range.size_bytes => Err(format!("{name} is short of disk")),
         () => Ok(()),
     }

@@ -94,7 +94,7 @@ impl Leader {
     /// The progress of every draining store.
     pub fn drain_progress(&self, state: &PlacementState) -> Vec<DrainProgress> {
         let (leaders, replicas) = self.held_by_stores();
-        let ready = self.is_ready(state);
+        let ready = self.is_ready(state) && self.knows_all_ranges(state);
         let draining = present(state).filter(|s| StoreState::of(s) == StoreState::Draining);
         let progress = |store: StoreId| {
             let replicas = replicas.get(&store).copied().unwrap_or(0);

@@ -9,8 +9,8 @@
 //!   (`state/stop_leases.rs`). It ends when the store has restarted and caught up, or after `stop-lease-time`. A store
 //!   that is down by then counts as gone anyway.
 
-use super::{present, Leader};
-use crate::state::StoreRole;
+use super::Leader;
+use crate::config::Config;
 use crate::view::{ClusterView, RangeView, StoreView};
 use rangekv_proto::internal::placement_command::GrantStopLease;
 use rangekv_proto::internal::{PlacementState, StoreRecord};
@@ -64,7 +64,7 @@ impl Leader {
         leases
             .find(|it| it.store == store.store)
             .is_some_and(|lease| {
-                let is_back = is_live && store.starts != lease.starts;
+                let is_back = is_live && store.starts > lease.starts;
                 !is_back || self.voters_behind().contains_key(&StoreId(store.store))
             })
     }
@@ -84,6 +84,7 @@ impl Leader {
         Ok(GrantStopLease {
             store: store.0,
             expected: state.stop_leases.as_ref().map_or(0, |all| all.revision),
+            is_down: !self.is_live(now_ms, store, &Config::of(state)),
         })
     }
 
@@ -97,9 +98,7 @@ impl Leader {
         if !self.is_ready(state) {
             return vec![self.not_ready(state)];
         }
-        // Placement nodes have no data ranges until the first store joins.
-        let has_data = present(state).any(|s| StoreRole::of(s) == StoreRole::Store);
-        if has_data && !self.routes.cover_all_keys() {
+        if !self.knows_all_ranges(state) {
             return vec![
                 "some ranges have not been reported since the placement driver's leader took over"
                     .into(),

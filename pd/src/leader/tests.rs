@@ -3,6 +3,7 @@
 use super::*;
 use crate::operator::{ManualOperator, Progress};
 use crate::state::{encode, tests::Range1};
+use rangekv_proto::internal::placement_command::GrantStopLease;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::{self as pb, StoreRecord};
 use rangekv_proto::{Epoch, Replica, ReplicaRole};
@@ -764,6 +765,26 @@ fn a_lease_ends_in_time_or_when_its_store_has_restarted_and_caught_up() {
     });
     assert!(holds(&mut range_1, &all_heard(3, 7, &[3]).1), "it lags");
     assert!(ask_to_stop(&mut range_1, &leader, lease_ms, 1));
+}
+
+#[test]
+fn the_start_of_a_store_that_was_down_does_not_end_its_lease() {
+    let (mut range_1, leader) = all_heard(3, 7, &[]);
+    let grant = GrantStopLease {
+        is_down: true,
+        ..leader
+            .stop_lease(0, StoreId(3), &state_at(&mut range_1, 0))
+            .unwrap()
+    };
+    assert_eq!(
+        range_1.run_at(0, encode(Kind::GrantStopLease(grant))).error,
+        ""
+    );
+    for (starts, may_stop) in [(1, false), (2, true)] {
+        let record = state(3).stores.remove(2);
+        range_1.register(StoreRecord { starts, ..record });
+        assert_eq!(ask_to_stop(&mut range_1, &leader, 0, 1), may_stop);
+    }
 }
 
 #[test]

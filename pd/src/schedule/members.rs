@@ -102,7 +102,7 @@ impl<'a> Chooser<'a> {
     }
 
     /// Chooses a store for another voter of `range`, in addition to the stores in `taken`. The zones
-    /// come first, then a store with a learner, then the store with the fewest replicas. The error gives the
+    /// come first, then a store with a learner, then one with enough disk space, then the store with the fewest replicas. The error gives the
     /// reason for each store.
     pub fn choose(
         &self,
@@ -127,8 +127,16 @@ impl<'a> Chooser<'a> {
                 &taken.iter().filter(stays).chain([s]).copied().collect(),
             )
         };
-        let best =
-            free.min_by_key(|s| (violations(s), !has_learner(range, *s), self.replicas[s], *s));
+        let is_low = |s: &StoreId| view.store(*s).is_none_or(|it| it.disk != DiskSpace::Enough);
+        let best = free.min_by_key(|s| {
+            (
+                violations(s),
+                !has_learner(range, *s),
+                is_low(s),
+                self.replicas[s],
+                *s,
+            )
+        });
         best.ok_or(refusals)
     }
 

@@ -48,7 +48,7 @@ pub(super) fn grant(
     all.leases.retain(|it| it.store != c.store);
     all.leases.push(Lease {
         store: c.store,
-        starts: record.starts,
+        starts: record.starts + u32::from(c.is_down),
         granted_ms: now_ms,
     });
     txn.put(keys::STOP_LEASES, all.encode_to_vec());

@@ -100,7 +100,7 @@ def documented_info():
     refused(r.execute_command, "GET")
     r.set("info", 1)
     # The library collects the lines of `module` in a list, under another name.
-    told = {"module" if name == "modules" else name for name in r.info("everything")}
+    told = {"module" if name == "modules" else re.sub(r"^slave\d+$", "slave0", name) for name in r.info("everything")}
     assert exact <= told, exact - told
     unknown = {name for name in told if name not in exact and not name.startswith(families)}
     assert not unknown, unknown

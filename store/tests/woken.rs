@@ -111,13 +111,16 @@ fn a_client_that_was_woken_for_nothing_holds_up_nobody() {
 
 #[test]
 fn a_client_that_leaves_the_element_in_its_list_holds_up_nobody() {
-    for (pop, element) in [("BLPOP r q 0", "y"), ("BLMOVE q q LEFT RIGHT 0", "x")] {
+    for (pop, element, next) in [
+        ("BLPOP r q 0", "y", "$1 x "),
+        ("BLMOVE q q LEFT RIGHT 0", "x", "$1 z "),
+    ] {
         let mut store = Store::new(|_| {});
         wait(&mut store, ValueKind::List, 1);
-        let tokens = store.pipeline(&["RPUSH r y", "RPUSH q x", "LPOP q"]);
-        assert_eq!(replies(&mut store, &tokens), ":1 :1 ? ", "{pop}");
+        let tokens = store.pipeline(&["RPUSH r y", "RPUSH q x z", "LPOP q"]);
+        assert_eq!(replies(&mut store, &tokens), ":1 :2 ? ", "{pop}");
         assert!(gets(&mut store, pop, element), "{pop}");
-        assert_eq!(replies(&mut store, &tokens[2..]), "$1 x ", "{pop}");
+        assert_eq!(replies(&mut store, &tokens[2..]), next, "{pop}");
     }
 }
 

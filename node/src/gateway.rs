@@ -47,10 +47,11 @@ impl Node {
     }
 
     /// Whether this node may tell subscribers to move to `store`. A node that is being cut off loses its peers one by one, and takes itself
-    /// for the last. Nobody would call those clients back.
+    /// for the last. Nobody would call those clients back. So it names itself only once the placement driver has chosen a store that it reaches.
     pub fn may_announce(&self, store: StoreId) -> bool {
-        store == self.chosen_gateway()
-            || store != self.identity.store_id() && self.reaches_majority()
+        let chosen = self.chosen_gateway();
+        let is_sure = store != self.identity.store_id() || self.serves(chosen);
+        store == chosen || is_sure && self.reaches_majority()
     }
 
     /// Whether `store` is being emptied.

@@ -33,10 +33,12 @@ fn view(node: &Node) -> SentinelView {
     for store in &mut cluster.stores {
         store.is_up = node.is_usable(store.id);
     }
-    SentinelView {
-        cluster,
-        master: node.gateway(),
-    }
+    let master = node.gateway();
+    // Subscribers also learn of a master by asking, and so before it is announced.
+    let keep = |kept| master.filter(|_| kept != 0).map(|it| it.0);
+    let kept = &node.heartbeats.standing.announced_gateway;
+    _ = kept.fetch_update(Relaxed, Relaxed, keep);
+    SentinelView { cluster, master }
 }
 
 /// Runs until the process ends.
@@ -46,10 +48,10 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
     loop {
         let standing = &node.heartbeats.standing;
         let is_used = standing.has_sentinel_clients.load(Relaxed);
-        let is_heard = is_used && door.pubsub.has_switch_master_subscribers();
-        let announced = master.as_ref().filter(|_| is_heard).map_or(0, |it| it.id.0);
-        standing.announced_gateway.store(announced, Relaxed);
         let now = view(&node);
+        let is_heard = is_used && door.pubsub.has_switch_master_subscribers();
+        let kept = now.master.filter(|_| is_heard).map_or(0, |it| it.0);
+        standing.announced_gateway.store(kept, Relaxed);
         let new = now.master();
         if let Some(new) = new.filter(|it| master.is_none() || node.may_announce(it.id)) {
             let old = master.replace(new.clone());
@@ -60,9 +62,6 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
                     "sentinels send clients to another store"
                 );
                 door.switch_master(&old, new);
-                // The old master may serve again before the next look.
-                let announced = if is_heard { new.id.0 } else { 0 };
-                standing.announced_gateway.store(announced, Relaxed);
             }
         }
         let unfit_max = now.master.map_or(CUT_OFF_FOR, |_| DRAINED_FOR);

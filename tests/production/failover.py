@@ -451,7 +451,8 @@ def check_planned_changes():
                 proxy.wait_until_it_uses(site.nodes)
             assert client.switches > switches
     assert not writers.failed, writers.failed
-    assert int(site.redis(site.nodes[0]).get("resent")) == next(client.acknowledged)
+    stored, acknowledged = int(site.redis(site.nodes[0]).get("resent")), next(client.acknowledged)
+    assert stored == acknowledged, (stored, acknowledged)
     print(f"Planned changes: {writers.done} requests, none failed or run twice")
     for node in [*site.nodes, site.proxy]:
         node.process.kill()

@@ -3,9 +3,10 @@
     ./x compare instructions BASELINE
 
 One store serves one client, which waits for the replies to each pipeline. So each pipeline is one round of the worker, however busy the
-machine is. All threads count. What the idle store executes in the same time is subtracted, and the median of five runs is shown.
+machine is. The threads of the worker and of the Redis door count. The others work by the clock, as in flushes and sweeps, so their
+share would depend on the machine's speed. What the idle store executes in the same time is subtracted, and the median of three runs is shown.
+It needs a recent Valgrind, such as 3.27 of conda-forge. Debian 12's lacks `epoll_pwait2`.
 """
-import os
 import pathlib
 import re
 import shutil
@@ -18,36 +19,48 @@ import resp
 from lab import RANGEKV, Failure, Lab
 from report import table
 
-KEYS, RUNS, IDLE_SECONDS = 1024, 5, 2
+KEYS, RUNS, IDLE_SECONDS = 1024, 3, 1
 # The command, the length of its pipelines, and the requests of one run.
-LOADS = [("GET", 1, 4096), ("GET", 16, 32768), ("SET", 1, 2048), ("SET", 16, 16384)]
+LOADS = [("GET", 1, 2048), ("GET", 16, 16384), ("SET", 1, 1024), ("SET", 16, 8192)]
+# Only the threads that count call such a function.
+SERVING = re.compile(r"fn=.*(rangekv_store::.*::finish_round|rangekv_router_redis::server::)")
 PR_GET_AUXV = b"VXUA"
 
 
 def for_valgrind(binary, copy):
-    """Valgrind 3.19 passes prctl(PR_GET_AUXV) on, and the program crashes on the answer. In this copy that call fails, as on an older Linux."""
+    """Under Valgrind, prctl(PR_GET_AUXV) answers for Valgrind itself, and the program crashes. In this copy the call fails, as on an older Linux."""
     copy.write_bytes(pathlib.Path(binary).read_bytes().replace(PR_GET_AUXV, b"VXU@"))
     copy.chmod(0o755)
     return copy
 
 
+def control(pid, flag):
+    subprocess.run(["callgrind_control", flag, str(pid)], check=True, capture_output=True)
+
+
 def count(pid, dumps, work):
-    """The instructions of the process while `work` runs, and the seconds that it takes."""
-    subprocess.run(["callgrind_control", "--zero", str(pid)], check=True, capture_output=True)
+    """The instructions of the serving threads while `work` runs, and the seconds that it takes."""
+    control(pid, "--zero")
     began = time.monotonic()
     work()
-    subprocess.run(["callgrind_control", "--dump", str(pid)], check=True, capture_output=True)
+    control(pid, "--dump")
     seconds = time.monotonic() - began
-    newest = max(dumps.glob("out.*"), key=os.path.getmtime)
-    return int(re.search(r"^totals: (\d+)", newest.read_text(errors="replace"), re.M)[1]), seconds
+    instructions = 0
+    for dump in dumps.glob("out.*-*"):
+        if SERVING.search(text := dump.read_text(errors="replace")):
+            instructions += int(re.search(r"^totals: (\d+)", text, re.M)[1])
+        dump.unlink()
+    return instructions, seconds
 
 
 def measure(name, binary):
     """The instructions of a request, for each of LOADS."""
     with Lab() as lab:
-        lab.wrapper = ["valgrind", "--tool=callgrind", "--fair-sched=yes", f"--callgrind-out-file={lab.work}/out"]
+        lab.wrapper = ["valgrind", "--tool=callgrind", "--fair-sched=yes", "--instr-atstart=no", "--separate-threads=yes",
+                       f"--callgrind-out-file={lab.work}/out"]
         cluster = lab.cluster(name, stores=1, binary=for_valgrind(binary, lab.work / name), flags=["--workers", 1])
         [process], costs = cluster.processes, []
+        control(process.pid, "--instr=on")
         with resp.Connection(cluster.doors[0]) as connection:
             def send(command, length, requests):
                 value = ["x" * 64] * (command == "SET")

@@ -1,4 +1,4 @@
-//! Makes a cluster of a list of members. One member, the founder, does this once, and needs no quorum.
+//! Makes a cluster of a list of members. One member, the founder, does this once, before any Raft group exists.
 //!
 //! 1. The founder asks the members until a majority of them has answered. If one of them belongs to a cluster, the founder makes
 //!    none: its directory was wiped, or the flags are wrong. If several members were told to found a cluster,

@@ -17,10 +17,16 @@ use std::time::Duration;
 const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
 
 impl Node {
+    /// A stuck worker hears nothing, so what it has heard last does not count.
+    fn presence(&self, store: StoreId) -> Option<Presence> {
+        self.shared
+            .presence(store)
+            .filter(|_| !self.machine.is_stuck())
+    }
+
     fn reaches(&self, store: StoreId) -> bool {
         store == self.identity.store_id()
-            || self.machine.is_connected(store)
-                && self.shared.presence(store) != Some(Presence::Silent)
+            || self.machine.is_connected(store) && self.presence(store) != Some(Presence::Silent)
     }
 
     /// The stores that have a Redis door, by id.
@@ -66,12 +72,12 @@ impl Node {
         self.serves(store) && !self.is_draining(store)
     }
 
-    /// Whether `store` carries out commands: it is reached, and is not about to stop.
+    /// Whether `store` carries out commands: it is reached, and is neither stuck nor about to stop.
     fn serves(&self, store: StoreId) -> bool {
         let is_leaving = if store == self.identity.store_id() {
-            self.heartbeats.standing.stopping.load(Relaxed)
+            self.heartbeats.standing.stopping.load(Relaxed) || self.machine.is_stuck()
         } else {
-            self.shared.presence(store) == Some(Presence::Leaving)
+            self.presence(store) == Some(Presence::Leaving)
         };
         self.reaches(store) && !is_leaving
     }

@@ -54,6 +54,8 @@ pub struct Vitals {
     pub versions: StoreVersions,
     /// The process is about to stop.
     pub stopping: bool,
+    /// The worker is stuck, so the replicas do nothing.
+    pub stuck: bool,
     /// How quick the store is.
     pub pace: Pace,
     /// The part of a core that the busiest worker takes.
@@ -229,6 +231,7 @@ impl HeartbeatState {
             supports: vitals.versions.supports.0,
             sealed: vitals.versions.sealed.0,
             stopping: vitals.stopping,
+            stuck: vitals.stuck,
             pace: Some(vitals.pace),
             slow: self.slow.clone(),
             busy_percent: vitals.busy_percent,

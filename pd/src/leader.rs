@@ -73,7 +73,7 @@ pub const HOT_MS: u64 = 10_000;
 /// A store's state according to its heartbeats.
 #[derive(Clone, Debug, Default)]
 pub struct StoreStatus {
-    /// When the last heartbeat arrived, in ms of the leader's monotonic clock.
+    /// When the last heartbeat arrived, in ms of the leader's monotonic clock. Those of a stuck store don't count: it is down.
     pub heard_ms: u64,
     /// Bytes used in the store's data directory.
     pub disk_used_bytes: u64,
@@ -91,7 +91,7 @@ pub struct StoreStatus {
     pub relays: Vec<String>,
     /// The versions that the store supports, and for which it is sealed.
     pub versions: StoreVersions,
-    /// The store's process is about to stop.
+    /// The store's process is about to stop, or its worker is stuck.
     pub stopping: bool,
     /// How quick the store is; `None` = it has not said so.
     pub pace: Option<Pace>,
@@ -451,9 +451,13 @@ impl Leader {
     fn receive(&mut self, now_ms: u64, heartbeat: &Heartbeat, config: &Config) {
         let store = StoreId(heartbeat.store);
         let before = self.stores.get(&store).map(|s| s.disk);
+        let heard_ms = self
+            .stores
+            .get(&store)
+            .map_or(self.began_ms, |s| s.heard_ms);
         let status = StoreStatus {
             disk: disks::judge(heartbeat.disk_used_bytes, heartbeat.disk_free_bytes, before),
-            heard_ms: now_ms,
+            heard_ms: if heartbeat.stuck { heard_ms } else { now_ms },
             disk_used_bytes: heartbeat.disk_used_bytes,
             disk_free_bytes: heartbeat.disk_free_bytes,
             uptime_ms: heartbeat.uptime_ms,
@@ -464,7 +468,7 @@ impl Leader {
                 supports: ClusterVersion(heartbeat.supports),
                 sealed: ClusterVersion(heartbeat.sealed),
             },
-            stopping: heartbeat.stopping,
+            stopping: heartbeat.stopping || heartbeat.stuck,
             pace: heartbeat.pace,
             busy_percent: heartbeat.busy_percent,
             evicted_keys: heartbeat.evicted_keys,

@@ -48,6 +48,11 @@ use std::hash::BuildHasherDefault;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
+/// A call that is unanswered for so long may be waiting for a [silent](Stores::is_silent) store, ms.
+const SILENT_AFTER_MS: u64 = 1_000;
+/// From then on the dispatcher looks at this interval whether it does, ms.
+const SILENT_LOOK_MS: u64 = 250;
+
 /// See the module documentation. One per connection.
 pub struct Dispatcher {
     shared: Arc<SharedCache>,
@@ -66,7 +71,7 @@ pub struct Dispatcher {
     /// Calls in flight by token. The first has the token `first_token`.
     in_flight: VecDeque<Option<Call>>,
     first_token: u64,
-    /// No call in flight expires before this.
+    /// No call in flight needs a look before this.
     expiry_ms: u64,
     /// Requests that [`flush`](Self::flush) sends, by store.
     outbox: Vec<(StoreId, Vec<(Request, u64)>)>,
@@ -287,7 +292,8 @@ impl Dispatcher {
             Some(try_ms) => call.deadline_ms.min(now_ms + try_ms),
             None => call.deadline_ms,
         };
-        self.expiry_ms = self.expiry_ms.min(attempts.try_until_ms);
+        let look_ms = attempts.try_until_ms.min(now_ms + SILENT_AFTER_MS);
+        self.expiry_ms = self.expiry_ms.min(look_ms);
         attempts.named = None;
         let body = match &mut self.names {
             // Somebody must lead in this term.
@@ -366,7 +372,9 @@ impl Dispatcher {
             self.extend(token, now_ms);
             return None;
         }
-        let call = self.take(token)?;
+        let Some(call) = self.take(token) else {
+            return self.on_late_reply(token, response.ok()?);
+        };
         if call.attempts.ambiguous_result.is_some() {
             return self.on_answer(call, &response, now_ms);
         }
@@ -389,7 +397,7 @@ impl Dispatcher {
     }
 
     /// Ends the calls whose deadline has passed, and gives up waiting for tries that are unanswered
-    /// for too long.
+    /// for too long, and for writes whose store is silent.
     pub fn on_timer(&mut self, now_ms: u64, stores: &dyn Stores, outcomes: &mut Vec<Outcome>) {
         if self.expiry_ms <= now_ms {
             self.expiry_ms = u64::MAX;
@@ -397,8 +405,14 @@ impl Dispatcher {
                 let Some(call) = &self.in_flight[i] else {
                     continue;
                 };
-                if call.attempts.try_until_ms > now_ms {
-                    self.expiry_ms = self.expiry_ms.min(call.attempts.try_until_ms);
+                let attempts = &call.attempts;
+                // Only such a write can be asked for. A read is sent again soon enough.
+                let is_open = attempts.named.is_some() && attempts.ambiguous_result.is_none();
+                let asked = attempts.last.filter(|_| is_open);
+                let is_lost = asked.is_some_and(|asked| stores.is_silent(asked.store));
+                if attempts.try_until_ms > now_ms && !is_lost {
+                    let look_ms = attempts.try_until_ms.min(now_ms + SILENT_LOOK_MS);
+                    self.expiry_ms = self.expiry_ms.min(look_ms);
                     continue;
                 }
                 if let Some(call) = self.in_flight[i].take() {

@@ -79,6 +79,7 @@ fn sent(read_only: bool) -> Dispatcher {
     let cache = Arc::new(SharedCache::new());
     cache.apply_routes([route(2, "a", "z", 1)]);
     let mut calls = Dispatcher::new(cache, Arc::new(Silent), Policy::default());
+    calls.name_writes(Arc::new(crate::ambiguous_result::WriteNames::new(1)));
     let id = CallId {
         command: 1,
         part: 0,
@@ -116,6 +117,38 @@ fn a_call_under_which_two_stores_are_lost_goes_to_no_third() {
     let outcome = calls.on_response(3, broken(), 3_000, &Silent).unwrap();
     assert!(matches!(outcome.result, Err(DoorError::Unavailable(_))));
     assert!(calls.is_idle());
+}
+
+/// As [`Silent`], and says so.
+struct Stuck;
+
+impl Stores for Stuck {
+    fn local(&self) -> StoreId {
+        StoreId(1)
+    }
+    fn is_silent(&self, _: StoreId) -> bool {
+        true
+    }
+    fn send(&self, _: StoreId, _: Request, _: &Arc<dyn ReplySink>, _: u64) {}
+    fn read_local(&self, _: RangeId, _: u64, _: EvaluatorId, _: &Bytes) -> Option<Bytes> {
+        None
+    }
+    fn local_routes(&self) -> Vec<Route> {
+        Vec::new()
+    }
+}
+
+#[test]
+fn a_write_to_a_silent_store_is_asked_for_and_its_late_reply_still_counts() {
+    let (mut calls, mut outcomes) = (sent(false), Vec::new());
+    calls.on_timer(1_000, &Silent, &mut outcomes);
+    assert_eq!((calls.recovering, calls.next_timer()), (0, Some(1_250)));
+    calls.on_timer(1_250, &Stuck, &mut outcomes);
+    assert!(calls.recovering == 1 && outcomes.is_empty());
+    let outcome = calls.on_response(1, Ok("done".into()), 1_300, &Stuck);
+    assert_eq!(outcome.unwrap().result, Ok("done".into()));
+    assert!(calls.is_idle() && calls.next_timer().is_none());
+    calls.check_invariants();
 }
 
 #[test]

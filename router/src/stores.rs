@@ -27,6 +27,11 @@ pub trait Stores: Send + Sync {
         ClusterVersion::default()
     }
 
+    /// Whether `store` has stopped working although its connection lasts, as when its disk hangs. Responses may then never come.
+    fn is_silent(&self, _store: StoreId) -> bool {
+        false
+    }
+
     /// Sends `request` to `store`. Requests of one caller to one store arrive in order. `sink` gets
     /// exactly one response. If the connection breaks, the response is `OutcomeUnknown` for a write
     /// that may have been sent, and `Unavailable` otherwise.

@@ -17,6 +17,7 @@ pub mod running;
 
 mod access_statistics;
 pub mod exports;
+pub mod files;
 pub mod memory;
 pub mod notices;
 pub mod pubsub;

@@ -84,8 +84,6 @@ pub struct NodeOptions {
     pub cache_bytes: Option<u64>,
     /// Log that is kept on disk for stores that were away, bytes.
     pub log_history_bytes: u64,
-    /// A worker or an fsync that takes longer ends the process, so that leaders move.
-    pub stuck_max: Duration,
     /// Writes are refused while the disk has less free.
     pub disk_reserve_bytes: u64,
     /// Snapshots sent at the same time, and received at the same time.
@@ -147,7 +145,6 @@ impl Default for NodeOptions {
             memory_bytes: None,
             cache_bytes: None,
             log_history_bytes: 4 << 30,
-            stuck_max: Duration::from_secs(20),
             disk_reserve_bytes: 256 << 20,
             snapshots_max: 2,
             snapshot_bytes_per_second: 256 << 20,

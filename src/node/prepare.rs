@@ -24,14 +24,14 @@ use super::worker::round::{Post, Rounds};
 use super::worker::storage::{self, Opened};
 use super::worker::syncers::Syncers;
 use super::worker::warming::Warming;
-use super::worker::watchdog::{self, Pulse};
+use super::worker::watchdog::Watchdog;
 use super::world::{RealMachine, RealWorld};
 use crate::clock;
 use crate::trace::Tracer;
 use anyhow::Context;
 use crossbeam::channel::{unbounded, Receiver};
 use rangekv_model_redis::script::busy;
-use rangekv_net::poll::ports::Ports;
+use rangekv_net::poll::ports::{Entrance, Ports};
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::metadata::Metadata;
 use rangekv_node::placement::Placement;
@@ -69,7 +69,9 @@ pub struct Prepared {
     pub running: Arc<Running>,
     worker: Worker,
     inbox: Inbox,
-    ports: Ports,
+    watchdog: Watchdog,
+    /// The threads of the Redis door.
+    doors: Vec<Arc<Entrance>>,
     syncers: Syncers,
     workers: RangeInclusive<usize>,
     /// What each thread of the Redis door works with.
@@ -85,7 +87,10 @@ impl Prepared {
         if self.is_new {
             meet_others(&self.running).await;
         }
-        let pulse = self.running.pulse.clone();
+        let (pulse, ports) = (self.watchdog.pulse.clone(), self.watchdog.ports.clone());
+        self.watchdog
+            .start(self.doors, self.running.process.runtime.clone())
+            .context("the watchdog's thread")?;
         let stores = self.running.stores.clone();
         let (mut worker, post, syncers) = (self.worker, self.post, self.syncers);
         let workers = self.workers;
@@ -93,7 +98,7 @@ impl Prepared {
         let warming = Warming::start(&stores.reader, &stores.disk_waits, &stores.mailbox, metrics);
         let sources = Sources {
             inbox: self.inbox,
-            ports: self.ports,
+            ports,
             warming: warming.context("the threads that read the disk")?,
         };
         worker.measure_with(Box::new(clock::mono_ns));
@@ -106,7 +111,7 @@ impl Prepared {
             };
             std::thread::scope(|scope| {
                 let busy = stores.mailbox.busy_percent.clone();
-                let pool = WorkerPool::start(scope, &mut worker, workers, (&rounds, &pulse), busy);
+                let pool = WorkerPool::start(scope, &mut worker, workers, &rounds, busy);
                 let pool =
                     pool.unwrap_or_else(|e| rangekv_store::fatal("starting the workers", &e));
                 driver::run(&mut worker, sources, &rounds, pool, &pulse);
@@ -154,7 +159,8 @@ pub async fn prepare(
     super::access_statistics::start(&node, memory.cache);
     start_sequencer(node.clone(), stores.clone(), sequencer_mail)
         .context("the thread of the sequencer")?;
-    let (pulse, syncers) = helpers_of_worker(options, &mailbox)?;
+    let syncers = Syncers::start(mailbox.clone()).context("the threads that sync the raft log")?;
+    pace::start(mailbox.clone()).context("the thread that measures the worker's pace")?;
     let rate_limiter = |most| RateLimiter::new(RATE_MIN..=most, mailbox.clone());
     let compactions = rate_limiter(RATE_MAX);
     let snapshots = rate_limiter(options.snapshot_bytes_per_second);
@@ -184,7 +190,6 @@ pub async fn prepare(
         pubsub,
         mailbox,
         stores,
-        pulse,
     });
     let post = StorePost {
         node: running.clone(),
@@ -194,13 +199,22 @@ pub async fn prepare(
             .context("the threads for replicas that lag")?,
     };
     Ok(Prepared {
+        watchdog: Watchdog {
+            pulse: Arc::default(),
+            mailbox: running.mailbox.clone(),
+            ports: Arc::new(ports.into()),
+            data_dir: membership.path().into(),
+        },
+        doors: places
+            .iter()
+            .map(|it| it.ports.entrance().clone())
+            .collect(),
         post,
         running,
         worker: opened.worker,
         workers: options.workers(),
         is_new: opened.is_new,
         inbox,
-        ports,
         syncers,
         places,
     })
@@ -238,19 +252,6 @@ async fn open_within(
     rangekv_model_redis::script::limit_memory(usize::try_from(memory.script)?);
     let (membership, reserve) = (membership.clone(), options.disk_reserve_bytes);
     tokio::task::spawn_blocking(move || open(&membership, memory, reserve)).await?
-}
-
-/// Starts the threads that sync for the worker, watch it, and measure it.
-fn helpers_of_worker(
-    options: &NodeOptions,
-    mailbox: &Arc<Mailbox>,
-) -> anyhow::Result<(Arc<Pulse>, Syncers)> {
-    let pulse = Arc::new(Pulse::default());
-    let (syncers, syncing) =
-        Syncers::start(mailbox.clone()).context("the threads that sync the raft log")?;
-    watchdog::spawn(pulse.clone(), syncing, options.stuck_max).context("the watchdog's thread")?;
-    pace::start(mailbox.clone()).context("the thread that measures the worker's pace")?;
-    Ok((pulse, syncers))
 }
 
 /// Opens the data. A store that has stopped for lack of disk space is to start, so that it can be emptied: its ballast

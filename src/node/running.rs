@@ -7,7 +7,6 @@ use super::snapshots::receive::SnapshotReceiver;
 use super::stores::NodeStores;
 use super::worker::disk::DiskWatch;
 use super::worker::mailbox::Mailbox;
-use super::worker::watchdog::Pulse;
 use super::world::RealWorld;
 use crate::secure::access::Access;
 use crate::trace::Tracer;
@@ -46,8 +45,6 @@ pub struct Running {
     pub search: Search,
     /// Set when the doors are open.
     pub metrics: OnceLock<Metrics>,
-    /// Whether the worker moves.
-    pub pulse: Arc<Pulse>,
     /// Makes spans; `None` = nothing is traced.
     pub tracer: Option<Arc<Tracer>>,
 }

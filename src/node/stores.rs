@@ -20,7 +20,7 @@ use rangekv_router::stores::{SentCall, Stores};
 use rangekv_store::event::{is_refusable, Now};
 use rangekv_store::prefetch::Ask;
 use rangekv_store::reader::LocalReader;
-use rangekv_store::shared::StoreShared;
+use rangekv_store::shared::{Presence, StoreShared};
 use std::sync::Arc;
 
 /// [`Stores`] of a running store, for one thread of the Redis door, for its heartbeats, or for everybody else.
@@ -61,6 +61,13 @@ impl Stores for NodeStores {
 
     fn cluster_version(&self) -> ClusterVersion {
         self.shared.cluster_version()
+    }
+
+    fn is_silent(&self, store: StoreId) -> bool {
+        if self.mailbox.is_stuck() {
+            return store == self.me;
+        }
+        self.shared.presence(store) == Some(Presence::Silent)
     }
 
     fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {

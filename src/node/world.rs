@@ -198,6 +198,10 @@ impl Machine for RealMachine {
         self.backup_pages.wait(bytes, least_rate(!is_urgent));
     }
 
+    fn is_stuck(&self) -> bool {
+        self.mailbox.is_stuck()
+    }
+
     fn is_connected(&self, store: StoreId) -> bool {
         self.transport.is_connected(store)
     }

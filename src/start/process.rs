@@ -14,10 +14,10 @@ use crate::doors::grpc::port;
 use crate::doors::http::site::Site;
 use crate::doors::redis::waiting;
 use crate::doors::{dynamo, http};
+use crate::node::files::TimedFiles;
 use crate::node::options::NodeOptions;
 use crate::node::prepare::{forever, prepare, spawn_all};
 use crate::node::running::{Here, Running};
-use crate::node::worker::watchdog::Pulse;
 use crate::node::world::RealWorld;
 use crate::secure::access::Access;
 use crate::terminal::output;
@@ -33,7 +33,7 @@ use rangekv_proto::StoreId;
 use rangekv_store::event::Event;
 use rangekv_store::worker::Worker;
 use std::sync::atomic::Ordering;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -49,6 +49,9 @@ const DRAIN_MAX: Duration = Duration::from_secs(4);
 
 /// The placement driver has this long to hear that the process stops.
 const NEWS_MAX: Duration = Duration::from_millis(500);
+
+/// A stuck worker has this long to go on before the process stops without it.
+const STUCK_END_MAX: Duration = Duration::from_secs(10);
 
 /// The last spans have this long to reach their collector.
 const SPANS_MAX: Duration = Duration::from_secs(1);
@@ -71,7 +74,8 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     tokio::pin!(shutdown);
     let started = Instant::now();
     security::use_secrets(&mut options);
-    let (data, book) = open_directory(&options)?;
+    let running = Arc::default();
+    let (data, book) = open_directory(&options, &running)?;
     let mut background: JoinSet<anyhow::Result<()>> = JoinSet::new();
     let mut access = Arc::<Access>::default();
     if let Some(watch) = security::open(&options, &data, &book)? {
@@ -92,7 +96,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     let here = Here {
         membership: membership(data, &options, &ports, Arc::new(book)),
         access,
-        running: Arc::default(),
+        running,
     };
     let membership = &here.membership;
     let (health, serving) =
@@ -127,7 +131,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     let places = std::mem::take(&mut prepared.places);
     crate::node::quarantine::start(&node).context("the thread for crashes")?;
     let worker = prepared.start_worker().await?;
-    let health_reports = background.spawn(report_health(health.clone(), node.pulse.clone()));
+    let health_reports = background.spawn(report_health(health.clone(), node.clone()));
     if let Some(listener) = ports.redis.take() {
         let replies_bytes = usize::try_from(options.memory().replies)?;
         let config = super::doors::redis_config(&options, replies_bytes);
@@ -171,8 +175,13 @@ fn start_background_work(
 }
 
 /// Locks the data directory, if it belongs to the node that `options` describe, and reads the address book.
-fn open_directory(options: &NodeOptions) -> anyhow::Result<(DataDir, AddressBook)> {
-    let data = DataDir::open(&options.data_dir)?;
+fn open_directory(
+    options: &NodeOptions,
+    running: &Arc<OnceLock<Arc<Running>>>,
+) -> anyhow::Result<(DataDir, AddressBook)> {
+    let (mut data, running) = (DataDir::open(&options.data_dir)?, Arc::downgrade(running));
+    let is_stuck = move || Some(running.upgrade()?.get()?.machine.is_stuck());
+    data.files = Arc::new(TimedFiles::new(data.files, Box::new(is_stuck)));
     if let Some(name) = &options.name {
         data.check_name(name)?;
     }
@@ -212,9 +221,9 @@ async fn wait(redis: Option<&mut Gate>, membership: &Arc<Membership>) {
 }
 
 /// Tells the health service whether the worker moves.
-async fn report_health(health: HealthReporter, pulse: Arc<Pulse>) -> anyhow::Result<()> {
+async fn report_health(health: HealthReporter, node: Arc<Running>) -> anyhow::Result<()> {
     loop {
-        let status = if pulse.is_stuck() {
+        let status = if node.machine.is_stuck() {
             ServingStatus::NotServing
         } else {
             ServingStatus::Serving
@@ -255,8 +264,17 @@ async fn drain(node: &Running) {
 /// Ends the worker and makes everything durable.
 async fn end(node: &Arc<Running>, worker: JoinHandle<Worker>) -> anyhow::Result<()> {
     node.mailbox.close();
-    let ended = tokio::task::spawn_blocking(move || worker.join().is_ok());
-    let ended = ended.await?;
+    let mut joining = tokio::task::spawn_blocking(move || worker.join().is_ok());
+    let ended = loop {
+        match tokio::time::timeout(STUCK_END_MAX, &mut joining).await {
+            Ok(ended) => break ended?,
+            // What is acknowledged is durable.
+            Err(_) if node.machine.is_stuck() => {
+                rangekv_store::fatal("stopping", &"the worker is stuck")
+            }
+            Err(_) => {}
+        }
+    };
     let (engine, tracer) = (node.engine.clone(), node.tracer.clone());
     let flush = tokio::task::spawn_blocking(move || engine.flush());
     let close = tokio::task::spawn_blocking(move || {

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Most bytes that a port should read at once.
@@ -47,6 +47,7 @@ pub struct Entrance {
     new: Mutex<Vec<Box<dyn Port>>>,
     waker: Arc<Waker>,
     looks: AtomicU64,
+    owner: Weak<Poll>,
 }
 
 impl Entrance {
@@ -54,6 +55,11 @@ impl Entrance {
     pub fn add(&self, port: Box<dyn Port>) {
         self.new.lock().push(port);
         self.waker.wake();
+    }
+
+    /// Whether the thread still has its [`Ports`].
+    pub fn is_polled(&self) -> bool {
+        self.owner.strong_count() > 0
     }
 
     /// Grows whenever the thread looks at its ports. If it has not grown, the thread was busy
@@ -65,7 +71,7 @@ impl Entrance {
 
 /// The ports of one thread, and its poll.
 pub struct Ports {
-    poll: Poll,
+    poll: Arc<Poll>,
     entrance: Arc<Entrance>,
     ports: BTreeMap<u64, Box<dyn Port>>,
     last: u64,
@@ -79,7 +85,9 @@ impl Ports {
     /// A poll without ports.
     pub fn new() -> io::Result<Self> {
         let (poll, waker) = Poll::new()?;
+        let poll = Arc::new(poll);
         let entrance = Arc::new(Entrance {
+            owner: Arc::downgrade(&poll),
             new: Mutex::default(),
             waker,
             looks: AtomicU64::new(0),

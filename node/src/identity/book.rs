@@ -7,7 +7,7 @@
 use super::durable::{self, DurableError};
 use crate::rpc::Peer;
 use crate::world::Files;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use rangekv_proto::internal::{StoreAddress, StoreRecord};
 use rangekv_proto::StoreId;
 use serde::{Deserialize, Serialize};
@@ -65,6 +65,8 @@ pub(crate) fn store_address((store, entry): (StoreId, StoreEntry)) -> StoreAddre
 pub struct AddressBook {
     files: Arc<dyn Files>,
     entries: RwLock<BTreeMap<u64, StoreEntry>>,
+    /// Locked before `entries` are changed, until the file is written. So readers never wait for the disk.
+    writing: Mutex<()>,
     /// How often this store's process has started, now included.
     starts: u32,
     /// The last write of the file has failed.
@@ -78,6 +80,7 @@ impl AddressBook {
         Ok(AddressBook {
             files,
             entries: RwLock::new(entries),
+            writing: Mutex::default(),
             starts: 1,
             is_behind: AtomicBool::new(false),
         })
@@ -148,7 +151,7 @@ impl AddressBook {
         &self,
         news: impl IntoIterator<Item = (StoreId, StoreEntry)>,
     ) -> Result<bool, DurableError> {
-        let mut entries = self.entries.write();
+        let (_writing, mut entries) = (self.writing.lock(), self.entries.write());
         let mut changed = false;
         for (id, new) in news {
             let entry = entries.entry(id.0).or_default();
@@ -175,22 +178,26 @@ impl AddressBook {
             *entry = merged;
         }
         if changed || self.is_behind.load(Relaxed) {
-            self.write(&entries)?;
+            self.write(entries)?;
         }
         Ok(changed)
     }
 
     /// Forgets a store that was removed from the cluster.
     pub fn remove(&self, store: StoreId) -> Result<(), DurableError> {
-        let mut entries = self.entries.write();
+        let (_writing, mut entries) = (self.writing.lock(), self.entries.write());
         match entries.remove(&store.0) {
-            Some(_) => self.write(&entries),
+            Some(_) => self.write(entries),
             None => Ok(()),
         }
     }
 
-    fn write(&self, entries: &BTreeMap<u64, StoreEntry>) -> Result<(), DurableError> {
-        let written = durable::write(&*self.files, "stores", FORMAT, entries);
+    fn write(
+        &self,
+        entries: RwLockWriteGuard<'_, BTreeMap<u64, StoreEntry>>,
+    ) -> Result<(), DurableError> {
+        let entries = RwLockWriteGuard::downgrade(entries);
+        let written = durable::write(&*self.files, "stores", FORMAT, &*entries);
         self.is_behind.store(written.is_err(), Relaxed);
         written
     }

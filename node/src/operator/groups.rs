@@ -132,7 +132,8 @@ fn whom_to_ask(node: &Node, range: RangeId, turn: usize) -> Option<StoreId> {
 
 /// Who leads `range`, as far as this store's replica or else its route cache knows.
 pub fn known_leader(node: &Node, range: RangeId) -> Option<LeaderHint> {
-    match node.shared.cell(range).and_then(|cell| cell.route()) {
+    let cell = node.shared.cell(range).filter(|_| !node.machine.is_stuck());
+    match cell.and_then(|cell| cell.route()) {
         Some(route) => route.leader,
         None => node.client.route(Target::Range(range))?.leader,
     }

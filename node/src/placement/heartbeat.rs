@@ -33,6 +33,7 @@ use rangekv_store::measure::size::approximate_keys;
 use rangekv_store::meta::spans;
 use rangekv_store::wire::{self, Envelope, Payload};
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,8 @@ use tokio::sync::{watch, Notify};
 
 /// Sizes are asked of the engine this often.
 const SIZES_EVERY_MS: u64 = 10_000;
+/// A stuck store waits so long for the sizes of its ranges, and then reports without them.
+const MEASURE_MAX: Duration = Duration::from_secs(1);
 /// The other stores are asked this often how long the way to them is.
 const TRIPS_EVERY: Duration = Duration::from_millis(250);
 
@@ -190,19 +193,24 @@ pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
         if standing.registered.load(Relaxed) && state.lock().due(node.world.now_ms()) {
             // Sizes are found by reading: not on a thread that serves connections.
             let this = node.clone();
-            let measure = move || (this.vitals(&mut metrics), metrics);
-            let Ok((mut vitals, measured)) = node.world.blocking(measure).await else {
+            let stuck = node.machine.is_stuck();
+            let measure = move || (this.vitals(&mut metrics, stuck), metrics);
+            let mut measuring = pin!(node.world.blocking(measure));
+            let measured = loop {
+                match node.world.timeout(MEASURE_MAX, measuring.as_mut()).await {
+                    Some(measured) => break measured,
+                    // The measuring hangs in the disk, too. The node still needs routes.
+                    None if node.machine.is_stuck() => {
+                        node.report(node.vitals(&mut AllMetrics::new(), true))
+                    }
+                    None => {}
+                }
+            };
+            let Ok((vitals, measured)) = measured else {
                 return anyhow::anyhow!("the ranges can't be measured for a heartbeat");
             };
             metrics = measured;
-            let counted = node.add_counts(&mut vitals);
-            let (ticket, heartbeat) = state.lock().build(node.world.now_ms(), vitals);
-            let (sent, trigger) = (
-                node.clone().send_heartbeat(ticket, heartbeat, counted),
-                trigger.clone(),
-            );
-            node.world
-                .spawn(sent.map(move |()| trigger.wake.notify_one()));
+            node.report(vitals);
         }
         // A storm of elections is taken in at this pace.
         node.world.sleep(Duration::from_millis(GAP_MS)).await;
@@ -244,6 +252,20 @@ impl Node {
             self.cache.apply_routes(self.shared.routes());
             self.heartbeats.report_soon();
         }
+    }
+
+    /// Sends a heartbeat, and does not wait for the answer.
+    fn report(self: &Arc<Self>, mut vitals: Vitals) {
+        let counted = self.add_counts(&mut vitals);
+        let (ticket, heartbeat) = self
+            .heartbeats
+            .state
+            .lock()
+            .build(self.world.now_ms(), vitals);
+        let sent = self.clone().send_heartbeat(ticket, heartbeat, counted);
+        let trigger = self.heartbeats.trigger.clone();
+        self.world
+            .spawn(sent.map(move |()| trigger.wake.notify_one()));
     }
 
     /// Adds the bytes of Redis's records, and the evicted keys.
@@ -411,11 +433,12 @@ impl Node {
         self.machine.push(Event::Raft { from, envelopes });
     }
 
-    fn vitals(&self, metrics: &mut AllMetrics) -> Vitals {
+    /// A store that is `stuck` leads nothing, and does not touch its disk.
+    fn vitals(&self, metrics: &mut AllMetrics, stuck: bool) -> Vitals {
         let me = self.identity.store_id();
         let (mut led, mut followed) = (Vec::new(), Vec::new());
         for Route { range, leader } in self.shared.routes() {
-            match (leader, range.replica_on(me)) {
+            match (leader.filter(|_| !stuck), range.replica_on(me)) {
                 (Some(hint), _) if hint.store == me => led.push((range, hint.term)),
                 (_, Some(replica)) => followed.push(ReplicaReport {
                     range: range.id.0,
@@ -431,7 +454,7 @@ impl Node {
             self.measure(d, metrics.entry(d.id).or_default());
         }
         let led_qps = metrics.values().map(|f| f.meter.qps()).sum();
-        let of_machine = self.machine.vitals(self.heartbeats.is_slow());
+        let of_machine = self.machine.vitals(self.heartbeats.is_slow() && !stuck);
         let busy_percent = of_machine.busy_percent;
         let split_qps = self.heartbeats.state.lock().config().range_split_qps;
         let report = |(d, term): (RangeDescriptor, u64)| {
@@ -469,6 +492,7 @@ impl Node {
                 sealed: self.membership.versions().sealed,
             },
             stopping: standing.stopping.load(Relaxed),
+            stuck,
             has_sentinel_clients: standing.has_sentinel_clients.load(Relaxed),
             announced_gateway: standing.announced_gateway.load(Relaxed),
             ..of_machine

@@ -115,7 +115,9 @@ impl Placement {
     /// The replicated state after a command to it, and the term in which this store leads range 1.
     async fn command(&self, kind: Kind) -> Result<(u64, PlacementState), RequestError> {
         let (range, store) = (PLACEMENT_RANGE, self.me);
-        let route = self.shared.cell(range).and_then(|cell| cell.route());
+        // The worker of a stuck store hears of no new leader.
+        let cell = self.shared.cell(range).filter(|_| !self.machine.is_stuck());
+        let route = cell.and_then(|cell| cell.route());
         let route = route.ok_or(RequestError::RangeNotFound { range, store })?;
         let term = match route.leader {
             Some(hint) if hint.store == self.me => hint.term,

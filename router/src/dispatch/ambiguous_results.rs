@@ -134,6 +134,17 @@ impl Dispatcher {
         }
     }
 
+    /// The reply to a try that was given up ends the questions about it. Replicas remember only short replies.
+    pub(super) fn on_late_reply(&mut self, token: u64, reply: bytes::Bytes) -> Option<Outcome> {
+        let is_meant = |call: &mut Call| {
+            call.attempts.token == token && call.attempts.ambiguous_result.is_some()
+        };
+        let mut calls = self.in_flight.iter_mut();
+        let call = calls.find_map(|call| call.take_if(is_meant))?;
+        self.trim();
+        self.end_ambiguous_result(call, Ok(reply))
+    }
+
     fn end_ambiguous_result(
         &mut self,
         mut call: Call,

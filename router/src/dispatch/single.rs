@@ -230,6 +230,7 @@ mod tests {
     fn a_write_without_an_answer_is_asked_for_and_never_sent_again() {
         let (mut call, _, sent) = write(Destination::At("m".into()), None);
         assert!(matches!(sent.only().1.body, Body::Write { .. }));
+        assert_eq!(call.on_timer(1_999, &*sent), None);
         assert_eq!(call.next_timer(), 2_000);
         let ended = loop {
             match call.on_timer(call.next_timer(), &*sent) {

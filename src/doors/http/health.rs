@@ -59,7 +59,7 @@ impl Vitals {
             node: node.identity.name.clone(),
             store: Some(node.identity.store),
             uptime_ms: node.process.started.elapsed().as_millis() as u64,
-            stuck: node.pulse.is_stuck(),
+            stuck: node.machine.is_stuck(),
             disk_full: node.disk.trouble(),
             memory_short: node.stores.memory.trouble(),
             registered: node.heartbeats.standing.registered.load(Ordering::Relaxed),

@@ -88,7 +88,7 @@ impl Snapshot {
         let overview = match asked {
             Ok(Ok(overview)) => overview,
             Ok(Err(failure)) => return Err(Failure::unavailable(failure.to_string())),
-            Err(_) if node.pulse.is_stuck() => {
+            Err(_) if node.machine.is_stuck() => {
                 return Err(Failure::unavailable(
                     "this store's worker has not finished a step for seconds: its disk hangs, or \
                      the machine does",

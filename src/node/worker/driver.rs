@@ -9,11 +9,13 @@ use super::mailbox::{Inbox, Taken};
 use super::pool::WorkerPool;
 use super::round::Rounds;
 use super::warming::Warming;
-use super::watchdog::{Doing, Pulse};
+use super::watchdog::Pulse;
 use crate::clock;
+use parking_lot::Mutex;
 use rangekv_net::poll::ports::Ports;
 use rangekv_store::event::{Event, Outbox};
 use rangekv_store::worker::Worker;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// An idle worker wakes at least this often, whatever its next tick.
@@ -25,8 +27,8 @@ const LOOKS_MAX_NS: u64 = 5_000_000;
 /// Where the worker's events come from.
 pub struct Sources {
     pub inbox: Inbox,
-    /// What comes on these links goes through the mailbox as everything else does.
-    pub ports: Ports,
+    /// What comes on these links goes through the mailbox as everything else does. The watchdog reads them while the worker is stuck.
+    pub ports: Arc<Mutex<Ports>>,
     pub warming: Warming,
 }
 
@@ -42,7 +44,7 @@ pub fn run(
 ) {
     let Sources {
         inbox,
-        mut ports,
+        ports,
         mut warming,
     } = sources;
     let syncers = rounds.syncers;
@@ -55,21 +57,23 @@ pub fn run(
         if let Some(pause) = batching_delay.wait(clock::mono_ns(), arrived, syncers.mean_ns()) {
             std::thread::sleep(pause);
         }
+        pulse.rest();
+        let mut links = ports.lock();
         // One look at the links for each round. A wait returns at once if they have something.
         let until_tick_ns = worker.next_tick().saturating_sub(clock::mono_ns());
         if until_tick_ns > 0 && !has_work && inbox.fall_asleep(syncers.are_busy()) {
-            pulse.rest();
             wait(
-                &mut ports,
+                &mut links,
                 Duration::from_nanos(until_tick_ns).min(PARK_MAX),
             );
             inbox.awake();
         } else {
-            wait(&mut ports, Duration::ZERO);
+            wait(&mut links, Duration::ZERO);
         }
-        ports.turns(|_, _| {});
+        pulse.begin();
+        links.turns(|_, _| {});
+        drop(links);
         let is_closed = inbox.take(&mut events) == Taken::Closed;
-        pulse.begin(Doing::Working);
         arrived = events.len();
         let began_ns = clock::mono_ns();
         let is_cold = rounds.disk_waits.is_cold(began_ns);
@@ -87,7 +91,7 @@ pub fn run(
         let has_round =
             !events.is_empty() || worker.has_work() || now.mono_ns >= worker.next_tick();
         if is_closed && !has_round && !syncers.are_busy() {
-            return;
+            return pulse.rest();
         }
         let mode = pool.begin(worker);
         let mut rest = Rest::default();
@@ -95,10 +99,11 @@ pub fn run(
             let left = rounds.handle(worker, &mut events, now);
             late = left.len();
             inbox.put_back(left);
-            rest = rounds.run(worker, now, &mut outbox, pulse);
+            rest = rounds.run(worker, now, &mut outbox);
         }
-        pool.finish(worker, mode, rest, rounds, pulse);
+        pool.finish(worker, mode, rest, rounds);
         if has_round {
+            syncers.wait_if_overdue(worker, now.mono_ns);
             worker.assign();
         }
     }

@@ -6,6 +6,7 @@
 //!   `Busy` here, before it costs the worker anything. Everything else is never refused:
 //!   raft messages are bounded by what the worker reads off its links between two rounds.
 //! - Once closed, nothing gets in: requests are answered `Unavailable`.
+//! - While the worker is stuck, requests and messages are [turned away](turn_away) (stuck-holds-nobody).
 //!
 //! The lock is held for a push to a `Vec` or a swap of two; the worker takes all that is
 //! there at once, so that a loop of any length costs it one lock.
@@ -20,6 +21,7 @@ use rangekv_pd::pace::{Pacer, STALL_US};
 use rangekv_proto::{ReplySink, Request, RequestError, StoreId};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Metrics, Refusal};
+use rangekv_store::worker::stuck::{is_turned_away, turn_away};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
 
@@ -69,6 +71,7 @@ struct Mail {
     /// The consumer sleeps, or is about to.
     asleep: bool,
     closed: bool,
+    is_stuck: bool,
     /// Syncs that have ended since the consumer last looked.
     synced: Vec<Event>,
     /// Since when the consumer is called, monotonic ns.
@@ -222,6 +225,18 @@ impl Mailbox {
         }
     }
 
+    /// Says whether the consumer is stuck.
+    pub fn set_stuck(&self, is_stuck: bool) {
+        let mut queue = self.queue.lock();
+        queue.is_stuck = is_stuck;
+        self.wake(queue);
+    }
+
+    /// Whether the consumer is stuck.
+    pub fn is_stuck(&self) -> bool {
+        self.queue.lock().is_stuck
+    }
+
     /// Lets nothing more in. The consumer sees what is there, then the end.
     pub fn close(&self) {
         let mut queue = self.queue.lock();
@@ -229,10 +244,17 @@ impl Mailbox {
         self.wake(queue);
     }
 
-    /// Ends a push: wakes the consumer if it sleeps.
+    /// Ends a push: wakes the consumer if it sleeps, or turns away what would wait for a stuck one.
     fn wake(&self, mut queue: MutexGuard<'_, Mail>) {
         let asleep = std::mem::take(&mut queue.asleep);
-        drop(queue);
+        if queue.is_stuck {
+            (queue.requests, queue.request_bytes) = (0, 0);
+            let unwanted = Vec::from_iter(queue.events.extract_if(.., |it| is_turned_away(it)));
+            drop(queue);
+            unwanted.into_iter().for_each(turn_away);
+        } else {
+            drop(queue);
+        }
         if asleep {
             self.waker.wake();
         }
@@ -446,6 +468,27 @@ mod tests {
         assert!(matches!(
             sink.0.lock()[..],
             [(2, Err(RequestError::Unavailable(_)))]
+        ));
+    }
+
+    #[test]
+    fn nothing_that_piles_up_waits_for_a_stuck_consumer() {
+        let (mailbox, inbox) = mailbox(small());
+        let sink = Arc::new(Answers::default());
+        mailbox.request(request(1), sink.clone(), 1);
+        mailbox.set_stuck(true);
+        (2..9).for_each(|token| mailbox.request(request(1), sink.clone(), token));
+        mailbox.push_raft(StoreId(2), Bytes::new());
+        mailbox.push(Event::Drain);
+        mailbox.set_stuck(false);
+        mailbox.request(request(1), sink.clone(), 9);
+        let is_refused = |it: &&(u64, Response)| matches!(it.1, Err(RequestError::Unavailable(_)));
+        assert_eq!(sink.0.lock().iter().filter(is_refused).count(), 8);
+        let mut events = Vec::new();
+        inbox.take(&mut events);
+        assert!(matches!(
+            events[..],
+            [Event::Drain, Event::Request { token: 9, .. }]
         ));
     }
 

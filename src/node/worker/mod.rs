@@ -4,7 +4,7 @@
 //! [`driver`] its loop, and [`round`] one turn of that. The [`pool`] shares its work under load, in a [`lockstep`]. [`syncers`] make the log
 //! durable beside it, [`warming`] reads the disk for it, [`evaluations`] run slow commands, [`catch_up`] serves replicas that lag,
 //! [`batching_delay`] decides whether a round waits for more events, [`pace`] measures how quick the store is, and
-//! [`watchdog`] ends a process whose worker is stuck. [`disk`] and its [`ballast`] keep space for deletions.
+//! [`watchdog`] stands in for a worker that is stuck. [`disk`] and its [`ballast`] keep space for deletions.
 //! [`mean`] averages the times of rounds and syncs.
 
 pub mod storage;

@@ -10,7 +10,6 @@
 use super::lockstep::{Lockstep, Rest};
 use super::mean::Mean;
 use super::round::Rounds;
-use super::watchdog::Pulse;
 use crate::clock;
 use crossbeam::channel::{bounded, Receiver, Sender};
 use rangekv_store::event::Outbox;
@@ -67,7 +66,7 @@ impl WorkerPool {
         scope: &'scope Scope<'scope, '_>,
         worker: &mut Worker,
         workers: RangeInclusive<usize>,
-        (rounds, pulse): (&'scope Rounds<'_>, &'scope Pulse),
+        rounds: &'scope Rounds<'_>,
         busiest_percent: Arc<AtomicU64>,
     ) -> io::Result<Self> {
         let (mut helpers, shared) = (Vec::new(), Arc::<Shared>::default());
@@ -78,7 +77,7 @@ impl WorkerPool {
             let thread = Builder::new().name(format!("worker-{number}"));
             let shared = shared.clone();
             thread.spawn_scoped(scope, move || {
-                help(&helper, &calls, (rounds, pulse), &shared, &used_ns)
+                help(&helper, &calls, rounds, &shared, &used_ns)
             })?;
         }
         let count = *workers.start();
@@ -111,19 +110,12 @@ impl WorkerPool {
     }
 
     /// Concludes what the first worker's round has left. In a lockstep round, waits until all have finished.
-    pub fn finish(
-        &self,
-        worker: &mut Worker,
-        mode: WorkerMode,
-        rest: Rest,
-        rounds: &Rounds<'_>,
-        pulse: &Pulse,
-    ) {
+    pub fn finish(&self, worker: &mut Worker, mode: WorkerMode, rest: Rest, rounds: &Rounds<'_>) {
         if mode == WorkerMode::Free {
             return rounds.conclude(rest);
         }
         let lockstep = &self.shared.lockstep;
-        lockstep.finish(rest, |rest| rounds.conclude_lockstep_round(rest, pulse));
+        lockstep.finish(rest, |rest| rounds.conclude_lockstep_round(rest));
         lockstep.wait();
         worker.call_unfinished();
     }
@@ -173,16 +165,16 @@ fn needed(count: usize, percents: &[u64]) -> usize {
 fn help(
     helper: &Helper,
     calls: &Receiver<WorkerMode>,
-    (rounds, first_pulse): (&Rounds<'_>, &Pulse),
+    rounds: &Rounds<'_>,
     shared: &Shared,
     used_ns: &AtomicU64,
 ) {
-    // Nobody watches this pulse: the first worker waits for a helper that hangs.
-    let (mut outbox, pulse) = (Outbox::default(), Pulse::default());
+    // A helper has no watchdog: the first worker waits for one that hangs.
+    let mut outbox = Outbox::default();
     let mut run = |turn: &mut Turn<'_>| {
         let late = rounds.handle(&mut turn.worker, &mut turn.events, turn.now);
         helper.put_back(turn, late);
-        rounds.run(&mut turn.worker, turn.now, &mut outbox, &pulse)
+        rounds.run(&mut turn.worker, turn.now, &mut outbox)
     };
     let mut before_ns = clock::thread_ns();
     let mut count_round = || {
@@ -194,8 +186,7 @@ fn help(
     for mode in calls {
         if mode == WorkerMode::InStep {
             let rest = helper.turn(clock::now).map(|mut turn| run(&mut turn));
-            // The first worker only waits by then. So its pulse can tell of a disk that hangs.
-            let conclude = |rest| rounds.conclude_lockstep_round(rest, first_pulse);
+            let conclude = |rest| rounds.conclude_lockstep_round(rest);
             shared.lockstep.finish(rest.unwrap_or_default(), conclude);
             count_round();
             continue;

@@ -9,7 +9,6 @@
 use super::lockstep::Rest;
 use super::syncers::Syncers;
 use super::warming::DiskWaits;
-use super::watchdog::{Doing, Pulse};
 use crate::clock;
 use crate::node::memory::MemoryWatch;
 use rangekv_proto::StoreId;
@@ -88,7 +87,7 @@ impl Rounds<'_> {
 
     /// Runs the round that follows. `outbox` is empty before and afterwards. The caller must [`conclude`](Self::conclude)
     /// what is left.
-    pub fn run(&self, worker: &mut Worker, now: Now, outbox: &mut Outbox, pulse: &Pulse) -> Rest {
+    pub fn run(&self, worker: &mut Worker, now: Now, outbox: &mut Outbox) -> Rest {
         outbox.to_nudge = worker.shares_log().then(Vec::new);
         let must_sync = worker.begin_round(now, outbox);
         let is_later = must_sync && (worker.shares_log() || self.syncers.are_worth_it());
@@ -96,11 +95,9 @@ impl Rounds<'_> {
         if must_sync && sync.is_none() {
             send(self.post, outbox.envelopes.drain(..));
             hand_over(self.post, outbox);
-            pulse.begin(Doing::Syncing);
             let began = clock::now();
             worker.sync(began);
             self.syncers.observe(clock::mono_ns() - began.mono_ns);
-            pulse.begin(Doing::Working);
         }
         if let Some(job) = sync.take_if(|_| !worker.shares_log()) {
             self.syncers.submit(job);
@@ -126,12 +123,11 @@ impl Rounds<'_> {
 
     /// As [`conclude`](Self::conclude), for all workers of a lockstep round. A quick sync runs here, and the next lockstep
     /// round gathers meanwhile.
-    pub fn conclude_lockstep_round(&self, mut rest: Rest, pulse: &Pulse) {
+    pub fn conclude_lockstep_round(&self, mut rest: Rest) {
         let quick = rest.sync.take_if(|_| !self.syncers.are_worth_it());
         self.conclude(rest);
         if let Some(job) = quick {
-            self.syncers.run_here(job, pulse);
-            pulse.begin(Doing::Working);
+            self.syncers.run_here(job);
         }
     }
 }

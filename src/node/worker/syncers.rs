@@ -11,10 +11,10 @@
 
 use super::mailbox::Mailbox;
 use super::mean::Mean;
-use super::watchdog::{Doing, Pulse};
 use crate::clock;
 use parking_lot::{Condvar, Mutex};
 use rangekv_store::log::SyncJob;
+use rangekv_store::worker::Worker;
 use std::io;
 use std::sync::Arc;
 
@@ -30,6 +30,7 @@ pub struct Syncers(Arc<Shared>);
 struct Shared {
     queue: Mutex<SyncQueue>,
     submitted: Condvar,
+    ended: Condvar,
     mean_ns: Mean<16>,
     mailbox: Arc<Mailbox>,
 }
@@ -38,26 +39,36 @@ struct Shared {
 struct SyncQueue {
     /// The newest job that no thread has taken.
     waiting: Option<SyncJob>,
-    running: usize,
+    /// When each of the running jobs began, monotonic ns, oldest first.
+    running: Vec<u64>,
     closed: bool,
 }
 
 impl Syncers {
-    /// Starts the threads, which report to `mailbox`; each shows by its own pulse whether it moves.
-    pub fn start(mailbox: Arc<Mailbox>) -> io::Result<(Self, Vec<Arc<Pulse>>)> {
-        let shared = Arc::new(Shared {
+    /// Starts the threads, which report to `mailbox`.
+    pub fn start(mailbox: Arc<Mailbox>) -> io::Result<Self> {
+        let syncers = Syncers(Arc::new(Shared {
             queue: Mutex::default(),
             submitted: Condvar::new(),
+            ended: Condvar::new(),
             mean_ns: Mean::default(),
             mailbox,
-        });
-        let syncers = Syncers(shared);
-        let pulses: Vec<Arc<Pulse>> = (0..THREADS).map(|_| Arc::default()).collect();
-        for pulse in &pulses {
-            let (shared, pulse) = (syncers.0.clone(), pulse.clone());
-            crate::node::spawn_thread("log-sync", move || shared.run(&pulse))?;
+        }));
+        for _ in 0..THREADS {
+            let shared = syncers.0.clone();
+            crate::node::spawn_thread("log-sync", move || shared.run())?;
         }
-        Ok((syncers, pulses))
+        Ok(syncers)
+    }
+
+    /// Waits for the oldest sync if that is overdue (silent-without-disk).
+    pub fn wait_if_overdue(&self, worker: &Worker, now_ns: u64) {
+        let mut queue = self.0.queue.lock();
+        let oldest = queue.running.first().copied();
+        if oldest.is_some_and(|began_ns| worker.is_sync_overdue(now_ns.saturating_sub(began_ns))) {
+            let is_running = |queue: &mut SyncQueue| queue.running.first() == oldest.as_ref();
+            self.0.ended.wait_while(&mut queue, is_running);
+        }
     }
 
     /// Whether the next sync should be theirs: this disk is slow, or they are at work, and what they
@@ -74,7 +85,7 @@ impl Syncers {
     /// Whether a report is to come.
     pub fn are_busy(&self) -> bool {
         let queue = self.0.queue.lock();
-        queue.running > 0 || queue.waiting.is_some()
+        !queue.running.is_empty() || queue.waiting.is_some()
     }
 
     /// Hands a job over.
@@ -90,8 +101,8 @@ impl Syncers {
     }
 
     /// Does a job on the caller's thread, and reports it.
-    pub fn run_here(&self, job: SyncJob, pulse: &Pulse) {
-        self.0.sync(job, pulse);
+    pub fn run_here(&self, job: SyncJob) {
+        self.0.sync(job);
     }
 
     /// Somebody has synced, and it took so long.
@@ -110,7 +121,7 @@ impl Drop for Syncers {
 impl Shared {
     /// Whether another sync may begin. Quick ones take turns, and so each carries more.
     fn may_begin(&self, queue: &SyncQueue) -> bool {
-        queue.running == 0 || self.mean_ns.get() > WORTH_NS
+        queue.running.is_empty() || self.mean_ns.get() > WORTH_NS
     }
 
     fn observe(&self, took_ns: u64) {
@@ -118,19 +129,17 @@ impl Shared {
         self.mailbox.synced_in(took_ns);
     }
 
-    fn sync(&self, SyncJob { sequence, work }: SyncJob, pulse: &Pulse) {
-        pulse.begin(Doing::Syncing);
+    fn sync(&self, SyncJob { sequence, work }: SyncJob) {
         let began_ns = clock::mono_ns();
         if let Err(error) = work() {
             rangekv_store::fatal("syncing the raft log", &error);
         }
         let took_ns = clock::mono_ns() - began_ns;
-        pulse.rest();
         self.observe(took_ns);
         self.mailbox.synced(sequence, took_ns);
     }
 
-    fn run(&self, pulse: &Pulse) {
+    fn run(&self) {
         let mut queue = self.queue.lock();
         loop {
             let may_begin = self.may_begin(&queue);
@@ -141,11 +150,14 @@ impl Shared {
                 self.submitted.wait(&mut queue);
                 continue;
             };
-            queue.running += 1;
+            let began_ns = clock::mono_ns();
+            queue.running.push(began_ns);
             drop(queue);
-            self.sync(job, pulse);
+            self.sync(job);
             queue = self.queue.lock();
-            queue.running -= 1;
+            let own = queue.running.iter().position(|it| *it == began_ns);
+            queue.running.remove(own.expect("it has run"));
+            self.ended.notify_one();
         }
     }
 }
@@ -171,7 +183,7 @@ mod tests {
     fn jobs_run_side_by_side_and_the_newest_stands_for_those_that_found_no_thread() {
         let (poll, waker) = Poll::new().unwrap();
         let (mailbox, inbox) = mailbox(Limits::default(), Arc::default(), waker);
-        let (syncers, _) = Syncers::start(mailbox).unwrap();
+        let syncers = Syncers::start(mailbox).unwrap();
         assert!(!syncers.are_worth_it() && !syncers.are_busy());
         syncers.observe(1_000 * WORTH_NS);
         let mut ends = Vec::new();
@@ -208,7 +220,7 @@ mod tests {
     fn slow_syncs_are_worth_a_thread_and_fast_ones_are_not() {
         let (_, waker) = Poll::new().unwrap();
         let (mailbox, _inbox) = mailbox(Limits::default(), Arc::default(), waker);
-        let (syncers, _) = Syncers::start(mailbox).unwrap();
+        let syncers = Syncers::start(mailbox).unwrap();
         let after = |took_ns| {
             (0..64).for_each(|_| syncers.observe(took_ns));
             syncers.are_worth_it()

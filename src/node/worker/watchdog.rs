@@ -1,62 +1,55 @@
-//! Ends the process when its worker is stuck, so that other stores can take over.
+//! Notices that the worker is stuck, and stands in for it until it goes on. [`rangekv_store::worker::stuck`] has the rules.
 //!
-//! A worker that hangs in a disk write keeps its leaderships: its peers still see its connections, and its
-//! clients wait. Its leases run out by themselves. But only the end of the process makes all peers and
-//! clients look elsewhere at once, and lets a supervisor restart the process.
+//! The worker also reads the links to other stores. While it is stuck, the watchdog reads them. So the doors go on serving through
+//! other stores, Pub/Sub works, and requests of other stores are refused at once.
 //!
-//! The watchdog counts its own looks, not the clock. If the whole machine was paused, one look passes, not a
-//! minute.
+//! A worker that stays stuck although the disk works has met a bug. The watchdog then ends the process, so that a supervisor restarts
+//! it. It does not while the disk hangs: the process could neither end nor start again, and its clients would lose their node.
+//!
+//! Doors read records, too. Nobody can stand in for a door that hangs in such a read, so that ends the process.
+//!
+//! The watchdog counts its own looks, not the clock. If the whole machine was paused, one look passes, not a minute.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use super::mailbox::Mailbox;
+use super::pace::try_disk;
+use parking_lot::Mutex;
+use rangekv_net::poll::ports::{Entrance, Ports};
+use rangekv_store::worker::stuck::STUCK_NS;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 
 /// How often the watchdog looks.
-const LOOK: Duration = Duration::from_millis(500);
+const LOOK: Duration = Duration::from_millis(250);
 
-/// What the worker is at; written by the worker, read by the watchdog.
+/// A worker that goes on waits so long at most for its links.
+const READ_MAX: Duration = Duration::from_millis(20);
+
+/// The disk is tried when the worker has been stuck for so long. If the disk works, the worker has as long again to go on.
+const STUCK_MAX: Duration = Duration::from_secs(10);
+
+/// How often the doors are watched.
+const DOORS_LOOK: Duration = Duration::from_secs(2);
+
+/// Counts the worker's steps. The count is odd while the worker is busy.
 #[derive(Default)]
-pub struct Pulse {
-    /// Grows with each step; odd while busy.
-    step: AtomicU64,
-    doing: AtomicU32,
-    stuck: AtomicBool,
-}
-
-/// What a busy worker does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u32)]
-pub enum Doing {
-    /// Handling events, evaluating, applying.
-    Working = 0,
-    /// Waiting for the raft log's fsync.
-    Syncing = 1,
-}
+pub struct Pulse(AtomicU64);
 
 impl Pulse {
     /// The worker starts something that must end soon.
-    pub fn begin(&self, doing: Doing) {
-        self.doing.store(doing as u32, Ordering::Relaxed);
-        let step = self.step.load(Ordering::Relaxed);
-        self.step.store((step | 1) + 2, Ordering::Release);
+    pub fn begin(&self) {
+        self.0.store((self.step() | 1) + 2, Ordering::Relaxed);
     }
 
-    /// The worker has nothing to do.
+    /// The worker waits for work.
     pub fn rest(&self) {
-        let step = self.step.load(Ordering::Relaxed);
-        self.step.store((step | 1) + 1, Ordering::Release);
+        self.0.store((self.step() | 1) + 1, Ordering::Relaxed);
     }
 
-    /// Whether the last looks all found the worker in the same step: for health checks.
-    pub fn is_stuck(&self) -> bool {
-        self.stuck.load(Ordering::Relaxed)
-    }
-
-    fn doing(&self) -> Doing {
-        match self.doing.load(Ordering::Relaxed) {
-            1 => Doing::Syncing,
-            _ => Doing::Working,
-        }
+    fn step(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
     }
 }
 
@@ -68,53 +61,97 @@ struct Watch {
 }
 
 impl Watch {
-    /// Consecutive looks, this one included, at the same busy step.
-    fn look(&mut self, step: u64) -> u32 {
-        let busy = step % 2 == 1;
-        self.looks = if busy && step == self.step {
-            self.looks + 1
-        } else {
-            0
-        };
+    /// For how long the worker has been at `step`, at least; zero if it rests.
+    fn look(&mut self, step: u64) -> Duration {
+        let is_same = step % 2 == 1 && step == self.step;
+        self.looks = if is_same { self.looks + 1 } else { 0 };
         self.step = step;
-        self.looks
+        LOOK * self.looks
     }
 }
 
-/// Watches the worker, and those who write for it, until the process ends, or aborts it. Whoever
-/// of them is stuck, the worker's pulse says so.
-pub fn spawn(
-    worker: Arc<Pulse>,
-    others: Vec<Arc<Pulse>>,
-    stuck_max: Duration,
-) -> std::io::Result<()> {
-    let looks_max = (stuck_max.as_millis() / LOOK.as_millis()).max(2) as u32;
-    std::thread::Builder::new()
-        .name("watchdog".into())
-        .spawn(move || {
-            let pulses = std::iter::once(worker.clone()).chain(others);
-            let mut watched: Vec<(Arc<Pulse>, Watch)> =
-                pulses.map(|pulse| (pulse, Watch::default())).collect();
-            loop {
-                std::thread::sleep(LOOK);
-                let looks = watched.iter_mut().map(|(pulse, watch)| {
-                    let looks = watch.look(pulse.step.load(Ordering::Acquire));
-                    (looks, pulse.doing())
-                });
-                let (looks, doing) = looks.max_by_key(|(looks, _)| *looks).expect("the worker's");
-                worker.stuck.store(looks >= 4, Ordering::Relaxed);
-                if looks >= looks_max {
-                    let what = match doing {
-                        Doing::Syncing => "the disk has not finished a write",
-                        Doing::Working => "the worker has not finished a round",
-                    };
-                    // Not through `tracing` alone: its writer may be what hangs.
-                    eprintln!("{what} for {stuck_max:?}; aborting, so that other stores take over");
-                    std::process::abort();
-                }
+/// See the module's documentation.
+#[derive(Clone)]
+pub struct Watchdog {
+    pub pulse: Arc<Pulse>,
+    pub mailbox: Arc<Mailbox>,
+    /// The worker holds them only while it reads them, or sleeps.
+    pub ports: Arc<Mutex<Ports>>,
+    pub data_dir: PathBuf,
+}
+
+impl Watchdog {
+    /// Starts the thread, which runs until the process ends. `doors` are the threads of the Redis door, and `runtime` runs the others.
+    pub fn start(self, doors: Vec<Arc<Entrance>>, runtime: Handle) -> std::io::Result<()> {
+        let mut watch = Watch::default();
+        crate::node::spawn_thread("watchdog-doors", move || watch_doors(&doors, &runtime))?;
+        crate::node::spawn_thread("watchdog", move || loop {
+            std::thread::sleep(LOOK);
+            if watch.look(self.pulse.step()) >= Duration::from_nanos(STUCK_NS) {
+                self.stand_in(watch.step);
             }
-        })?;
-    Ok(())
+        })
+    }
+
+    /// Returns when the worker has left `step`.
+    fn stand_in(&self, step: u64) {
+        self.mailbox.set_stuck(true);
+        let this = self.clone();
+        // That thread logs, and tries the disk. Both may hang.
+        if let Err(error) = crate::node::spawn_thread("watchdog-disk", move || this.judge(step)) {
+            rangekv_store::fatal("starting a thread of the watchdog", &error);
+        }
+        while self.pulse.step() == step {
+            if let Some(mut ports) = self.ports.try_lock_for(READ_MAX) {
+                let waited = ports.wait(Some(READ_MAX));
+                waited.expect("waiting on an epoll of our own");
+                ports.turns(|_, _| {});
+            }
+        }
+        self.mailbox.set_stuck(false);
+    }
+
+    /// Ends the process if waiting for the worker makes no sense.
+    fn judge(&self, step: u64) {
+        let stays = || {
+            (0..STUCK_MAX.div_duration_f64(LOOK) as u64).all(|_| {
+                std::thread::sleep(LOOK);
+                self.pulse.step() == step
+            })
+        };
+        tracing::error!("the worker is stuck, most likely in the disk: other stores take over");
+        if stays() {
+            // A disk that fails does not hang either.
+            let tried = try_disk(&self.mailbox, &self.data_dir);
+            if stays() {
+                let why = format!("the worker is stuck, but not in the disk ({tried:?})");
+                rangekv_store::fatal("a round", &why);
+            }
+        }
+        tracing::info!("the worker goes on");
+    }
+}
+
+/// Ends the process if a door does nothing for twice [`STUCK_MAX`].
+fn watch_doors(doors: &[Arc<Entrance>], runtime: &Handle) {
+    loop {
+        let before = Vec::from_iter(doors.iter().map(|door| (door, door.looks())));
+        let task = runtime.spawn(async {});
+        let hangs = |_| {
+            std::thread::sleep(DOORS_LOOK);
+            // A door looks at its ports even when idle, unless it has yet to begin or has ended.
+            let is_stuck = |(door, looks): &(&Arc<Entrance>, u64)| {
+                *looks > 0 && door.is_polled() && door.looks() == *looks
+            };
+            !task.is_finished() || before.iter().any(is_stuck)
+        };
+        if (0..2 * STUCK_MAX.as_secs() / DOORS_LOOK.as_secs()).all(hangs) {
+            eprintln!(
+                "a thread that serves clients hangs, most likely in a read from the disk; aborting"
+            );
+            std::process::abort();
+        }
+    }
 }
 
 #[cfg(test)]
@@ -124,25 +161,15 @@ mod tests {
     #[test]
     fn only_looks_at_the_same_busy_step_count() {
         let (pulse, mut watch) = (Pulse::default(), Watch::default());
-        let mut look = |pulse: &Pulse| watch.look(pulse.step.load(Ordering::Acquire));
-        assert_eq!(look(&pulse), 0, "not started");
-        assert_eq!(look(&pulse), 0);
-        pulse.begin(Doing::Working);
+        let mut look = |pulse: &Pulse| watch.look(pulse.step()).div_duration_f64(LOOK) as u32;
+        assert_eq!([look(&pulse), look(&pulse)], [0, 0], "not started");
+        pulse.begin();
         assert_eq!([look(&pulse), look(&pulse), look(&pulse)], [0, 1, 2]);
-        pulse.begin(Doing::Syncing);
-        assert_eq!(pulse.doing(), Doing::Syncing);
-        assert_eq!(
-            [look(&pulse), look(&pulse)],
-            [0, 1],
-            "a new step begins anew"
-        );
+        pulse.begin();
+        assert_eq!([look(&pulse), look(&pulse)], [0, 1], "a new step");
         pulse.rest();
-        assert_eq!(
-            [look(&pulse), look(&pulse)],
-            [0, 0],
-            "rest may last for ever"
-        );
-        pulse.begin(Doing::Working);
+        assert_eq!([look(&pulse), look(&pulse)], [0, 0], "rest may last");
+        pulse.begin();
         assert_eq!(look(&pulse), 0);
     }
 }

@@ -23,6 +23,7 @@ mod measure;
 mod merge;
 mod quiesce;
 mod recovery;
+pub mod stuck;
 
 pub use assignments::{Helper, Turn};
 pub use recovery::StartError;

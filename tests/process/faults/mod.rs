@@ -6,6 +6,7 @@ mod clocks;
 mod crashing;
 mod drill;
 mod full_disk;
+mod hung_disk;
 mod limping;
 mod long;
 mod memory;

@@ -308,6 +308,7 @@ impl Cluster {
             return Ok(());
         }
         self.schedule.after(LOOK, Event::Look { node, incarnation });
+        self.watch_worker(node)?;
         self.check_version(node)?;
         self.check_metadata(node)?;
         self.check_gateway(node)?;

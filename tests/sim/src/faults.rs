@@ -56,7 +56,7 @@ classes! {
     Amnesia = "amnesia",
     /// Clocks run at different rates; wall clocks differ and jump.
     Clock = "clock",
-    /// Syncs are slow at times.
+    /// Syncs are slow at times, or hang.
     SlowDisk = "slow-disk",
     /// Disks are full at times.
     DiskFull = "disk-full",

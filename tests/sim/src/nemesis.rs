@@ -49,7 +49,7 @@ pub enum Trouble {
     WallJump,
     /// Sets the wrong clock.
     WrongClock,
-    /// Makes a disk slow.
+    /// Makes a disk slow, or lets it hang.
     SlowDisk,
     /// Restores a disk's normal speed.
     FastDisk(usize),
@@ -199,6 +199,10 @@ impl Cluster {
                 trace!(self, "n{node}: the disk is slow");
                 self.nodes[node].sync_mean = self.faults.slow_sync_mean;
                 let time = self.rng.random_range(100 * MS..4_000 * MS);
+                if time.is_multiple_of(2) {
+                    trace!(self, "n{node}: the disk even hangs");
+                    self.nodes[node].disk_hangs_until = self.schedule.now() + time;
+                }
                 self.schedule
                     .after(time, Event::Trouble(Trouble::FastDisk(node)));
             }

@@ -43,6 +43,7 @@ use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::SyncJob;
 use rangekv_store::reader::{LocalReader, PendingRead};
 use rangekv_store::shared::StoreShared;
+use rangekv_store::worker::stuck::{is_turned_away, turn_away, STUCK_NS};
 use rangekv_store::worker::{Evaluators, GroupView, Helper, Worker};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -111,6 +112,8 @@ pub struct Process {
     syncs_later: f64,
     /// Syncs for which no round waits, by sequence, with their start time.
     jobs: BTreeMap<u64, (SyncJob, Time)>,
+    /// The one of these for which the worker waits after all, and since when.
+    pub overdue: Option<(u64, Time)>,
     /// The process is paused until this time.
     pub paused_until: Time,
     /// When its next round is due.
@@ -160,6 +163,8 @@ pub struct Node {
     pub incarnation: u64,
     /// Mean duration of a sync.
     pub sync_mean: Time,
+    /// No sync ends before this time.
+    pub disk_hangs_until: Time,
     /// How long the worker waits for a core, on average.
     pub core_wait: Time,
     /// The machine is lost for good.
@@ -174,7 +179,7 @@ pub struct Node {
     pub has_registered: bool,
     seed: u64,
     tuning: Tuning,
-    door: DoorConfig,
+    pub(crate) door: DoorConfig,
 }
 
 /// The result of running a part of the store.
@@ -207,6 +212,7 @@ impl Node {
             process: None,
             incarnation: 0,
             sync_mean,
+            disk_hangs_until: 0,
             core_wait: 0,
             wiped: false,
             flushing: false,
@@ -335,6 +341,7 @@ impl Node {
             syncing: false,
             syncs_later: self.tuning.syncs_later,
             jobs: BTreeMap::new(),
+            overdue: None,
             paused_until: 0,
             round_at: None,
             called_at: 0,
@@ -575,6 +582,20 @@ impl Process {
         });
     }
 
+    /// Does what the product's watchdog and mailbox do for a stuck worker. Returns whether it is stuck.
+    pub fn watch_worker(&mut self, now: Time) -> bool {
+        let own = self.syncing.then_some(self.sync_began);
+        let since = own.or(self.overdue.map(|(_, since)| since));
+        let is_stuck = since.is_some_and(|since| now >= since + STUCK_NS);
+        self.machine.gauges.lock().is_stuck = is_stuck;
+        if is_stuck {
+            self.inbox
+                .extract_if(.., |it| is_turned_away(it))
+                .for_each(turn_away);
+        }
+        is_stuck
+    }
+
     /// Whether a round would have work now.
     pub fn has_work(&self) -> bool {
         !self.inbox.is_empty() || self.worker.has_work()
@@ -677,6 +698,7 @@ impl Process {
         if let Err(error) = (job.work)() {
             return Ran::Died(error.to_string());
         }
+        self.overdue.take_if(|(awaited, _)| *awaited == sequence);
         let took_ns = now - began;
         self.machine
             .gauges
@@ -693,10 +715,13 @@ impl Process {
     }
 
     /// Runs the second half of a round.
-    pub fn finish(&mut self, now: Now, out: &mut Outbox) -> Ran<()> {
+    pub fn finish(&mut self, (now, time): (Now, Time), out: &mut Outbox) -> Ran<()> {
         self.syncing = false;
         guarded(|| {
             self.worker.finish_round(now, out);
+            let mut jobs = self.jobs.iter();
+            let overdue = jobs.find(|(_, (_, began))| self.worker.is_sync_overdue(time - began));
+            self.overdue = overdue.map(|(sequence, _)| (*sequence, time));
             self.worker.assign();
             self.worker.check_replicas();
         })

@@ -6,7 +6,7 @@ use crate::nemesis::Trouble;
 use crate::node::{Process, Ran};
 use crate::world::net::Fate;
 use crate::world::random::exponential;
-use crate::world::schedule::MS;
+use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::Rng;
 use rangekv_proto::{RequestError, StoreId};
@@ -68,6 +68,9 @@ impl Cluster {
             return Ok(());
         }
         process.round_at = None;
+        if process.overdue.is_some() {
+            return Ok(());
+        }
         let called_ns = clock
             .mono_ns
             .saturating_sub(now.saturating_sub(process.called_at));
@@ -91,8 +94,7 @@ impl Cluster {
         if !must_sync {
             return self.finish(node);
         }
-        let mean = self.nodes[node].sync_mean;
-        let latency = 20_000 + exponential(&mut self.rng, mean);
+        let latency = self.sync_time(node);
         let later = self.nodes[node].process().syncs_later();
         if later > 0.0 && self.rng.random_bool(later) {
             match self.nodes[node].process().sync_later(now) {
@@ -113,6 +115,25 @@ impl Cluster {
         self.nodes[node].process().sync_began = now;
         self.schedule
             .after(latency, Event::Synced { node, incarnation });
+        Ok(())
+    }
+
+    /// How long a sync takes that begins now.
+    fn sync_time(&mut self, node: usize) -> Time {
+        let node = &self.nodes[node];
+        let hangs = node.disk_hangs_until.saturating_sub(self.schedule.now());
+        hangs + 20_000 + exponential(&mut self.rng, node.sync_mean)
+    }
+
+    /// A look of the watchdog. It stands for the refusals between two looks, too.
+    pub(crate) fn watch_worker(&mut self, node: usize) -> Result<(), String> {
+        let now = self.schedule.now();
+        if self.nodes[node].process().watch_worker(now) {
+            trace!(self, "n{node} is stuck");
+            for (token, response) in self.nodes[node].process().take_responses() {
+                self.respond(node, token, response)?;
+            }
+        }
         Ok(())
     }
 
@@ -156,7 +177,7 @@ impl Cluster {
         };
         self.counts.helped += 1;
         if let Some(sequence) = job {
-            let latency = 20_000 + exponential(&mut self.rng, self.nodes[node].sync_mean);
+            let latency = self.sync_time(node);
             let synced = Event::SyncedLater {
                 node,
                 incarnation,
@@ -208,9 +229,9 @@ impl Cluster {
     }
 
     pub(crate) fn finish(&mut self, node: usize) -> Result<(), String> {
-        let clock = self.nodes[node].now(self.schedule.now());
-        let mut out = Outbox::default();
-        match self.nodes[node].process().finish(clock, &mut out) {
+        let now = self.schedule.now();
+        let (clock, mut out) = (self.nodes[node].now(now), Outbox::default());
+        match self.nodes[node].process().finish((clock, now), &mut out) {
             Ran::Done(()) => {}
             Ran::Died(why) => return self.died(node, &why),
         }

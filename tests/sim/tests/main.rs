@@ -10,6 +10,7 @@ use rangekv_sim::faults::{Class, Faults};
 use rangekv_sim::measures::colocate::{settle, Steady};
 use rangekv_sim::measures::failover::{failover, Case};
 use rangekv_sim::measures::full_disk::fill_disks;
+use rangekv_sim::measures::hung_disk::hang_disk;
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
 use rangekv_sim::measures::maintenance::{replace_store, stop_together};
 use rangekv_sim::measures::narrow::drain_slowly;
@@ -497,6 +498,11 @@ fn leaders_leave_a_disk_that_fills() {
 }
 
 #[test]
+fn clients_of_all_nodes_are_served_while_a_disk_hangs() {
+    each_seed("hang_disk", hang_disk, 1..4);
+}
+
+#[test]
 fn a_replacement_copies_each_range_once() {
     each_seed("replace_store", replace_store, 1..3);
 }
@@ -550,6 +556,7 @@ mod seeds {
         limp_in_each_way(seeds(20));
         limp_everywhere(seeds(10));
         each_seed("fill_disks", fill_disks, seeds(20));
+        each_seed("hang_disk", hang_disk, seeds(60));
         each_seed("replace_store", replace_store, seeds(20));
         each_seed("stop_together", stop_together, seeds(20));
     }

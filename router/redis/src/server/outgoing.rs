@@ -58,6 +58,10 @@ impl Stores for Outgoing {
         self.stores.cluster_version()
     }
 
+    fn is_silent(&self, store: StoreId) -> bool {
+        self.stores.is_silent(store)
+    }
+
     fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {
         self.call(store, request.into(), sink, token);
     }

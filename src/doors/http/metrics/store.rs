@@ -45,7 +45,7 @@ pub fn families(node: &Running) -> Vec<Family> {
         ranges: routes.len() as u64,
         leaderless: routes.iter().filter(|r| r.leader.is_none()).count() as u64,
         local_reads: node.shared.local_reads(),
-        stuck: node.pulse.is_stuck(),
+        stuck: node.machine.is_stuck(),
         disk_full: disk.is_full(),
         disk_free_bytes: disk.free_bytes(),
         disk_used_bytes: disk.used_bytes(),

@@ -3,6 +3,7 @@
 pub mod colocate;
 pub mod failover;
 pub mod full_disk;
+pub mod hung_disk;
 pub mod limp;
 pub mod maintenance;
 pub mod narrow;

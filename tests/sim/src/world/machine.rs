@@ -17,7 +17,7 @@ use rangekv_proto::{
 use rangekv_router::stores::Stores;
 use rangekv_store::event::Event;
 use rangekv_store::reader::LocalReader;
-use rangekv_store::shared::StoreShared;
+use rangekv_store::shared::{Presence, StoreShared};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +39,7 @@ pub(crate) struct Gauges {
     /// The stores to which its links are up.
     pub connected: Vec<StoreId>,
     pub local_reads: u64,
+    pub is_stuck: bool,
     /// The free space that the store reports; `None` = plenty.
     pub disk_free_bytes: Option<u64>,
 }
@@ -50,6 +51,10 @@ impl Machine for SimMachine {
 
     fn request(&self, request: Request, sink: Arc<dyn ReplySink>) {
         self.send(self.me, request, &sink, 0);
+    }
+
+    fn is_stuck(&self) -> bool {
+        self.gauges.lock().is_stuck
     }
 
     fn is_connected(&self, store: StoreId) -> bool {
@@ -108,6 +113,13 @@ impl Stores for SimMachine {
 
     fn others(&self) -> Vec<StoreId> {
         self.book.others(self.me)
+    }
+
+    fn is_silent(&self, store: StoreId) -> bool {
+        if self.is_stuck() {
+            return store == self.me;
+        }
+        self.shared.presence(store) == Some(Presence::Silent)
     }
 
     fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {

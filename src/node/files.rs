@@ -1,0 +1,77 @@
+//! The small files of the data directory, for a node that goes on while its disk hangs.
+//!
+//! The address book and the metadata are written by threads that clients need. A write fails if it takes too long, as it does on a full
+//! disk, and its caller tries again later.
+//!
+//! Invariant: no write begins before the one before it has ended. So a write that was given up never replaces a later one.
+
+use crossbeam::channel::{bounded, Receiver, RecvTimeoutError};
+use parking_lot::Mutex;
+use rangekv_node::world::Files;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often a caller that waits looks whether the worker is stuck, and how often at most.
+const LOOK: Duration = Duration::from_millis(100);
+const LOOKS_MAX: usize = 50;
+
+/// Whether the worker is stuck; `None` = the node is still starting, and waits for its disk.
+type IsStuck = Box<dyn Fn() -> Option<bool> + Send + Sync>;
+
+/// See the module's documentation.
+pub struct TimedFiles {
+    files: Arc<dyn Files>,
+    is_stuck: IsStuck,
+    /// The result of the write that was given up last.
+    abandoned: Mutex<Option<Receiver<io::Result<()>>>>,
+}
+
+impl TimedFiles {
+    /// Limits the time of writes to `files`.
+    pub fn new(files: Arc<dyn Files>, is_stuck: IsStuck) -> Self {
+        TimedFiles {
+            files,
+            is_stuck,
+            abandoned: Mutex::default(),
+        }
+    }
+}
+
+impl Files for TimedFiles {
+    fn path(&self) -> &Path {
+        self.files.path()
+    }
+
+    fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        self.files.read(name)
+    }
+
+    fn write(&self, name: &str, contents: &[u8]) -> io::Result<()> {
+        let hangs = || io::Error::new(io::ErrorKind::TimedOut, "the disk hangs");
+        let mut abandoned = self.abandoned.lock();
+        match (self.is_stuck)() {
+            None => return self.files.write(name, contents),
+            Some(false) if !abandoned.as_ref().is_some_and(Receiver::is_empty) => {}
+            Some(_) => return Err(hangs()),
+        }
+        let (files, name, contents) = (self.files.clone(), name.to_owned(), contents.to_vec());
+        let (done, result) = bounded(1);
+        let write = move || drop(done.send(files.write(&name, &contents)));
+        super::spawn_thread("file", write)?;
+        for _ in 0..LOOKS_MAX {
+            match result.recv_timeout(LOOK) {
+                Ok(written) => return written,
+                Err(RecvTimeoutError::Timeout) if (self.is_stuck)() != Some(true) => {}
+                Err(_) => break,
+            }
+        }
+        *abandoned = Some(result);
+        Err(hangs())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.files.remove(name)
+    }
+}

@@ -1,0 +1,55 @@
+//! Lets the disk of one store hang while clients use all nodes. Nothing else fails.
+//!
+//! No command may fail, or wait for longer than [`WAIT_MAX`]. The store must count as down, and must be of use again afterwards.
+
+use crate::cluster::Cluster;
+use crate::faults::{Class, Faults};
+use crate::workloads::workload::Workload;
+use crate::world::schedule::{Time, MS, SEC};
+
+const WAIT_MAX: Time = 3 * SEC;
+const HANGS_FOR: Time = 8 * SEC;
+
+/// Returns the longest wait of a command. In odd seeds the store leads range 1. An error is a bug that was found.
+pub fn hang_disk(seed: u64) -> Result<Time, String> {
+    let mut faults = Faults::none();
+    faults.classes.push(Class::Placement);
+    (faults.stores, faults.sync_mean) = ([3, 5, 3][(seed % 3) as usize], MS / 2);
+    let mut workload = Workload::even(30, 12, 80 * MS);
+    workload.clients = 1;
+    let mut cluster = Cluster::with_workload(seed, faults, workload, false)?;
+    // Doors with the product's own deadline and sizes.
+    cluster.door_config = Default::default();
+    for node in 0..cluster.nodes.len() {
+        cluster.nodes[node].door = cluster.door_config;
+        cluster.crash_node(node, false);
+        cluster.start_node(node)?;
+    }
+    cluster.keeps_pace = true;
+    cluster.run_until(8 * SEC)?;
+    let leaders = cluster.leaders();
+    let victim = match seed % 2 {
+        0 => *leaders.keys().max_by_key(|s| leaders[s]).expect("stores"),
+        _ => cluster.leader_of_range_1()?,
+    };
+    let node = cluster.node_of(victim).expect("a store of the cluster");
+    let began = cluster.schedule.now();
+    let end = began + HANGS_FOR;
+    (cluster.waits, cluster.nodes[node].disk_hangs_until) = (Some(Vec::new()), end);
+    cluster.run_until(end - MS)?;
+    let mut connections = cluster.connections.iter();
+    if let Some(waiting) = connections.find(|it| it.is_waiting_since(end - WAIT_MAX)) {
+        return Err(format!("n{node} hangs, and {}", waiting.show()));
+    }
+    let mut processes = cluster.nodes.iter().filter_map(|it| it.process.as_ref());
+    if processes.any(|it| it.node.gateway() == Some(victim)) {
+        return Err(format!("n{node} hangs, and is the sentinels' master"));
+    }
+    cluster.run_until(end + WAIT_MAX)?;
+    let longest = cluster.longest_wait(began, end + WAIT_MAX);
+    if longest > WAIT_MAX {
+        return Err(format!("a command has waited for {} ms", longest / MS));
+    }
+    cluster.faults.duration = cluster.schedule.now();
+    cluster.run().map(|()| longest)
+}

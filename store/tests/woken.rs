@@ -125,6 +125,22 @@ fn a_client_that_leaves_the_element_in_its_list_holds_up_nobody() {
 }
 
 #[test]
+fn a_client_that_fails_or_rotates_one_element_holds_up_nobody() {
+    for (pop, reply) in [
+        ("BLMOVE q q LEFT RIGHT 0", "$1\r\nx"),
+        ("BLMOVE q text LEFT RIGHT 0", "-WRONGTYPE"),
+    ] {
+        let mut store = Store::new(|_| {});
+        wait(&mut store, ValueKind::List, 1);
+        let tokens = store.pipeline(&["SET text t", "RPUSH q x", "LPOP q"]);
+        assert_eq!(store.peek("LLEN q").unwrap(), ":1\r\n");
+        assert_eq!(replies(&mut store, &tokens), "+OK :1 ? ", "{pop}");
+        assert!(store.peek(pop).unwrap().starts_with(reply.as_bytes()));
+        assert_eq!(replies(&mut store, &tokens[2..]), "$1 x ", "{pop}");
+    }
+}
+
+#[test]
 fn a_promise_to_a_client_that_is_gone_ends() {
     let mut store = Store::new(|_| {});
     wait(&mut store, ValueKind::List, 1);

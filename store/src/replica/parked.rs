@@ -339,7 +339,7 @@ impl Lead {
             let after = writes.get(&unit).unwrap_or(&before).clone();
             Some((model.change(command, &unit, [before, after]), *place, unit))
         };
-        let changes: Vec<_> = units.iter().cloned().filter_map(classify).collect();
+        let changes: Vec<_> = units.into_iter().filter_map(classify).collect();
         // Without a lane, later commands of its connection would pass it.
         let (lane, place) = (waiter.request.lane, waiter.place);
         let may_wait = lane.connection().is_some() && !self.table.was_suspended(place);
@@ -373,14 +373,17 @@ impl Lead {
                 UnitChange::Takes | UnitChange::Other => {}
             }
         }
-        // A client that was woken for one unit may have taken its element from another. It then passes its turn on.
-        let spared = |unit: &Bytes| !writes.is_empty() && units.binary_search(unit).is_err();
+        // A woken client passes its turn on if it leaves the unit's own record alone. It may have taken its element from another unit,
+        // have put it back, or have failed.
+        let spared = |unit: &Bytes| !writes.contains_key(unit);
         for unit in model.named(command).into_iter().filter(spared) {
             let lines = self.parked.promises.range(lines_of(watch::hash(&unit)));
             let places = Vec::from_iter(lines.map(|(place, _)| *place));
-            let unchanged = || [(); 2].map(|()| view.get(&unit));
-            if !places.is_empty() && model.change(command, &unit, unchanged()) == UnitChange::Other
-            {
+            let record = places.first().map(|_| view.get(&unit));
+            // A mere look at an empty unit is not the woken client's turn.
+            let record = record.filter(|it| it.is_some() || !writes.is_empty());
+            let change = record.map(|it| model.change(command, &unit, [it.clone(), it]));
+            if change == Some(UnitChange::Other) {
                 for place in places {
                     self.parked.wake_line(place, self.active_ns);
                 }

@@ -304,7 +304,7 @@ impl Leader {
         !has_data || self.routes.cover_all_keys()
     }
 
-    /// Whether `store` may be removed from the registry. Refused while it is up and holds replicas.
+    /// Whether `store` may be removed from the registry. Refused while it may be up and may hold replicas.
     pub fn check_removal(
         &self,
         now_ms: u64,
@@ -319,11 +319,21 @@ impl Leader {
             .iter()
             .filter(|r| r.range.replica_on(store).is_some())
             .count();
-        if holds > 0 && self.is_live(now_ms, store, &Config::of(state)) {
+        let config = Config::of(state);
+        let is_live = self.is_live(now_ms, store, &config);
+        if holds > 0 && is_live {
             let obstacle = schedule::departure::obstacle(&self.view(now_ms, state), store);
             return Err(format!(
                 "store {store} is up and holds {holds} replicas; drain it first, or stop it{}",
                 obstacle.map_or(String::new(), |why| format!(". Note that {why}"))
+            ));
+        }
+        // A store that this leader has not heard yet may only be late.
+        let is_early = now_ms.saturating_sub(self.began_ms) < config.store_silent_after_ms;
+        if (is_live || is_early) && (holds > 0 || !self.knows_all_ranges(state)) {
+            return Err(format!(
+                "store {store} may be up and hold replicas: not all stores and ranges have been reported since the \
+                 placement driver's leader took over; try again in a few seconds"
             ));
         }
         Ok(())

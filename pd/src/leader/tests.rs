@@ -424,8 +424,26 @@ fn a_store_that_serves_is_not_removed() {
          Add a store with `rangekv start --join`, or keep a single copy, which survives no failure: \
          `rangekv ctl config set replication-factor 1`"
     );
-    assert_eq!(check(&leader, 100, 3), Ok(()));
+    assert!(check(&leader, 100, 3).unwrap_err().contains("may be up"));
+    assert_eq!(check(&leader, 60_000, 3), Ok(()));
     assert_eq!(check(&leader, 60_000, 2), Ok(()));
+}
+
+#[test]
+fn a_live_store_is_not_removed_before_all_ranges_are_reported() {
+    let (mut leader, state) = (Leader::default(), state(4));
+    for now_ms in [0, 60_000] {
+        for store in 1..=4 {
+            leader.heartbeat(now_ms, 7, &full(store, 6, &[]), &state);
+        }
+    }
+    let check = |leader: &Leader| leader.check_removal(60_000, StoreId(4), &state);
+    assert!(check(&leader).unwrap_err().contains("try again"));
+    let mut whole = full(1, 6, &[2]);
+    let range = whole.ranges[0].range.as_mut().unwrap();
+    (range.start, range.end) = Default::default();
+    leader.heartbeat(60_000, 7, &whole, &state);
+    assert_eq!(check(&leader), Ok(()));
 }
 
 #[test]

@@ -57,8 +57,8 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
             let old = master.replace(new.clone());
             if let Some(old) = old.filter(|old| is_used && old.id != new.id) {
                 tracing::info!(
-                    from = old.id.0,
-                    to = new.id.0,
+                    from = %old.id,
+                    to = %new.id,
                     "sentinels send clients to another store"
                 );
                 door.switch_master(&old, new);

@@ -12,6 +12,7 @@ pub mod hex;
 pub mod outcome;
 pub mod reservation;
 pub mod settings;
+pub mod store_names;
 pub mod types;
 pub mod varint;
 

@@ -6,18 +6,27 @@ use std::fmt;
 use std::num::NonZeroU64;
 
 macro_rules! id {
-    ($(#[$doc:meta])* $name:ident, $prefix:literal) => {
+    ($(#[$doc:meta])* $name:ident, $prefix:literal, $named:expr) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
         pub struct $name(pub u64);
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, concat!($prefix, "{}"), self.0)
+                self.print(f, $prefix)
             }
         }
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "{}", self.0)
+                self.print(f, "")
+            }
+        }
+        impl $name {
+            fn print(self, f: &mut fmt::Formatter<'_>, prefix: &str) -> fmt::Result {
+                let named: fn(Self) -> Option<String> = $named;
+                match named(self) {
+                    Some(name) => f.write_str(&name),
+                    None => write!(f, "{prefix}{}", self.0),
+                }
             }
         }
     };
@@ -25,15 +34,17 @@ macro_rules! id {
 
 id!(
     /// A range, which is also a Raft group. Never reused.
-    RangeId, "r"
+    RangeId, "r", |_| None
 );
 id!(
     /// A store: one process, one data directory. Never reused.
-    StoreId, "s"
+    ///
+    /// It prints as the store's [name](crate::store_names), for people. Keys, labels and other text that programs read must print `.0`.
+    StoreId, "s", crate::store_names::get
 );
 id!(
     /// A replica of one range on one store; the Raft peer id. Unique in the cluster, never reused.
-    ReplicaId, "p"
+    ReplicaId, "p", |_| None
 );
 
 /// The placement driver's own range.

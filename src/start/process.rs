@@ -188,7 +188,7 @@ fn open_directory(
     data.check_role(options.role)?;
     let me = data.identity().map(|identity| StoreId(identity.store));
     let book = AddressBook::open(data.files.clone())?.count_start(me)?;
-    Ok((data, book))
+    Ok((data, book.name_ids()))
 }
 
 fn membership(

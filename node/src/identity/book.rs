@@ -9,7 +9,7 @@ use crate::rpc::Peer;
 use crate::world::Files;
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use rangekv_proto::internal::{StoreAddress, StoreRecord};
-use rangekv_proto::StoreId;
+use rangekv_proto::{store_names, StoreId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -71,6 +71,8 @@ pub struct AddressBook {
     starts: u32,
     /// The last write of the file has failed.
     is_behind: AtomicBool,
+    /// See [`name_ids`](Self::name_ids).
+    names_ids: bool,
 }
 
 impl AddressBook {
@@ -83,7 +85,17 @@ impl AddressBook {
             writing: Mutex::default(),
             starts: 1,
             is_behind: AtomicBool::new(false),
+            names_ids: false,
         })
+    }
+
+    /// Has the whole process print the ids of stores as the [names](store_names) in this book, also those that it learns later.
+    pub fn name_ids(mut self) -> Self {
+        self.names_ids = true;
+        for (id, entry) in self.entries.get_mut() {
+            store_names::set(StoreId(*id), &entry.name);
+        }
+        self
     }
 
     /// Counts a start of this store's process. `me`: its id, once it has one.
@@ -173,6 +185,9 @@ impl AddressBook {
                 if !new.is_empty() {
                     *old = new;
                 }
+            }
+            if self.names_ids && entry.name != merged.name {
+                store_names::set(id, &merged.name);
             }
             changed |= *entry != merged;
             *entry = merged;

@@ -63,7 +63,7 @@ impl Identity {
         if greeting.to != me.store_id() {
             return Err(Status::failed_precondition(format!(
                 "this is store {} ({}), not store {}",
-                me.store, me.name, greeting.to
+                me.store, me.name, greeting.to.0
             )));
         }
         if greeting.to_incarnation != 0 && greeting.to_incarnation != me.incarnation {
@@ -79,6 +79,8 @@ impl Identity {
 
 /// What to say when a store's place is claimed by another data directory than the one it had.
 pub fn wiped(name: &str, store: StoreId) -> String {
+    // The name stands for both directories.
+    let store = store.0;
     format!(
         "store {store} is registered with another data directory than the one of {name:?}: it was \
          wiped, or --data-dir names the wrong one. Its votes are lost with the old directory, so it \

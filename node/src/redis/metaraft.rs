@@ -42,7 +42,7 @@ pub async fn run(node: &Node, what: Metaraft, protocol: Protocol) -> Result<Byte
 /// A registered store by its name, number, or node id.
 async fn find(node: &Node, store: &str, address: &str) -> Result<StoreId, Failure> {
     let by_node_id = cluster_view(node).find(store.as_bytes()).map(|s| s.id);
-    let store = by_node_id.map_or(store.to_owned(), |id| id.to_string());
+    let store = by_node_id.map_or(store.to_owned(), |id| id.0.to_string());
     Cluster::of(node).find(&store, address).await
 }
 

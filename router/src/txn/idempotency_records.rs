@@ -83,9 +83,12 @@ impl Slot {
         let (idempotency_records, (store, boot)) = (&shared.idempotency_records, shared.process);
         let index = idempotency_records.free.lock().pop_front()?;
         let idempotency_record = IdempotencyRecord {
-            key: [IDEMPOTENCY_RECORDS, format!("{store}:{index}").as_bytes()]
-                .concat()
-                .into(),
+            key: [
+                IDEMPOTENCY_RECORDS,
+                format!("{}:{index}", store.0).as_bytes(),
+            ]
+            .concat()
+            .into(),
             number: 1 + idempotency_records
                 .last_number
                 .fetch_add(1, Ordering::Relaxed),

@@ -108,21 +108,21 @@ impl Shared {
         let node = &self.node;
         lower_priority(BACKGROUND);
         while let Some(snapshot) = self.queue.take() {
-            let (group, to) = (snapshot.range.id.0, snapshot.to.0);
+            let (group, to) = (snapshot.range.id.0, snapshot.to);
             let began = Instant::now();
             let work = node.tracer.as_ref().map(|it| it.begin("snapshot send"));
             let sent = self.stream(&snapshot);
             if let Some(work) = work {
                 work.with("rangekv.range", group as i64)
-                    .with("rangekv.to", to as i64)
+                    .with("rangekv.to", to.0 as i64)
                     .with("rangekv.bytes", *sent.as_ref().unwrap_or(&0) as i64)
                     .end(sent.as_ref().err().map(NotSent::to_string));
             }
             match &sent {
                 Ok(bytes) => {
-                    tracing::info!(group, to, bytes, elapsed = ?began.elapsed(), "snapshot sent");
+                    tracing::info!(group, %to, bytes, elapsed = ?began.elapsed(), "snapshot sent");
                 }
-                Err(error) => tracing::warn!(group, to, %error, "snapshot not sent"),
+                Err(error) => tracing::warn!(group, %to, %error, "snapshot not sent"),
             }
             match sent {
                 Err(NotSent::Refused(_)) => put_off(&snapshot, node),

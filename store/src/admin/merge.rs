@@ -394,7 +394,7 @@ impl Replica {
             group = self.range.0,
             ?step,
             index,
-            node = self.store().0,
+            node = %self.store(),
             "merge"
         );
         match step {

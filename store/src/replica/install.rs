@@ -179,7 +179,7 @@ impl Replica {
         tracing::info!(
             group = self.range.0,
             index,
-            node = self.store.0,
+            node = %self.store,
             "installed a snapshot"
         );
         self.applied = applied;

@@ -702,7 +702,7 @@ impl Replica {
                 tracing::info!(
                     group = self.range.0,
                     term = is.1,
-                    node = self.store.0,
+                    node = %self.store,
                     "becoming leader"
                 );
                 self.metrics
@@ -723,7 +723,7 @@ impl Replica {
                 tracing::info!(
                     group = self.range.0,
                     term = is.1,
-                    node = self.store.0,
+                    node = %self.store,
                     "starting election"
                 );
             }
@@ -744,7 +744,7 @@ impl Replica {
         tracing::info!(
             group = self.range.0,
             term,
-            node = self.store.0,
+            node = %self.store,
             "no longer leader"
         );
         let error = self.not_leader();

@@ -404,7 +404,7 @@ impl Replica {
                 drops.of(MessageDrop::Unsendable).increment();
                 tracing::debug!(
                     range = self.range.0,
-                    to = to.0,
+                    %to,
                     "no store known for a replica"
                 );
                 continue;

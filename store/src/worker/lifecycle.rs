@@ -167,7 +167,7 @@ impl Worker {
         tracing::info!(
             group = e.range.0,
             replica = e.to.0,
-            node = self.config.store.0,
+            node = %self.config.store,
             "replica created by message"
         );
         let log = self.dormant.remove(&e.range).unwrap_or_default();
@@ -479,7 +479,7 @@ impl Worker {
         tracing::info!(
             group = range.0,
             replica = replica.id.0,
-            node = self.config.store.0,
+            node = %self.config.store,
             at = now.mono_ns,
             "replica removed"
         );

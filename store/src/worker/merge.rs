@@ -472,7 +472,7 @@ impl Worker {
         tracing::info!(
             group = target.0,
             source = source.0,
-            node = self.config.store.0,
+            node = %self.config.store,
             "absorbed a range"
         );
         self.dirty.insert(target);

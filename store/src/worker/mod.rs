@@ -322,7 +322,7 @@ impl Worker {
                     }
                     Err(e) => {
                         self.drop_message(MessageDrop::Malformed);
-                        tracing::error!(from = from.0, %e, "dropped a frame");
+                        tracing::error!(%from, %e, "dropped a frame");
                     }
                 }
             }

@@ -200,8 +200,8 @@ impl Worker {
         }
         for store in silent {
             tracing::info!(
-                store = store.0,
-                node = self.config.store.0,
+                %store,
+                node = %self.config.store,
                 "nothing was heard of a store for an election timeout"
             );
             self.store_is_silent(now, store);
@@ -257,15 +257,15 @@ impl Worker {
         }
         self.reckoned_ns = now.mono_ns;
         if self.clocks.reckon(now) {
-            let (ahead_ms, node) = (self.clocks.own_ahead_ms(), self.config.store.0);
+            let (ahead_ms, node) = (self.clocks.own_ahead_ms(), self.config.store);
             if self.clocks.is_off() {
                 tracing::warn!(
-                    node,
+                    %node,
                     ahead_ms,
                     "this store's clock differs from the majority's: the store goes by theirs"
                 )
             } else {
-                tracing::info!(node, ahead_ms, "this store's clock is right again")
+                tracing::info!(%node, ahead_ms, "this store's clock is right again")
             }
         }
         self.shared

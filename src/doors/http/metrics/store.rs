@@ -71,7 +71,7 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
     );
     for (store, up) in &facts.streams {
         streams.add(
-            [("store", text(store.to_string()))],
+            [("store", text(store.0.to_string()))],
             Value::Whole((*up).into()),
         );
     }

@@ -3,7 +3,7 @@
 //! In reading order: [`stores`] is how a request leaves this crate, [`cache`] knows which range holds a key and which
 //! store leads it, [`retry`] decides what an error means, [`ambiguous_result`] finds out what became of a write, [`dispatch`] sends
 //! calls to ranges and keeps their order, [`control`] retries a node's own calls, and [`txn`] coordinates transactions
-//! across ranges. [`client`] is all of that for async code.
+//! across ranges. [`client`] is all of that for async code. [`last_minute`] keeps the sums behind the lists of hot keys and busy clients.
 //!
 //! **Architecture Invariant:** everything here is sans-IO: no tokio, no clock, no randomness. It knows no data model.
 
@@ -13,6 +13,7 @@ pub mod cache;
 pub mod client;
 pub mod control;
 pub mod dispatch;
+pub mod last_minute;
 pub mod retry;
 pub mod stores;
 mod sync;

@@ -4,6 +4,8 @@
 //! of exactly its size. [`Reply`] writes nested replies front to back, and turns the types that RESP3 added into
 //! their RESP2 equivalents. The source is the Redis documentation's "Redis serialization protocol specification".
 
+pub mod parse;
+
 use super::codec::Protocol;
 use super::float;
 use bytes::Bytes;

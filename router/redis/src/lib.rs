@@ -11,7 +11,6 @@ pub mod cross_range;
 pub mod functions;
 pub mod metrics;
 pub mod pubsub;
-pub mod reply;
 pub mod resp;
 pub mod scripts;
 pub mod server;
@@ -22,3 +21,5 @@ pub mod users;
 
 // `tests/threads` puts a waker that loom knows in its place.
 use rangekv_net::poll;
+
+pub use rangekv_model_redis::reply::parse as reply;

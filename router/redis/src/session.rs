@@ -36,6 +36,7 @@ mod start;
 mod tally;
 mod token;
 mod traced;
+mod usage;
 
 pub use commands::clients::{Client, Clients, HangUp};
 pub use commands::cluster::{Metaraft, NodeRequest};
@@ -43,8 +44,10 @@ pub use commands::info::{human_bytes, Lookups};
 pub use commands::migrate::Migration;
 pub use commands::sentinel::SentinelView;
 pub use commands::slots::{node_id, ClusterView, StoreView};
+pub use commands::slowlog::SlowEntry;
 pub use door::{ClusterMode, Config, Door, Node};
 pub use rates::SAMPLE_EVERY_MS;
+pub use usage::{Origin, Usage};
 
 use acl::audited::Audited;
 use acl::login::Login;

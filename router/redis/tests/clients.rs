@@ -472,3 +472,25 @@ fn client_unblock_ends_a_wait() {
         assert_eq!(other.ask("CLIENT UNBLOCK 1"), ":0\r\n");
     }
 }
+
+#[test]
+fn usage_is_that_of_the_last_minute_also_of_closed_connections() {
+    let mut world = World::new(13, 3, Faults::default());
+    let commands = |world: &World| {
+        let all = world.door.clients.usage().into_iter();
+        Vec::from_iter(all.map(|(origin, usage)| (origin.name, usage.commands)))
+    };
+    for command in ["CLIENT SETNAME shop", "SET k v", "GET k"] {
+        world.ask(command);
+    }
+    world.door.sample(10_000);
+    assert_eq!(commands(&world), [("shop".into(), 3)]);
+    world.ask("GET k");
+    world.door.clients.close(1);
+    (2..=6).for_each(|period| world.door.sample(period * 10_000));
+    assert_eq!(commands(&world), [("shop".into(), 4)]);
+    world.door.sample(70_000);
+    assert_eq!(commands(&world), [("shop".into(), 1)]);
+    world.door.sample(80_000);
+    assert_eq!(commands(&world), []);
+}

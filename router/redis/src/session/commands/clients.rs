@@ -6,13 +6,14 @@
 
 use crate::pubsub::changes::{Change, Changes};
 use crate::pubsub::{Hub, Limit, Outbox};
+use crate::session::usage::{Origin, Usage, Usages};
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::table::spec::{Flags, Spec};
 use rangekv_proto::StoreId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -180,6 +181,8 @@ struct Seen {
     holdings: Holdings,
     /// When the client sent its last command.
     last_ms: u64,
+    /// The counters at the last [`take_growth`](Client::take_growth).
+    collected: [u64; 3],
 }
 
 /// Kinds of connections, by which `CLIENT LIST` and `CLIENT KILL` select.
@@ -219,6 +222,7 @@ pub struct Clients {
     live: DashMap<u64, Arc<Client>>,
     /// The ids of the clients that must log in. Locked after `last_id`.
     unauthenticated_set: Mutex<BTreeSet<u64>>,
+    usages: Usages,
 }
 
 impl Clients {
@@ -243,6 +247,17 @@ impl Clients {
     /// Takes in the time of the door's clock.
     pub(crate) fn note_time(&self, now_ms: u64) {
         self.now_ms.fetch_max(now_ms, Ordering::Relaxed);
+        self.usages.turn(now_ms, || self.collect_usage());
+    }
+
+    fn collect_usage(&self) {
+        self.all().iter().for_each(|it| self.usages.collect(it));
+    }
+
+    /// What the clients have done in the last 60 to 70 seconds, also on connections that are closed by now.
+    pub fn usage(&self) -> BTreeMap<Origin, Usage> {
+        self.collect_usage();
+        self.usages.sums()
     }
 
     /// The door's clock, as of the last [`note_time`](Self::note_time).
@@ -319,7 +334,9 @@ impl Clients {
 
     /// Removes a connection.
     pub fn close(&self, id: u64) {
-        self.live.remove(&id);
+        if let Some((_, client)) = self.live.remove(&id) {
+            self.usages.collect(&client);
+        }
     }
 
     /// Number of open connections.
@@ -523,6 +540,14 @@ impl Client {
         self.answered.store(commands, Ordering::Relaxed);
     }
 
+    /// The answered commands, the received bytes and the sent bytes since the last call.
+    pub(crate) fn take_growth(&self) -> [u64; 3] {
+        let mut seen = self.seen.lock();
+        let now = [&self.answered, &self.received, &self.sent].map(|it| it.load(Ordering::Relaxed));
+        let before = std::mem::replace(&mut seen.collected, now);
+        std::array::from_fn(|i| now[i].saturating_sub(before[i]))
+    }
+
     /// Bytes that are unparsed or unsent.
     fn buffered(&self) -> usize {
         self.unread.load(Ordering::Relaxed) + self.unsent.load(Ordering::Relaxed)
@@ -643,9 +668,10 @@ impl Client {
         now_ms.saturating_sub(self.since_ms)
     }
 
-    /// The name that the client has set.
-    pub(crate) fn name(&self) -> String {
-        self.seen.lock().state.name.clone()
+    /// The beginning of the name that the client has set. Names are ASCII, and may have any length.
+    pub(crate) fn name_up_to(&self, bytes_max: usize) -> String {
+        let seen = self.seen.lock();
+        seen.state.name.chars().take(bytes_max).collect()
     }
 
     /// How long the client has sent nothing.
@@ -694,6 +720,7 @@ impl Client {
             state,
             holdings,
             last_ms,
+            ..
         } = &*seen;
         let mut line = format!(
             "id={} addr={} laddr={} fd={}",

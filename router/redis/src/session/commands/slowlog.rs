@@ -3,19 +3,21 @@
 //! Redis measures how long a command occupied the one thread that executes commands. Here the time
 //! runs from the turn in which the command was read to the turn in which its reply reached the
 //! connection's buffer. It includes other stores and the sync of the log. A command that is
-//! answered on the connection's own thread is timed alone.
+//! answered on the connection's own thread is timed alone. The wait of a blocking command is no work, so such a command counts as taking no time.
 
 use super::clients::Client;
 use super::connection::unknown_subcommand;
 use crate::session::acl::secrets;
-use crate::session::Session;
+use crate::session::{Door, Session};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::acl::carried;
+use rangekv_model_redis::blocking::may_block;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::spec;
 use std::collections::VecDeque;
 
 /// Most arguments of an entry. If there were more, the last one says how many.
@@ -58,29 +60,45 @@ pub(crate) struct SlowLog(Mutex<Entries>);
 struct Entries {
     next_id: i64,
     /// The latest first.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<SlowEntry>,
 }
 
-struct Entry {
+/// A command in the slow log.
+#[derive(Clone, Debug)]
+pub struct SlowEntry {
     id: i64,
-    unix_s: i64,
-    took_us: u64,
-    args: Vec<Vec<u8>>,
-    address: String,
-    name: String,
+    /// When it was answered, in seconds since the Unix epoch.
+    pub unix_s: i64,
+    /// From its arrival to its reply.
+    pub took_us: u64,
+    /// Its name and its arguments: shortened, and without passwords.
+    pub args: Vec<Vec<u8>>,
+    /// Its client's address.
+    pub address: String,
+    /// Its client's name; empty = none.
+    pub name: String,
+}
+
+impl Door {
+    /// The entries of the slow log that are at most so many seconds old, the latest first.
+    pub fn slow_commands(&self, age_max_s: i64) -> Vec<SlowEntry> {
+        let since_s = (self.node.unix_micros() / 1_000_000) as i64 - age_max_s;
+        let log = self.slow.0.lock();
+        let recent = log.entries.iter().filter(|it| it.unix_s >= since_s);
+        recent.cloned().collect()
+    }
 }
 
 impl SlowLog {
     fn add(&self, args: &[Bytes], unix_s: i64, took_us: u64, client: &Client, max_len: usize) {
         let mut log = self.0.lock();
-        let entry = Entry {
+        let entry = SlowEntry {
             id: log.next_id,
             unix_s,
             took_us,
             args: shortened(args),
             address: client.address.clone(),
-            // Names are ASCII, and may have any length.
-            name: client.name().chars().take(ARG_BYTES_MAX).collect(),
+            name: client.name_up_to(ARG_BYTES_MAX),
         };
         log.next_id += 1;
         log.entries.push_front(entry);
@@ -132,12 +150,15 @@ impl Session {
     /// Logs a command if it is slow.
     pub(crate) fn note(&self, args: impl FnOnce() -> Vec<Bytes>, took_us: u64) {
         let settings = &self.door.settings;
-        let (is_slow, is_latency) = (settings.is_slow(took_us), settings.is_latency(took_us));
-        if !is_slow && !is_latency {
+        if !settings.is_slow(took_us) && !settings.is_latency(took_us) {
             return;
         }
         let args = super::functions::typed(crate::session::jobs::upload::typed(args()));
         let args = secrets::without(carried::typed(&args));
+        let spec = args.first().and_then(|name| spec::lookup(name));
+        let waits = spec.is_some_and(|spec| may_block(spec, &args));
+        let took_us = if waits { 0 } else { took_us };
+        let (is_slow, is_latency) = (settings.is_slow(took_us), settings.is_latency(took_us));
         let unix_s = (self.door.node.unix_micros() / 1_000_000) as i64;
         // As in Redis, an `EXEC` is no entry.
         let is_exec = args

@@ -3,7 +3,7 @@
 //! The replies come from our own model, but nothing here trusts them: a reply of another shape
 //! gives `None`, which the caller turns into an error of its own.
 
-use crate::resp::integer;
+use crate::number::parse_int;
 use bytes::Bytes;
 
 /// The elements of a top-level array, each with its own framing.
@@ -77,7 +77,7 @@ pub fn is_error(reply: &[u8]) -> bool {
 /// The number behind the type byte at `at`, and where the next line starts.
 fn header(reply: &[u8], at: usize) -> Option<(i64, usize)> {
     let end = line_end(reply, at)?;
-    Some((integer(&reply[at + 1..end])?, end + 2))
+    Some((parse_int(&reply[at + 1..end])?, end + 2))
 }
 
 fn line_end(reply: &[u8], at: usize) -> Option<usize> {

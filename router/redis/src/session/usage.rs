@@ -1,0 +1,105 @@
+//! What a door's clients have done in the last minute, from the counters of `CLIENT LIST`.
+//!
+//! A client here is all connections with one host, name and user. So a pool counts as one, and so does a program that connects for each
+//! request. Commands pay nothing for this: the counters are collected every ten seconds, when a connection closes, and when somebody asks.
+//!
+//! Invariant: each command and byte of a connection is collected once.
+
+use super::Client;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_router::last_minute::{LastMinute, Sum, PERIOD_MS};
+use std::collections::BTreeMap;
+
+/// Longer names of clients and users are cut off after so many bytes.
+const NAME_BYTES_MAX: usize = 128;
+
+/// What the connections of one client have in common.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Origin {
+    /// Their address without its port.
+    pub host: String,
+    /// Of `CLIENT SETNAME`; empty = none.
+    pub name: String,
+    /// Their user of `ACL`.
+    pub user: Bytes,
+}
+
+/// Sums over the connections of one client.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Answered commands, as `tot-cmds`.
+    pub commands: u64,
+    /// Bytes from the client, as `tot-net-in`.
+    pub received_bytes: u64,
+    /// Bytes to the client, as `tot-net-out`.
+    pub sent_bytes: u64,
+    /// The greatest weight that one connection has had in one collection, and that connection's address.
+    pub busiest: (u64, String),
+}
+
+impl Sum for Usage {
+    fn add(&mut self, more: &Usage) {
+        self.commands += more.commands;
+        self.received_bytes += more.received_bytes;
+        self.sent_bytes += more.sent_bytes;
+        if more.busiest > self.busiest {
+            self.busiest.clone_from(&more.busiest);
+        }
+    }
+
+    /// A KiB weighs as much as a command.
+    fn weight(&self) -> u64 {
+        (self.commands << 10) + self.received_bytes + self.sent_bytes
+    }
+}
+
+/// The usage of all clients of a door.
+#[derive(Default)]
+pub(super) struct Usages(Mutex<Collected>);
+
+#[derive(Default)]
+struct Collected {
+    minute: LastMinute<Origin, Usage>,
+    /// The number of the present period.
+    period: u64,
+}
+
+impl Usages {
+    /// Adds what a connection has done since it was last collected.
+    pub fn collect(&self, client: &Client) {
+        let [commands, received_bytes, sent_bytes] = client.take_growth();
+        let mut usage = Usage {
+            commands,
+            received_bytes,
+            sent_bytes,
+            ..Usage::default()
+        };
+        if usage.weight() == 0 {
+            return;
+        }
+        let (address, user) = (&client.address, client.user());
+        usage.busiest = (usage.weight(), address.clone());
+        let host = address.rsplit_once(':').map_or(&address[..], |it| it.0);
+        let origin = Origin {
+            host: host.to_owned(),
+            name: client.name_up_to(NAME_BYTES_MAX),
+            user: Bytes::copy_from_slice(&user[..user.len().min(NAME_BYTES_MAX)]),
+        };
+        self.0.lock().minute.add(origin, &usage);
+    }
+
+    /// Ends the present period if that is due at `now_ms`, after a call of `collect_all`.
+    pub fn turn(&self, now_ms: u64, collect_all: impl FnOnce()) {
+        let period = now_ms / PERIOD_MS;
+        if std::mem::replace(&mut self.0.lock().period, period) < period {
+            collect_all();
+            self.0.lock().minute.turn();
+        }
+    }
+
+    /// All that was collected in the last minute.
+    pub fn sums(&self) -> BTreeMap<Origin, Usage> {
+        self.0.lock().minute.sums()
+    }
+}

@@ -259,6 +259,10 @@ impl Evaluator for GuardedRedis {
         RedisModel.refusal_behind(slow, running_ms, waiting)
     }
 
+    fn parts(&self, command: &Bytes, reply: &Bytes) -> Vec<(Bytes, Bytes)> {
+        RedisModel.parts(command, reply)
+    }
+
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
         RedisModel.accesses(command, writes)
     }

@@ -893,7 +893,14 @@ pub trait Evaluator: Send + Sync {
         None
     }
 
-    /// For statistics: each use of a unit by a client's command in `command`, and whether that may write. `writes` says so of the whole.
+    /// For statistics: the commands of which `command` consists, each with its part of `reply`. Empty if it is a single one.
+    fn parts(&self, command: &Bytes, reply: &Bytes) -> Vec<(Bytes, Bytes)> {
+        let _ = (command, reply);
+        Vec::new()
+    }
+
+    /// For statistics: each use of a unit by a command without [parts](Self::parts), and whether that may write. `writes` says so of
+    /// the whole request.
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
         self.named(command)
             .into_iter()

@@ -70,6 +70,12 @@ pub(crate) fn is_running() -> bool {
     RUNNING.get().is_some()
 }
 
+/// The time that the thread's brief evaluation has taken between its looks so far, ns. It reads no clock, and is 0 for a short one.
+#[inline]
+pub fn used_ns() -> u64 {
+    RUNNING.get().map_or(0, |stopwatch| stopwatch.used_ns)
+}
+
 /// Gives a brief evaluation up if its time is over.
 pub(crate) fn look() {
     RUNNING.set(RUNNING.get().map(Stopwatch::look));

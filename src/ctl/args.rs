@@ -175,7 +175,7 @@ pub enum CtlSubcommand {
         /// Id of the range, as `range list` shows it
         range: u64,
     },
-    /// Show the keys and items that were used most in the last minute, and those that requests have waited for
+    /// Show the keys and items that have cost most requests, time and bytes in the last minute, and those that requests have waited for
     HotKeys {
         /// Show the largest ones, too. All stores read their data for that, with a tenth of a core each
         #[arg(long)]
@@ -185,6 +185,9 @@ pub enum CtlSubcommand {
         #[arg(long, value_parser = parse_duration, default_value = "10m", requires = "largest")]
         wait: Duration,
     },
+    /// Show the slowest Redis commands of the last hour, and the busiest Redis clients of the last minute, of all nodes
+    #[command(visible_alias = "slowlog")]
+    Clients,
     /// Show the requests, latencies, errors and events of the last hours
     Timeline,
     /// Write an archive for a bug report: status, settings, the timeline, and the recent logs and the metrics of all nodes. It has no
@@ -443,6 +446,7 @@ impl CtlSubcommand {
             Self::ResetDefaultUser => CtlCommand::UserResetDefault,
             Self::Promote { .. } => CtlCommand::Promote,
             Self::HotKeys { largest, .. } => CtlCommand::HotKeys { largest: *largest },
+            Self::Clients => CtlCommand::Clients,
             Self::Timeline => CtlCommand::Timeline,
             // It begins with this.
             Self::Report { .. } => CtlCommand::Overview,

@@ -1,9 +1,39 @@
-//! `rangekv ctl hot-keys` and `rangekv ctl timeline`, as tables for people.
+//! `rangekv ctl hot-keys`, `rangekv ctl clients` and `rangekv ctl timeline`, as tables for people.
 
 use super::table::{bytes, duration, table};
 use rangekv_backup::time_text;
+use rangekv_node::operator::clients::{ClientInfo, ClientLoad, SlowCommand};
 use rangekv_node::operator::history::{Period, Timeline};
 use rangekv_node::operator::hot_keys::{HotKeys, KeyInfo};
+
+/// Longer commands are cut off after so many characters. `--json` has all that `SLOWLOG` has.
+const COMMAND_CHARS_MAX: usize = 100;
+
+/// A table under its title.
+fn titled<const N: usize>(
+    title: &str,
+    header: [&str; N],
+    right_aligned: &[usize],
+    rows: impl ExactSizeIterator<Item = [String; N]>,
+) -> String {
+    match rows.len() {
+        0 => format!("{title}: none"),
+        _ => format!("{title}:\n{}", table(header, right_aligned, rows)),
+    }
+}
+
+/// Names the stores that have not answered, if there are any.
+fn without(what: &str, missing: &[String]) -> Option<String> {
+    let names = missing.join(", ");
+    (!missing.is_empty()).then(|| format!("without the {what} of {names}: no answer"))
+}
+
+fn micros(us: u64) -> String {
+    match us {
+        1..1_000 => format!("{us} µs"),
+        _ => duration(us / 1_000),
+    }
+}
 
 /// `largest`: those were asked for.
 pub fn hot_keys(keys: &HotKeys, largest: bool) -> String {
@@ -16,40 +46,83 @@ pub fn hot_keys(keys: &HotKeys, largest: bool) -> String {
             key,
             it.place.clone(),
             range,
-            it.reads.to_string(),
-            it.writes.to_string(),
-            bytes(it.bytes),
-            duration(it.waited_us / 1_000),
+            it.load.reads.to_string(),
+            it.load.writes.to_string(),
+            micros(it.load.time_us),
+            bytes(it.load.bytes),
+            micros(it.load.waited_us),
             size,
         ]
     };
-    let list = |title: &str, keys: &[KeyInfo]| match keys {
-        [] => format!("{title}: none"),
-        _ => format!(
-            "{title}:\n{}",
-            table(
-                ["KEY", "IN", "RANGE", "READS", "WRITES", "TRAFFIC", "WAITED", "SIZE"],
-                &[2, 3, 4, 5, 6, 7],
-                keys.iter().map(row)
-            )
-        ),
+    let header = [
+        "KEY", "IN", "RANGE", "READS", "WRITES", "TIME", "TRAFFIC", "WAITED", "SIZE",
+    ];
+    let list = |title: &str, keys: &[KeyInfo]| {
+        titled(title, header, &[2, 3, 4, 5, 6, 7, 8], keys.iter().map(row))
     };
     let mut parts = vec![
-        list(
-            "used most in the last minute, by one request in 256",
-            &keys.hottest,
-        ),
+        list("used most in the last minute, by samples", &keys.hottest),
+        list("most time in the last minute", &keys.most_time),
+        list("most traffic in the last minute", &keys.most_bytes),
         list("waited for in the last minute", &keys.waited_for),
     ];
     if largest {
         let so_far = if keys.done { "" } else { " so far" };
         parts.push(list(&format!("largest{so_far}"), &keys.largest));
     }
-    if !keys.missing.is_empty() {
-        let missing = keys.missing.join(", ");
-        parts.push(format!("without the keys of {missing}: no answer"));
-    }
+    parts.extend(without("keys", &keys.missing));
     parts.extend((!keys.has_names).then(|| "The names of keys need the role operator.".into()));
+    parts.join("\n\n")
+}
+
+pub fn clients(load: &ClientLoad) -> String {
+    let named = |name: &String| match (name.is_empty(), load.has_names) {
+        (false, _) => name.clone(),
+        (true, true) => "-".into(),
+        (true, false) => "(hidden)".into(),
+    };
+    let slow = |it: &SlowCommand| {
+        let mut line = [&[it.command.clone()], &it.args[..]].concat().join(" ");
+        if let Some((end, _)) = line.char_indices().nth(COMMAND_CHARS_MAX) {
+            line.replace_range(end.., "…");
+        }
+        let (at, took) = (time_text(it.at_ms), micros(it.took_us));
+        [
+            at,
+            took,
+            it.node.clone(),
+            named(&it.address),
+            named(&it.name),
+            line,
+        ]
+    };
+    let client = |it: &ClientInfo| {
+        [
+            named(&it.address),
+            named(&it.name),
+            named(&it.user),
+            it.node.clone(),
+            it.commands.to_string(),
+            bytes(it.received_bytes),
+            bytes(it.sent_bytes),
+        ]
+    };
+    let header = ["CLIENT", "NAME", "USER", "NODE", "COMMANDS", "IN", "OUT"];
+    let list =
+        |title, all: &[ClientInfo]| titled(title, header, &[4, 5, 6], all.iter().map(client));
+    let mut parts = vec![
+        titled(
+            "slowest commands of the last hour",
+            ["AT", "TOOK", "NODE", "CLIENT", "NAME", "COMMAND"],
+            &[1],
+            load.slowest.iter().map(slow),
+        ),
+        list("most commands in the last minute", &load.most_commands),
+        list("most traffic in the last minute", &load.most_bytes),
+    ];
+    parts.extend(without("clients", &load.missing));
+    let hidden = "Arguments, addresses and names need the role operator.";
+    parts.extend((!load.has_names).then(|| hidden.into()));
     parts.join("\n\n")
 }
 

@@ -28,7 +28,9 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         }
         CtlCommand::Timeline => load::timeline(&parse(json)?),
         CtlCommand::HotKeys { largest } => load::hot_keys(&parse(json)?, *largest),
+        CtlCommand::Clients => load::clients(&parse(json)?),
         CtlCommand::NodeReport { .. }
+        | CtlCommand::NodeClients
         | CtlCommand::NodeKeys { .. }
         | CtlCommand::NodeHistory
         | CtlCommand::NodeJob { .. }

@@ -24,8 +24,10 @@ pub async fn answer(
         }
     };
     let (may_read_keys, report) = (caller.has(Role::Kv), super::report::of(node));
-    if let CtlCommand::NodeReport { .. } | CtlCommand::NodeKeys { .. } = command {
-        // A log may name keys.
+    if let CtlCommand::NodeReport { .. } | CtlCommand::NodeKeys { .. } | CtlCommand::NodeClients =
+        command
+    {
+        // Each of them may name keys.
         caller.require(Role::Operator, "ctl report")?;
     }
     if let CtlCommand::NodeJob { .. } = command {

@@ -104,6 +104,8 @@ impl Doors {
             follower.set_users(Users::new(&set.records, password.clone(), is_confirmed));
         }));
         site.set_redis(door.clone());
+        let shown = &node.activity.redis_door;
+        shown.get_or_init(|| Arc::downgrade(&door));
         tokio::spawn(sentinel::watch(node.node.clone(), door.clone()));
         let epoch = node.process.started;
         self.redis = Some(OpenDoor::open("the Redis port", |closing| {

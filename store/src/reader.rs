@@ -8,6 +8,7 @@
 use crate::bugs::{self, Bug};
 use crate::engine::StateEngine;
 use crate::event::Now;
+use crate::measure::activity::Served;
 use crate::measure::load::FirstKey;
 use crate::moment::Moment;
 use crate::shared::{RangeCell, StoreShared};
@@ -16,6 +17,7 @@ use crate::worker::Evaluators;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Lookups, Txn};
 use rangekv_model::memory::briefly;
+use rangekv_model::time_budget::used_ns;
 use rangekv_proto::{EvaluatorId, RangeId};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -147,18 +149,17 @@ fn evaluate(
         Txn::new(view)
     };
     let mut txn = txn.with_steps(STEPS).with_subscriptions(subscriptions);
-    let reply = briefly(|| model.evaluate(context, command, &mut txn))?;
+    let (reply, measured_ns) = briefly(|| (model.evaluate(context, command, &mut txn), used_ns()))?;
     let (read_only, lookups) = (txn.is_read_only(), txn.lookups());
     if read_only {
-        cell.count_keys(txn.footprint(), STEPS - txn.steps_left(), false);
+        let steps = STEPS - txn.steps_left();
+        cell.count_keys(txn.footprint(), steps, false);
+        let served = Served::one(command, &reply, false, steps, measured_ns);
+        shared.metrics.activity.observe(model, context.seed, served);
     }
     drop(txn);
     if let Some(key) = first.into_key() {
         cell.samples.add(key);
-        shared
-            .metrics
-            .activity
-            .sample(model, command, reply.len(), false);
     }
     Some((reply, read_only, lookups))
 }

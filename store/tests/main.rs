@@ -1,6 +1,7 @@
 //! The tests of this crate that use its public interface alone. They are one program, because each program costs a link.
 
 mod assignments;
+mod hot_keys;
 mod moments;
 mod noting;
 mod prefetch;

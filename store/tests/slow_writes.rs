@@ -37,7 +37,7 @@ impl ReplySink for Replies {
 /// A store that leads all its ranges.
 pub struct Store {
     worker: Worker,
-    shared: Arc<StoreShared>,
+    pub shared: Arc<StoreShared>,
     replies: Arc<Replies>,
     now: Now,
     sent: u64,
@@ -177,7 +177,7 @@ impl Store {
     }
 
     /// Sends a message of the only transaction. Returns its token.
-    fn send_txn(&mut self, kind: txn::Kind) -> u64 {
+    pub fn send_txn(&mut self, kind: txn::Kind) -> u64 {
         let request = TxnRequest {
             attempt: Some(Attempt {
                 store: 9,
@@ -215,13 +215,13 @@ impl Store {
 
 const COUNT: &str = "\0COUNT  1000";
 
-fn command(line: &str) -> Bytes {
+pub fn command(line: &str) -> Bytes {
     let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
     encode_command(Protocol::Resp2, 0, &args)
 }
 
 /// The first step of a transaction.
-fn step(line: &str) -> txn::Kind {
+pub fn step(line: &str) -> txn::Kind {
     txn::Kind::Step(txn::Step {
         commands: Some(txn::Commands {
             evaluator: EvaluatorId::REDIS.0.into(),

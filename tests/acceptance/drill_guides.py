@@ -129,6 +129,7 @@ class Drill(Base):
             "rangekv ctl config set leader-zone default",
             *block("docs/OPERATIONS.md", "maxmemory-policy"),
             *block("docs/OPERATIONS.md", "hot-keys"),
+            *block("docs/OPERATIONS.md", "ctl clients"),
             *block("docs/OPERATIONS.md", "ctl report"))
 
     def test_G12_redis_cluster_and_grpc(self):

@@ -17,6 +17,11 @@ fn a_zone_is_lost_and_the_timeline_hot_keys_and_report_show_what_has_happened() 
 }
 
 #[test]
+fn costly_keys_slow_commands_and_busy_clients_are_found_and_stores_are_named() {
+    check("../production/hurts.py");
+}
+
+#[test]
 fn searches_see_each_write_through_splits_kills_and_a_restore() {
     check("../production/search.py");
 }

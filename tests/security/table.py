@@ -173,6 +173,13 @@ def check_tools():
     for client, has_names in ("reader", False), ("admin", True):
         assert json.loads(node.ctl(f"hot-keys --json --secure certs --client {client}"))["has_names"] == has_names
         assert json.loads(node.http("status", "GET /hot-keys", context(f"certs/client.{client}"))[1])["has_names"] == has_names
+    client = node.redis()
+    client.config_set("slowlog-log-slower-than", 0)
+    client.slowlog_reset()
+    until("a command is logged", lambda: client.set("private", "v") and "private" in node.ctl("clients --secure certs --client admin"))
+    client.config_set("slowlog-log-slower-than", 10_000)
+    for shown in node.ctl("clients --json --secure certs --client reader"), str(node.http("status", "GET /clients", context("certs/client.reader"))[1]):
+        assert "SET" in shown and not re.search(f"private|default|{node.host}", shown), shown
     # The image's health check has no arguments.
     rangekv("probe", RANGEKV_ADDRESS_FILE="address")
     # As a browser sends a token, and with the oldest TLS.

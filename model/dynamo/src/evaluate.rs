@@ -120,6 +120,31 @@ impl Evaluator for DynamoModel {
         operations.iter().filter_map(key).chain(token).collect()
     }
 
+    /// A query uses its partition, and a scan a quarter of its table: see [`keys::paged`].
+    fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
+        let access = |one: &Operation| {
+            let writes = writes && !matches!(one.verb, Verb::Get | Verb::Check);
+            Some((key_of(&one.table, &one.item)?, writes))
+        };
+        match Command::decode(command).map(Command::bare) {
+            Some(Command::One(one)) => Vec::from_iter(access(&one)),
+            Some(
+                Command::Each(all)
+                | Command::All(all)
+                | Command::Claim(all, _)
+                | Command::OptimisticRead(all),
+            ) => all.iter().filter_map(access).collect(),
+            Some(Command::Page(page)) => {
+                let (table, kind) = (page.table.id, page.table.schema.partition.kind);
+                vec![(keys::paged(table, kind, &page.start, &page.end), false)]
+            }
+            Some(Command::Apply(_)) => {
+                Vec::from_iter(self.named(command).into_iter().map(|unit| (unit, true)))
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// The record of a transaction's token does not count: it is small, and gone after ten minutes.
     fn may_grow(&self, command: &Bytes) -> bool {
         match Command::decode(command).map(Command::bare) {

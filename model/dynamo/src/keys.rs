@@ -159,6 +159,18 @@ pub fn decode<'a>(attributes: impl Iterator<Item = &'a KeyAttribute>, key: &[u8]
     rest.is_empty().then_some(item)
 }
 
+/// Stands for a page from `start` to `end` in statistics. For a query it is the [`partition`], whose key is of this `kind`. For a scan
+/// it is the first key of the quarter of the table in which the page begins, one byte shorter than [`PREFIX`].
+pub(super) fn paged(table: u32, kind: KeyType, start: &Bytes, end: &[u8]) -> Bytes {
+    let hash = hash_of(start);
+    if hash.is_some() && hash == hash_of(end) && table_of(end) == Some(table) {
+        let mut rest = &start[PREFIX..];
+        let behind = decode_value(kind, &mut rest).map_or(0, |_| rest.len());
+        return start.slice(..start.len() - behind);
+    }
+    hash_start(table, u32::from(hash.unwrap_or(0) & 0xC000)).slice(..PREFIX - 1)
+}
+
 /// The first key after all keys that begin with `prefix`.
 pub fn after_prefix(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();

@@ -125,7 +125,7 @@ pub fn optimistic_read_arguments(units: &[(Bytes, Bytes)], commands: Vec<Bytes>)
 }
 
 /// Splits [`arguments`] into the keys and stamps, in turn, and the commands. `None` if they are malformed.
-fn parts(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes])> {
+pub(crate) fn parts(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes])> {
     let count = usize::try_from(parse_int(args.get(1)?)?).ok()?;
     args[2..].split_at_checked(count.checked_mul(2)?)
 }

@@ -57,7 +57,7 @@ use crate::internal::Internal;
 use bytes::Bytes;
 use call::{Call, Outcome};
 use error::CommandError;
-use internal::migrate;
+use internal::{accesses, migrate};
 use layout::keys;
 use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, UnitChange, UNITS};
 use rangekv_model::quarantine;
@@ -106,23 +106,14 @@ impl Evaluator for RedisModel {
         script::busy::refusal(slow, running_ms, waiting)
     }
 
+    fn parts(&self, command: &Bytes, reply: &Bytes) -> Vec<(Bytes, Bytes)> {
+        let command = codec::decode_command(command);
+        command.map_or(Vec::new(), |command| accesses::parts(&command, reply))
+    }
+
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
-        let Ok(command) = codec::decode_command(command) else {
-            return Vec::new();
-        };
-        let commands = match Internal::parse(&command.args[0]) {
-            Some(Internal::Exec | Internal::OptimisticRead) => {
-                exec::commands(&command.args).unwrap_or_default()
-            }
-            _ => vec![command],
-        };
-        let of_one = |command: &codec::Command| {
-            let writes = writes && !spec::lookup(&command.args[0]).is_some_and(Spec::is_readonly);
-            record_keys(command.db, &command.args)
-                .into_iter()
-                .map(move |key| (key, writes))
-        };
-        commands.iter().flat_map(of_one).collect()
+        let command = codec::decode_command(command);
+        command.map_or(Vec::new(), |command| accesses::of(&command, writes))
     }
 
     fn scans_keyspace(&self, command: &Bytes) -> bool {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::zip;
 
 /// The length of a new column, ms.
-pub const COLUMN_MS: u64 = 10_000;
+pub const COLUMN_MS: u64 = rangekv_router::last_minute::PERIOD_MS;
 
 /// Columns that are older than an hour are joined to this length, and dropped after twelve hours.
 const HOUR_MS: u64 = 3_600_000;
@@ -24,7 +24,7 @@ const RANGES_MAX: usize = 32;
 /// Reads, writes, bytes of requests and replies, and µs of waits for locks.
 pub type Heat = [u64; 4];
 
-pub fn add_heat(sums: &mut Heat, more: Heat) {
+fn add_heat(sums: &mut Heat, more: Heat) {
     zip(sums, more).for_each(|(sum, more)| *sum += more);
 }
 

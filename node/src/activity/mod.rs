@@ -3,22 +3,20 @@
 //! It all comes from the [notes](rangekv_store::measure::activity) of the leaders, and lies in memory. [`largest`] finds the largest keys.
 
 pub mod history;
+pub mod key_load;
 pub mod largest;
 
 use crate::Node;
 use bytes::Bytes;
-use history::{add_heat, band_of, Answered, Column, Heat, History, RangeEvent, COLUMN_MS};
+use history::{band_of, Answered, Column, History, RangeEvent, COLUMN_MS};
+use key_load::KeyLoad;
 use parking_lot::Mutex;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
+use rangekv_router::last_minute::LastMinute;
+use rangekv_router_redis::session::Door;
 use rangekv_store::measure::activity::{Change, Note};
-use rangekv_store::measure::load::SAMPLED;
 use std::collections::{BTreeMap, VecDeque};
-
-/// Keys are remembered for so many columns, beside the present one.
-const KEY_COLUMNS: usize = 6;
-
-/// So many keys are remembered for each column. A hot key is among the first to be sampled.
-const KEYS_MAX: usize = 4_096;
+use std::sync::{OnceLock, Weak};
 
 /// Other nodes can fetch so many of this store's columns.
 const OWN_COLUMNS: usize = 60;
@@ -29,6 +27,8 @@ pub struct Activity {
     recent: Mutex<Recent>,
     /// Of the whole cluster.
     pub history: Mutex<History>,
+    /// It knows its clients and their slow commands. Set when it opens; a placement node has none.
+    pub redis_door: OnceLock<Weak<Door>>,
     largest: largest::Largest,
 }
 
@@ -39,27 +39,18 @@ struct Recent {
     answered: Answered,
     /// Oldest first.
     columns: VecDeque<Column>,
-    /// By unit, for each column; the present one first.
-    keys: VecDeque<BTreeMap<Bytes, Heat>>,
+    /// By unit. Its periods are the columns.
+    keys: LastMinute<Bytes, KeyLoad>,
     /// This store's replicas at the last look.
     ranges: BTreeMap<RangeId, RangeDescriptor>,
 }
 
 impl Recent {
-    fn add(&mut self, unit: Bytes, heat: Heat) {
+    fn add(&mut self, unit: Bytes, load: KeyLoad) {
         let Some(band) = band_of(&unit) else { return };
+        let heat = [load.reads, load.writes, load.bytes, load.waited_us];
         self.present.add_heat(band, heat);
-        let present = self.keys.front_mut();
-        if let Some(keys) = present.filter(|it| it.len() < KEYS_MAX || it.contains_key(&unit)) {
-            // One of many keys in a request stands for its neighbours, too. Only a second sample shows that it is used so often itself.
-            let neighbours = if keys.contains_key(&unit) {
-                1
-            } else {
-                ((heat[0] + heat[1]) / SAMPLED).max(1)
-            };
-            let own = heat.map(|it| it / neighbours);
-            add_heat(keys.entry(unit).or_default(), own);
-        }
+        self.keys.add(unit, &load);
     }
 }
 
@@ -91,9 +82,8 @@ impl Activity {
         let (notes, routes) = (node.shared.metrics.activity.take(), node.shared.routes());
         let mut recent = self.recent.lock();
         let start_ms = now_ms / COLUMN_MS * COLUMN_MS;
-        if recent.keys.is_empty() {
+        if recent.present.start_ms == 0 {
             recent.present.start_ms = start_ms;
-            recent.keys.push_front(BTreeMap::new());
         }
         let ranges = routes.into_iter().map(|it| (it.range.id, it.range));
         let before = std::mem::replace(&mut recent.ranges, ranges.collect());
@@ -103,12 +93,9 @@ impl Activity {
                     unit,
                     writes,
                     weight,
-                    bytes,
-                } => recent.add(
-                    unit,
-                    [!writes as u64, writes as u64, bytes, 0].map(|it| it * weight),
-                ),
-                Note::Wait(unit, ns) => recent.add(unit, [0, 0, 0, ns / 1_000]),
+                    cost,
+                } => recent.add(unit, KeyLoad::of_sample(writes, weight, cost)),
+                Note::Wait(unit, ns) => recent.add(unit, KeyLoad::of_wait(ns)),
                 Note::Led(range, Change::Election) => {
                     recent.present.add_event(RangeEvent::Election, range.0)
                 }
@@ -141,8 +128,7 @@ impl Activity {
         if recent.columns.len() > OWN_COLUMNS {
             recent.columns.pop_front();
         }
-        recent.keys.push_front(BTreeMap::new());
-        recent.keys.truncate(KEY_COLUMNS + 1);
+        recent.keys.turn();
         true
     }
 
@@ -154,19 +140,13 @@ impl Activity {
     }
 
     /// The units that were sampled or waited for in the last minute.
-    pub fn keys(&self) -> BTreeMap<Bytes, Heat> {
-        let mut all = BTreeMap::<_, Heat>::new();
-        for (unit, heat) in self.recent.lock().keys.iter().flatten() {
-            add_heat(all.entry(unit.clone()).or_default(), *heat);
-        }
-        all
+    pub fn keys(&self) -> BTreeMap<Bytes, KeyLoad> {
+        self.recent.lock().keys.sums()
     }
 
     /// About how many requests have used `unit` in the last minute. One sample alone says nothing.
     pub fn accesses(&self, unit: &[u8]) -> u64 {
-        let recent = self.recent.lock();
-        let samples = recent.keys.iter().filter_map(|it| it.get(unit));
-        let accesses = samples.map(|[reads, writes, ..]| reads + writes).sum();
-        Some(accesses).filter(|it| *it > SAMPLED).unwrap_or(0)
+        let load = self.recent.lock().keys.sum(unit);
+        u64::from(load.samples > 1) * (load.reads + load.writes)
     }
 }

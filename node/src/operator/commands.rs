@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::members::MembershipChange;
 use super::wire::{CtlCommand, NodeReport};
-use super::{hot_keys, jobs, Cluster};
+use super::{clients, hot_keys, jobs, Cluster};
 use crate::jobs::external;
 use crate::Node;
 use rangekv_proto::hex::unhex;
@@ -39,6 +39,8 @@ pub async fn carry_out(
             encode(report.await.map_err(|it| Failure::Refused(it.to_string())))
         }
         CtlCommand::NodeKeys { largest } => encode(Ok(hot_keys::of_node(node, largest).await)),
+        CtlCommand::Clients => encode(Ok(clients::of_cluster(node, may_read_keys).await)),
+        CtlCommand::NodeClients => encode(Ok(clients::of_node(node))),
         CtlCommand::NodeHistory => encode(Ok(&*node.activity.history.lock())),
         CtlCommand::NodeColumns { after_ms } => encode(Ok(node.activity.columns(after_ms))),
         CtlCommand::StoreList => encode(cluster.stores().await),

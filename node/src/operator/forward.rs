@@ -132,6 +132,24 @@ impl Cluster<'_> {
         answer.ok_or_else(late)?
     }
 
+    /// Asks all other stores at once. Returns their answers, and the names of those that have given none.
+    pub(super) async fn ask_others<T: DeserializeOwned>(
+        self,
+        command: CtlCommand,
+    ) -> (Vec<T>, Vec<String>) {
+        let others = self.node.book.others(self.node.identity.store_id());
+        let ask = |store: &StoreId| self.ask_store::<T>(*store, command.clone());
+        let all = futures::future::join_all(others.iter().map(ask)).await;
+        let (mut answers, mut missing) = (Vec::new(), Vec::new());
+        for (store, answer) in others.into_iter().zip(all) {
+            match answer {
+                Ok(answer) => answers.push(answer),
+                Err(_) => missing.push(store_name(self.node, store)),
+            }
+        }
+        (answers, missing)
+    }
+
     /// Who leads range 1 instead of this store, which does not because of `why`.
     fn other_leader(self, why: &RequestError) -> Option<StoreId> {
         let told = match why {

@@ -1,15 +1,15 @@
-//! The keys of the whole cluster that are used most, that are waited for, and that are largest. Each store knows those that it leads.
+//! The keys of the whole cluster that cost most requests, time and bytes, that are waited for, and that are largest. Each store knows
+//! those that it leads.
 
 use super::names::Names;
-use super::stores::store_name;
 use super::wire::CtlCommand;
 use super::Cluster;
-use crate::activity::history::{add_heat, Heat};
+use crate::activity::key_load::KeyLoad;
 use crate::activity::largest;
 use crate::client::Target;
 use crate::Node;
-use futures::future::join_all;
 use rangekv_proto::hex::{hex, unhex};
+use rangekv_router::last_minute::Sum;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,7 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The length of each list.
-const SHOWN: usize = 20;
+pub(super) const SHOWN: usize = 20;
+
+/// A key is hot only with one part in so many of its store's load. Among very many cold keys, some get several samples by chance.
+const SHARE_MIN: u64 = 1_000;
 
 /// A store waits so long for its scan, before it answers with what it has.
 const SCAN_WAIT: Duration = Duration::from_millis(1_500);
@@ -27,6 +30,10 @@ const SCAN_WAIT: Duration = Duration::from_millis(1_500);
 pub struct HotKeys {
     /// By requests in the last minute.
     pub hottest: Vec<KeyInfo>,
+    /// By the time that their commands have taken the leaders in the last minute.
+    pub most_time: Vec<KeyInfo>,
+    /// By the bytes of their commands and replies in the last minute.
+    pub most_bytes: Vec<KeyInfo>,
     /// By the time for which requests have waited for them in the last minute.
     pub waited_for: Vec<KeyInfo>,
     /// Empty unless it was asked for.
@@ -41,7 +48,7 @@ pub struct HotKeys {
     pub has_names: bool,
 }
 
-/// A Redis key, or an item.
+/// A Redis key, an item, the partition that queries read, or the quarter of a table that scans read.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct KeyInfo {
     /// Such as `database 0` or `table orders`.
@@ -50,13 +57,9 @@ pub struct KeyInfo {
     pub key: Option<String>,
     /// The range that holds it; `None` = not known.
     pub range: Option<u64>,
-    /// In the last minute, by samples of one request in 256.
-    pub reads: u64,
-    pub writes: u64,
-    /// Of those requests and their replies.
-    pub bytes: u64,
-    /// The sum of the waits for it in the last minute.
-    pub waited_us: u64,
+    /// In the last minute.
+    #[serde(flatten)]
+    pub load: KeyLoad,
     /// Of its records; `None` = it is not among the largest.
     pub size_bytes: Option<u64>,
 }
@@ -64,38 +67,48 @@ pub struct KeyInfo {
 /// What one store knows, by unit in hex.
 #[derive(Serialize, Deserialize, Default)]
 pub struct NodeKeys {
-    heat: BTreeMap<String, Heat>,
+    loads: BTreeMap<String, KeyLoad>,
     sizes: BTreeMap<String, u64>,
     is_scanning: bool,
 }
 
-fn requests([reads, writes, ..]: Heat) -> u64 {
-    reads + writes
-}
+/// The order of a list: a key's weight, and whether that can be trusted.
+type Ranking = (fn(&KeyLoad) -> u64, fn(&KeyLoad) -> bool);
 
-fn waited_us([.., waited_us]: Heat) -> u64 {
-    waited_us
-}
+const REQUESTS: Ranking = (|it| it.reads + it.writes, KeyLoad::is_frequent);
+const TIME: Ranking = (|it| it.time_us, KeyLoad::is_costly);
+const BYTES: Ranking = (|it| it.bytes, KeyLoad::is_costly);
+const WAITS: Ranking = (|it| it.waited_us, |_| true);
 
-/// The `count` keys with the greatest weights above 0.
-fn top<'a, K: Ord + 'a, V: Copy + 'a>(
-    all: impl IntoIterator<Item = (&'a K, &'a V)>,
+/// The `count` items with the greatest weights above 0. Equal ones keep their order.
+pub(super) fn top<T>(
+    all: impl IntoIterator<Item = T>,
     count: usize,
-    weight: fn(V) -> u64,
-) -> impl Iterator<Item = (&'a K, V)> {
-    let all = all.into_iter().map(|(key, value)| (key, *value));
-    let mut all = Vec::from_iter(all.filter(|it| weight(it.1) > 0));
-    all.sort_by(|a, b| (Reverse(weight(a.1)), &a.0).cmp(&(Reverse(weight(b.1)), &b.0)));
-    all.into_iter().take(count)
+    weight: impl Fn(&T) -> u64,
+) -> Vec<T> {
+    let mut all = Vec::from_iter(all.into_iter().filter(|it| weight(it) > 0));
+    all.sort_by_key(|it| Reverse(weight(it)));
+    all.truncate(count);
+    all
+}
+
+/// The `count` hot keys of a ranking.
+fn hottest<K>(all: &BTreeMap<K, KeyLoad>, count: usize, (weight, is_known): Ranking) -> Vec<&K> {
+    let floor = all.values().map(weight).sum::<u64>() / SHARE_MIN;
+    let hot = all
+        .iter()
+        .filter(|it| is_known(it.1) && weight(it.1) >= floor);
+    let hot = top(hot, count, |it| weight(it.1));
+    hot.into_iter().map(|it| it.0).collect()
 }
 
 /// The keys of this store.
 pub async fn of_node(node: &Arc<Node>, wants_largest: bool) -> NodeKeys {
     let (all, mut keys) = (node.activity.keys(), NodeKeys::default());
-    for weight in [requests, waited_us] {
+    for ranking in [REQUESTS, TIME, BYTES, WAITS] {
         // A key may have had two leaders.
-        let best = top(&all, 2 * SHOWN, weight);
-        keys.heat.extend(best.map(|(unit, heat)| (hex(unit), heat)));
+        let best = hottest(&all, 2 * SHOWN, ranking).into_iter();
+        keys.loads.extend(best.map(|unit| (hex(unit), all[unit])));
     }
     if wants_largest {
         let (found, is_done) = largest::find(node, SCAN_WAIT).await;
@@ -109,29 +122,20 @@ pub async fn of_node(node: &Arc<Node>, wants_largest: bool) -> NodeKeys {
 
 /// Asks all stores. Keys are named only `with_names`.
 pub async fn of_cluster(node: &Arc<Node>, largest: bool, with_names: bool) -> HotKeys {
-    let others = node.book.others(node.identity.store_id());
-    let ask = |store: &_| {
-        Cluster::of(node).ask_store::<NodeKeys>(*store, CtlCommand::NodeKeys { largest })
-    };
-    let (mut all, answers, names) = futures::join!(
+    let (mut all, (answers, missing), names) = futures::join!(
         of_node(node, largest),
-        join_all(others.iter().map(ask)),
+        Cluster::of(node).ask_others::<NodeKeys>(CtlCommand::NodeKeys { largest }),
         Names::read(node)
     );
-    let mut missing = Vec::new();
-    for (store, answer) in others.into_iter().zip(answers) {
-        let Ok(more) = answer else {
-            missing.push(store_name(node, store));
-            continue;
-        };
-        more.heat
-            .into_iter()
-            .for_each(|(unit, heat)| add_heat(all.heat.entry(unit).or_default(), heat));
+    for more in answers {
+        for (unit, load) in more.loads {
+            all.loads.entry(unit).or_default().add(&load);
+        }
         all.sizes.extend(more.sizes);
         all.is_scanning |= more.is_scanning;
     }
     let info = |unit: &String| {
-        let [reads, writes, bytes, waited_us] = all.heat.get(unit).copied().unwrap_or_default();
+        let load = all.loads.get(unit).copied().unwrap_or_default();
         let size_bytes = all.sizes.get(unit).copied();
         let unit = unhex(unit).unwrap_or_default();
         let (place, key) = names.unit(&unit);
@@ -140,19 +144,18 @@ pub async fn of_cluster(node: &Arc<Node>, largest: bool, with_names: bool) -> Ho
             place,
             key: key.filter(|_| with_names),
             range: route.map(|it| it.range.id.0),
-            reads,
-            writes,
-            bytes,
-            waited_us,
+            load,
             size_bytes,
         }
     };
-    let list = |weight| Vec::from_iter(top(&all.heat, SHOWN, weight).map(|it| info(it.0)));
-    let largest = top(&all.sizes, SHOWN, |bytes| bytes);
+    let list = |ranking| Vec::from_iter(hottest(&all.loads, SHOWN, ranking).into_iter().map(info));
+    let largest = top(&all.sizes, SHOWN, |it| *it.1);
     HotKeys {
-        hottest: list(requests as fn(Heat) -> u64),
-        waited_for: list(waited_us),
-        largest: largest.map(|it| info(it.0)).collect(),
+        hottest: list(REQUESTS),
+        most_time: list(TIME),
+        most_bytes: list(BYTES),
+        waited_for: list(WAITS),
+        largest: largest.into_iter().map(|it| info(it.0)).collect(),
         done: !all.is_scanning,
         waits_for: if all.is_scanning {
             "the stores are reading their data, with a tenth of a core".into()
@@ -161,5 +164,36 @@ pub async fn of_cluster(node: &Arc<Node>, largest: bool, with_names: bool) -> Ho
         },
         missing,
         has_names: with_names,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// So many samples, each for `weight` reads of so many bytes.
+    fn load(samples: u64, weight: u64, bytes: u64) -> KeyLoad {
+        KeyLoad {
+            reads: samples * weight,
+            bytes: samples * weight * bytes,
+            samples,
+            exact_samples: if weight == 1 { samples } else { 0 },
+            ..KeyLoad::default()
+        }
+    }
+
+    #[test]
+    fn a_key_is_listed_only_if_chance_does_not_explain_its_samples() {
+        let mut all = BTreeMap::from([
+            ("lucky", load(3, 256, 100)),
+            ("warm", load(4, 256, 100)),
+            ("large", load(30, 1, 1 << 20)),
+            ("once", load(1, 1, 1 << 20)),
+        ]);
+        assert_eq!(hottest(&all, 9, REQUESTS), [&"warm", &"large"]);
+        assert_eq!(hottest(&all, 9, BYTES), [&"large", &"once", &"warm"]);
+        all.insert("hot", load(10_000, 256, 1));
+        assert_eq!(hottest(&all, 9, REQUESTS), [&"hot"]);
+        assert_eq!(hottest(&all, 2, BYTES), [&"large", &"hot"]);
     }
 }

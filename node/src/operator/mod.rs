@@ -5,7 +5,7 @@
 //!
 //! - To ask: [`look`] shows the whole cluster, [`placement`] what the placement driver does and why,
 //!   [`groups`] one range as its replicas see it, [`catalog`] the table of all ranges and its version,
-//!   [`history`] the load of the last hours, [`hot_keys`] the keys that cause it.
+//!   [`history`] the load of the last hours, [`hot_keys`] the keys that cause it, [`clients`] the clients that do.
 //! - To order: [`ranges`] splits and merges ranges and moves their leaders, [`members`] changes who holds
 //!   them, [`stores`] empties and removes stores, [`settings`] configures the cluster. [`versioned`] makes
 //!   changes that were decided by a version of the catalog. [`backups`] carries out the orders of a restore.
@@ -22,6 +22,7 @@ pub mod forward;
 pub mod access_keys;
 pub mod backups;
 pub mod catalog;
+pub mod clients;
 pub mod groups;
 pub mod history;
 pub mod hot_keys;

@@ -13,6 +13,14 @@ use std::time::Duration;
 /// Tables are shown by number if the catalog does not answer within this time.
 const CATALOG_TIME_MAX: Duration = Duration::from_millis(500);
 
+/// Bytes that a client has chosen, as text without control characters.
+pub(super) fn shown(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        _ => bytes.escape_ascii().to_string(),
+    }
+}
+
 /// The catalog of tables.
 pub(super) struct Names(Vec<TableRecord>);
 
@@ -56,18 +64,22 @@ impl Names {
     /// Where a unit lies, such as `database 0`, and its key there. Keys that no client has made have none.
     pub fn unit(&self, unit: &[u8]) -> (String, Option<String>) {
         if let Some((_, db)) = keys::slot_and_database(unit) {
-            let shown = |key: &[u8]| match std::str::from_utf8(key) {
-                Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-                _ => key.escape_ascii().to_string(),
-            };
             let cut_off = || format!("{}…", shown(&unit[keys::database_start(0, 0).len()..]));
             let key = keys::decode(unit).map_or_else(cut_off, |it| shown(&it.2));
             return (format!("database {db}"), Some(key));
         }
         let id = items::table_of(unit).unwrap_or_default();
+        if let [_, _, _, _, _, hash] = unit {
+            let scans = format!("(scans of quarter {})", 1 + (hash >> 6));
+            return (self.table(id), Some(scans));
+        }
         let table = self.0.iter().find(|it| it.id == id);
         let schema = table.and_then(|it| layout(it).ok());
-        let key = schema.and_then(|(schema, _)| items::decode(schema.attributes(), unit));
+        // The unit of a query has no sort key.
+        let key = schema.and_then(|(schema, _)| {
+            let decode = |count| items::decode(schema.attributes().take(count), unit);
+            decode(2).or_else(|| decode(1))
+        });
         (self.table(id), key.map(|it| item_json(&it).to_string()))
     }
 }

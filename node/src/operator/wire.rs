@@ -28,10 +28,14 @@ pub enum CtlCommand {
         /// Have all stores look for their largest keys, too.
         largest: bool,
     },
+    /// → [`ClientLoad`](super::clients::ClientLoad)
+    Clients,
     /// The log and metrics of one node. → [`NodeReport`]
     NodeReport { store: u64 },
     /// One node asks another for its part of `HotKeys`,
     NodeKeys { largest: bool },
+    /// for its part of `Clients`,
+    NodeClients,
     /// for its whole history,
     NodeHistory,
     /// and for its own columns that began after this time.
@@ -206,6 +210,8 @@ impl CtlCommand {
             | Self::HotKeys { .. }
             | Self::NodeReport { .. }
             | Self::NodeKeys { .. }
+            | Self::Clients
+            | Self::NodeClients
             | Self::NodeHistory
             | Self::NodeColumns { .. }
             | Self::StoreList

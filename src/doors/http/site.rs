@@ -25,7 +25,7 @@ use rangekv_node::activity::history::Answered;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::identity::peers::Introduction;
 use rangekv_node::operator::failure::Failure as OperatorFailure;
-use rangekv_node::operator::{hot_keys, Cluster};
+use rangekv_node::operator::{clients, hot_keys, Cluster};
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_router_redis::metrics::DoorMetrics;
 use rangekv_router_redis::session::Door;
@@ -44,6 +44,7 @@ const PATHS: &[&str] = &[
     "/events",
     "/timeline",
     "/hot-keys",
+    "/clients",
     "/health",
     "/health/detailed",
     "/ready",
@@ -198,6 +199,7 @@ pub fn routes(site: Arc<Site>) -> Router {
         .route("/events", get(events::follow))
         .route("/timeline", get(timeline))
         .route("/hot-keys", get(get_hot_keys))
+        .route("/clients", get(get_clients))
         .route("/health", of_store(|site| health::health(&site.vitals())))
         .route("/ready", get(ready))
         .route(
@@ -281,6 +283,17 @@ async fn get_hot_keys(
     let largest = Query::parse(head.uri.query()).number("largest", 1)? == Some(1);
     let keys = hot_keys::of_cluster(site.node()?, largest, caller.has(Role::Kv)).await;
     reply(&head, Answer::json(&json!(keys)))
+}
+
+async fn get_clients(
+    State(site): Shared,
+    Extension(caller): Extension<Caller>,
+    head: Parts,
+) -> Reply {
+    let mut load = clients::of_cluster(site.node()?, caller.has(Role::Kv)).await;
+    // This port shows keys, but no values: without `--secure` it is open to those who lack Redis's password.
+    load.slowest.iter_mut().for_each(|it| it.args.truncate(1));
+    reply(&head, Answer::json(&json!(load)))
 }
 
 async fn health_detailed(State(site): Shared, head: Parts) -> Reply {

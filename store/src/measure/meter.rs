@@ -4,7 +4,7 @@
 //! Work is counted in [steps](rangekv_model::eval::Txn::with_steps), which need no clock. A request on one key counts as
 //! one step, so nothing more is counted for it.
 
-use crate::measure::load::{self, Samples};
+use crate::measure::load::Samples;
 use crate::shared::RangeCell;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -35,8 +35,6 @@ pub struct TransactionCounters {
     /// Transactions across ranges whose first participant was prepared here.
     cross_range: AtomicU64,
     waited_ns: AtomicU64,
-    /// Commands of such transactions.
-    commands: AtomicU64,
     /// The keyspaces of all participants of those transactions, since a [`Meter`] took them.
     keyspaces: Mutex<BTreeSet<Keyspace>>,
 }
@@ -59,12 +57,6 @@ impl TransactionCounters {
         if tally.requests.fetch_add(1, Relaxed).is_multiple_of(SAMPLED) {
             samples.add_footprint(footprint);
         }
-    }
-
-    /// Counts a command of a transaction across ranges. Returns whether it is one for [`crate::measure::activity`].
-    pub fn is_sampled(&self) -> bool {
-        let count = self.commands.fetch_add(1, Relaxed) + 1;
-        load::is_sampled(count)
     }
 
     /// Counts the work for a `Step` or `Prepare` of a transaction across ranges.

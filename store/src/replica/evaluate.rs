@@ -21,6 +21,7 @@ use super::touching::{self, Touching};
 use super::{outcomes, Completions, Ctx, Held, Lead, Pending, Replica, Sent, Waiter};
 use crate::bugs::{self, Bug};
 use crate::engine::StateEngine;
+use crate::measure::activity::Served;
 use crate::measure::load::FirstKey;
 use crate::metrics::{ReadPath, Refusal};
 use crate::notices::NOTES;
@@ -29,6 +30,7 @@ use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, View, SEED_STEP};
 use rangekv_model::memory::briefly;
+use rangekv_model::time_budget::used_ns;
 use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, ReplySink, RequestError, StoreId};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -302,7 +304,7 @@ impl Replica {
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
         let has_disk_space = !self.is_short_of_disk_space(ctx.full_stores);
-        let subscriptions = ctx.subscriptions();
+        let (subscriptions, steps_max) = (ctx.subscriptions(), ctx.config.evaluation_steps_max);
         let latest_ms = ctx.time_ms.max(self.clock_ms);
         let may_clear = !read_only && self.may_clear();
         let lead = self.lead.as_mut().expect("only a leader evaluates");
@@ -336,25 +338,24 @@ impl Replica {
         let mut txn = txn
             .with_watches(&remembered)
             .with_clearing(clearing)
-            .with_steps(ctx.config.evaluation_steps_max)
+            .with_steps(steps_max)
             .with_disk_space(has_disk_space)
             .with_micros(earlier)
             .with_subscriptions(subscriptions);
-        let Some(reply) = briefly(|| model.evaluate(&context, &command, &mut txn)) else {
+        let run = || (model.evaluate(&context, &command, &mut txn), used_ns());
+        let Some((reply, measured_ns)) = briefly(run) else {
             return self.offload_evaluation(ctx, waiter, Work::Command(command));
         };
         *ctx.counter += u64::from(txn.seeds() - 1);
         let (watched, lookups) = (txn.take_watched(), txn.lookups());
         let (parking, notes) = (txn.take_parking(), txn.take_notes());
         let (author, cleared) = (txn.author(), txn.take_cleared());
-        let (footprint, steps_left) = (txn.footprint(), txn.steps_left());
+        let (footprint, steps) = (txn.footprint(), steps_max - txn.steps_left());
         let (is_handed_back, writes) = (txn.is_handed_back(), txn.into_writes());
         if is_sampled {
             // A plain SET reads nothing.
             let key = first.into_key().or_else(|| writes.keys().next().cloned());
             key.into_iter().for_each(|key| self.cell.samples.add(key));
-            let activity = &ctx.metrics.activity;
-            activity.sample(&**model, &command, reply.len(), !writes.is_empty());
         }
         // The removal of an expired record is a write like all others (only-the-holder-writes).
         let removes_only = read_only && !writes.is_empty();
@@ -387,7 +388,8 @@ impl Replica {
                 return self.wait_behind(ctx, waiter, touched, true);
             }
         }
-        let steps = ctx.config.evaluation_steps_max - steps_left;
+        let served = Served::one(&command, &reply, !written.is_empty(), steps, measured_ns);
+        ctx.metrics.activity.observe(&**model, seed, served);
         self.cell.count_keys(footprint, steps, !written.is_empty());
         let evaluation = Evaluation {
             reply,

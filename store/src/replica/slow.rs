@@ -39,8 +39,9 @@ use crate::config::Config;
 use crate::engine::Snapshot;
 use crate::event::{is_refusable, Now, Offloaded};
 use crate::locks::Attempt;
+use crate::measure::activity::Served;
 use crate::meta::Merging;
-use crate::metrics::Refusal;
+use crate::metrics::{Metrics, Refusal};
 use crate::overlay::Overlay;
 use crate::payload::{Limits, Writes};
 use crate::watch::{self, Memory};
@@ -48,6 +49,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, SEED_STEP};
 use rangekv_model::footprint::Footprint;
 use rangekv_model::memory::{guarded, is_safe, Counted, Guard};
+use rangekv_model::time_budget::now_ns;
 use rangekv_proto::{Body, ClusterVersion, RangeId, RequestError, WriteId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -92,6 +94,7 @@ pub struct SlowEvaluation {
     clears_from: Option<usize>,
     /// As [`Running::locks`]. Spans end before them.
     locks: Arc<[(Bytes, u64)]>,
+    metrics: Arc<Metrics>,
 }
 
 /// The result of a [`SlowEvaluation`].
@@ -155,9 +158,12 @@ impl SlowEvaluation {
         let view = self.overlay.over(&applied);
         let view = Counted(&view);
         let remembered = self.memory.over(range, self.bounds_version, term);
+        let (activity, began_ns) = (&self.metrics.activity, now_ns());
+        let took_ns = || now_ns().saturating_sub(began_ns);
         match self.work {
             Work::Participant(task) => {
                 let outcome = task.run(&context, &view, model, &remembered, u64::MAX, limits);
+                activity.observe(model, self.seed, task.served(&outcome, took_ns()));
                 Done::Participant(task, Box::new(outcome))
             }
             Work::Command(command) => {
@@ -182,6 +188,9 @@ impl SlowEvaluation {
                 let (cleared, is_handed_back) = (txn.take_cleared(), txn.is_handed_back());
                 let (footprint, steps) = (txn.footprint(), u64::MAX - txn.steps_left());
                 let writes = txn.into_writes();
+                let has_written = !writes.is_empty() || !cleared.is_empty();
+                let served = Served::one(&command, &reply, has_written, steps, took_ns());
+                activity.observe(model, self.seed, served);
                 Done::Command(Box::new(CommandDone {
                     reply,
                     cleared,
@@ -466,6 +475,7 @@ impl Replica {
                 limits: Limits::of(ctx.config),
                 clears_from: may_clear.then_some(ctx.config.clear_records_min),
                 locks: locks.clone(),
+                metrics: self.metrics.clone(),
             })));
         ctx.metrics.long_evaluations.increment();
         lead.slow.running.push(Running {

@@ -341,6 +341,11 @@ fn look_at_the_keys(page: &mut Browser, cluster: &Cluster) {
         let first = page.evaluate(&hottest);
         (first == HOT_KEY).then_some(()).ok_or(first.to_string())
     });
+    for list in ["most-time", "most-bytes", "client-commands", "client-bytes"] {
+        let first = format!("document.querySelector('#{list} code') !== null");
+        page.until(&refreshed(&first));
+    }
+    page.until("document.querySelector('#slowest li') !== null");
     page.until("document.querySelector('#injected') === null");
 
     page.until("document.querySelector('#largest li') === null");

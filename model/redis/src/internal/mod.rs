@@ -1,6 +1,7 @@
 //! Commands that only the router and the store send: pages of keyspace scans, chunks of large values, values on their
 //! way between ranges, and garbage collection.
 
+pub(crate) mod accesses;
 mod command;
 pub mod download;
 pub mod dry_run;

@@ -51,6 +51,7 @@ static ASSETS: &[File] = &[
     script("range.js", include_str!("assets/range.js")),
     script("timeline.js", include_str!("assets/timeline.js")),
     script("keys.js", include_str!("assets/keys.js")),
+    script("clients.js", include_str!("assets/clients.js")),
     script("work.js", include_str!("assets/work.js")),
 ];
 

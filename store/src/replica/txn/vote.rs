@@ -27,6 +27,7 @@ use super::{
 };
 use crate::bugs::{self, Bug};
 use crate::locks::{self, Attempt};
+use crate::measure::activity::Served;
 use crate::meta::USER_END;
 use crate::metrics::{Refusal, Vote};
 use crate::overlay::Layer;
@@ -36,6 +37,7 @@ use rangekv_model::eval::{
     give_up, Context, Evaluator, Lookups, Txn, View, Watches, BYTES_PER_STEP, SEED_STEP,
 };
 use rangekv_model::memory::briefly;
+use rangekv_model::time_budget::used_ns;
 use rangekv_proto::internal::lock_record;
 use rangekv_proto::internal::txn_reply::{Replies, Tried};
 use rangekv_proto::internal::txn_request::{Kind, Prepare, Reserve, SpeculativeRun, Step};
@@ -268,6 +270,18 @@ impl Task {
         }
     }
 
+    /// What a [`run`](Self::run) has done, for the lists of hot keys.
+    pub fn served<'a>(&'a self, outcome: &'a Outcome, measured_ns: u64) -> Served<'a> {
+        let mut accesses = outcome.touched.units.values();
+        Served {
+            commands: &self.commands,
+            replies: &outcome.replies,
+            writes: accesses.any(|access| *access == Access::Write),
+            steps: outcome.steps,
+            measured_ns,
+        }
+    }
+
     fn change(
         &self,
         context: &Context<'_>,
@@ -458,15 +472,6 @@ impl Replica {
             self.drop_steps(attempt);
             return self.refuse(waiter, reason, error);
         }
-        for command in commands
-            .commands
-            .iter()
-            .filter(|_| self.cell.transactions.is_sampled())
-        {
-            ctx.metrics
-                .activity
-                .sample(&*model, command, 0, model.may_grow(command));
-        }
         let lead = self.lead.as_ref().expect("only a leader votes");
         let workspace = lead.txns.workspaces.get(&attempt);
         let task = Task {
@@ -505,10 +510,13 @@ impl Replica {
         let limits = Limits::of(ctx.config);
         let steps_max = ctx.config.evaluation_steps_max;
         let outcome = self.with_state(&**ctx.engine, |view| {
-            briefly(|| task.run(&context, view, model, &remembered, steps_max, limits))
+            let run = || task.run(&context, view, model, &remembered, steps_max, limits);
+            briefly(|| (run(), used_ns()))
         });
         match outcome {
-            Some(outcome) => {
+            Some((outcome, measured_ns)) => {
+                let served = task.served(&outcome, measured_ns);
+                ctx.metrics.activity.observe(model, seed, served);
                 *ctx.counter += outcome.seeds.saturating_sub(1);
                 self.take_outcome(ctx, waiter, task, outcome, latest_ms);
             }

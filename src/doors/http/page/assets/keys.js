@@ -1,4 +1,4 @@
-// Hot keys: those that are used most, those that requests wait for, and on request the largest.
+// Hot keys: those that cost most requests, time and bytes, those that requests wait for, and on request the largest.
 //
 // Clients choose the names of keys, so a name is only ever set as text.
 
@@ -22,7 +22,17 @@ async function refresh(open) {
     list(at("hottest"), answer.hottest, answer.has_names, open, {
       weight: (key) => key.reads + key.writes,
       figure: (key) => `${short(key.reads)} r · ${short(key.writes)} w`,
-      none: "No request was sampled.",
+      none: "No key stands out.",
+    });
+    list(at("most-time"), answer.most_time, answer.has_names, open, {
+      weight: (key) => key.time_us,
+      figure: (key) => duration(key.time_us),
+      none: "No key stands out.",
+    });
+    list(at("most-bytes"), answer.most_bytes, answer.has_names, open, {
+      weight: (key) => key.bytes,
+      figure: (key) => bytes(key.bytes),
+      none: "No key stands out.",
     });
     list(at("waited-for"), answer.waited_for, answer.has_names, open, {
       weight: (key) => key.waited_us,
@@ -30,7 +40,7 @@ async function refresh(open) {
       none: "No request has waited for a lock.",
     });
     const hidden = answer.has_names ? "" : "Your role may not read the names of keys.";
-    say(at("keys-note"), `Requests and lock waits of the last minute. Requests are estimated from samples. ${hidden} ${unanswered(answer)}`);
+    say(at("keys-note"), `The last minute. All but the lock waits is estimated from samples. ${hidden} ${unanswered(answer)}`);
   } catch (error) {
     say(at("keys-note"), `The lists are not up to date: ${error.message}.`);
   }

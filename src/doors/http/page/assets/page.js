@@ -6,6 +6,7 @@
 import { age, bytes, count, make, name, number, say, set, short, sync } from "./dom.js";
 import { drawStores } from "./stores.js";
 import { drawKeyspace, drawTable } from "./keyspace.js";
+import { followClients } from "./clients.js";
 import { followKeys } from "./keys.js";
 import { followTimeline } from "./timeline.js";
 import { focusRange, showRange } from "./range.js";
@@ -237,3 +238,4 @@ chooseByAddress();
 follow();
 followTimeline();
 followKeys(open);
+followClients();

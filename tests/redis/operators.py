@@ -77,7 +77,7 @@ until("leading all that it holds", leads_what_it_holds)
 assert "TAKEOVER" in refused(second, "CLUSTER FAILOVER TAKEOVER")
 
 # FORGET refuses a store that is up, and removes one that is down.
-assert "drain it first" in refused(first, "CLUSTER", "FORGET", node_id)
+until("refused", lambda: "drain it first" in refused(first, "CLUSTER", "FORGET", node_id))
 assert "can't forget myself" in refused(fourth, "CLUSTER", "FORGET", node_id)
 assert "Unknown node" in refused(first, "CLUSTER", "FORGET", "0" * 40)
 order("KILL", 3)

@@ -3,6 +3,9 @@
 //! Most clients ask the sentinels again only when a connection ends. So a node that is drained or cut off closes its connections once, as
 //! Sentinel does with a master that it has replaced. Clients that know only this node come back. Nothing of this happens in a cluster in
 //! which nobody has sent `SENTINEL`.
+//!
+//! Subscribers and blocked clients get no error at a node that is cut off: they would wait for ever. So in any cluster such a node closes
+//! their connections, and does so again for those that come back.
 
 use crate::Node;
 use rangekv_router_redis::session::{ClusterView, Door, SentinelView, StoreView};
@@ -45,6 +48,7 @@ fn view(node: &Node) -> SentinelView {
 pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
     let (me, mut master) = (node.identity.store_id(), None::<StoreView>);
     let (mut fit, mut has_closed) = (node.world.uptime(), false);
+    let mut waits_kept_since = fit;
     loop {
         let standing = &node.heartbeats.standing;
         let is_used = standing.has_sentinel_clients.load(Relaxed);
@@ -74,6 +78,12 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
                 "closing the connections of Redis clients, so that they ask the sentinels"
             );
             door.clients.all().iter().for_each(|client| client.finish());
+        }
+        if now.master.is_some() {
+            waits_kept_since = node.world.uptime();
+        } else if node.world.since(waits_kept_since) >= CUT_OFF_FOR {
+            waits_kept_since = node.world.uptime();
+            door.clients.finish_waiting();
         }
         node.world
             .sleep(if is_used {
@@ -111,6 +121,7 @@ pub fn cluster_view(node: &Node) -> ClusterView {
         me,
         epoch: node.heartbeats.state.lock().catalog_version(),
         stores: stores.collect(),
+        is_cut_off: node.is_cut_off(),
     }
 }
 

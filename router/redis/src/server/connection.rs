@@ -16,13 +16,18 @@ use rangekv_net::socket::Socket;
 use rangekv_proto::reservation::{copies, overhead};
 use rangekv_proto::{ReplySink, Response};
 use rangekv_router::stores::Stores;
+use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Time without a byte after which the kernel checks whether a client is still there.
-const KEEPALIVE: Duration = Duration::from_secs(300);
+/// The kernel gives up a client after 11 s without an answer. Until then, the blocking pop of a machine that has lost its power can take
+/// a job. Redis waits for ten minutes.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(5))
+    .with_interval(Duration::from_secs(2))
+    .with_retries(3);
 /// A connection asks whether the process is still safe each time that it has moved so many bytes. They may have
 /// become subscriptions or a name, which no buffer counts. And thousands of small buffers are a large one.
 const UNASKED_BYTES_MAX: usize = 4 << 10;
@@ -88,8 +93,7 @@ impl Connection {
         let (Ok(peer), Ok(local)) = (tcp.peer_addr(), tcp.local_addr()) else {
             return None;
         };
-        let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
-        if let Err(error) = socket2::SockRef::from(tcp).set_tcp_keepalive(&keepalive) {
+        if let Err(error) = SockRef::from(tcp).set_tcp_keepalive(&KEEPALIVE) {
             tracing::debug!(%error, %peer, "can't set options of a Redis connection");
         }
         let now_ms = epoch.elapsed().as_millis() as u64;

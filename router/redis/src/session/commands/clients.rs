@@ -447,6 +447,15 @@ impl Clients {
         }
     }
 
+    /// Closes the connections of subscribers and of clients whose command blocks, after their replies.
+    pub fn finish_waiting(&self) {
+        for client in self.all() {
+            if client.is_blocked() || client.is_a(ClientType::PubSub) {
+                client.finish();
+            }
+        }
+    }
+
     /// Number of clients that watch keys, and the sum of their numbers of keys.
     pub(crate) fn watching(&self) -> (usize, usize) {
         let all = self.all().into_iter();

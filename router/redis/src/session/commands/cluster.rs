@@ -306,6 +306,10 @@ impl Session {
         Ok(Start::Reply(match (sub.as_str(), &args[2..]) {
             ("info", []) => text(&self.slot_map(stores).info()),
             ("nodes", []) => text(&self.slot_map(stores).nodes(&self.here())),
+            // Its map would name only itself. A client that took it would ask no other node again.
+            ("slots" | "shards", []) if self.door.node.cluster().is_cut_off => reply::error(
+                "CLUSTERDOWN this node is cut off from the other stores; ask another one",
+            ),
             ("slots", []) => self.slot_map(stores).slots(&self.here(), protocol).finish(),
             ("shards", []) => self
                 .slot_map(stores)

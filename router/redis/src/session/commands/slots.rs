@@ -44,6 +44,8 @@ pub struct ClusterView {
     pub epoch: u64,
     /// All stores, this one included, by id.
     pub stores: Vec<StoreView>,
+    /// Whether this node reaches neither a majority of the stores nor the placement driver.
+    pub is_cut_off: bool,
 }
 
 /// Neighbouring slots with the same owner and the same replicas.
@@ -380,6 +382,7 @@ mod tests {
             me: StoreId(1),
             epoch: 7,
             stores: (1..=3).map(store).collect(),
+            is_cut_off: false,
         }
     }
 

@@ -136,7 +136,7 @@ impl Cluster {
         }
     }
 
-    fn disconnect(&mut self, node: usize, other: usize) {
+    pub(crate) fn disconnect(&mut self, node: usize, other: usize) {
         trace!(self, "n{node} loses its link to n{other}");
         self.counts.disconnects += 1;
         self.deliver(node, StoreEvent::Disconnected(self.nodes[other].store));

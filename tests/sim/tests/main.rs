@@ -8,6 +8,7 @@ mod checker;
 use rangekv_sim::cluster::Cluster;
 use rangekv_sim::faults::{Class, Faults};
 use rangekv_sim::measures::colocate::{settle, Steady};
+use rangekv_sim::measures::dead_link::kill_link;
 use rangekv_sim::measures::failover::{failover, Case};
 use rangekv_sim::measures::full_disk::fill_disks;
 use rangekv_sim::measures::hung_disk::hang_disk;
@@ -508,6 +509,13 @@ fn a_replacement_copies_each_range_once() {
 }
 
 #[test]
+fn a_relay_keeps_clients_served_while_a_link_is_dead() {
+    each_seed("kill_link", |seed| kill_link(seed, true), 0..2);
+    let why = kill_link(0, false).expect_err("without a relay, clients fail");
+    assert!(why.contains("connection"), "{why}");
+}
+
+#[test]
 fn stores_that_are_allowed_to_stop_can_stop_together() {
     each_seed("stop_together", stop_together, 1..3);
 }
@@ -559,6 +567,7 @@ mod seeds {
         each_seed("hang_disk", hang_disk, seeds(60));
         each_seed("replace_store", replace_store, seeds(20));
         each_seed("stop_together", stop_together, seeds(20));
+        each_seed("kill_link", |seed| kill_link(seed, true), seeds(20));
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A link can lose, delay, duplicate and reorder frames. It can be cut, in one or both directions, and it can be
 //! clogged: then frames wait until the link is freed. Without the reorder fault a link keeps frames in order, as a
-//! gRPC stream does.
+//! gRPC stream does. A cut link may have a relay: a third node, whose links then carry its frames.
 
 use super::random::{exponential, stream};
 use super::schedule::Time;
@@ -16,6 +16,8 @@ use rand::Rng;
 struct Link {
     /// Number of partitions that cut the link.
     cuts: u32,
+    /// The node that passes frames on while the link is cut.
+    relay: Option<usize>,
     clogged: bool,
     waiting: Vec<Bytes>,
     /// Arrival time of the last frame, to keep frames in order.
@@ -80,10 +82,10 @@ impl Net {
 
     /// Sends a frame.
     pub fn send(&mut self, now: Time, from: usize, to: usize, frame: &Bytes) -> Fate {
-        let link = &mut self.links[from][to];
-        if link.cuts > 0 {
+        if !self.is_open(from, to) {
             return Fate::Lost { cut: true };
         }
+        let link = &mut self.links[from][to];
         if self.rng.random_bool(self.loss) {
             return Fate::Lost { cut: false };
         }
@@ -98,6 +100,9 @@ impl Net {
 
     fn arrival(&mut self, now: Time, from: usize, to: usize) -> Time {
         let mut delay = 20_000 + self.detours[from] + exponential(&mut self.rng, self.delay_mean);
+        if let Some(relay) = self.links[from][to].relay {
+            delay += 20_000 + self.detours[relay] + exponential(&mut self.rng, self.delay_mean);
+        }
         if self.rng.random_bool(self.tail) {
             delay *= 40;
         }
@@ -119,8 +124,7 @@ impl Net {
     /// How long a message and its answer take, except the exchange's own bad luck; `None` = one way is cut or clogged.
     pub fn trip(&self, from: usize, to: usize) -> Option<Time> {
         let way = |from: usize, to: usize| {
-            let link = &self.links[from][to];
-            let open = link.cuts == 0 && !link.clogged;
+            let open = self.is_open(from, to) && !self.is_clogged(from, to);
             open.then_some(20_000 + self.detours[from] + self.delay_mean)
         };
         Some(way(from, to)? + way(to, from)?)
@@ -131,9 +135,16 @@ impl Net {
         self.detours[from]
     }
 
-    /// Whether the link is not cut.
+    /// Whether the link is not cut, or has a relay whose own links are not.
     pub fn is_open(&self, from: usize, to: usize) -> bool {
-        self.links[from][to].cuts == 0
+        let is_direct = |from: usize, to: usize| self.links[from][to].cuts == 0;
+        let passes = |relay| is_direct(from, relay) && is_direct(relay, to);
+        is_direct(from, to) || self.links[from][to].relay.is_some_and(passes)
+    }
+
+    /// Sends all between `a` and `b` through the node `relay`, until the network is healed.
+    pub fn relay(&mut self, a: usize, b: usize, relay: usize) {
+        (self.links[a][b].relay, self.links[b][a].relay) = (Some(relay), Some(relay));
     }
 
     /// Whether the link is clogged.
@@ -182,6 +193,7 @@ impl Net {
         for from in 0..nodes {
             for to in 0..nodes {
                 self.links[from][to].cuts = 0;
+                self.links[from][to].relay = None;
                 let frames = self.unclog(now, from, to);
                 freed.extend(
                     frames

@@ -5,6 +5,7 @@ use crate::cluster::{until, Cluster, Node};
 use crate::interfaces::security::check;
 use ::redis::sentinel::{SentinelClient, SentinelServerType};
 use ::redis::{cmd, Connection, ConnectionAddr};
+use std::process::Command;
 
 #[test]
 fn keys_are_evicted_or_writes_refused_beyond_maxmemory() {
@@ -35,6 +36,29 @@ fn seven_libraries_use_json_and_search() {
 #[test]
 fn applications_go_on_when_their_node_is_drained_stopped_killed_or_cut_off() {
     check("../production/failover.py");
+}
+
+/// Runs checks of failover.py that give each node a network namespace.
+fn check_on_hosts(names: &str) {
+    let mut probe = Command::new("unshare");
+    probe.args(["--mount", "--net", "iptables", "--list"]);
+    if !probe.output().is_ok_and(|it| it.status.success()) {
+        rangekv_testing::skip!("needs root, network namespaces and iptables");
+    }
+    check(&format!("../production/failover.py {names}"));
+}
+
+#[test]
+fn applications_go_on_when_a_machine_loses_its_power() {
+    check_on_hosts("lose_power");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn applications_go_on_however_a_node_fails() {
+    for fault in "stop kill lose_power freeze isolate hang_disk".split(' ') {
+        check_on_hosts(fault);
+    }
 }
 
 #[test]

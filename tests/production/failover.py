@@ -1,6 +1,9 @@
 """Applications work through Sentinel and HAProxy while their node is drained, stopped, killed and cut off.
 
 A second cluster has TLS and passwords. A third one only has planned changes. With `plain`, `secure` or `planned` after the binary, only that cluster runs.
+
+With the name of a fault there, such as `lose_power`, each node gets a machine of its own, and more applications run. That needs root. The
+script prints for how long each application has stood still: the table in docs/FAILOVER.md. The applications take their settings from that page.
 """
 
 import base64
@@ -25,22 +28,33 @@ import redis
 HERE = Path(__file__).resolve().parent
 sys.path.append(str(HERE.parent / "backup"))
 
-from clusters import ROOT, Clients, Cluster, Node, create_table, rangekv, refused, run, until  # noqa: E402
+import failover_hosts as hosts  # noqa: E402
+from clusters import PATIENCE, ROOT, Clients, Cluster, Node, create_table, rangekv, refused, run, until  # noqa: E402
 from lab import CA, context, secret  # noqa: E402
+
+# It has another `lab`.
+sys.path.append(str(HERE.parent / "acceptance"))
+
+import pages  # noqa: E402
 
 # The environment with Celery and BullMQ is beside this one.
 PYTHON = [Path(sys.prefix).parent / "applications/bin/python3", "-B", HERE / "failover_app.py"]
 PHP = ["php", "-d", f"openssl.cafile={CA}", HERE / "failover_app.php"]
 RUBY = HERE / "failover_app.rb"
-BACKLOG_MAX = 4
 PAUSE_S = 0.1
 
 
 class Application:
-    """A producer and a worker. The number of their database tells their connections from all others."""
+    """A producer and a worker. The number of their database tells their connections from all others.
 
-    def __init__(self, name, db, producer, worker):
+    They run the blocks of docs/FAILOVER.md that have the `words`.
+    """
+
+    backlog_max = 4
+
+    def __init__(self, name, db, words, producer, worker):
         self.name, self.db, self.commands, self.processes = name, db, {"produce": producer, "work": worker}, {}
+        self.code = "\n".join(pages.find("docs/FAILOVER.md", it).text for it in words)
 
     def start(self, site):
         self.site, self.granted, self.paced = site, 0, time.monotonic()
@@ -50,31 +64,34 @@ class Application:
 
     def spawn(self, role):
         site = self.site
-        settings = {"sentinels": site.sentinels, "db": self.db, "password": site.password, "ca": site.password and CA}
-        with open(f"{self.name}-{role}.log", "a") as log, open(f"{self.name}-{role}.txt", "a") as report:
-            environment = os.environ | {"FAILOVER": json.dumps(settings), "REPORT": str(report.fileno())}
+        settings = {"nodes": site.sentinels, "proxy": (site.proxy.host, site.proxy.ports["Redis"]), "db": self.db, "code": self.code,
+                    "password": site.password, "ca": site.password and CA}
+        environment = os.environ | {"FAILOVER": json.dumps(settings), "REPORT": f"{self.name}-{role}.txt"}
+        with open(f"{self.name}-{role}.log", "w") as log:
             self.processes[role] = subprocess.Popen(self.commands[role], stdin=subprocess.PIPE, stdout=log, stderr=log, env=environment,
-                                                    pass_fds=[report.fileno()], bufsize=0)
+                                                    bufsize=0, start_new_session=True)
 
     def supervise(self):
-        """Celery's worker exits at any error reply. Such replies are right only while the cluster has no majority."""
+        """Celery's worker can crash when it closes a broken channel for the second time, with any server. No other exit is right."""
         if self.processes["work"].poll() is not None:
-            assert self.name == "Celery" and self.site.has_lost_majority, f"the worker of {self.name} has exited"
-            print("Celery's worker has exited, and is started again")
+            assert "object has no attribute 'hostname'" in Path(f"{self.name}-work.log").read_text(), f"the worker of {self.name} has exited"
+            print(f"the worker of {self.name} has crashed, and is started again")
             self.spawn("work")
 
     def pace(self):
         """Lets the producer add a job, unless the worker is behind. So a slow machine builds up no backlog."""
         acknowledged, done = self.reported("produce"), max(self.reported("work"), default=0)
         # The newest jobs may be those that a dead connection holds.
-        is_near = sum(number > done for number in acknowledged) < BACKLOG_MAX or time.monotonic() > self.paced + 5
+        is_near = sum(number > done for number in acknowledged) < self.backlog_max or time.monotonic() > self.paced + 5
         if self.granted < len(acknowledged) and is_near:
             self.paced = time.monotonic()
             self.granted += self.processes["produce"].stdin.write(b"\n")
 
     def end(self):
         for process in self.processes.values():
-            process.kill()
+            # Celery's worker has children.
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
             process.wait()
 
     def reported(self, role):
@@ -86,8 +103,8 @@ class Application:
     def wait_for_job_after(self, number):
         until(f"{self.name} does a new job", lambda: max(self.reported("work"), default=0) > number + 1)
 
-    def check(self, _fault):
-        acknowledged = self.reported("produce")
+    def check(self, _fault, acknowledged):
+        """The worker has done a later job than those that are `acknowledged`."""
         until(f"{self.name} does all acknowledged jobs", lambda: acknowledged <= self.reported("work"))
         return f"{self.name} {len(acknowledged)}"
 
@@ -102,10 +119,10 @@ class Popping(Application):
         super().__init__(*arguments)
         self.unread, self.number_of, self.lost_by_closing, self.lost_max = unread, number_of, lost_by_closing, 0
 
-    def check(self, fault):
+    def check(self, fault, acknowledged):
         # A worker has one pop under way. While no node answers, it may give up on some more.
-        self.lost_max += {kill: 1, cut_off: 3}.get(fault, self.lost_by_closing)
-        acknowledged, client = self.reported("produce"), self.site.redis(self.site.nodes[0], db=self.db)
+        self.lost_max += {kill: 1, lose_power: 1, cut_off: 3, freeze: 3, isolate: 3, hang_disk: 3}.get(fault, self.lost_by_closing)
+        client = self.site.redis(self.site.nodes[0], db=self.db)
         stored = {self.number_of(json.loads(job)) for job in until("a queue is read", lambda: client.lrange(self.unread, 0, -1))}
         assert acknowledged <= stored, (self.name, acknowledged - stored)
 
@@ -118,25 +135,67 @@ class Popping(Application):
             assert len(missing := lost()) <= self.lost_max, sorted(missing)
             return True
 
-        self.wait_for_job_after(max(acknowledged))
         until(f"{self.name} does the acknowledged jobs", few_are_lost)
         return f"{self.name} {len(acknowledged)} ({len(lost())} popped and not done)"
 
 
-def applications():
-    def python(name):
-        return [*PYTHON, name, "produce"], [*PYTHON, name, "work"]
+class Subscribing(Application):
+    """Its jobs are messages, which are lost while the subscriber is away."""
 
-    return [
-        Application("redis-py", 1, *python("redis-py")),
-        Application("BullMQ", 2, *python("BullMQ")),
-        Application("phpredis", 3, [*PHP, "produce"], [*PHP, "work"]),
+    backlog_max = float("inf")
+
+    def check(self, _fault, acknowledged):
+        return f"{self.name} {len(acknowledged)} ({len(acknowledged - self.reported('work'))} missed)"
+
+
+def applications(on_hosts):
+    def python(name, flags=""):
+        return [[*PYTHON, name, role, *flags.split()] for role in ("produce", "work")]
+
+    def celery(name, db, words):
+        flags = pages.span("docs/FAILOVER.md", "--without-mingle")
         # Celery writes a popped job to `unacked` before it works on it, and drops the job if that connection is closed.
-        Popping("Celery", 4, *python("Celery"), unread="unread", lost_by_closing=1,
-                number_of=lambda job: json.loads(base64.b64decode(job["body"]))[0][0]),
-        Popping("Sidekiq", 5, ["ruby", RUBY], ["sidekiq", "--require", RUBY, "--concurrency", "1"],
+        return Popping(name, db, words, *python("Celery", flags), unread="unread", lost_by_closing=1,
+                       number_of=lambda job: json.loads(base64.b64decode(job["body"]))[0][0])
+
+    sentinel, proxy, cluster, loop = "redis.Sentinel(", "redis.Redis(", "redis.RedisCluster(", "def messages("
+    usual = [
+        Application("redis-py", 1, [sentinel], *python("queue")),
+        # On hosts, a pause must come from the fault, and not from scripts that wait for each other across ranges.
+        Application("BullMQ", 2, ["worker_options"], *python("BullMQ", "{bull}" if on_hosts else "")),
+        Application("phpredis", 3, ["RedisSentinel"], [*PHP, "produce"], [*PHP, "work"]),
+        celery("Celery", 4, ["master_name"]),
+        Popping("Sidekiq", 5, ["Sidekiq"], ["ruby", RUBY], ["sidekiq", "--require", RUBY, "--concurrency", "1"],
                 unread="queue:unread", lost_by_closing=0, number_of=lambda job: job["args"][0]),
     ]
+    more = [
+        Subscribing("subscriber", 6, [sentinel, loop], *python("subscriber")),
+        Application("redis-py-haproxy", 7, [proxy], *python("queue")),
+        Subscribing("subscriber-haproxy", 8, [proxy, loop], *python("subscriber")),
+        celery("Celery-haproxy", 11, ['broker_url=f"redis:']),
+        Application("redis-py-cluster", 9, [cluster], *python("queue")),
+        Subscribing("subscriber-cluster", 10, [cluster, loop], *python("subscriber")),
+    ]
+    return usual + more if on_hosts else usual
+
+
+class Pauses:
+    """The longest time for which each client has made no progress, in seconds."""
+
+    def __init__(self):
+        self.last, self.longest = {}, {}
+
+    def note(self, name, role, count):
+        now = time.monotonic()
+        before, since = self.last.setdefault((name, role), (count, now))
+        self.longest[name] = max(self.longest.get(name, 0), now - since)
+        if count != before:
+            self.last[name, role] = count, now
+
+    def take(self):
+        """Describes the pauses since the last call."""
+        longest, self.longest = self.longest, dict.fromkeys(self.longest, 0)
+        return ", ".join(f"{name} {seconds:.1f}" for name, seconds in longest.items())
 
 
 class Site(Cluster):
@@ -144,7 +203,7 @@ class Site(Cluster):
 
     def __init__(self, name, size, is_secure, ranges=None):
         self.proxy, self.is_secure = Node(f"{name}-haproxy"), is_secure
-        self.password, self.login, self.has_lost_majority = None, {}, False
+        self.password, self.login = None, {}
         super().__init__(name, size, "--secure certs --open health" if is_secure else "", ranges)
         self.sentinels = [(node.host, node.ports["Redis"]) for node in self.nodes]
 
@@ -172,7 +231,37 @@ class Site(Cluster):
         return address and next(node for node in self.nodes if node.host.encode() == address[0] and node.ports["Redis"] == int(address[1]))
 
     def databases_at(self, node):
-        return {int(client["db"]) for client in self.redis(node).client_list()} - {0}
+        """A cluster client has its number as its name."""
+        return {int(it["name"] if it["name"].isdigit() else it["db"]) for it in self.redis(node).client_list()} - {0}
+
+    def clients_called(self, name):
+        return [it for node in self.nodes for it in self.redis(node).client_list() if it["name"] == name]
+
+    def end(self):
+        for node in [*self.nodes, self.proxy]:
+            node.process.kill()
+
+
+class Hosts(Site):
+    """Each node has a network namespace."""
+
+    def __init__(self, name, size, with_slowsync):
+        self.wrapper = [sys.executable, ROOT / "tests/launcher/slowsync.py", 0] if with_slowsync else []
+        super().__init__(name, size, is_secure=False)
+
+    def bootstrap(self, flags=""):
+        for number, node in enumerate(self.nodes):
+            hosts.place(node, number)
+            node.wrapper += self.wrapper
+        self.endpoints = ",".join(node.address() for node in self.nodes)
+        super().bootstrap(flags)
+
+
+def subscriber(node):
+    connection = node.connect("Redis")
+    connection.sendall(b"SUBSCRIBE news\r\n")
+    assert connection.recv(100).endswith(b":1\r\n")
+    return connection
 
 
 def is_ready(node):
@@ -189,7 +278,7 @@ class Proxy:
             text = text.replace(f"bind :{port}", f"bind {self.node.address(door)}")
             for n, node in enumerate(site.nodes):
                 text = text.replace(f"10.0.0.{11 + n}:{port}", node.address(door))
-        Path("haproxy.cfg").write_text(re.sub(r".*10\.0\.0\..*\n", "", text) + f"global\n    stats socket unix@{self.node.name}.sock\n")
+        Path("haproxy.cfg").write_text(re.sub(r".*10\.0\.0\..*\n", "", text) + f"global\n    stats socket unix@{self.node.name}.sock level admin\n")
         environment = {}
         if self.tls:
             Path("proxy.pem").write_text("\n".join(secret(f"node.{self.node.name}.{it}") for it in ("crt", "key")) + "\n")
@@ -203,15 +292,29 @@ class Proxy:
         create_table(self.patient, "orders")
         self.numbers, self.items, self.keys, self.counters = itertools.count(), set(), set(), set()
 
+    def ask(self, command):
+        with socket.socket(socket.AF_UNIX) as stats:
+            stats.connect(f"{self.node.name}.sock")
+            stats.sendall(f"{command}\n".encode())
+            return stats.makefile().read()
+
+    @contextlib.contextmanager
+    def preferring(self, node):
+        """Meanwhile, all new connections to the Redis port go to `node`."""
+        def weigh_others(weight):
+            for n, other in enumerate(self.site.nodes):
+                assert other is node or not self.ask(f"set weight redis/n{n + 1} {weight}").strip()
+
+        weigh_others(0)
+        yield
+        weigh_others(1)
+
     def wait_until_it_uses(self, nodes):
         def in_use():
-            with socket.socket(socket.AF_UNIX) as stats:
-                stats.connect(f"{self.node.name}.sock")
-                stats.sendall(b"show stat\n")
-                rows = list(csv.DictReader(stats.makefile()))
+            rows = csv.DictReader(self.ask("show stat").splitlines())
             return {(row["# pxname"], row["svname"]) for row in rows if row["status"].startswith("UP") and row["svname"] != "BACKEND"}
 
-        expected = set(itertools.product(["stores", "dynamodb", "kv", "redis"], [f"n{self.site.nodes.index(it) + 1}" for it in nodes]))
+        expected = set(itertools.product(["stores", "answering", "dynamodb", "kv", "redis"], [f"n{self.site.nodes.index(it) + 1}" for it in nodes]))
         until(f"HAProxy uses {[node.name for node in nodes]}", lambda: in_use() == expected)
 
     def add_item(self):
@@ -277,11 +380,12 @@ def cut_off(site, proxy, node):
     others, idle = [it for it in site.nodes if it is not node], node.connect("Redis")
     idle.sendall(b"PING\r\n")
     assert idle.recv(100) == b"+PONG\r\n"
-    site.has_lost_majority = True
     for other in others:
         other.process.send_signal(signal.SIGSTOP)
     assert idle.recv(100) == b"", "the node closes its connections"
+    assert subscriber(node).recv(100) == b"", "and then those of new subscribers"
     assert site.master(node) is None and not is_ready(node)
+    refused("cut off", site.redis(node).execute_command, "CLUSTER", "SLOTS")
     refused("NOQUORUM", site.redis(node).sentinel_ckquorum, "mymaster")
     refused("MasterNotFound", redis.Sentinel([(node.host, node.ports["Redis"])]).discover_master, "mymaster")
     proxy.wait_until_it_uses([])
@@ -290,15 +394,51 @@ def cut_off(site, proxy, node):
     yield
 
 
-def check_load(site, faults):
-    """Does each fault to the node with the most applications. `kill` is repeated until it has hit all of them."""
-    apps = applications()
+def lose_power(site, proxy, node):
+    hosts.drop_packets(node)
+    node.kill()
+    yield
+    hosts.reboot(node)
+    site.start(node)
+
+
+def freeze(site, proxy, node):
+    """The node's kernel still accepts connections, and acknowledges all packets."""
+    node.process.send_signal(signal.SIGSTOP)
+    yield
+    node.process.send_signal(signal.SIGCONT)
+
+
+def isolate(site, proxy, node):
+    """Only the clients still reach the node."""
+    hosts.drop_packets(node, but_of_clients=True)
+    yield
+    hosts.pass_packets(node)
+
+
+def hang_disk(site, proxy, node):
+    """The node's process is slowsync.py, without which no sync of its child begins."""
+    yield from freeze(site, proxy, node)
+    # A store ends itself if its disk hangs for long.
+    until("the node is ready, or has ended", lambda: node.process.poll() is not None or is_ready(node))
+    if node.process.poll() is not None:
+        site.start(node)
+
+
+def check_load(site, faults, proxy, while_starting=contextlib.nullcontext()):
+    """Does each fault to the node with the most applications. `kill`, and each fault on hosts, is repeated until it has hit all of them."""
+    on_hosts, pauses = isinstance(site, Hosts), Pauses()
+    apps = applications(on_hosts)
 
     def pace():
         time.sleep(PAUSE_S)
         for app in apps:
             app.supervise()
             app.pace()
+            for role in app.processes:
+                pauses.note(app.name, role, len(app.reported(role)))
+        for name, written in {"boto3": proxy.items, "/kv": proxy.keys}.items():
+            pauses.note(name, "write", len(written))
 
     def all_go_on():
         for app, newest in [(app, app.newest()) for app in apps]:
@@ -308,27 +448,31 @@ def check_load(site, faults):
     with contextlib.ExitStack() as running:
         for app in apps:
             running.callback(app.end)
-            app.start(site)
-        proxy = Proxy(site)
-        with Clients(pace, proxy.add_item, proxy.set_key, proxy.increment) as writers:
+        with while_starting:
+            for app in apps:
+                app.start(site)
+            writers = running.enter_context(Clients(pace, proxy.add_item, proxy.set_key, proxy.increment))
             all_go_on()
-            for fault in faults:
-                spared = {app.db for app in apps}
-                while spared:
-                    used = until("the applications are connected",
-                                 lambda: [(it, hit) for it in site.nodes if (hit := site.databases_at(it) & spared)])
-                    node, hit = max(used, key=lambda pair: len(pair[1]))
-                    spared, began = spared - hit if fault is kill else None, time.monotonic()
-                    with contextlib.contextmanager(fault)(site, proxy, node):
+        for fault in faults:
+            spared = {app.db for app in apps}
+            while spared:
+                used = until("the applications are connected",
+                             lambda: [(it, hit) for it in site.nodes if (hit := site.databases_at(it) & spared)])
+                node, hit = max(used, key=lambda pair: len(pair[1]))
+                spared = spared - hit if fault is kill or on_hosts else None
+                pauses.take()
+                with contextlib.contextmanager(fault)(site, proxy, node):
+                    # The first round may end before a client has met the fault.
+                    for _ in range(1 + on_hosts):
                         all_go_on()
-                    took = time.monotonic() - began
-                    site.wait_until_whole()
-                    proxy.wait_until_it_uses(site.nodes)
-                    done = ", ".join(app.check(fault) for app in apps)
-                    print(f"{fault.__name__} {node.name}: all go on after {took:.1f} s. Jobs: {done}")
-        print(f"Writes: {proxy.check()}; {len(writers.failed)} failed")
-    for node in [*site.nodes, site.proxy]:
-        node.process.kill()
+                    print(f"{fault.__name__} {node.name}: seconds of standstill: {pauses.take()}")
+                site.wait_until_whole()
+                proxy.wait_until_it_uses(site.nodes)
+                acknowledged = [app.reported("produce") for app in apps]
+                all_go_on()
+                done = ", ".join(app.check(fault, jobs) for app, jobs in zip(apps, acknowledged))
+                print(f"  at its return: {pauses.take()}\n  jobs: {done}")
+    print(f"Writes: {proxy.check()}; {len(writers.failed)} failed")
 
 
 def check_answers(site):
@@ -454,14 +598,14 @@ def check_planned_changes():
     stored, acknowledged = int(site.redis(site.nodes[0]).get("resent")), next(client.acknowledged)
     assert stored == acknowledged, (stored, acknowledged)
     print(f"Planned changes: {writers.done} requests, none failed or run twice")
-    for node in [*site.nodes, site.proxy]:
-        node.process.kill()
+    site.end()
 
 
 def check_plain():
     site = Site("n", 4, is_secure=False)
     check_answers(site)
-    check_load(site, [drain, stop, kill, cut_off])
+    check_load(site, [drain, stop, kill, cut_off], Proxy(site))
+    site.end()
 
 
 def check_secure():
@@ -472,8 +616,61 @@ def check_secure():
     site.redis(site.nodes[0]).execute_command("ACL SETUSER finder on >hunter2 +sentinel")
     until("a user who may only ask", lambda: site.redis(site.nodes[1], username="finder", password="hunter2").sentinel_masters())
     check_announcement(site)
-    check_load(site, [kill])
+    check_load(site, [kill], Proxy(site))
+    site.end()
+
+
+def blocked_client(site, node, key, source=None):
+    """A connection to a node or to HAProxy, which waits for `key` for ever."""
+    connection = socket.create_connection((node.host, node.ports["Redis"]), PATIENCE, source and (source, 0))
+    connection.sendall(f"CLIENT SETNAME {key}\r\nBLPOP {key} 0\r\n".encode())
+    assert connection.recv(100) == b"+OK\r\n"
+    until("the client is blocked", lambda: any("b" in it["flags"] for it in site.clients_called(key)))
+    return connection
+
+
+def check_waiting_clients(site):
+    """A node that is cut off sends subscribers and blocked clients away, although nobody has sent SENTINEL. Others may stay."""
+    node = site.nodes[-1]
+    blocked, listening, idle = blocked_client(site, node, "nothing"), subscriber(node), node.connect("Redis")
+    with contextlib.contextmanager(isolate)(site, None, node):
+        assert (blocked.makefile("rb").read(), listening.recv(100)) == (b"*-1\r\n", b"")
+        idle.sendall(b"PING\r\n")
+        assert idle.recv(100) == b"+PONG\r\n"
+    site.wait_until_whole()
+
+
+@contextlib.contextmanager
+def vanished_clients(site, proxy, node):
+    """The machine of two blocked clients of `node` loses its power. They are given up, and take no job after that."""
+    with proxy.preferring(node):
+        connections = {key: blocked_client(site, at, key, hosts.VANISHING) for key, at in {"direct": node, "proxied": proxy.node}.items()}
+    hosts.vanish()
+    yield
+    for key in connections:
+        until(f"the {key} client is given up", lambda: not site.clients_called(key))
+        assert site.redis(node).rpush(key, "job") == 1 and site.redis(node).blpop(key, 1)
+
+
+def check_on_hosts(fault):
+    """The worst case: the node that fails leads all ranges, has all connections of HAProxy's Redis port, and is the first in each list."""
+    site = Hosts("h", 3, with_slowsync=fault is hang_disk)
+    if fault is isolate:
+        check_waiting_clients(site)
+    for scheduler in "leader-balance", "slow-store-relief":
+        site.ask(f"ctl config set {scheduler} off")
+    victim = until("a master", lambda: site.master(site.nodes[0]))
+    until("the master leads all ranges", lambda: site.redis(victim).execute_command("CLUSTER", "FAILOVER"))
+    site.sentinels.sort(key=lambda it: it[0] != victim.host)
+    proxy = Proxy(site)
+    with vanished_clients(site, proxy, next(it for it in site.nodes if it is not victim)):
+        check_load(site, [fault], proxy, proxy.preferring(victim))
 
 
 CHECKS = {"plain": check_plain, "secure": check_secure, "planned": check_planned_changes}
-run(lambda: [CHECKS[name]() for name in sys.argv[2:] or CHECKS])
+FAULTS = {fault.__name__: fault for fault in (stop, kill, lose_power, freeze, isolate, hang_disk)}
+if len(sys.argv) == 3 and sys.argv[2] in FAULTS:
+    hosts.enter()
+    run(lambda: check_on_hosts(FAULTS[sys.argv[2]]))
+else:
+    run(lambda: [CHECKS[name]() for name in sys.argv[2:] or CHECKS])

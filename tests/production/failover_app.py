@@ -1,7 +1,7 @@
-"""Job queues in Python for failover.py: `LIBRARY produce` or `LIBRARY work`.
+"""Applications in Python for failover.py: `LIBRARY produce` or `LIBRARY work`. Celery's flags or BullMQ's prefix may follow.
 
-Each prints the number of every job that is acknowledged, or done, to the file descriptor in REPORT. A producer then waits for a
-line of input. The variable FAILOVER has the settings.
+Each appends the number of every job that is acknowledged, or done, to the file in REPORT. A producer then waits for a
+line of input. The variable FAILOVER has the addresses, and the application's code from docs/FAILOVER.md.
 """
 
 import asyncio
@@ -14,16 +14,26 @@ import time
 
 import redis
 
-LIBRARY, ROLE = sys.argv[1:]
+LIBRARY, ROLE, FLAGS = *sys.argv[1:3], " ".join(sys.argv[3:])
 SETTINGS = json.loads(os.environ["FAILOVER"])
-SENTINELS = [tuple(it) for it in SETTINGS["sentinels"]]
-DB, PASSWORD, CA = SETTINGS["db"], SETTINGS["password"], SETTINGS["ca"]
-LOGIN = {"password": PASSWORD} | ({"ssl": True, "ssl_ca_certs": CA} if CA else {})
-FOR_SENTINELS = LOGIN | {"socket_timeout": 1}
+NODES = [tuple(it) for it in SETTINGS["nodes"]]
+DB, PASSWORD, CA, PROXY = SETTINGS["db"], SETTINGS["password"], SETTINGS["ca"], SETTINGS["proxy"]
+LOGIN = {"password": PASSWORD, "ssl": True, "ssl_ca_certs": CA} if PASSWORD else {}
+if "RedisCluster" in SETTINGS["code"]:
+    # It has no database by which the test could know its connections.
+    LOGIN["client_name"] = str(DB)
+
+
+def documented(**given):
+    """Runs the page's code, and returns its variables."""
+    variables = globals() | given
+    exec(SETTINGS["code"], variables)
+    return variables
 
 
 def report(number):
-    os.write(int(os.environ["REPORT"]), f"{number}\n".encode())
+    with open(os.environ["REPORT"], "a") as file:
+        file.write(f"{number}\n")
 
 
 def repeat(step):
@@ -31,7 +41,7 @@ def repeat(step):
         try:
             step(n)
         except Exception as error:
-            print(repr(error), flush=True)
+            print(time.strftime("%X"), repr(error), flush=True)
             time.sleep(0.1)
 
 
@@ -43,31 +53,35 @@ def produce(add):
     repeat(step)
 
 
-def redis_py():
-    client = redis.Sentinel(SENTINELS, sentinel_kwargs=FOR_SENTINELS).master_for("mymaster", db=DB, socket_timeout=10, **LOGIN)
+def queue():
+    client = documented()["connect"]()
 
     def work(_):
-        if job := client.lindex("taken", 0) or client.blmove("jobs", "taken", 1):
+        if job := client.lindex("{q}taken", 0) or client.blmove("{q}jobs", "{q}taken", 1):
             report(int(job))
-            client.lrem("taken", 1, job)
+            client.lrem("{q}taken", 1, job)
 
-    produce(lambda n: client.rpush("jobs", n)) if ROLE == "produce" else repeat(work)
+    produce(lambda n: client.rpush("{q}jobs", n)) if ROLE == "produce" else repeat(work)
+
+
+def subscriber():
+    page, channel = documented(), f"news:{DB}"
+    if ROLE == "work":
+        for message in page["messages"](channel):
+            report(int(message))
+    client = page["connect"]()
+    # The write drives the publisher off a node that is cut off. There it would still reach a subscriber that has stayed.
+    produce(lambda n: client.set(channel, n) and client.publish(channel, n))
 
 
 def celery():
     from celery import Celery
 
     app = Celery("shop")
-    login = f":{PASSWORD}@" if PASSWORD else ""
-    app.conf.update(
-        broker_url=";".join(f"sentinel://{login}{host}:{port}/{DB}" for host, port in SENTINELS),
-        broker_transport_options={"master_name": "mymaster", "sentinel_kwargs": FOR_SENTINELS, "socket_timeout": 10},
-        broker_use_ssl=CA and {"ssl_ca_certs": CA, "ssl_cert_reqs": ssl.CERT_REQUIRED},
-        broker_connection_max_retries=None,
-        task_acks_late=True,
-        # A task whose acknowledgement fails keeps its place among the prefetched ones. With 1, the worker would take no more.
-        worker_prefetch_multiplier=16,
-    )
+    documented(app=app)
+    if PASSWORD:
+        app.conf.broker_url = app.conf.broker_url.replace("sentinel://", f"sentinel://:{PASSWORD}@")
+        app.conf.broker_use_ssl = {"ssl_ca_certs": CA, "ssl_cert_reqs": ssl.CERT_REQUIRED}
     job = app.task(name="job")(report)
 
     def add(n):
@@ -76,26 +90,25 @@ def celery():
 
     if ROLE == "produce":
         produce(add)
-    app.worker_main("worker --pool solo --concurrency 1 --without-mingle --without-gossip --loglevel warning".split())
+    app.worker_main(f"worker --concurrency 1 --loglevel warning {FLAGS}".split())
 
 
 async def bullmq():
     from bullmq import Queue, Worker
-    from redis.asyncio import Sentinel
 
-    client = Sentinel(SENTINELS, sentinel_kwargs=FOR_SENTINELS).master_for("mymaster", db=DB, decode_responses=True, **LOGIN)
+    page, prefix = documented(), {"prefix": FLAGS or "bull"}
 
     async def work(job, _token):
         report(job.data["n"])
 
     if ROLE == "work":
-        Worker("jobs", work, {"connection": client, "lockDuration": 2000, "stalledInterval": 500, "maxStalledCount": 100,
-                              "runRetryDelay": 200})
-        await asyncio.Event().wait()
-    queue = Queue("jobs", {"connection": client})
+        # With the defaults, the test would wait for a minute until a job whose reply was lost is delivered again.
+        options = page["worker_options"] | prefix | {"lockDuration": 2000, "stalledInterval": 500, "maxStalledCount": 100}
+        return await page["run"](Worker("jobs", work, options))
+    jobs = Queue("jobs", page["queue_options"] | prefix)
     for n in itertools.count():
         try:
-            await queue.add("job", {"n": n}, {"removeOnComplete": True})
+            await jobs.add("job", {"n": n}, {"removeOnComplete": True})
             report(n)
             await asyncio.to_thread(input)
         except redis.RedisError as error:
@@ -103,4 +116,4 @@ async def bullmq():
             await asyncio.sleep(0.1)
 
 
-{"redis-py": redis_py, "Celery": celery, "BullMQ": lambda: asyncio.run(bullmq())}[LIBRARY]()
+{"queue": queue, "subscriber": subscriber, "Celery": celery, "BullMQ": lambda: asyncio.run(bullmq())}[LIBRARY]()

@@ -4,18 +4,17 @@ require 'json'
 require 'sidekiq'
 
 SETTINGS = JSON.parse(ENV.fetch('FAILOVER'), symbolize_names: true)
-REPORT = IO.new(Integer(ENV.fetch('REPORT')), 'a')
+NODES, DB = SETTINGS.values_at(:nodes, :db)
+REPORT = File.open(ENV.fetch('REPORT'), 'a')
 
 Redis.silence_deprecations = true if Redis.respond_to?(:silence_deprecations=)
 
-options = {
-  url: "#{SETTINGS[:ca] ? 'rediss' : 'redis'}://mymaster/#{SETTINGS[:db]}",
-  sentinels: SETTINGS[:sentinels].map { |host, port| { host: host, port: port, password: SETTINGS[:password] } },
-  password: SETTINGS[:password],
-  ssl_params: { ca_file: SETTINGS[:ca] }
-}
-Sidekiq.configure_server { |config| config.redis = options }
-Sidekiq.configure_client { |config| config.redis = options }
+code = SETTINGS[:code]
+if SETTINGS[:password]
+  login = "password: SETTINGS[:password]"
+  code = code.sub('redis://', 'rediss://').sub('port: port', "port: port, #{login}").sub('url:', "#{login}, ssl_params: { ca_file: SETTINGS[:ca] }, url:")
+end
+eval(code)
 
 class Job
   include Sidekiq::Worker

@@ -91,8 +91,10 @@ fn redis_rs_logs_in_over_tls() {
     assert_eq!(shop.get_int("cart:1").unwrap(), Some(3));
 }
 
-/// Runs a script that starts its own nodes. Its path begins at tests/security.
+/// Runs a script that starts its own nodes. Its path begins at tests/security. Arguments may follow it, with spaces between them.
 pub fn check(script: &str) {
+    let mut words = script.split(' ');
+    let script = words.next().unwrap();
     let scratch = Cluster::new(0);
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/security");
     let mut command = Command::new(python());
@@ -100,6 +102,7 @@ pub fn check(script: &str) {
     command.arg("-Bu").arg(scripts.join(script));
     command
         .arg(rangekv().get_program())
+        .args(words)
         .current_dir(scratch.root());
     let mut process = Process::spawn(script, &mut command, &scratch.root().join("output"));
     let status = process.wait(TIME_BUDGET * 5);

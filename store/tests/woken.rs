@@ -141,6 +141,40 @@ fn a_client_that_fails_or_rotates_one_element_holds_up_nobody() {
 }
 
 #[test]
+fn a_client_that_cannot_take_the_element_ends_no_promise() {
+    for (other, reply) in [
+        ("BLMOVE empty q LEFT RIGHT 0", "$-1"),
+        ("BRPOPLPUSH empty q 0", "$-1"),
+        ("BZPOPMIN q 0", "-WRONGTYPE"),
+    ] {
+        let mut store = Store::new(|_| {});
+        wait(&mut store, ValueKind::List, 1);
+        let tokens = store.pipeline(&["RPUSH q x", "LPOP q"]);
+        assert_eq!(replies(&mut store, &tokens), ":1 ? ", "{other}");
+        assert!(store.peek(other).unwrap().starts_with(reply.as_bytes()));
+        assert_eq!(replies(&mut store, &tokens[1..]), "? ", "{other}");
+        assert!(gets(&mut store, "BLPOP q 0", "x"), "{other}");
+        assert_eq!(replies(&mut store, &tokens[1..]), "$-1 ", "{other}");
+    }
+}
+
+#[test]
+fn a_client_that_names_a_list_twice_passes_its_turn_once() {
+    for (pop, element) in [("BLMOVE q q LEFT RIGHT 0", "x"), ("BLPOP r q s q 0", "y")] {
+        let mut store = Store::new(|_| {});
+        wait(&mut store, ValueKind::List, 1);
+        let second = wait(&mut store, ValueKind::List, 2);
+        let tokens = store.pipeline(&["RPUSH r y", "RPUSH q x", "LPOP q"]);
+        assert_eq!(replies(&mut store, &tokens), ":1 :1 ? ", "{pop}");
+        assert!(gets(&mut store, pop, element), "{pop}");
+        assert_eq!(replies(&mut store, &tokens[2..]), "? ", "{pop}");
+        assert_eq!(store.take_reply(second), Some(Ok(WOKEN)), "{pop}");
+        assert!(gets(&mut store, "BLPOP q 0", "x"), "{pop}");
+        assert_eq!(replies(&mut store, &tokens[2..]), "$-1 ", "{pop}");
+    }
+}
+
+#[test]
 fn a_promise_to_a_client_that_is_gone_ends() {
     let mut store = Store::new(|_| {});
     wait(&mut store, ValueKind::List, 1);

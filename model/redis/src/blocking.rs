@@ -5,16 +5,18 @@
 //! has been written (`store/src/replica/parked.rs`). That decides nothing, so a lost answer loses no element.
 
 use super::call::{Call, Outcome};
-use super::codec::{encode_command, Protocol};
+use super::codec::{encode_command, Command, Protocol};
 use super::error::CommandError;
 use super::float;
 use super::number::parse_int;
 use super::reply::{self, Reply};
 use crate::internal::Internal;
+use crate::layout::keys;
 use crate::layout::meta::Meta;
 use crate::layout::position::End;
 use crate::layout::value::{Value, ValueKind};
 use crate::table::key_specs::{Movable, Uses, TAKES};
+use crate::table::plan::Plan;
 use crate::table::spec::{self, Flags, Group, Spec};
 use crate::types::list;
 use crate::types::stream::follow::Follow;
@@ -94,9 +96,27 @@ pub fn pops(spec: &Spec) -> bool {
         && matches!(spec.uses, Uses::All(TAKES) | Uses::FirstThen(TAKES, _))
 }
 
+/// The record keys whose writes may give a blocking command something.
+pub fn sources(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
+    let moves = matches!(spec.plan, Plan::MoveElement | Plan::MoveLastElement);
+    let keys = spec::keys(spec, args).take(if moves { 1 } else { usize::MAX });
+    keys.map(|index| keys::record_key(db, &args[index]))
+        .collect()
+}
+
+/// The type of value that a blocking command waits for.
+pub fn kind_of(spec: &Spec) -> ValueKind {
+    match spec.group {
+        Group::List => ValueKind::List,
+        Group::SortedSet => ValueKind::SortedSet,
+        _ => ValueKind::Stream,
+    }
+}
+
 /// See [`Evaluator::change`](rangekv_model::eval::Evaluator::change). It goes by the number of elements, and so holds for scripts and
 /// transactions, too.
-pub(crate) fn change(args: &[Bytes], key: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
+pub(crate) fn change(command: &Command, key: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
+    let (db, args) = (command.db, &command.args[..]);
     let spec = spec::lookup(&args[0]);
     let waits = spec.is_some_and(|spec| may_block(spec, args));
     // A delivery leaves its entries in the stream.
@@ -108,6 +128,10 @@ pub(crate) fn change(args: &[Bytes], key: &Bytes, records: [Option<Bytes>; 2]) -
             UnitChange::Takes
         };
     }
+    // A client is not woken for the destination of its move, and has no turn at a value of another type.
+    let kind = records[0].clone().map(|record| Value::parse(record).kind);
+    let is_source = |spec| kind == Some(kind_of(spec)) && sources(spec, db, args).contains(key);
+    let has_turn = waits && spec.is_some_and(is_source);
     let elements = |record: Bytes| {
         let value = Value::parse(record);
         match value.kind {
@@ -118,7 +142,7 @@ pub(crate) fn change(args: &[Bytes], key: &Bytes, records: [Option<Bytes>; 2]) -
     match records.map(|record| record.and_then(elements).unwrap_or(0)) {
         [before, after] if after < before && !waits => UnitChange::Takes,
         // A woken client may move its element to the same list.
-        [before, after] if before > 0 && after >= before + u64::from(waits) => UnitChange::Keeps,
+        [before, after] if before > 0 && after >= before + u64::from(has_turn) => UnitChange::Keeps,
         _ => UnitChange::Other,
     }
 }

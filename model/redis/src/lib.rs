@@ -98,7 +98,7 @@ impl Evaluator for RedisModel {
     fn change(&self, command: &Bytes, unit: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
         let command = codec::decode_command(command);
         command.map_or(UnitChange::Other, |command| {
-            blocking::change(&command.args, unit, records)
+            blocking::change(&command, unit, records)
         })
     }
 

@@ -374,9 +374,9 @@ impl Lead {
             }
         }
         // A woken client passes its turn on if it leaves the unit's own record alone. It may have taken its element from another unit,
-        // have put it back, or have failed.
+        // have put it back, or have failed. It has one turn, however often it names the unit.
         let spared = |unit: &Bytes| !writes.contains_key(unit);
-        for unit in model.named(command).into_iter().filter(spared) {
+        for unit in BTreeSet::from_iter(model.named(command).into_iter().filter(spared)) {
             let lines = self.parked.promises.range(lines_of(watch::hash(&unit)));
             let places = Vec::from_iter(lines.map(|(place, _)| *place));
             let record = places.first().map(|_| view.get(&unit));

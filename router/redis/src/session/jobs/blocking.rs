@@ -24,13 +24,10 @@ use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
 use rangekv_model_redis::answer::Verdict;
-use rangekv_model_redis::blocking::{self, may_block};
+use rangekv_model_redis::blocking::{self, kind_of, may_block, sources};
 use rangekv_model_redis::internal::records;
-use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::ValueKind;
 use rangekv_model_redis::reply;
-use rangekv_model_redis::table::plan::Plan;
-use rangekv_model_redis::table::spec::{self, Group, Spec};
 use rangekv_proto::ClusterVersion;
 use rangekv_router::txn::run::Ended;
 use rangekv_router::txn::TxnRun;
@@ -75,28 +72,12 @@ pub(crate) struct Blocked {
     timer_ms: u64,
 }
 
-/// The record keys whose writes may give a blocking command something.
-fn sources(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
-    let moves = matches!(spec.plan, Plan::MoveElement | Plan::MoveLastElement);
-    let keys = spec::keys(spec, args).take(if moves { 1 } else { usize::MAX });
-    keys.map(|index| keys::record_key(db, &args[index]))
-        .collect()
-}
-
 fn blocking_of(command: &mut Pending) -> Option<&mut Blocking> {
     command.state.as_mut()?.blocking.as_mut()
 }
 
 fn ticket_of(command: &mut Pending) -> Option<&mut Ticket> {
     command.state.as_mut()?.ticket.as_mut()
-}
-
-fn kind_of(spec: &Spec) -> ValueKind {
-    match spec.group {
-        Group::List => ValueKind::List,
-        Group::SortedSet => ValueKind::SortedSet,
-        _ => ValueKind::Stream,
-    }
 }
 
 impl Blocked {

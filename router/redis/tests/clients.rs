@@ -3,7 +3,7 @@
 use crate::common;
 
 use bytes::Bytes;
-use common::{Faults, World};
+use common::{Fake, Faults, World};
 use parking_lot::Mutex;
 use rangekv_proto::{ReplySink, StoreId};
 use rangekv_router_redis::session::{Config, Node, NodeRequest};
@@ -470,6 +470,47 @@ fn client_unblock_ends_a_wait() {
         waiting.settle();
         assert!(text(&waiting.replies()[0]).starts_with(expected), "{how}");
         assert_eq!(other.ask("CLIENT UNBLOCK 1"), ":0\r\n");
+    }
+}
+
+#[test]
+fn a_wait_is_slow_neither_for_its_command_nor_for_those_behind_it() {
+    for waits in [
+        "BLPOP q 0.05",
+        "XREAD BLOCK 50 STREAMS s 0",
+        "WAIT 9 0",
+        "WAITAOF 1 9 0",
+    ] {
+        for (set_us, entries) in [(1_000, ":0\r\n"), (20_000, ":1\r\n")] {
+            let node = Arc::new(Patient::default());
+            let cache = Arc::default();
+            let fake = Fake::new(15, 3, Faults::default(), Arc::clone(&cache));
+            let door = Arc::new(common::door(Config::default(), cache, node.clone()));
+            let mut world = World {
+                session: common::session(&door, 1),
+                fake,
+                door,
+                now: 0,
+            };
+            world.send(waits);
+            world.send("SET k v");
+            world.step();
+            world.session.begin_turn(30_000_000);
+            if let Some(token) = node.0.lock().take() {
+                let World { session, fake, .. } = &mut world;
+                session.on_response(token, Ok(":0\r\n".into()), 1, &**fake);
+                session.pump(1, &**fake);
+            }
+            while world.replies().is_empty() {
+                assert!(world.now < 1_000, "{waits} has no reply");
+                world.step();
+                world.session.pump(world.now, &*world.fake);
+            }
+            world.session.begin_turn(30_000_000 + set_us);
+            world.settle();
+            assert_eq!(world.replies(), ["+OK\r\n"], "{waits}");
+            assert_eq!(world.ask("SLOWLOG LEN"), entries, "{waits}");
+        }
     }
 }
 

@@ -8,7 +8,9 @@ use super::pipeline::{Pending, Stage};
 use super::{door_error, invalidations, token, Client, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::blocking::may_block;
 use rangekv_model_redis::reply;
+use rangekv_model_redis::table::spec::{Flags, Group};
 use rangekv_proto::{RequestError, Response};
 use rangekv_router::dispatch::Outcome;
 use rangekv_router::retry::DoorError;
@@ -147,7 +149,10 @@ impl Session {
                 self.pipeline.set_stage(number, Stage::Waiting, now_ms);
             }
             Step::Reply(reply) => self.set_reply(number, reply, now_ms),
-            Step::NodeReply(reply) => self.pipeline.set_stage(number, Stage::Done(reply), now_ms),
+            Step::NodeReply(reply) => {
+                self.discount_wait(number);
+                self.pipeline.set_stage(number, Stage::Done(reply), now_ms);
+            }
             Step::Stream(streamed) => {
                 self.log_if_slow(number);
                 self.pipeline
@@ -229,8 +234,23 @@ impl Session {
         self.pipeline.set_reply(number, reply, now_ms);
     }
 
+    /// If this command may have waited at its client's wish, times the commands behind it from now on, and returns true.
     #[inline]
-    fn log_if_slow(&self, number: u64) {
+    fn discount_wait(&mut self, number: u64) -> bool {
+        let waits = self.pipeline.command(number).is_some_and(|it| {
+            it.spec.flags.contains(Flags::BLOCKING)
+                && (it.spec.group == Group::Generic || may_block(it.spec, &it.args))
+        });
+        if waits {
+            let now_us = self.telemetry.tally.turn_us();
+            self.pipeline.begin_behind(number, now_us);
+        }
+        waits
+    }
+
+    #[inline]
+    fn log_if_slow(&mut self, number: u64) {
+        let waits = self.discount_wait(number);
         let Some(entry) = self.pipeline.get(number) else {
             return;
         };
@@ -244,8 +264,12 @@ impl Session {
                 (None, command) => command.iter().flat_map(|it| it.args.clone()).collect(),
             }
         };
-        let now_us = self.telemetry.tally.turn_us();
-        self.note(args, now_us.saturating_sub(entry.began_us));
+        let took_us = self
+            .telemetry
+            .tally
+            .turn_us()
+            .saturating_sub(entry.began_us);
+        self.note(args, if waits { 0 } else { took_us });
     }
 }
 

@@ -525,6 +525,12 @@ impl Pipeline {
         }
     }
 
+    /// Lets the commands behind this one count as begun at `now_us`.
+    pub fn begin_behind(&mut self, number: u64, now_us: u64) {
+        let behind = self.entries.range_mut((number + 1 - self.first) as usize..);
+        behind.for_each(|entry| entry.began_us = now_us);
+    }
+
     /// A range has answered a command. Those that have waited for it get their full time.
     #[inline]
     pub fn note_progress(&mut self, now_ms: u64) {

@@ -3,7 +3,10 @@
 //! Redis measures how long a command occupied the one thread that executes commands. Here the time
 //! runs from the turn in which the command was read to the turn in which its reply reached the
 //! connection's buffer. It includes other stores and the sync of the log. A command that is
-//! answered on the connection's own thread is timed alone. The wait of a blocking command is no work, so such a command counts as taking no time.
+//! answered on the connection's own thread is timed alone.
+//!
+//! The wait of a blocking command or of `WAIT` is no work. Such a command counts as taking no time, and the commands behind it are
+//! timed from its reply.
 
 use super::clients::Client;
 use super::connection::unknown_subcommand;
@@ -12,12 +15,10 @@ use crate::session::{Door, Session};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::acl::carried;
-use rangekv_model_redis::blocking::may_block;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::spec;
 use std::collections::VecDeque;
 
 /// Most arguments of an entry. If there were more, the last one says how many.
@@ -150,15 +151,12 @@ impl Session {
     /// Logs a command if it is slow.
     pub(crate) fn note(&self, args: impl FnOnce() -> Vec<Bytes>, took_us: u64) {
         let settings = &self.door.settings;
-        if !settings.is_slow(took_us) && !settings.is_latency(took_us) {
+        let (is_slow, is_latency) = (settings.is_slow(took_us), settings.is_latency(took_us));
+        if !is_slow && !is_latency {
             return;
         }
         let args = super::functions::typed(crate::session::jobs::upload::typed(args()));
         let args = secrets::without(carried::typed(&args));
-        let spec = args.first().and_then(|name| spec::lookup(name));
-        let waits = spec.is_some_and(|spec| may_block(spec, &args));
-        let took_us = if waits { 0 } else { took_us };
-        let (is_slow, is_latency) = (settings.is_slow(took_us), settings.is_latency(took_us));
         let unix_s = (self.door.node.unix_micros() / 1_000_000) as i64;
         // As in Redis, an `EXEC` is no entry.
         let is_exec = args

@@ -103,8 +103,11 @@ def clients(cluster):
     slow = {it["command"]: it for it in load["slowest"]}
     assert (slow["SET"]["node"], slow["SET"]["args"]) == ("n3", ["\\x1b[2J", "a value"]), load
     assert "AUTH" in slow and "a secret" not in str(load) and not load["missing"], load
+    idle.eval("return 'a script'", 1, "declared", "an argument")
+    idle.eval("for i = 1, 1e5 do end", 0, "an argument")
     page = get(cluster.nodes[0], "/clients")
-    assert "[2J" in str(page) and "a value" not in str(page), page
+    shown = sorted((it["command"], it["args"]) for it in page["slowest"] if it["args"] or it["command"] == "EVAL")
+    assert shown == [("EVAL", []), ("EVAL", ["declared"]), ("SET", ["\\x1b[2J"])], page
 
 
 def names(cluster):

@@ -7,6 +7,7 @@ use super::names::shown;
 use super::wire::CtlCommand;
 use super::Cluster;
 use crate::Node;
+use bytes::Bytes;
 use rangekv_model_redis::table::spec;
 use rangekv_router_redis::session::{Origin, SlowEntry, Usage};
 use serde::{Deserialize, Serialize};
@@ -66,6 +67,16 @@ pub struct ClientInfo {
     pub received_bytes: u64,
     /// To the client, in the last minute.
     pub sent_bytes: u64,
+}
+
+impl SlowCommand {
+    /// Removes all arguments except the first key, if the command has one.
+    pub fn keep_first_key(&mut self) {
+        let words = [&self.command].into_iter().chain(&self.args);
+        let words = Vec::from_iter(words.cloned().map(Bytes::from));
+        let at = spec::lookup(&words[0]).and_then(|spec| spec::keys(spec, &words).next());
+        self.args = Vec::from_iter(at.and_then(|at| self.args.get(at - 1)).cloned());
+    }
 }
 
 impl ClientLoad {

@@ -292,7 +292,9 @@ async fn get_clients(
 ) -> Reply {
     let mut load = clients::of_cluster(site.node()?, caller.has(Role::Kv)).await;
     // This port shows keys, but no values: without `--secure` it is open to those who lack Redis's password.
-    load.slowest.iter_mut().for_each(|it| it.args.truncate(1));
+    for command in &mut load.slowest {
+        command.keep_first_key();
+    }
     reply(&head, Answer::json(&json!(load)))
 }
 

@@ -893,7 +893,8 @@ pub trait Evaluator: Send + Sync {
         None
     }
 
-    /// For statistics: the commands of which `command` consists, each with its part of `reply`. Empty if it is a single one.
+    /// For statistics: the commands of which `command` consists, each with the other bytes that count for it, such as its part of `reply`.
+    /// Empty if it is a single one.
     fn parts(&self, command: &Bytes, reply: &Bytes) -> Vec<(Bytes, Bytes)> {
         let _ = (command, reply);
         Vec::new()

@@ -46,6 +46,17 @@ fn each_costly_command_is_counted_on_the_worker_on_other_threads_and_in_transact
 }
 
 #[test]
+fn a_value_of_mset_counts_for_its_own_key() {
+    let mut store = Store::new(|_| {});
+    let value = "x".repeat(300_000);
+    store.ask(&format!("MSET a 1 large {value} b 2")).unwrap();
+    let mut sums = BTreeMap::new();
+    add_up(&store.shared.metrics.activity, &mut sums);
+    let [uses, bytes, _] = sums["large"];
+    assert_eq!((uses, bytes / 100), (1, 3_000), "{sums:?}");
+}
+
+#[test]
 fn estimates_are_right_for_keys_that_share_a_request_with_a_large_one() {
     let array = |all: &[Bytes]| {
         Bytes::from([format!("*{}\r\n", all.len()).as_bytes(), &all.concat()].concat())

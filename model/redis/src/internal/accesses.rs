@@ -11,17 +11,15 @@ use crate::table::spec::{self, Spec};
 use bytes::Bytes;
 
 /// See [`Evaluator::parts`](rangekv_model::eval::Evaluator::parts). `MGET` and `MSET` have a part for each key, so that a large value
-/// does not count for its neighbours.
+/// does not count for its neighbours. A value of `MSET` stands in the place of its part's reply, where it counts without being copied.
 pub(crate) fn parts(command: &Command, reply: &Bytes) -> Vec<(Bytes, Bytes)> {
     let (name, rest) = (&command.args[0], &command.args[1..]);
     let replies = || array(&Answer::decode(reply.clone()).into_reply().1);
     let by_key = |each: usize| {
-        let part = |args: &[Bytes]| {
-            let args = Vec::from_iter([name].into_iter().chain(args).map(|arg| &arg[..]));
-            encode_slices(command.protocol, command.db, &args)
-        };
-        rest.chunks(each).map(part).collect()
+        let part = |key: &Bytes| encode_slices(command.protocol, command.db, &[name, key]);
+        rest.iter().step_by(each).map(part).collect()
     };
+    let values = || rest.iter().skip(1).step_by(2).cloned().collect();
     let carried = || exec::parts(&command.args).unwrap_or_default().1.to_vec();
     let (commands, replies): (Vec<Bytes>, _) = match Internal::parse(name) {
         Some(Internal::Exec) => (carried(), replies()),
@@ -29,7 +27,7 @@ pub(crate) fn parts(command: &Command, reply: &Bytes) -> Vec<(Bytes, Bytes)> {
         Some(_) => return Vec::new(),
         None => match spec::lookup(name).map(|spec| (spec.plan, spec.last_key)) {
             Some((Plan::JoinArrays, -1)) if rest.len() > 1 => (by_key(1), replies()),
-            Some((Plan::SetPairs, -1)) if rest.len() > 2 => (by_key(2), None),
+            Some((Plan::SetPairs, -1)) if rest.len() > 2 => (by_key(2), Some(values())),
             _ => return Vec::new(),
         },
     };

@@ -371,6 +371,8 @@ impl Replica {
             lead.lanes.break_off(waiter.request.lane);
         }
         if !cleared.is_empty() {
+            let served = Served::one(&command, &reply, true, steps, measured_ns);
+            ctx.metrics.activity.observe(&**model, seed, served);
             return self.propose_clear(ctx, waiter, reply, &cleared, latest_ms);
         }
         let parking = parking.filter(|_| writes.is_empty());

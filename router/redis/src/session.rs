@@ -438,6 +438,11 @@ impl Session {
         self.take_messages(now_us / 1000);
     }
 
+    /// Takes in the time of the coming turn, so that the responses which precede it are timed as of `now_us`.
+    pub(crate) fn note_time(&mut self, now_us: u64) {
+        self.telemetry.tally.begin_turn(now_us);
+    }
+
     /// Ends the turn. Its replies are in [`replies`](Self::replies). `now_us` is called only if the
     /// turn has answered commands that it took in itself.
     pub fn end_turn(&mut self, now_us: impl FnOnce() -> u64) {

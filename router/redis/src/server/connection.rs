@@ -164,9 +164,11 @@ impl Connection {
         &mut self,
         token: u64,
         response: Response,
-        now_ms: u64,
+        now_us: u64,
         stores: &dyn Stores,
     ) {
+        let now_ms = now_us / 1000;
+        self.session.note_time(now_us);
         self.session.on_response(token, response, now_ms, stores);
     }
 

@@ -88,7 +88,7 @@ impl Thread {
                 if matches!(mail, Mail::CutOff) {
                     return;
                 }
-                self.on_mail(mail, now_ms);
+                self.on_mail(mail, now_us);
             }
             self.ring_timers(now_ms);
             std::mem::swap(&mut self.queue, &mut turns);
@@ -119,7 +119,7 @@ impl Thread {
         }
     }
 
-    fn on_mail(&mut self, mail: Mail, now_ms: u64) {
+    fn on_mail(&mut self, mail: Mail, now_us: u64) {
         let id = match &mail {
             Mail::Open(connection) => connection.id,
             Mail::Response(id, ..) | Mail::Messages(id) | Mail::HangUp(id) | Mail::Finish(id) => {
@@ -142,7 +142,7 @@ impl Thread {
             Mail::Response(_, token, response) => {
                 let stores: &dyn Stores = &self.outgoing;
                 let panicked = catch_unwind(AssertUnwindSafe(|| {
-                    connection.on_response(token, response, now_ms, stores);
+                    connection.on_response(token, response, now_us, stores);
                 }));
                 if panicked.is_err() {
                     return self.broke(id);

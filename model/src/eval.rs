@@ -61,6 +61,13 @@ pub trait View {
     /// As [`scan`](Self::scan), in descending order.
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>);
 
+    /// As [`scan`](Self::scan), for a reader that looks for damage. An engine's snapshot then fills no cache, and a file that it can't read
+    /// is an error instead of the end of the process.
+    fn try_scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) -> Result<(), String> {
+        self.scan(start, end, visit);
+        Ok(())
+    }
+
     /// [`scan_reverse`](Self::scan_reverse) if `reverse`, otherwise [`scan`](Self::scan).
     fn scan_directed(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
         if reverse {

@@ -14,7 +14,7 @@
 //! - Whoever clears a span does not look for its records here. They are marked as gone instead ([`Cleared`]), before the
 //!   engine clears the span. [`StateEngine::keep_pace`] removes them later.
 
-use super::{Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
+use super::{Damage, Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
 use crate::bugs::{self, Bug};
 use crate::metrics::{Family, MetricKind, Unit};
 use crate::sync::{AtomicU64, Mutex};
@@ -444,6 +444,10 @@ impl<E: StateEngine> StateEngine for Cached<E> {
 
     fn throttle_compactions(&self, throttle: Throttle) {
         self.engine.throttle_compactions(throttle);
+    }
+
+    fn damage(&self) -> Option<Damage> {
+        self.engine.damage()
     }
 
     fn compact_cleared(&self) {

@@ -8,7 +8,7 @@
 //! - A thread that sees a write, by a record that is there or gone, also sees everything that the writer did before it.
 //!
 //! Reads and writes never return an error. A storage fault concerns this store alone, so it ends
-//! the process with a message, and another replica takes over. Only opening returns errors.
+//! the process with a message, and another replica takes over. Only opening returns errors, and [`View::try_scan`].
 
 pub mod cached;
 pub mod mem;
@@ -83,6 +83,26 @@ pub trait Stager: Send {
     fn finish(self: Box<Self>) -> std::io::Result<Box<dyn Staged>>;
 }
 
+/// A file of the engine can't be read. The engine removes it when the replicas that need it are replaced.
+#[derive(Clone, Debug, Default)]
+pub struct Damage {
+    /// It names the file.
+    pub error: String,
+    /// The keys `[start, end)` whose replicas must be replaced. Empty while the engine looks for them, or removes the file.
+    pub spans: Vec<(Bytes, Bytes)>,
+    /// The file can't be removed, so the whole store must be replaced.
+    pub is_permanent: bool,
+}
+
+impl Damage {
+    /// Whether one of `spans` must be replaced.
+    pub fn overlaps(&self, spans: &[(Bytes, Bytes)]) -> bool {
+        let is_hit =
+            |(start, end): &(Bytes, Bytes)| spans.iter().any(|it| it.0 < *end && *start < it.1);
+        self.spans.iter().any(is_hit)
+    }
+}
+
 /// One store's state engine. As a `View` it reads the newest state.
 pub trait StateEngine: View + Send + Sync {
     /// Applies a batch atomically. It is not durable until the next flush.
@@ -149,8 +169,13 @@ pub trait StateEngine: View + Send + Sync {
     /// Has compactions wait for `throttle` while they are in time. To be called once.
     fn throttle_compactions(&self, _throttle: Throttle) {}
 
-    /// Returns the space of a cleared span to the disk, if there is one. To be called about once a second. Takes some
-    /// seconds: not for a worker's thread.
+    /// `None` = no file is known to be damaged.
+    fn damage(&self) -> Option<Damage> {
+        None
+    }
+
+    /// Returns the space of a cleared span to the disk, if there is one, or goes on to remove a damaged file. To be called about once a
+    /// second. May take long: not for a worker's thread.
     fn compact_cleared(&self) {}
 
     /// Returns the space of deleted and overwritten records to the disk, until `enough` bytes are free. Needs some of the

@@ -8,6 +8,7 @@
 //! fast start.
 
 mod compaction_throttle;
+mod damage;
 mod install;
 mod metrics;
 mod open;
@@ -21,7 +22,7 @@ pub use metrics::{RocksStats, WritePressure};
 pub use open::{OpenError, RocksConfig};
 
 use super::tombstone_spans::TombstoneSpans;
-use super::{Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
+use super::{Damage, Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
 use crate::fatal;
 use crate::metrics::Family;
 use bytes::Bytes;
@@ -74,6 +75,7 @@ pub struct RocksEngine {
     /// Old versions of records that scans have stepped over since the last flush that was asked for.
     old_versions: Arc<AtomicU64>,
     cleared: Cleared,
+    damaged: Arc<damage::Damaged>,
     write_options: WriteOptions,
     read_options: ReadOptions,
     durable_options: ReadOptions,
@@ -84,7 +86,8 @@ impl RocksEngine {
     /// Opens the engine in `dir`, or creates it. Discards received snapshots that were not installed.
     pub fn open(dir: &Path, config: &RocksConfig) -> Result<Self, OpenError> {
         let compaction_throttle = Arc::new(CompactionThrottle::default());
-        let (db, compactions, staging) = open::open(dir, config, compaction_throttle.meter())?;
+        let (db, compactions, staging, damaged) =
+            open::open(dir, config, compaction_throttle.meter())?;
         let shrinker =
             Shrinker::start(db.path().to_owned()).map_err(|error| OpenError::io(dir, error))?;
         let mut write_options = WriteOptions::default();
@@ -104,6 +107,7 @@ impl RocksEngine {
             _shrinker: shrinker,
             old_versions: Arc::default(),
             cleared: Cleared::default(),
+            damaged: Arc::new(damaged),
             write_options,
             read_options: ReadOptions::default(),
             durable_options,
@@ -113,8 +117,11 @@ impl RocksEngine {
 
     /// Compacts `[start, end)` (empty = unbounded) down to the last level. Deleted records then
     /// free their space and slow no scan down. Takes as long as copying the records, so it is not
-    /// for a worker's thread. Useful after a replica was destroyed.
+    /// for a worker's thread. Useful after a replica was destroyed. Does nothing while a file is damaged.
     pub fn compact_range(&self, start: &[u8], end: &[u8]) {
+        if self.damaged.is_known() {
+            return;
+        }
         let mut options = CompactOptions::default();
         // RocksDB would rewrite the last level once more for the sake of the filter, which changes nothing.
         options.set_bottommost_level_compaction(BottommostLevelCompaction::Skip);
@@ -135,7 +142,7 @@ impl RocksEngine {
 
     fn flush_and_wait(&self) {
         if let Err(error) = self.db.flush() {
-            fatal("flushing the state engine", &error);
+            damage::fatal(&self.db, "flushing the state engine", &error);
         }
     }
 
@@ -229,12 +236,13 @@ impl StateEngine for RocksEngine {
         let _writing = self.tombstone_spans.writing(batch, None);
         self.span_cache.writing(Some(batch), || {
             if let Err(error) = self.db.write_opt(writes, &self.write_options) {
-                fatal("writing to the state engine", &error);
+                damage::fatal(&self.db, "writing to the state engine", &error);
             }
         });
         if !batch.delete_ranges.is_empty() {
             let last = self.db.latest_sequence_number();
             self.cleared.add(&batch.delete_ranges, last);
+            self.damaged.replaced(&self.db, &batch.delete_ranges);
         }
     }
 
@@ -274,7 +282,7 @@ impl StateEngine for RocksEngine {
         let mut options = FlushOptions::default();
         options.set_wait(false);
         if let Err(error) = self.db.flush_opt(&options) {
-            fatal("flushing the state engine", &error);
+            damage::fatal(&self.db, "flushing the state engine", &error);
         }
     }
 
@@ -287,6 +295,7 @@ impl StateEngine for RocksEngine {
             self.db.clone(),
             self.tombstone_spans.clone(),
             self.old_versions.clone(),
+            self.damaged.clone(),
         ))
     }
 
@@ -315,7 +324,9 @@ impl StateEngine for RocksEngine {
     }
 
     fn has_backlog(&self) -> bool {
-        self.property(&properties::num_files_at_level(0)) > COMPACTED_FILES
+        // Compactions may be waiting for this very installation.
+        !self.damaged.is_known()
+            && self.property(&properties::num_files_at_level(0)) > COMPACTED_FILES
     }
 
     fn throttle_compactions(&self, throttle: Throttle) {
@@ -323,11 +334,21 @@ impl StateEngine for RocksEngine {
         assert!(is_first, "compactions have a throttle already");
     }
 
+    fn damage(&self) -> Option<Damage> {
+        self.damaged.get()
+    }
+
     fn compact_cleared(&self) {
+        if self.damaged.is_known() {
+            return self.mend();
+        }
         self.compact_cleared_span();
     }
 
     fn reclaim(&self, free_bytes: &dyn Fn() -> u64, enough: u64) {
+        if self.damaged.is_known() {
+            return self.mend();
+        }
         self.compaction_throttle
             .is_released
             .store(true, Ordering::Relaxed);

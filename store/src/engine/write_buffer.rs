@@ -18,7 +18,7 @@
 //!
 //! One thread at a time writes a key. Any thread may read and settle.
 
-use super::{Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
+use super::{Damage, Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
 use crate::bugs::{self, Bug};
 use crate::metrics::Family;
 use crate::sync::{AtomicU64, Mutex};
@@ -282,6 +282,10 @@ impl<E: StateEngine> StateEngine for Buffered<E> {
 
     fn throttle_compactions(&self, throttle: Throttle) {
         self.engine.throttle_compactions(throttle);
+    }
+
+    fn damage(&self) -> Option<Damage> {
+        self.engine.damage()
     }
 
     fn compact_cleared(&self) {

@@ -58,13 +58,20 @@ impl CompactionThrottle {
     }
 }
 
-impl CompactionFilter for Meter {
-    fn filter(&mut self, _: u32, key: &[u8], value: &[u8]) -> Decision {
-        self.bytes += (key.len() + value.len()) as u64;
+impl Meter {
+    /// Sleeps if so many more bytes exceed the rate.
+    pub fn count(&mut self, bytes: usize) {
+        self.bytes += bytes as u64;
         if self.bytes >= PIECE_BYTES {
             self.compaction_throttle
                 .wait(std::mem::take(&mut self.bytes));
         }
+    }
+}
+
+impl CompactionFilter for Meter {
+    fn filter(&mut self, _: u32, key: &[u8], value: &[u8]) -> Decision {
+        self.count(key.len() + value.len());
         Decision::Keep
     }
 

@@ -9,10 +9,10 @@
 //! writes stop for a flush. So no file reaches over other ranges' keys, and an empty span gets no tombstone.
 
 use super::open::table_options;
-use super::RocksEngine;
-use crate::engine::{assert_installable, check_ascending, Staged, Stager, WriteBatch};
+use super::{damage, RocksEngine};
+use crate::engine::{assert_installable, check_ascending, Staged, Stager, StateEngine, WriteBatch};
 use crate::fatal;
-use crate::meta::is_user_key;
+use crate::meta::{is_user_key, USER_END};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
@@ -193,8 +193,21 @@ impl RocksEngine {
         }
     }
 
+    /// To choose a level for each new file, RocksDB reads the files that overlap it, and a damaged one would end the process. It reads
+    /// nothing for files that overlap an earlier one of the same call which has gone to level 0. So this adds a first file that
+    /// reaches over all keys, and has the next flush put the same two unused keys into the newest file of level 0.
+    fn aim_at_level0(&self, files: &mut Files) {
+        let (ends, mut batch) = ([&[0], USER_END], WriteBatch::default());
+        ends.into_iter().for_each(|key| batch.delete(key));
+        self.write(&batch);
+        self.write_file(files, |writer| {
+            ends.into_iter().try_for_each(|key| writer.delete(key))
+        });
+    }
+
     fn has_records(&self, start: &[u8], end: &[u8]) -> bool {
-        self.first_key(start, end).is_some()
+        // A look could meet the damaged file.
+        self.damaged.is_known() || self.first_key(start, end).is_some()
     }
 
     pub(super) fn install_staged(
@@ -208,9 +221,12 @@ impl RocksEngine {
             .as_ref()
             .map(|(first, last)| (first.as_slice(), last.as_slice()));
         assert_installable(clear, span, puts);
+        let mut files = Files::default();
+        if self.damaged.is_known() {
+            self.aim_at_level0(&mut files);
+        }
         // The installation is durable at once, and must not overtake earlier writes.
         self.flush_and_wait();
-        let mut files = Files::default();
         for (start, end) in BTreeSet::from_iter(clear) {
             if self.has_records(start, end) {
                 self.write_file(&mut files, |writer| writer.delete_range(start, end));
@@ -240,9 +256,10 @@ impl RocksEngine {
         self.span_cache.writing(None, || {
             let paths = files.paths.clone();
             if let Err(error) = self.db.ingest_external_file_opts(&options, paths) {
-                fatal("installing a snapshot", &error);
+                damage::fatal(&self.db, "installing a snapshot", &error);
             }
         });
+        self.damaged.replaced(&self.db, clear);
     }
 }
 
@@ -250,7 +267,6 @@ impl RocksEngine {
 mod tests {
     use super::*;
     use crate::engine::rocks::RocksConfig;
-    use crate::engine::StateEngine;
 
     #[test]
     fn installations_over_old_records_are_a_backlog_until_they_are_compacted() {

@@ -1,6 +1,7 @@
 //! Opens RocksDB. If that fails, the error tells an operator what to do.
 
 use super::compaction_throttle::Meter;
+use super::damage::Damaged;
 use super::threads::Compactions;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, LogLevel, LruCacheOptions,
@@ -165,6 +166,8 @@ fn options(config: &RocksConfig) -> Result<Options, rocksdb::Error> {
     options.set_log_level(LogLevel::Warn);
     options.set_max_log_file_size(8 << 20);
     options.set_keep_log_file_num(3);
+    // A block that was zeroed has fewer records than its file says (`damage.rs`). The crate has no function for this option.
+    let mut options = options.get_options_from_string("compaction_verify_record_count=false")?;
     if config.flush_on_close {
         return Ok(options);
     }
@@ -172,12 +175,12 @@ fn options(config: &RocksConfig) -> Result<Options, rocksdb::Error> {
     options.get_options_from_string("avoid_flush_during_shutdown=true")
 }
 
-/// The database of `dir`, the threads that compact it, and its staging directory, empty.
+/// The database of `dir`, the threads that compact it, its empty staging directory, and the files that are known to be damaged.
 pub(super) fn open(
     dir: &Path,
     config: &RocksConfig,
     meter: Meter,
-) -> Result<(DB, Compactions, PathBuf), OpenError> {
+) -> Result<(DB, Compactions, PathBuf, Damaged), OpenError> {
     let (data, staging) = (dir.join("db"), dir.join("staging"));
     let usable = || {
         fs::create_dir_all(&data)?;
@@ -191,9 +194,12 @@ pub(super) fn open(
     };
     usable().map_err(|error| OpenError::io(dir, error))?;
     let compactions = Compactions::start().map_err(|error| OpenError::io(dir, error))?;
+    let damaged = Damaged::read(&data).map_err(|error| OpenError::io(dir, error))?;
     let db = options(config)
         .and_then(|mut options| {
             options.set_compaction_filter_factory(meter);
+            // damage-is-noted
+            options.set_disable_auto_compactions(damaged.is_known());
             DB::open(&options, &data)
         })
         .map_err(|error| OpenError::rocks(dir, &error))?;
@@ -207,5 +213,5 @@ pub(super) fn open(
         Ok(())
     };
     clean().map_err(|error| OpenError::io(dir, error))?;
-    Ok((db, compactions, staging))
+    Ok((db, compactions, staging, damaged))
 }

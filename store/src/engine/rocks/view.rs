@@ -1,7 +1,7 @@
 //! Reads and scans of RocksDB.
 
+use super::damage::{fatal, Damaged};
 use crate::engine::tombstone_spans::{OnRecord, Records, TombstoneSpans};
-use crate::fatal;
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 use rocksdb::perf::{PerfContext, PerfMetric};
@@ -17,7 +17,7 @@ const CACHED_BYTES_MAX: u64 = 2 << 20;
 pub(super) fn get(db: &DB, key: &[u8], options: &ReadOptions) -> Option<Bytes> {
     match db.get_pinned_opt(key, options) {
         Ok(value) => value.map(|value| Bytes::copy_from_slice(&value)),
-        Err(error) => fatal("reading from the state engine", &error),
+        Err(error) => fatal(db, "reading from the state engine", &error),
     }
 }
 
@@ -82,7 +82,7 @@ pub(super) fn count_old_versions(
 }
 
 /// An iterator at the first record of `[start, end)`, or at the last one.
-fn seek<'a>(
+pub(super) fn seek<'a>(
     db: &'a DB,
     mut options: ReadOptions,
     (start, end): (&[u8], &[u8]),
@@ -132,7 +132,7 @@ pub(super) fn walk(
         }
     }
     if let Err(error) = iterator.status() {
-        fatal("scanning the state engine", &error);
+        fatal(db, "scanning the state engine", &error);
     }
     let _ = step(None, tombstones() - before);
 }
@@ -158,6 +158,7 @@ pub(super) struct RocksSnapshot {
     old_versions: Arc<AtomicU64>,
     /// Of the records that were read with the block cache.
     cached_bytes: AtomicU64,
+    damaged: Arc<Damaged>,
 }
 
 impl RocksSnapshot {
@@ -166,6 +167,7 @@ impl RocksSnapshot {
         db: Arc<DB>,
         tombstone_spans: Arc<TombstoneSpans>,
         old_versions: Arc<AtomicU64>,
+        damaged: Arc<Damaged>,
     ) -> Self {
         let moment = tombstone_spans.moment();
         let snapshot = db.snapshot();
@@ -182,6 +184,7 @@ impl RocksSnapshot {
             moment,
             old_versions,
             cached_bytes: AtomicU64::new(0),
+            damaged,
         }
     }
 
@@ -252,6 +255,14 @@ impl View for RocksSnapshot {
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
         self.scan_either(start, end, false, visit);
+    }
+
+    fn try_scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) -> Result<(), String> {
+        if is_empty(start, end) {
+            return Ok(());
+        }
+        self.damaged
+            .scan(&self.db, self.options(), (start, end), visit)
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {

@@ -76,6 +76,10 @@ pub struct Config {
     pub range_split_bytes: u64,
     /// `replica-balance-tolerance`.
     pub replica_balance_tolerance: u64,
+    /// `replica-check-interval`.
+    pub replica_check_interval_ms: u64,
+    /// `replica-check-rate`, bytes per second.
+    pub replica_check_rate: u64,
     /// `replica-moves-max`.
     pub replica_moves_max: u64,
     /// `replication-factor`.
@@ -125,6 +129,8 @@ impl Config {
             range_split_qps: number(&RANGE_SPLIT_QPS),
             range_split_bytes: number(&RANGE_SPLIT_SIZE),
             replica_balance_tolerance: number(&REPLICA_BALANCE_TOLERANCE),
+            replica_check_interval_ms: number(&REPLICA_CHECK_INTERVAL),
+            replica_check_rate: number(&REPLICA_CHECK_RATE),
             replica_moves_max: number(&REPLICA_MOVES_MAX),
             replication_factor: ReplicationFactor::of(values.text(&REPLICATION_FACTOR)),
             slow_store_well_after_ms: number(&SLOW_STORE_WELL_AFTER),

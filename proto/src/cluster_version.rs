@@ -42,6 +42,8 @@ impl ClusterVersion {
     pub const SUCCESSORS: ClusterVersion = ClusterVersion(9);
     /// The first line of a library of functions may have quotes.
     pub const QUOTED_HEADERS: ClusterVersion = ClusterVersion(9);
+    /// Replicas know log entries that ask for a checksum, and orders to replace their records.
+    pub const CHECKSUMS: ClusterVersion = ClusterVersion(9);
     /// Stores know JSON documents, and answer searches.
     pub const SEARCH: ClusterVersion = ClusterVersion(9);
     /// DynamoDB's doors know the result that says that a key of an index is empty.

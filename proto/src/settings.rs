@@ -104,10 +104,14 @@ settings! {
         "whether the placement driver evens out the replicas and bytes per store";
     REPLICA_BALANCE_TOLERANCE = Placement, "replica-balance-tolerance", "1", Count(1, 1_000),
         "difference in replicas between two stores that is left alone";
+    REPLICA_CHECK_INTERVAL = Placement, "replica-check-interval", "86400000", Millis(SECOND, 365 * 24 * HOUR),
+        "how often the replicas of all ranges are compared in the background, if replica-check-rate allows that";
+    REPLICA_CHECK_RATE = Placement, "replica-check-rate", "4194304", Bytes(0, 1024 * MIB),
+        "bytes per second that a store reads at most to compare replicas in the background; 0 = only `range check` compares them";
     REPLICA_MOVES_MAX = Placement, "replica-moves-max", "4", Count(1, 64),
         "moves of replicas that may be under way at one time to even them out";
     REPLICA_REPAIR = Placement, "replica-repair", "on", Word(ON_OFF),
-        "whether replicas on lost stores are replaced, missing ones added, and extra ones removed";
+        "whether replicas that differ or lie on lost stores are replaced, missing ones added, and extra ones removed";
     REPLICATION_FACTOR = Placement, "replication-factor", "auto", Word(&["auto", "1", "3", "5"]),
         "voters per range; auto = the largest odd number ≤ min(stores, 5). Ranges keep their healthy replicas when a store leaves, until this is lowered";
     SLOW_STORE_RELIEF = Placement, "slow-store-relief", "on", Word(ON_OFF),

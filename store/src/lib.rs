@@ -11,6 +11,7 @@
 pub mod admin;
 pub mod backlog;
 pub mod bugs;
+pub mod checksum;
 pub mod clocks;
 pub mod codec;
 pub mod config;

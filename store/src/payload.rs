@@ -10,7 +10,8 @@
 //! - chunk (4) of the writes of one command: the clock, the chunk's number from 0, 1 if it is the last (otherwise 0),
 //!   then as data, with the outcome in the last chunk; see [`crate::replica`], `large`;
 //! - clear (5): the clock, the number of spans, per span its start and its end, then the outcome; see
-//!   [`crate::replica`], `clear`.
+//!   [`crate::replica`], `clear`;
+//! - checksum (6): `AdminCommand.Checksum` in protobuf; see [`crate::checksum`].
 //!
 //! An empty payload is raft's own: a new leader's first entry. Membership changes travel as raft's configuration
 //! entries, with `AdminCommand.ChangeReplicas` as their context.
@@ -74,6 +75,8 @@ pub enum Payload {
     Merge(pb::merge_entry::Step),
     /// The commit of a merge: absorb the right neighbour.
     MergeCommit(pb::merge_entry::Commit),
+    /// Each replica pins its state, so that they can be compared.
+    Checksum(pb::admin_command::Checksum),
 }
 
 /// One chunk of the writes of a command.
@@ -97,6 +100,7 @@ const MERGE: u8 = 2;
 const MERGE_COMMIT: u8 = 3;
 const CHUNK: u8 = 4;
 const CLEAR: u8 = 5;
+const CHECKSUM: u8 = 6;
 
 /// Encodes the writes of commands, and the range's clock in ms since the Unix epoch. The caller will append up to `more`
 /// bytes of outcomes.
@@ -217,6 +221,11 @@ pub fn encode_split(split: &pb::admin_command::Split) -> Vec<u8> {
     out
 }
 
+/// Encodes an entry that asks for a checksum.
+pub fn encode_checksum(wanted: &pb::admin_command::Checksum) -> Vec<u8> {
+    [vec![CHECKSUM], wanted.encode_to_vec()].concat()
+}
+
 /// Encodes a step of a merge.
 pub fn encode_merge(step: pb::merge_entry::Step) -> Vec<u8> {
     if let pb::merge_entry::Step::Commit(commit) = &step {
@@ -295,6 +304,9 @@ pub fn decode(mut bytes: Bytes) -> Result<Payload, Corrupt> {
         MERGE_COMMIT => pb::merge_entry::Commit::decode(bytes)
             .map(Payload::MergeCommit)
             .map_err(|_| Corrupt("entry: commit of a merge")),
+        CHECKSUM => pb::admin_command::Checksum::decode(bytes)
+            .map(Payload::Checksum)
+            .map_err(|_| Corrupt("entry: checksum")),
         _ => Err(Corrupt("entry: unknown kind")),
     }
 }

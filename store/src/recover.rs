@@ -173,6 +173,7 @@ impl Survivor {
                     Payload::Data { .. }
                     | Payload::Clear { .. }
                     | Payload::Chunk(_)
+                    | Payload::Checksum(_)
                     | Payload::Split(_),
                 )
                 | None => {}

@@ -220,6 +220,8 @@ pub struct StoreShared {
     presence: RwLock<BTreeMap<StoreId, Presence>>,
     /// The spans whose bytes somebody counts.
     pub counted: CountedSpans,
+    /// The states of replicas that are being compared.
+    pub checksums: crate::checksum::Checksums,
     /// The spans whose written units somebody follows.
     pub journals: OpenJournals,
     /// Show readers that the worker has written in between.

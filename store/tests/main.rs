@@ -27,6 +27,7 @@ mod support;
 
 // `threads` includes files of `src/`, which look for these modules in `crate`.
 use rangekv_store::{
-    bugs, clocks, counted, engine, event, journal, measure, meta, metrics, notices, worker,
+    bugs, checksum, clocks, counted, engine, event, journal, measure, meta, metrics, notices,
+    worker,
 };
 use threads::{moment, reader, shared, sync};

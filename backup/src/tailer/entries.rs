@@ -209,7 +209,7 @@ impl<'a> Logs<'a> {
                 }
                 cursor.end = absorbed.end;
             }
-            Payload::Merge(_) => {}
+            Payload::Merge(_) | Payload::Checksum(_) => {}
         }
         Ok(())
     }

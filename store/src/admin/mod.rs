@@ -36,8 +36,9 @@ impl Replica {
             Ok(Some(Kind::Merge(merge))) => self.ask_merge(waiter, merge),
             Ok(Some(Kind::Barrier(_))) => self.propose_barrier(ctx, waiter),
             Ok(Some(Kind::VerifyLeader(_))) => self.verify_leader(ctx, waiter, confirmed),
+            Ok(Some(Kind::Checksum(wanted))) => self.propose_checksum(ctx, waiter, &wanted),
             // These are answered by any replica, and do not reach this point.
-            Ok(Some(Kind::Status(_) | Kind::Compact(_))) | Ok(None) => {
+            Ok(Some(Kind::Status(_) | Kind::Compact(_) | Kind::Rebuild(_))) | Ok(None) => {
                 invalid(waiter, "admin command without a kind")
             }
             Err(e) => invalid(waiter, format!("admin command does not decode: {e}")),

@@ -8,11 +8,12 @@ use raft::ProgressState;
 use rangekv_proto::internal::{self as pb, admin_command::Kind, AdminCommand};
 
 impl Replica {
-    /// The encoded [`pb::ReplicaStatus`], if `command` is one that any replica answers, not only the leader.
+    /// The encoded reply, if `command` is one that any replica answers, not only the leader.
     pub(crate) fn own_reply(&mut self, ctx: &Ctx<'_>, command: &Bytes) -> Option<Bytes> {
         match AdminCommand::decode(command.clone()).ok()?.kind? {
             Kind::Status(_) => {}
             Kind::Compact(_) => self.compact_wanted = true,
+            Kind::Rebuild(order) => return Some(self.rebuild(ctx, order).encode_to_vec().into()),
             _ => return None,
         }
         Some(self.status(ctx).encode_to_vec().into())

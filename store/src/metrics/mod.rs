@@ -278,6 +278,10 @@ pub struct Metrics {
     pub log_bytes: Counter,
     /// Times that the log was read for a replica that lagged.
     pub backlog_reads: Counter,
+    /// Bytes that were read for checksums.
+    pub checked_bytes: Counter,
+    /// Replicas that this store has found to differ, or to be damaged.
+    pub findings: Counter,
     /// Reads that reached the worker.
     pub reads: Counters<ReadPath>,
     /// Roles that replicas took.
@@ -346,6 +350,8 @@ impl Default for Metrics {
             log_entries: Counter::default(),
             log_bytes: Counter::default(),
             backlog_reads: Counter::default(),
+            checked_bytes: Counter::default(),
+            findings: Counter::default(),
             reads: Counters::default(),
             roles: Counters::default(),
             elections_started: Counter::default(),
@@ -556,6 +562,16 @@ impl Metrics {
                 "rangekv_merges_total",
                 "Ranges that absorbed their right neighbour on this store, as leaders and as followers.",
                 self.merges.get(),
+            ),
+            Family::counter(
+                "rangekv_replica_check_bytes_total",
+                "Bytes of keys and values that this store has read to compare its replicas with the others.",
+                self.checked_bytes.get(),
+            ),
+            Family::counter(
+                "rangekv_replica_check_findings_total",
+                "Replicas on any store that were found to differ or to be damaged, while this store led range 1.",
+                self.findings.get(),
             ),
         ]
     }

@@ -59,7 +59,9 @@ impl Replica {
     /// Whether this replica alone can apply the next entry.
     pub(super) fn can_apply(&self) -> bool {
         let next = self.unapplied.front();
-        next.is_some_and(|e| !payload::is_merge_commit(e) && self.may_overtake_chunks(e))
+        // same-entry-same-state
+        self.check.due.is_none()
+            && next.is_some_and(|e| !payload::is_merge_commit(e) && self.may_overtake_chunks(e))
     }
 
     /// Takes the next entry and counts it as applied.
@@ -186,6 +188,10 @@ impl Replica {
                     Payload::Chunk(chunk) => {
                         self.raise_clock(chunk.clock_ms);
                         self.collect_chunk(ctx, entry.term, before, chunk);
+                        false
+                    }
+                    Payload::Checksum(wanted) => {
+                        self.check.due = Some(wanted);
                         false
                     }
                     Payload::Split(split) => {

@@ -182,6 +182,7 @@ impl Replica {
             node = %self.store,
             "installed a snapshot"
         );
+        self.check.installed();
         self.applied = applied;
         self.outcomes = Outcomes::after(term, ctx.now.mono_ns);
         self.clock_ms = applied.clock_ms;

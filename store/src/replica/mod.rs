@@ -4,7 +4,7 @@
 //! Files: [`evaluate`] (requests), [`slow`] (slow requests), [`txn`] (transactions across ranges),
 //! `lock_table` (who waits for whom), `outcomes` (what became of earlier writes), [`reads`] (ReadIndex and lease),
 //! [`apply`] (committed entries), [`ready`] (raft's Ready, step by step), [`quiesce`] (groups without work), `election`
-//! (which replica campaigns next), [`catch_up`] (what others missed).
+//! (which replica campaigns next), [`catch_up`] (what others missed), `check` (comparison with the other replicas).
 //!
 //! Invariants:
 //! - applied ≤ committed ≤ last index; none of them goes back while the process lives;
@@ -14,6 +14,7 @@
 pub mod apply;
 mod beat;
 pub mod catch_up;
+mod check;
 mod clear;
 mod election;
 pub mod evaluate;
@@ -220,6 +221,8 @@ pub struct Ctx<'a> {
     pub marks: &'a Arc<Marks>,
     /// All writes of ranges' records pass it.
     pub counted: &'a CountedSpans,
+    /// Takes the states that are pinned for checksums.
+    pub checksums: &'a crate::checksum::Checksums,
     /// The spans whose written units somebody follows.
     pub journals: &'a crate::journal::OpenJournals,
     /// Work for other threads.
@@ -297,6 +300,7 @@ pub struct Replica {
     promises: Promises,
     campaign: Campaign,
     sleep: Sleep,
+    check: check::Check,
 }
 
 /// What a replica has heard from its leader and the other members.
@@ -361,6 +365,7 @@ impl Replica {
             promises: Promises::new(config),
             campaign: Campaign::after(election_ticks),
             sleep: Sleep::default(),
+            check: check::Check::default(),
         };
         if let Some(d) = descriptor {
             replica.set_descriptor(d);
@@ -601,6 +606,7 @@ impl Replica {
         if kind == MessageType::MsgRequestVote && message.context[..] == *CAMPAIGN_TRANSFER {
             self.campaign.successor = Some((term, ReplicaId(from)));
         }
+        self.heed_rebuilds(now, &message);
         if let Err(e) = self.raw.step(message) {
             let drops = &self.metrics.messages_dropped;
             drops.of(MessageDrop::Raft).increment();
@@ -673,6 +679,7 @@ impl Replica {
             return;
         }
         let was = std::mem::replace(&mut self.known, is);
+        self.stop_rebuild();
         if is.0 != was.0 {
             let role = match is.0 {
                 StateRole::Follower => Role::Follower,

@@ -387,6 +387,7 @@ impl Replica {
 
     /// The applied state is visible.
     fn state_written(&mut self, ctx: &Ctx<'_>) {
+        self.pin_state(ctx);
         let before_chunks = self.before_chunks();
         let store = self.raw.mut_store();
         store.applied = self.applied;

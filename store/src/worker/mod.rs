@@ -276,6 +276,7 @@ macro_rules! ctx {
             answers: &mut $self.answers,
             marks: &$self.shared.marks,
             counted: &$self.shared.counted,
+            checksums: &$self.shared.checksums,
             journals: &$self.shared.journals,
             offloaded: &mut $self.offloaded,
             traces: &mut $self.traces,

@@ -11,6 +11,7 @@
 //! table/ID            TableBackup: a backup of one table
 //! transfer/ID         TableTransfer: an import or export of a table
 //! restore/catalog     Catalog: that of the point which a restore of the whole cluster has loaded
+//! consistency         no part of backups: see `consistency/record.rs`
 //! ```
 
 pub mod barriers;
@@ -149,7 +150,7 @@ fn records(reply: PlacementReply) -> Result<BTreeMap<String, Bytes>, DoorError> 
     Ok(reply.backup_records)
 }
 
-async fn read(node: &Node, prefix: &str) -> Result<BTreeMap<String, Bytes>, DoorError> {
+pub(crate) async fn read(node: &Node, prefix: &str) -> Result<BTreeMap<String, Bytes>, DoorError> {
     if node.shared.cluster_version() < ClusterVersion::BACKUPS {
         return Ok(BTreeMap::new());
     }
@@ -159,7 +160,7 @@ async fn read(node: &Node, prefix: &str) -> Result<BTreeMap<String, Bytes>, Door
 }
 
 /// Replaces the record `old` by `new`; `None` stands for no record. Returns whether the record is `new` afterwards.
-async fn replace<M: Message>(
+pub(crate) async fn replace<M: Message>(
     client: &Client,
     name: &str,
     old: Option<&M>,

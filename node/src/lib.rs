@@ -10,6 +10,7 @@
 //! - [`placement`] has both ends of heartbeats. [`gateway`] and [`sentinel`] choose the store to which clients are sent.
 //! - [`metadata`] is the node's copy of users, settings and closed databases. [`backups`] has the node's part in backups.
 //! - [`sweep`] and [`eviction`] remove keys in the background. [`activity`] records the load.
+//! - [`consistency`] compares replicas, and replaces those that differ.
 //! - [`jobs`] is the registry of background jobs, such as backfills and imports.
 //! - [`operator`] has all questions and orders that a cluster accepts from people and programs.
 //! - [`recover`] plans the recovery of ranges that have lost their majority.
@@ -39,6 +40,7 @@ pub mod backups;
 pub mod metadata;
 
 pub mod activity;
+pub mod consistency;
 pub mod eviction;
 pub mod jobs;
 pub mod sweep;

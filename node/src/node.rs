@@ -5,6 +5,7 @@ use crate::backups::continuous::{self, Continuous};
 use crate::backups::storage::ExternalStorage;
 use crate::backups::{self, Backups};
 use crate::client::{request, Client, REQUEST_TIME_MAX};
+use crate::consistency::{self, Consistency};
 use crate::eviction::{self, Eviction};
 use crate::identity::book::AddressBook;
 use crate::identity::membership::Membership;
@@ -91,6 +92,7 @@ pub struct Node {
     pub metadata: Arc<Metadata>,
     pub backups: Backups,
     pub jobs: Jobs,
+    pub consistency: Consistency,
     pub eviction: Arc<Eviction>,
     /// Which keys are used, and the history of the cluster.
     pub activity: Activity,
@@ -132,6 +134,7 @@ impl Node {
             backups: Backups::new(parts.buckets, parts.closed, &metadata),
             eviction: Eviction::new(&metadata, machine.clone()),
             jobs: Jobs::new(parts.placement_writes),
+            consistency: Consistency::default(),
             activity: Activity::default(),
             book: membership.book.clone(),
             shared: parts.shared,
@@ -172,6 +175,8 @@ impl Node {
             forever(eviction::run(self.clone())),
             forever(backups::run(self.clone())),
             forever(jobs::run(self.clone())),
+            forever(consistency::run(self.clone())),
+            forever(consistency::watch_engine(self.clone())),
         ]
     }
 

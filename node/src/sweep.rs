@@ -71,6 +71,10 @@ pub async fn run(node: Arc<Node>) {
     let (mut swept, mut closed) = (BTreeMap::<RangeId, Swept>::new(), 0);
     loop {
         node.world.sleep(LOOK_EVERY).await;
+        // A pass would meet the damaged file, which ends the process (damage-is-noted).
+        if node.engine.damage().is_some() {
+            continue;
+        }
         // A pass leaves closed databases out (closed-while-loading).
         let now_closed = node.backups.closed.redis();
         let has_opened = std::mem::replace(&mut closed, now_closed) != now_closed;

@@ -98,6 +98,8 @@ pub struct Exits {
     pub unknown: u8,
     /// It is under way.
     pub underway: u8,
+    /// `range check` has found a wrong replica.
+    pub differs: u8,
 }
 
 /// See [`Exits`].
@@ -106,6 +108,7 @@ pub const CTL_EXIT: Exits = Exits {
     unavailable: 3,
     unknown: 4,
     underway: 5,
+    differs: 6,
 };
 
 /// Ends `rangekv ctl --help`.
@@ -128,7 +131,8 @@ Exit status:
   2  the command line is invalid
   3  no store answered within --timeout; nothing was changed
   4  the command was sent but not answered; it may or may not have taken effect
-  5  the change is still running after --wait. For `can-stop`: do not stop the store now";
+  5  the change is still running after --wait. For `can-stop`: do not stop the store now
+  6  `range check` has found a replica that differs or is damaged, even if it is replaced by now";
 
 /// See [`CtlArgs`].
 #[derive(Subcommand, Debug)]
@@ -277,6 +281,12 @@ pub enum RangeCommand {
     Show {
         /// Id of the range, as `range list` shows it
         id: u64,
+    },
+    /// Compare the replicas of a range, or of all ranges, and replace those that differ or have a damaged file. Reads and writes go on.
+    /// Exits with 6 if it has found such a replica, and with 1 if it could not compare all
+    Check {
+        /// Id of the range, as `range list` shows it [default: all ranges]
+        id: Option<u64>,
     },
     /// Cut a range in two; reads and writes go on
     Split(SplitArgs),
@@ -466,6 +476,7 @@ impl CtlSubcommand {
             Self::Store(StoreCommand::Drain(drain)) => {
                 (!drain.undo).then(|| drain.wait.unwrap_or_default())
             }
+            Self::Range(RangeCommand::Check { .. }) => Some(Duration::MAX),
             Self::Promote { wait } | Self::HotKeys { wait, .. } => Some(*wait),
             Self::Store(
                 StoreCommand::CanStop { wait, .. } | StoreCommand::Replace { wait, .. },
@@ -519,6 +530,10 @@ impl RangeCommand {
             Self::Split(split) => CtlCommand::RangeSplit {
                 range: split.id,
                 key: split.raw_key()?,
+            },
+            Self::Check { id } => CtlCommand::RangeCheck {
+                range: *id,
+                id: rand::random_range(1..1 << 53),
             },
             Self::Merge { id } => CtlCommand::RangeMerge { range: *id },
             Self::Move { id, from, to, .. } => CtlCommand::RangeMove {

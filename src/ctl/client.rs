@@ -73,9 +73,12 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
     } else {
         runtime.block_on(names(args, login))
     };
-    match print(args, &command, &json, &names) {
-        Ok(()) if done => ExitCode::SUCCESS,
-        Ok(()) => ExitCode::from(CTL_EXIT.underway),
+    let is_check = matches!(command, CtlCommand::RangeCheck { .. });
+    let found = is_check.then(|| super::check::exit_status(&json)).flatten();
+    match print(args, &command, &json, &names).map(|()| found) {
+        Ok(Some(status)) => ExitCode::from(status),
+        Ok(None) if done => ExitCode::SUCCESS,
+        Ok(None) => ExitCode::from(CTL_EXIT.underway),
         Err(why) => Problem::Refused(why).exit(),
     }
 }

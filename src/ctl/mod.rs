@@ -5,6 +5,7 @@
 //! directories of stores that don't run.
 
 pub mod args;
+mod check;
 mod client;
 mod keys;
 mod load;

@@ -34,6 +34,7 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         | CtlCommand::NodeKeys { .. }
         | CtlCommand::NodeHistory
         | CtlCommand::NodeJob { .. }
+        | CtlCommand::NodeChecksum { .. }
         | CtlCommand::NodeColumns { .. } => json.to_owned(),
         CtlCommand::StoreList => stores(&parse::<Vec<StoreInfo>>(json)?),
         CtlCommand::StoreShow { .. } => store(&parse(json)?, names),
@@ -71,6 +72,7 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         CtlCommand::RangeMove { .. }
         | CtlCommand::PlacementAdd { .. }
         | CtlCommand::PlacementRemove { .. } => change(&parse(json)?, names),
+        CtlCommand::RangeCheck { .. } => super::check::render(&parse(json)?, names),
         CtlCommand::RangeWhy { .. } => why(&parse::<Vec<WhyInfo>>(json)?),
         CtlCommand::OperatorList | CtlCommand::OperatorHistory => {
             operators(&parse::<Vec<OperatorInfo>>(json)?)
@@ -696,6 +698,7 @@ mod tests {
             moves: None,
             backup: None,
             restores: Vec::new(),
+            findings: Vec::new(),
             version_held_back: vec![rangekv_node::operator::wire::HeldBack {
                 store: 3,
                 why: "it has not been heard".into(),

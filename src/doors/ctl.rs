@@ -34,6 +34,9 @@ pub async fn answer(
         // It starts and stops work without an entry in the audit log.
         caller.require(Role::Store, "ctl NodeJob")?;
     }
+    if let CtlCommand::NodeChecksum { .. } = command {
+        caller.require(Role::Store, "ctl NodeChecksum")?;
+    }
     if !command.changes() {
         return Ok(carry_out(node, passed_on, may_read_keys, report, command).await);
     }

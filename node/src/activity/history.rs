@@ -78,6 +78,8 @@ pub enum RangeEvent {
     Merge,
     /// Its members have changed.
     Move,
+    /// One of its replicas was found to differ, or to be damaged.
+    Mismatch,
 }
 
 /// The sums of a stretch of time.

@@ -132,6 +132,11 @@ impl Activity {
         true
     }
 
+    /// Adds an event that no leader's notes tell of.
+    pub fn note(&self, what: RangeEvent, range: RangeId) {
+        self.recent.lock().present.add_event(what, range.0);
+    }
+
     /// This store's columns that began after `after_ms`, oldest first.
     pub fn columns(&self, after_ms: u64) -> Vec<Column> {
         let recent = self.recent.lock();

@@ -4,6 +4,7 @@ use super::failure::Failure;
 use super::members::MembershipChange;
 use super::wire::{CtlCommand, NodeReport};
 use super::{clients, hot_keys, jobs, Cluster};
+use crate::consistency::{self, compare};
 use crate::jobs::external;
 use crate::Node;
 use rangekv_proto::hex::unhex;
@@ -67,6 +68,12 @@ pub async fn carry_out(
             let not_hex = || Failure::Invalid(format!("{key:?} is not hex"));
             let key = unhex(&key).ok_or_else(not_hex)?;
             encode(cluster.split(range.map(RangeId), &key).await)
+        }
+        CtlCommand::RangeCheck { range, id } => {
+            encode(consistency::check(node, range.map(RangeId), id).await)
+        }
+        CtlCommand::NodeChecksum { range, index } => {
+            encode(Ok(compare::answer(node, RangeId(range), index).await))
         }
         CtlCommand::RangeMerge { range } => encode(cluster.merge(RangeId(range)).await),
         CtlCommand::RangeTransferLeader { range, store } => {

@@ -190,6 +190,7 @@ pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) ->
     });
     overview.status.version_held_back = held_back.collect();
     overview.status.catalog_version = state.catalog_version;
+    overview.status.findings = node.consistency.findings();
     // The leaders have said which replicas lag.
     overview.status.ranges_under_replicated = leader.under_replicated(now, state).len() as u64;
     overview.status.placement_leader = Some(node.identity.store);

@@ -133,6 +133,15 @@ pub enum CtlCommand {
         /// Id or name of the store that shall have one.
         to: String,
     },
+    /// Compares replicas, and replaces those that differ. It goes on while it is repeated. → [`Sweep`](crate::consistency::record::Sweep)
+    RangeCheck {
+        /// The range's id; `None` = all ranges.
+        range: Option<u64>,
+        /// Drawn at random, not 0, and the same in each repetition.
+        id: u64,
+    },
+    /// One node asks another for the checksum at an entry of a range. → `Option<`[`Answer`](crate::consistency::compare::Answer)`>`
+    NodeChecksum { range: u64, index: u64 },
     /// → `Vec<`[`WhyInfo`]`>`
     RangeWhy {
         /// The range's id.
@@ -221,6 +230,7 @@ impl CtlCommand {
             | Self::RangeList
             | Self::RangeShow { .. }
             | Self::RangeWhy { .. }
+            | Self::NodeChecksum { .. }
             | Self::OperatorList
             | Self::OperatorHistory
             | Self::OperatorShow { .. }
@@ -240,6 +250,7 @@ impl CtlCommand {
             | Self::RangeTransferLeader { .. }
             | Self::RangeMerge { .. }
             | Self::RangeMove { .. }
+            | Self::RangeCheck { .. }
             | Self::RangeChange { .. }
             | Self::PlacementAdd { .. }
             | Self::PlacementRemove { .. }
@@ -376,6 +387,9 @@ pub struct Status {
     /// Those that are under way.
     #[serde(default)]
     pub restores: Vec<RestoreInfo>,
+    /// Replicas that differ or are damaged, and those that were in the last week; oldest first, 50 at most.
+    #[serde(default)]
+    pub findings: Vec<crate::consistency::record::Finding>,
     /// How the ranges fall short of what the zones demand, a sentence each.
     #[serde(default)]
     pub zone_warnings: Vec<String>,

@@ -327,6 +327,7 @@ pub mod tests {
                 moves: None,
                 backup: None,
                 restores: Vec::new(),
+                findings: Vec::new(),
                 version_held_back: Vec::new(),
                 catalog_version: 12,
                 placement_leader: Some(2),

@@ -41,7 +41,7 @@ const CHARTS = [
   { key: "errors", label: "Errors/s", format: rate, lines: { area: (column) => perSecond(column, column.errors) } },
 ];
 
-const EVENTS = { election: "Elections", transfer: "Transfers", split: "Splits", merge: "Merges", move: "Moves" };
+const EVENTS = { election: "Elections", transfer: "Transfers", split: "Splits", merge: "Merges", move: "Moves", mismatch: "Mismatches" };
 
 const at = (id) => document.getElementById(id);
 const chosen = (name) => Number(document.querySelector(`input[name=${name}]:checked`).value);

@@ -1,0 +1,302 @@
+//! Compares the replicas of one range, span by span. Both ends are here: the question, and a store's [`answer`].
+
+use super::record::{FindingKind, BACKGROUND};
+use crate::operator::failure::Failure;
+use crate::operator::groups::leader_status;
+use crate::operator::wire::CtlCommand;
+use crate::operator::{Cluster, CALL_TIME_MAX};
+use crate::Node;
+use futures::future::join_all;
+use prost::Message;
+use rangekv_proto::hex::{hex, unhex};
+use rangekv_proto::internal::{admin_command, AdminReply};
+use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, Route, StoreId};
+use rangekv_store::meta::spans;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A span has at most so many bytes, and no more than the rate allows in a second.
+const SPAN_BYTES_MAX: u64 = 4 << 20;
+/// In the background, a range takes at least this long. So a sweep over idle ranges wakes few of them at a time.
+const RANGE_TIME_MIN: Duration = Duration::from_millis(250);
+/// A replica has this long to apply the entry and to read the span. It keeps its state for longer.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+/// A store waits so long for its own checksum before it says "not yet".
+const READ_TIME_MAX: Duration = Duration::from_millis(1_500);
+/// The pause before a store is asked again doubles from the first of these to the second.
+const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+
+/// What a replica says of a span.
+#[derive(Serialize, Deserialize, Clone, Debug, Default)]
+pub struct Answer {
+    /// `conf_version` and `version` of the range at the checksum entry.
+    epoch: (u64, u64),
+    /// `None` = the span can't be read.
+    sum: Option<Sum>,
+    /// The error of a damaged file that has keys of the range.
+    damage: Option<(FindingKind, String)>,
+}
+
+/// Equal replicas have equal sums.
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+struct Sum {
+    hash: String,
+    bytes: u64,
+    /// Where the next span begins, in hex; `None` = the range ends.
+    rest: Option<String>,
+}
+
+/// This store's answer for the checksum entry at `index`; `None` = not yet.
+pub async fn answer(node: &Arc<Node>, range: RangeId, index: u64) -> Option<Answer> {
+    let (pinned, own) = (node.shared.checksums.find(range, index)?, node.clone());
+    let range = pinned.range.clone();
+    let read = node.world.blocking(move || {
+        own.shared.checksums.sum(&pinned, |bytes| {
+            own.shared.metrics.checked_bytes.add(bytes);
+            own.machine.throttle_backup(bytes, false);
+        })
+    });
+    let summed = node.world.timeout(READ_TIME_MAX, read).await?.ok()??;
+    let damage = match (node.engine.damage(), &summed) {
+        (Some(it), _) if it.is_permanent => Some((FindingKind::DamagedStore, it.error)),
+        (_, Err(error)) => Some((FindingKind::Damaged, error.clone())),
+        (Some(it), _) if it.overlaps(&spans(&range).all()) => {
+            Some((FindingKind::Damaged, it.error))
+        }
+        _ => None,
+    };
+    let sum = summed.ok().map(|(checksum, rest)| Sum {
+        hash: format!("{:032x}", checksum.hash),
+        bytes: checksum.bytes,
+        rest: rest.map(|key| hex(&key)),
+    });
+    let epoch = (range.epoch.conf_version, range.epoch.version);
+    Some(Answer { epoch, sum, damage })
+}
+
+/// What the spans of a range have shown so far.
+#[derive(Default)]
+pub(super) struct Comparison {
+    pub range: RangeDescriptor,
+    /// Of one replica.
+    pub bytes: u64,
+    /// The first problem of each replica that has one, with the facts.
+    pub wrong: BTreeMap<StoreId, (FindingKind, String)>,
+    /// The replicas that have missed a span, and why. They are not asked again.
+    pub silent: BTreeMap<StoreId, String>,
+    /// A majority has agreed on each span, up to the range's end.
+    is_whole: bool,
+}
+
+impl Comparison {
+    fn votes(&self, store: StoreId) -> bool {
+        self.range
+            .replica_on(store)
+            .is_some_and(|it| it.role == ReplicaRole::Voter)
+    }
+
+    /// Whether the replica on `store` is with the majority in all of the range.
+    pub fn is_sound(&self, store: StoreId) -> bool {
+        self.is_whole && !self.wrong.contains_key(&store) && !self.silent.contains_key(&store)
+    }
+
+    /// Whether it may lead while another one is replaced (repaired-from-a-whole-source).
+    pub fn is_source(&self, store: StoreId) -> bool {
+        self.votes(store) && self.is_sound(store)
+    }
+
+    /// Takes in the answers for the span at `from`. Returns where the next span begins; `None` = the comparison is over.
+    fn add(&mut self, from: &str, answers: &BTreeMap<StoreId, Answer>) -> Option<String> {
+        let damaged = answers
+            .iter()
+            .filter_map(|(store, it)| Some((*store, it.damage.clone()?)));
+        self.wrong.extend(damaged);
+        let sums = answers
+            .iter()
+            .filter_map(|(store, it)| Some((*store, it.sum.as_ref()?)));
+        let sums = Vec::from_iter(sums);
+        // majority-decides: a voter that can't read the span abstains.
+        let stores = self.range.replicas.iter().map(|it| it.store);
+        let abstains = |store: &StoreId| answers.get(store).is_some_and(|it| it.sum.is_none());
+        let voters = stores.filter(|it| self.votes(*it) && !abstains(it)).count();
+        let votes = |sum: &Sum| {
+            sums.iter()
+                .filter(|it| self.votes(it.0) && it.1 == sum)
+                .count()
+        };
+        let right = sums
+            .iter()
+            .map(|it| it.1)
+            .find(|sum| 2 * votes(sum) > voters);
+        let all_agree = sums.windows(2).all(|two| two[0].1 == two[1].1);
+        for (store, sum) in sums.iter().filter(|it| Some(it.1) != right && !all_agree) {
+            let of = |sum: &Sum| format!("{} bytes with the checksum {}", sum.bytes, sum.hash);
+            let facts = format!("from the key {from:?} on, it has {}", of(sum));
+            self.wrong.entry(*store).or_insert(match right {
+                Some(right) => (
+                    FindingKind::Differs,
+                    format!("{facts}, and the majority {}", of(right)),
+                ),
+                None => (FindingKind::NoMajority, facts),
+            });
+        }
+        let right = right?;
+        self.bytes += right.bytes;
+        self.is_whole = right.rest.is_none();
+        right.rest.clone()
+    }
+}
+
+/// Compares the range `id`, which should hold `key`, for a sweep. `None` = another sweep has got its turn. Fails if the range has no
+/// leader, or changes meanwhile.
+pub(super) async fn range(
+    node: &Node,
+    id: RangeId,
+    key: &[u8],
+    sweep: u64,
+) -> Result<Option<Comparison>, Failure> {
+    let changes = || Failure::Unavailable("its bounds or its members are changing".into());
+    let (_, range) = leader_status(node, id, CALL_TIME_MAX).await?;
+    if !range.contains(key) || range.is_joint() {
+        node.cache.apply_routes([Route {
+            range,
+            leader: None,
+        }]);
+        return Err(changes());
+    }
+    let epoch = (range.epoch.conf_version, range.epoch.version);
+    let (mut next, mut time_min) = (Some(hex(&range.start)), RANGE_TIME_MIN);
+    let mut comparison = Comparison {
+        range,
+        ..Comparison::default()
+    };
+    while let Some(from) = next {
+        let (config, turn) = super::turn(node).await?;
+        if turn.is_none_or(|it| it.id != sweep) {
+            return Ok(None);
+        }
+        let rate = Some(config.replica_check_rate)
+            .filter(|it| *it > 0)
+            .unwrap_or(SPAN_BYTES_MAX);
+        let entry = admin_command::Kind::Checksum(admin_command::Checksum {
+            from: unhex(&from).unwrap_or_default().into(),
+            bytes_max: rate.min(SPAN_BYTES_MAX),
+        });
+        let reply = AdminReply::decode(node.client.admin(id, entry, CALL_TIME_MAX).await?);
+        let index = reply
+            .map_err(|error| Failure::Unavailable(error.to_string()))?
+            .index;
+
+        let stores = comparison.range.replicas.iter().map(|it| it.store);
+        let stores = Vec::from_iter(stores.filter(|it| !comparison.silent.contains_key(it)));
+        let asked = join_all(stores.iter().map(|store| ask(node, *store, id, index))).await;
+        let mut answers = BTreeMap::new();
+        for (store, answer) in stores.into_iter().zip(asked) {
+            match answer {
+                Ok(answer) if answer.epoch != epoch => return Err(changes()),
+                Ok(answer) => drop(answers.insert(store, answer)),
+                Err(why) => drop(comparison.silent.insert(store, why.to_string())),
+            }
+        }
+        let before = comparison.bytes;
+        next = comparison.add(&from, &answers);
+        // bounded-rate: the last span of a wrong range is followed by its report at once.
+        if sweep == BACKGROUND && (next.is_some() || comparison.wrong.is_empty()) {
+            let pause = Duration::from_millis((comparison.bytes - before) * 1_000 / rate);
+            node.world
+                .sleep(pause.max(std::mem::take(&mut time_min)))
+                .await;
+        }
+    }
+    Ok(Some(comparison))
+}
+
+/// Asks a store until it has its answer. A store that can't be reached three times is not waited for.
+async fn ask(node: &Node, store: StoreId, range: RangeId, index: u64) -> Result<Answer, Failure> {
+    let (began, mut pause, mut failures) = (node.world.uptime(), ASK_AGAIN.0, 0);
+    while node.world.since(began) < ANSWER_TIME_MAX {
+        let question = CtlCommand::NodeChecksum {
+            range: range.0,
+            index,
+        };
+        match Cluster::of(node).ask_store(store, question).await {
+            Ok(Some(answer)) => return Ok(answer),
+            Err(error) if failures == 2 => return Err(error),
+            answer => failures += u32::from(answer.is_err()),
+        }
+        node.world.sleep(pause).await;
+        pause = ASK_AGAIN.1.min(pause * 2);
+    }
+    Err(Failure::Unavailable(format!(
+        "it has no checksum after {ANSWER_TIME_MAX:?}"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rangekv_proto::{Replica, ReplicaId};
+
+    /// A span has a letter for each voter's checksum, `!` for a damaged file, and `-` for silence. The verdict has a sign for each: a
+    /// `s`ource, `d`iffers, `n`o majority, `!` for a damaged file, and `-` for none of these.
+    fn verdict(spans: &[&str]) -> String {
+        let stores = || (0..spans[0].len() as u64).map(StoreId);
+        let voter = |store: StoreId| Replica {
+            id: ReplicaId(store.0),
+            store,
+            role: ReplicaRole::Voter,
+        };
+        let mut comparison = Comparison::default();
+        comparison.range.replicas.extend(stores().map(voter));
+        for (n, span) in spans.iter().enumerate() {
+            let mut answers = BTreeMap::<_, Answer>::new();
+            for (store, sign) in stores().zip(span.chars()) {
+                let rest = (n + 1 < spans.len()).then(String::new);
+                let (hash, bytes) = (sign.into(), 1);
+                match sign {
+                    '-' => drop(comparison.silent.insert(store, String::new())),
+                    '!' => {
+                        answers.entry(store).or_default().damage =
+                            Some((FindingKind::Damaged, hash))
+                    }
+                    _ => answers.entry(store).or_default().sum = Some(Sum { hash, bytes, rest }),
+                }
+            }
+            if comparison.add("", &answers).is_none() {
+                break;
+            }
+        }
+        let sign = |store| match comparison.wrong.get(&store).map(|it| it.0) {
+            Some(FindingKind::Differs) => 'd',
+            Some(FindingKind::NoMajority) => 'n',
+            Some(_) => '!',
+            None if comparison.is_source(store) => 's',
+            None => '-',
+        };
+        stores().map(sign).collect()
+    }
+
+    #[test]
+    fn only_a_replica_that_is_with_the_majority_in_each_span_is_a_source() {
+        let cases: [(&[&str], &str); 13] = [
+            (&["aaa", "bbb"], "sss"),
+            (&["baa", "ccc"], "dss"),
+            (&["baa", "cdc"], "dds"),
+            (&["baa", "cdc", "eef"], "ddd"),
+            (&["baa", "cde"], "dnn"),
+            (&["abc"], "nnn"),
+            (&["ab-"], "nn-"),
+            (&["a--"], "---"),
+            (&["aaa", "bb-"], "ss-"),
+            (&["a!!"], "s!!"),
+            (&["a!-"], "-!-"),
+            (&["!"], "!"),
+            (&["aabb-"], "nnnn-"),
+        ];
+        for (spans, expected) in cases {
+            assert_eq!(verdict(spans), expected, "{spans:?}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Has one replica replace its records by a snapshot from a leader that is known to be right. `store/src/replica/check.rs` has the
+//! replica's end.
+
+use super::compare::Comparison;
+use crate::operator::failure::Failure;
+use crate::operator::groups::{ask, leader_status};
+use crate::operator::CALL_TIME_MAX;
+use crate::Node;
+use prost::Message;
+use rangekv_pd::operators::{BRIEF_MS, LONG_MS};
+use rangekv_proto::internal::admin_command::{Kind, Rebuild, TransferLeader};
+use rangekv_proto::internal::PeerProgress;
+use rangekv_proto::{ReplicaId, ReplicaRole, StoreId};
+use std::time::Duration;
+
+/// The order is repeated this often.
+const REPEAT: Duration = Duration::from_millis(300);
+/// A snapshot gets the time of a move, and one millisecond more for so many bytes.
+const BYTES_PER_MS: u64 = 1 << 10;
+
+/// Ends when the replica on `store` is replaced. The error says what the replacement has waited for in vain.
+pub(super) async fn rebuild(
+    node: &Node,
+    comparison: &Comparison,
+    store: StoreId,
+) -> Result<(), Failure> {
+    let (range, id, began_ms) = (
+        comparison.range.id,
+        node.world.random(),
+        node.world.now_ms(),
+    );
+    let mut allowed_ms = began_ms;
+    while node.world.now_ms() < began_ms + LONG_MS + comparison.bytes / BYTES_PER_MS {
+        // one-rebuild-at-a-time: a deposed leader of range 1 gives no orders.
+        super::settings(node).await?;
+        let allowed = allowing_term(node, comparison, store).await;
+        let term = *allowed.as_ref().unwrap_or(&0);
+        let reply = ask(node, range, 0, store, Kind::Rebuild(Rebuild { id, term })).await;
+        if reply
+            .as_ref()
+            .is_ok_and(|it| bool::decode(it.clone()) == Ok(true))
+        {
+            return Ok(());
+        }
+        match allowed.and(reply.map_err(Failure::from)) {
+            Ok(_) => allowed_ms = node.world.now_ms(),
+            Err(why @ Failure::Stale(_)) => return Err(why),
+            Err(why) if node.world.now_ms() > allowed_ms + BRIEF_MS => return Err(why),
+            Err(_) => {}
+        }
+        node.world.sleep(REPEAT).await;
+    }
+    Err(Failure::Unavailable(
+        "a snapshot; the log of the range's leader says why none arrives".into(),
+    ))
+}
+
+/// The term of the range's leader, if that may send the snapshot now. If it is not known to be right, it is told to hand over.
+async fn allowing_term(
+    node: &Node,
+    comparison: &Comparison,
+    store: StoreId,
+) -> Result<u64, Failure> {
+    let id = comparison.range.id;
+    // A quiesced leader does not know who answers.
+    node.client
+        .admin(id, Kind::VerifyLeader(true), CALL_TIME_MAX)
+        .await?;
+    let (status, range) = leader_status(node, id, CALL_TIME_MAX).await?;
+    if range.epoch != comparison.range.epoch {
+        return Err(Failure::Stale(
+            "another check, because the range has changed".into(),
+        ));
+    }
+    let others = || status.peers.iter().filter(|it| it.store != store.0);
+    let votes = |it: &&PeerProgress| {
+        let replica = range.replica_on(StoreId(it.store));
+        replica.is_some_and(|it| it.role == ReplicaRole::Voter)
+    };
+    let healthy = || {
+        others()
+            .filter(votes)
+            .filter(|it| it.active && it.caught_up)
+    };
+    // one-rebuild-at-a-time
+    let voters = status.peers.iter().filter(votes).count();
+    if 2 * healthy().count() <= voters || others().any(|it| it.state == "snapshot") {
+        return Err(Failure::Unavailable(
+            "a healthy majority among the other replicas".into(),
+        ));
+    }
+    let leader = range.store_of(ReplicaId(status.replica));
+    if leader.is_some_and(|it| comparison.is_source(it)) {
+        return Ok(status.term);
+    }
+    if let Some(source) = healthy().find(|it| comparison.is_source(StoreId(it.store))) {
+        let transfer = Kind::TransferLeader(TransferLeader {
+            store: source.store,
+        });
+        node.client.admin(id, transfer, CALL_TIME_MAX).await?;
+    }
+    Err(Failure::Unavailable(
+        "a leader that is known to be right".into(),
+    ))
+}

@@ -1,0 +1,389 @@
+//! The record in range 1 that has the sweeps and the findings. So the next leader of range 1 goes on with the range that was being compared.
+//!
+//! It is JSON, among the records that nodes replace by compare-and-swap ([`crate::backups`]). Keys are in hex, an empty end is the end of
+//! the keyspace, and times are milliseconds since the Unix epoch.
+//!
+//! Invariant: each change may be made twice, because the reply to a write may be lost.
+
+use crate::operator::failure::Failure;
+use crate::{backups, Node};
+use prost::Message;
+use rangekv_pd::config::Config;
+use rangekv_proto::hex::hex;
+use rangekv_proto::{ClusterVersion, RangeDescriptor};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::time::Duration;
+
+const NAME: &str = "consistency";
+/// The id of the sweep in the background.
+pub(super) const BACKGROUND: u64 = 0;
+/// A sweep ends if nobody has asked about it for so long.
+const ASKED_MS: u64 = 30_000;
+/// Open findings are checked again after this time. A process that has just started waits as long before its first sweep.
+const AGAIN_MS: u64 = 600_000;
+/// A closed finding is kept for so long.
+const KEPT_MS: u64 = 7 * 86_400_000;
+/// Bounds of the record's lists.
+const SWEEPS_MAX: usize = 16;
+const FINDINGS_MAX: usize = 50;
+const LEFT_OUT_MAX: usize = 20;
+/// A change is given up if the record has changed so often between its read and its write.
+const ATTEMPTS_MAX: usize = 10;
+
+/// A replica that is not as it should be.
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    pub range: u64,
+    pub store: u64,
+    pub kind: FindingKind,
+    /// The checksums, or the error of the file. They may name a key.
+    pub facts: String,
+    pub state: FindingState,
+    /// While it is open: what its replacement waits for.
+    pub waits_for: String,
+    pub found_ms: u64,
+    /// `None` while it is open.
+    pub closed_ms: Option<u64>,
+    /// The bounds that the range had.
+    pub start: String,
+    pub end: String,
+}
+
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[serde(rename_all = "kebab-case")]
+pub enum FindingKind {
+    /// Its records are not those of the majority.
+    Differs,
+    /// It has keys in a file that can't be read.
+    Damaged,
+    /// Its store has a damaged file that it can't get rid of.
+    DamagedStore,
+    /// The replicas differ, and no majority of them agrees.
+    NoMajority,
+}
+
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[serde(rename_all = "kebab-case")]
+pub enum FindingState {
+    Open,
+    /// The replica has got a snapshot from one that was right.
+    Replaced,
+    /// A later check has found it equal to the majority, or on the store no more.
+    Gone,
+}
+
+impl fmt::Display for FindingKind {
+    /// A predicate for "the replica".
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Differs => "differs from the majority",
+            Self::Damaged => "has a damaged file",
+            Self::DamagedStore => "lies on a store with a damaged file that can't be removed",
+            Self::NoMajority => "differs from others, and no majority agrees",
+        })
+    }
+}
+
+impl Finding {
+    pub(super) fn close(&mut self, state: FindingState, now_ms: u64) {
+        (self.state, self.closed_ms) = (state, Some(now_ms));
+        self.waits_for.clear();
+    }
+
+    fn is_open(&self) -> bool {
+        self.state == FindingState::Open
+    }
+}
+
+/// A check of the ranges between two keys, in key order.
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sweep {
+    pub id: u64,
+    /// A key of the range that is compared next.
+    pub next: String,
+    pub end: String,
+    /// When somebody has last asked about it.
+    pub asked_ms: u64,
+    pub done: bool,
+    /// For people.
+    pub waits_for: String,
+    /// The ranges so far, and the bytes that were compared in them.
+    pub ranges: u64,
+    pub bytes: u64,
+    pub findings: Vec<Finding>,
+    /// The first ranges of which not all replicas were compared, a sentence each.
+    pub left_out: Vec<String>,
+}
+
+/// See the module's documentation.
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(default)]
+pub(super) struct Record {
+    /// Oldest first.
+    sweeps: Vec<Sweep>,
+    findings: Vec<Finding>,
+    /// When the last background sweep over all ranges began, and when the last one of any kind ended.
+    began_ms: u64,
+    ended_ms: u64,
+}
+
+/// Adds `new`, or updates the open finding of its replica. Returns whether there was none.
+fn add(findings: &mut Vec<Finding>, new: &Finding) -> bool {
+    let is_same =
+        |it: &&mut Finding| it.is_open() && (&it.start, it.store) == (&new.start, new.store);
+    if let Some(known) = findings.iter_mut().find(is_same) {
+        *known = Finding {
+            found_ms: known.found_ms,
+            ..new.clone()
+        };
+        return false;
+    }
+    if findings.len() == FINDINGS_MAX {
+        findings.remove(findings.iter().position(|it| !it.is_open()).unwrap_or(0));
+    }
+    findings.push(new.clone());
+    true
+}
+
+impl Record {
+    fn sweep(&mut self, id: u64) -> Option<&mut Sweep> {
+        self.sweeps.iter_mut().find(|it| it.id == id)
+    }
+
+    fn begin(&mut self, id: u64, (next, end): (String, String), asked_ms: u64) {
+        let waits_for = "the first range is being compared".into();
+        self.sweeps.push(Sweep {
+            id,
+            next,
+            end,
+            asked_ms,
+            waits_for,
+            ..Sweep::default()
+        });
+    }
+
+    /// Begins the sweep `id` within `bounds`, or keeps it going.
+    pub fn ask(
+        &mut self,
+        id: u64,
+        bounds: Result<(String, String), Failure>,
+        now_ms: u64,
+    ) -> Result<Sweep, Failure> {
+        if id == BACKGROUND {
+            return Err(Failure::Invalid(format!(
+                "the id {id} is that of the background check"
+            )));
+        }
+        if self.sweep(id).is_none() {
+            if self.sweeps.len() >= SWEEPS_MAX {
+                let oldest = self.sweeps.iter().position(|it| it.done);
+                let busy = || {
+                    Failure::Refused(format!("{SWEEPS_MAX} checks are under way; wait for them"))
+                };
+                self.sweeps.remove(oldest.ok_or_else(busy)?);
+            }
+            self.begin(id, bounds?, now_ms);
+        }
+        let sweep = self.sweep(id).expect("it was there, or has begun");
+        if now_ms.abs_diff(sweep.asked_ms) > ASKED_MS / 3 {
+            sweep.asked_ms = now_ms;
+        }
+        Ok(sweep.clone())
+    }
+
+    /// The sweep that has its turn: the oldest one that somebody waits for, or else the one in the background. Drops what is too old.
+    pub fn next(&mut self, config: &Config, now_ms: u64, uptime: Duration) -> Option<Sweep> {
+        // A clock that was set far back must not make anything last.
+        let is_over = |since_ms: u64, ms| now_ms.abs_diff(since_ms) >= ms;
+        let is_wanted = |it: &Sweep| {
+            if it.id == BACKGROUND {
+                !it.done
+            } else {
+                !is_over(it.asked_ms, ASKED_MS)
+            }
+        };
+        self.sweeps.retain(is_wanted);
+        self.findings
+            .retain(|it| it.closed_ms.is_none_or(|ms| !is_over(ms, KEPT_MS)));
+        let asked = self
+            .sweeps
+            .iter()
+            .find(|it| it.id != BACKGROUND && !it.done);
+        if asked.is_some() || config.replica_check_rate == 0 {
+            return asked.cloned();
+        }
+        let again_ms = AGAIN_MS.min(config.replica_check_interval_ms);
+        if self.sweep(BACKGROUND).is_none() && uptime.as_millis() >= again_ms.into() {
+            let open = || self.findings.iter().filter(|it| it.is_open());
+            let start = open().map(|it| it.start.clone()).min();
+            let end = open()
+                .map(|it| it.end.clone())
+                .max_by_key(|it| (it.is_empty(), it.clone()));
+            if is_over(self.began_ms, config.replica_check_interval_ms) {
+                self.began_ms = now_ms;
+                self.begin(BACKGROUND, Default::default(), now_ms);
+            } else if let Some(bounds) = start.zip(end).filter(|_| is_over(self.ended_ms, again_ms))
+            {
+                self.begin(BACKGROUND, bounds, now_ms);
+            }
+        }
+        self.sweep(BACKGROUND).cloned()
+    }
+
+    /// Moves a sweep behind `range`, unless it has moved since it `was`. `left_out` says why not all replicas were compared.
+    pub fn pass(
+        &mut self,
+        was: &Sweep,
+        (range, bytes): (&RangeDescriptor, u64),
+        left_out: &str,
+        now_ms: u64,
+    ) {
+        let Some(sweep) = self
+            .sweep(was.id)
+            .filter(|it| it.next == was.next && !it.done)
+        else {
+            return;
+        };
+        sweep.next = hex(&range.end);
+        sweep.done = sweep.next.is_empty() || !sweep.end.is_empty() && sweep.next >= sweep.end;
+        (sweep.ranges, sweep.bytes) = (sweep.ranges + 1, sweep.bytes + bytes);
+        sweep.waits_for = format!("ranges so far: {}", sweep.ranges);
+        if !left_out.is_empty() && sweep.left_out.len() < LEFT_OUT_MAX {
+            sweep
+                .left_out
+                .push(format!("range {}: {left_out}", range.id));
+        }
+        if sweep.done {
+            self.ended_ms = now_ms;
+        }
+    }
+
+    /// Adds a finding of a sweep. Returns whether it is new.
+    pub fn add(&mut self, sweep: u64, finding: &Finding) -> bool {
+        if let Some(sweep) = self.sweep(sweep) {
+            sweep.waits_for = format!("a replica of range {} {}", finding.range, finding.kind);
+            add(&mut sweep.findings, finding);
+        }
+        add(&mut self.findings, finding)
+    }
+
+    /// Changes the open findings that begin in `range`.
+    pub fn amend(&mut self, range: &RangeDescriptor, change: impl Fn(&mut Finding)) {
+        let (start, end) = (hex(&range.start), hex(&range.end));
+        let is_inside = |key: &String| start <= *key && (end.is_empty() || *key < end);
+        let of_sweeps = self.sweeps.iter_mut().flat_map(|it| &mut it.findings);
+        let all = self.findings.iter_mut().chain(of_sweeps);
+        all.filter(|it| it.is_open() && is_inside(&it.start))
+            .for_each(change);
+    }
+}
+
+/// Reads the record, and writes it if `change` has changed it. Returns what the last call of `change` has.
+pub(super) async fn update<T>(
+    node: &Node,
+    change: impl Fn(&mut Record) -> T,
+) -> Result<T, Failure> {
+    let unreadable = |why: String| {
+        Failure::Refused(format!("the record of replica checks is unreadable: {why}"))
+    };
+    if node.shared.cluster_version() < ClusterVersion::CHECKSUMS {
+        return Err(Failure::Refused(format!(
+            "replicas are compared from cluster version {} on: upgrade all stores first",
+            ClusterVersion::CHECKSUMS
+        )));
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        let stored = backups::read(node, NAME)
+            .await?
+            .remove(NAME)
+            .map(String::decode);
+        let stored = stored
+            .transpose()
+            .map_err(|it| unreadable(it.to_string()))?;
+        let old = serde_json::from_str(stored.as_deref().unwrap_or("{}"));
+        let old: Record = old.map_err(|it| unreadable(it.to_string()))?;
+        let mut new = old.clone();
+        let result = change(&mut new);
+        let json = || serde_json::to_string(&new).expect("its maps have no keys");
+        if new == old
+            || backups::replace(&node.client, NAME, stored.as_ref(), Some(&json())).await?
+        {
+            *node.consistency.findings.lock() = new.findings;
+            return Ok(result);
+        }
+    }
+    Err(Failure::Unavailable(
+        "the record of replica checks keeps changing".into(),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_MS: u64 = 86_400_000;
+    const LONG: Duration = Duration::from_secs(3_600);
+
+    fn range(start: &'static str, end: &'static str) -> RangeDescriptor {
+        RangeDescriptor {
+            start: start.into(),
+            end: end.into(),
+            ..RangeDescriptor::default()
+        }
+    }
+
+    #[test]
+    fn the_background_sweep_runs_once_a_day_and_yields_to_one_that_is_waited_for() {
+        let (mut record, config) = (Record::default(), Config::default());
+        assert_eq!(record.next(&config, DAY_MS, Duration::ZERO), None);
+        let first = record.next(&config, DAY_MS, LONG).expect("it is due");
+        for _ in 0..2 {
+            record.pass(&first, (&range("", "m"), 1), "", DAY_MS);
+        }
+        assert!(record.ask(7, Ok(Default::default()), DAY_MS).is_ok());
+        assert_eq!(record.next(&config, DAY_MS, LONG).map(|it| it.id), Some(7));
+        let off = Config {
+            replica_check_rate: 0,
+            ..Config::default()
+        };
+        assert_eq!(record.next(&off, DAY_MS + ASKED_MS, LONG), None);
+        let resumed = record
+            .next(&config, DAY_MS + ASKED_MS, LONG)
+            .expect("it goes on");
+        assert_eq!(
+            (resumed.id, &resumed.next[..], resumed.ranges),
+            (BACKGROUND, "6d", 1)
+        );
+        record.pass(&resumed, (&range("m", ""), 1), "", DAY_MS);
+        assert_eq!(record.next(&config, 2 * DAY_MS - 1, LONG), None);
+        assert!(record.next(&config, 2 * DAY_MS, LONG).is_some());
+    }
+
+    #[test]
+    fn an_open_finding_is_checked_again_and_a_closed_one_is_forgotten() {
+        let (mut record, config) = (Record::default(), Config::default());
+        let finding = Finding {
+            range: 2,
+            store: 1,
+            kind: FindingKind::Differs,
+            facts: String::new(),
+            state: FindingState::Open,
+            waits_for: String::new(),
+            found_ms: 0,
+            closed_ms: None,
+            start: "6d".into(),
+            end: "70".into(),
+        };
+        assert!(record.add(BACKGROUND, &finding) && !record.add(BACKGROUND, &finding));
+        assert_eq!(record.next(&config, AGAIN_MS - 1, LONG), None);
+        let again = record.next(&config, AGAIN_MS, LONG).expect("it is due");
+        assert_eq!((&again.next[..], &again.end[..]), ("6d", "70"));
+        for (end, is_open) in [("m", true), ("n", false)] {
+            record.amend(&range("a", end), |it| it.close(FindingState::Gone, 0));
+            assert_eq!(record.findings[0].is_open(), is_open);
+        }
+        record.next(&config, KEPT_MS, LONG);
+        assert_eq!(record.findings, []);
+    }
+}

@@ -1,0 +1,46 @@
+//! `rangekv ctl range check`: its result for people, and as an exit status.
+
+use super::args::CTL_EXIT;
+use super::table::{bytes, Names};
+use rangekv_node::consistency::record::{Finding, FindingState, Sweep};
+
+/// A line for each finding and each range that was left out, then the sum.
+pub fn render(sweep: &Sweep, names: &Names) -> String {
+    let line = |it: &Finding| {
+        let store = names.get(&it.store).cloned();
+        let store = store.unwrap_or_else(|| format!("store {}", it.store));
+        let state = match it.state {
+            FindingState::Open => format!("it is NOT replaced, and waits for {}", it.waits_for),
+            FindingState::Replaced => "it was replaced".into(),
+            FindingState::Gone => "that is no longer so".into(),
+        };
+        format!(
+            "range {}: the replica on {store} {}; {state}\n  {}\n",
+            it.range, it.kind, it.facts
+        )
+    };
+    let left_out = sweep
+        .left_out
+        .iter()
+        .map(|why| format!("not compared: {why}\n"));
+    let lines: String = sweep.findings.iter().map(line).chain(left_out).collect();
+    let verdict = match sweep.findings.len() {
+        0 => "no difference found".into(),
+        found => format!("wrong replicas: {found}"),
+    };
+    let so_far = if sweep.done { "" } else { " so far" };
+    format!(
+        "{lines}ranges checked{so_far}: {}, with {}; {verdict}",
+        sweep.ranges,
+        bytes(sweep.bytes)
+    )
+}
+
+/// The exit status for the answer `json`; `None` = it shows no problem.
+pub fn exit_status(json: &str) -> Option<u8> {
+    match serde_json::from_str::<Sweep>(json) {
+        Ok(sweep) if !sweep.findings.is_empty() => Some(CTL_EXIT.differs),
+        Ok(sweep) if sweep.left_out.is_empty() => None,
+        _ => Some(CTL_EXIT.refused),
+    }
+}

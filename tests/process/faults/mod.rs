@@ -4,6 +4,7 @@ mod bank;
 mod broken_links;
 mod clocks;
 mod crashing;
+mod damage;
 mod drill;
 mod full_disk;
 mod hung_disk;

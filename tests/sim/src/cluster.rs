@@ -257,6 +257,8 @@ pub struct Counts {
     pub resumed: u64,
     /// Commands of `rangekv ctl`.
     pub commands: u64,
+    /// Bytes that the last processes have read for checksums.
+    pub checked_bytes: u64,
     /// Loads of restores while the faults lasted.
     pub loads: u64,
     /// Stores that were told to join.

@@ -75,6 +75,8 @@ pub enum Trouble {
     Membership,
     /// Types a command of `rangekv ctl`.
     Command,
+    /// Has replicas compared, or one replaced.
+    Compare,
     /// Lets all clients pause.
     Lull,
     /// Drains a store, or uses it again.
@@ -147,6 +149,7 @@ impl Cluster {
             Trouble::Lull => f.lull_every,
             Trouble::Drain => f.drain_every,
             Trouble::Command if self.has(Class::Commands) => SEC / 2,
+            Trouble::Compare => 2 * SEC,
             _ => 0,
         }
     }
@@ -260,6 +263,7 @@ impl Cluster {
             }
             Trouble::Drain => self.drain(),
             Trouble::Command => _ = self.type_command(),
+            Trouble::Compare => self.compare()?,
             Trouble::Wipe => self.wipe()?,
             Trouble::Upgrade(node) => self.upgrade(node)?,
             Trouble::Restart(_) | Trouble::Repair => {}

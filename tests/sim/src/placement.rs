@@ -28,10 +28,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The cluster's settings: nearly as quick as their bounds allow.
-const SETTINGS: [(&str, &str); 9] = [
+const SETTINGS: [(&str, &str); 10] = [
     ("heartbeat-interval", "300"),
     ("leader-transfer-cooldown", "1000"),
     ("max-store-down-time", "4000"),
+    // So a range has several spans.
+    ("replica-check-rate", "500"),
     ("replication-factor", "3"),
     ("slow-store-well-after", "2000"),
     ("stop-lease-time", "1000"),

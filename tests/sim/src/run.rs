@@ -213,7 +213,9 @@ pub fn run(run: &RunParameters) -> Report {
         if run.backup {
             cluster.begin_backups();
         }
-        cluster.run()
+        cluster.begin_comparing();
+        cluster.run()?;
+        cluster.judge_comparisons()
     }));
     QUIET.with(|q| *q.borrow_mut() = false);
     let failure = match outcome {

@@ -8,6 +8,7 @@ mod checker;
 use rangekv_sim::cluster::Cluster;
 use rangekv_sim::faults::{Class, Faults};
 use rangekv_sim::measures::colocate::{settle, Steady};
+use rangekv_sim::measures::consistency::change_records;
 use rangekv_sim::measures::dead_link::kill_link;
 use rangekv_sim::measures::failover::{failover, Case};
 use rangekv_sim::measures::full_disk::fill_disks;
@@ -164,6 +165,7 @@ fn fixed_seeds() {
         ("commands of rangekv ctl", sum(|r| r.counts.commands), 200),
         ("its orders", sum(|r| r.counts.orders), 500),
         ("timeouts heard", sum(|r| r.counts.timeouts_heard), 300),
+        ("bytes compared", sum(|r| r.counts.checked_bytes), 20_000),
         ("links that ended", sum(|r| r.counts.disconnects), 2_500),
     ]);
 }
@@ -504,6 +506,11 @@ fn clients_of_all_nodes_are_served_while_a_disk_hangs() {
 }
 
 #[test]
+fn changed_records_are_found_and_mended() {
+    each_seed("change_records", change_records, 1..6);
+}
+
+#[test]
 fn a_replacement_copies_each_range_once() {
     each_seed("replace_store", replace_store, 1..3);
 }
@@ -565,6 +572,7 @@ mod seeds {
         limp_everywhere(seeds(10));
         each_seed("fill_disks", fill_disks, seeds(20));
         each_seed("hang_disk", hang_disk, seeds(60));
+        each_seed("change_records", change_records, seeds(60));
         each_seed("replace_store", replace_store, seeds(20));
         each_seed("stop_together", stop_together, seeds(20));
         each_seed("kill_link", |seed| kill_link(seed, true), seeds(20));

@@ -1,6 +1,7 @@
 //! Runs that measure one thing in virtual time, such as how soon a lost leader is replaced.
 
 pub mod colocate;
+pub mod consistency;
 pub mod dead_link;
 pub mod failover;
 pub mod full_disk;

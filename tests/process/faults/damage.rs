@@ -1,0 +1,162 @@
+//! Bytes change on a store's disk. Its replica is reported and replaced, and no client sees them.
+
+use crate::cluster::{until, Cluster, Node};
+use crate::operator::{ask, command, keep_leaders, leader_of};
+use crate::resp::{describe, Reply};
+use rangekv_model::eval::View;
+use rangekv_model_redis::layout::keys;
+use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
+use rangekv_store::engine::{StateEngine, WriteBatch};
+use serde_json::{json, Value};
+use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+type Written = BTreeMap<String, Vec<u8>>;
+
+/// Three stores, all of which have the keys in a table file.
+fn filled() -> (Cluster, Written) {
+    let mut cluster = Cluster::serving(3);
+    keep_leaders(&cluster);
+    let noise = || Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(5_000));
+    let written = Written::from_iter((0..100).map(|n| (format!("k{n}"), noise())));
+    let mut door = cluster.nodes[0].door();
+    for (key, value) in &written {
+        until("SET", || {
+            match door.call(&[b"SET", key.as_bytes(), value]) {
+                Ok(Reply::Simple(_)) => Ok(()),
+                other => Err(describe(&other)),
+            }
+        });
+    }
+    // So each replica has applied all.
+    until("the replicas are equal", || {
+        ask(&cluster, &["range", "check"])
+    });
+    cluster.nodes.iter_mut().for_each(Node::stop);
+    (cluster, written)
+}
+
+/// Inverts some blocks in the middle of the node's largest table file.
+fn damage(node: &Node) -> PathBuf {
+    let paths = std::fs::read_dir(node.data_dir.join("state/db"))
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    let tables = paths.filter(|path| path.extension().is_some_and(|it| it == "sst"));
+    let (length, path) = tables
+        .map(|path| (path.metadata().unwrap().len(), path))
+        .max()
+        .unwrap();
+    let file = std::fs::File::options()
+        .read(true)
+        .write(true)
+        .open(&path)
+        .unwrap();
+    let mut bytes = vec![0; 20_000];
+    file.read_exact_at(&mut bytes, length / 2).unwrap();
+    bytes.iter_mut().for_each(|byte| *byte = !*byte);
+    file.write_all_at(&bytes, length / 2).unwrap();
+    path
+}
+
+/// Makes the node the leader of all ranges.
+fn try_to_lead_all(cluster: &Cluster, node: usize) -> Result<(), String> {
+    for range in ask(cluster, &["range", "list"])?.as_array().unwrap() {
+        let (id, name) = (range["id"].to_string(), &cluster.nodes[node].name);
+        ask(cluster, &["range", "transfer-leader", &id, name])?;
+    }
+    Ok(())
+}
+
+fn lead_all(cluster: &Cluster, node: usize) {
+    until("the transfers", || try_to_lead_all(cluster, node));
+}
+
+/// Reads all keys from the node's own replicas.
+fn assert_has_all(cluster: &Cluster, node: usize, written: &Written) {
+    until("a check that finds nothing", || {
+        ask(cluster, &["range", "check"])
+    });
+    lead_all(cluster, node);
+    let mut door = cluster.nodes[node].door();
+    for (key, value) in written {
+        let found = until("GET", || match door.call(&[b"GET", key.as_bytes()]) {
+            Ok(Reply::Bulk(found)) => Ok(found),
+            other => Err(describe(&other)),
+        });
+        assert!(found.is_some_and(|it| it[..] == value[..]), "{key}");
+    }
+}
+
+/// The store, the kind and the state of each finding; each of them once.
+fn findings(answer: &Value) -> Vec<Value> {
+    let all = answer["findings"].as_array().unwrap().iter();
+    let mut all = Vec::from_iter(all.map(|it| json!([it["store"], it["kind"], it["state"]])));
+    all.dedup();
+    all
+}
+
+/// The findings of `range check`, which must say that it has some.
+fn check(cluster: &Cluster) -> Vec<Value> {
+    let output = command(cluster, &["range", "check"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(6), "{output:?}");
+    findings(&serde_json::from_slice(&output.stdout).unwrap())
+}
+
+#[test]
+fn a_leader_that_differs_and_a_damaged_file_are_replaced_from_the_majority() {
+    let (mut cluster, written) = filled();
+    // The file's own checksums are right.
+    let engine = RocksEngine::open(
+        &cluster.nodes[1].data_dir.join("state"),
+        &RocksConfig::default(),
+    )
+    .unwrap();
+    let (record, mut batch) = (keys::record_key(0, b"k7"), WriteBatch::default());
+    let mut value = engine.get(&record).unwrap().to_vec();
+    *value.last_mut().unwrap() ^= 1;
+    batch.put(record, value);
+    engine.write(&batch);
+    drop(engine);
+    cluster.start_all();
+    lead_all(&cluster, 1);
+    assert_eq!(check(&cluster), [json!([2, "differs", "replaced"])]);
+    assert_ne!(leader_of(&cluster, "k7"), 1);
+    assert_has_all(&cluster, 1, &written);
+
+    // After a restart it has no block in its cache, and leads nothing. Its process must go on.
+    cluster.nodes[2].stop();
+    let file = damage(&cluster.nodes[2]);
+    cluster.nodes[2].start();
+    cluster.wait_until_serving();
+    assert_eq!(check(&cluster), [json!([3, "damaged", "replaced"])]);
+    let is_gone = || (!file.exists()).then_some(()).ok_or_else(String::new);
+    until("the file is gone", is_gone);
+    assert_has_all(&cluster, 2, &written);
+    let status = until("the status", || ask(&cluster, &["status"]));
+    assert_eq!(findings(&status).len(), 2, "{status}");
+}
+
+#[test]
+fn a_store_that_a_damaged_file_has_stopped_mends_itself() {
+    let (mut cluster, written) = filled();
+    let file = damage(&cluster.nodes[2]);
+    cluster.start_all();
+    let mut process = cluster.nodes[2].take_process();
+    // A leader reads all its keys, to remove the expired ones.
+    let ended = until("the store stops", || {
+        let led = try_to_lead_all(&cluster, 2);
+        process
+            .wait(Duration::from_secs(1))
+            .ok_or(format!("{led:?}"))
+    });
+    assert!(!ended.success(), "{ended:?}");
+    cluster.nodes[2].start();
+    until("the file is gone, and the status says why", || {
+        let found = findings(&ask(&cluster, &["status"])?);
+        let is_mended = !file.exists() && found == [json!([3, "damaged", "replaced"])];
+        is_mended.then_some(()).ok_or(format!("{found:?}"))
+    });
+    assert_has_all(&cluster, 2, &written);
+}

@@ -46,7 +46,7 @@ pub struct Vitals {
     pub uptime_ms: u64,
     /// How far the store's clock is ahead of the majority's clocks.
     pub clock_ahead_ms: i64,
-    /// Why the store doesn't do all of its work, a sentence for each reason.
+    /// What the store's own health checks have found, as `NAME: SENTENCE` each.
     pub troubles: Vec<String>,
     /// The names of the stores through which this one reaches others.
     pub relays: Vec<String>,

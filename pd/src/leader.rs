@@ -30,7 +30,7 @@ mod manual;
 mod status;
 mod stopping;
 
-pub use disks::{BALANCE_SPARE_BYTES, DISK_FREE_BYTES_MIN};
+pub use disks::{BALANCE_SPARE_BYTES, DISK_FREE_BYTES_MIN, LOW_BYTES as DISK_LOW_BYTES};
 pub use manual::STOPPED_BY_HAND;
 pub use status::{DrainProgress, SchedulerStatus, UnderReplicated};
 
@@ -85,7 +85,7 @@ pub struct StoreStatus {
     pub uptime_ms: u64,
     /// How far the store's clock is ahead of the majority's clocks.
     pub clock_ahead_ms: i64,
-    /// Why the store doesn't do all of its work, a sentence for each reason.
+    /// What the store's own health checks have found.
     pub troubles: Vec<String>,
     /// The names of the stores through which this one reaches others.
     pub relays: Vec<String>,
@@ -106,6 +106,8 @@ pub struct StoreStatus {
 pub struct RangeStatus {
     /// Whether the known leader still reports that it leads the range.
     pub led: bool,
+    /// When it last ceased to report that; 0 = it has not.
+    pub unled_ms: u64,
     /// Approximate size.
     pub size_bytes: u64,
     /// Approximate number of records.
@@ -118,6 +120,8 @@ pub struct RangeStatus {
     pub writes: u64,
     /// Replicas that lag or are down.
     pub lagging: BTreeSet<ReplicaId>,
+    /// Since when there have been any.
+    pub lagging_since_ms: Option<u64>,
     /// Log entries that they miss, as far as that is known.
     pub missed: BTreeMap<ReplicaId, u64>,
     /// A key that divides the load; empty = none is known.
@@ -229,6 +233,11 @@ impl Leader {
     /// The term of this soft state; 0 = none yet.
     pub fn term(&self) -> u64 {
         self.term
+    }
+
+    /// Since when this leader has listened for heartbeats, in ms of its monotonic clock.
+    pub fn began_ms(&self) -> u64 {
+        self.began_ms
     }
 
     /// The command that makes range 1 remember which keyspaces have transactions, if one is due. If it is lost, the next
@@ -507,8 +516,8 @@ impl Leader {
                 .collect();
             for (id, status) in &mut self.ranges {
                 let leader = self.routes.get(*id).and_then(|r| r.leader);
-                if leader.is_some_and(|l| l.store == store) && !led.contains(&id.0) {
-                    status.led = false;
+                if status.led && leader.is_some_and(|l| l.store == store) && !led.contains(&id.0) {
+                    (status.led, status.unled_ms) = (false, now_ms);
                 }
             }
         }
@@ -551,6 +560,7 @@ impl Leader {
             let busy = report.is_burden || report.reads + report.writes >= config.range_split_qps;
             let busy = busy && report.divided_percent <= DIVIDED_PERCENT_MAX;
             let hot_since_ms = known.and_then(|s| s.hot_since_ms).unwrap_or(now_ms);
+            let lagging_since_ms = known.and_then(|s| s.lagging_since_ms).unwrap_or(now_ms);
             let reshaped_ms = if before == version(&self.routes) {
                 known.map_or(now_ms, |s| s.reshaped_ms)
             } else {
@@ -558,6 +568,8 @@ impl Leader {
             };
             let status = RangeStatus {
                 led: true,
+                unled_ms: 0,
+                lagging_since_ms: (!report.lagging.is_empty()).then_some(lagging_since_ms),
                 size_bytes: report.size_bytes,
                 keys: report.keys,
                 redis_bytes: report.redis_bytes,

@@ -9,7 +9,7 @@ use crate::view::{DiskSpace, StoreView};
 pub const DISK_FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// With fewer free bytes, a disk is low on space.
-const LOW_BYTES: u64 = 512 << 20;
+pub const LOW_BYTES: u64 = 512 << 20;
 
 /// A disk that was low or full has enough space again with so many free bytes.
 const RECOVERED_BYTES: u64 = 768 << 20;

@@ -173,6 +173,17 @@ impl DoorMetrics {
         sums
     }
 
+    /// Error replies by kind: all kinds, and [`OTHER`].
+    pub fn errors(&self) -> Vec<(&'static str, u64)> {
+        let kinds = self.kinds.iter().copied().chain([OTHER]).enumerate();
+        let count = |i: usize| {
+            self.stripes
+                .iter()
+                .map(move |s| s.errors[i].load(Ordering::Relaxed))
+        };
+        kinds.map(|(i, kind)| (kind, count(i).sum())).collect()
+    }
+
     /// The sums over all stripes.
     pub fn snapshot(&self) -> DoorMetricsSnapshot {
         let sum = |counter: &dyn Fn(&Stripe) -> &AtomicU64| -> u64 {
@@ -182,7 +193,6 @@ impl DoorMetrics {
                 .sum()
         };
         let names = self.names.iter().copied().chain([OTHER]).enumerate();
-        let kinds = self.kinds.iter().copied().chain([OTHER]).enumerate();
         let latency_buckets = self.latencies_where(|_| true);
         let outcomes = |i: usize| Outcomes {
             time_us: sum(&|s| &s.times_us[i]),
@@ -197,9 +207,7 @@ impl DoorMetrics {
         DoorMetricsSnapshot {
             requests,
             outcomes,
-            errors: kinds
-                .map(|(i, kind)| (kind, sum(&|s| &s.errors[i])))
-                .collect(),
+            errors: self.errors(),
             latency_buckets,
             latency_sum_us: sum(&|s| &s.latency_sum_us),
             bytes_in: sum(&|s| &s.bytes_in),

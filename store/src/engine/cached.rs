@@ -438,6 +438,10 @@ impl<E: StateEngine> StateEngine for Cached<E> {
         self.engine.keep_pace();
     }
 
+    fn write_stop(&self) -> Option<&'static str> {
+        self.engine.write_stop()
+    }
+
     fn has_backlog(&self) -> bool {
         self.engine.has_backlog()
     }

@@ -166,6 +166,11 @@ pub trait StateEngine: View + Send + Sync {
         false
     }
 
+    /// Why the engine takes no writes, as a sentence about the store; `None` = it takes them.
+    fn write_stop(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Has compactions wait for `throttle` while they are in time. To be called once.
     fn throttle_compactions(&self, _throttle: Throttle) {}
 

@@ -323,6 +323,14 @@ impl StateEngine for RocksEngine {
             .store(level0_files, Ordering::Relaxed);
     }
 
+    fn write_stop(&self) -> Option<&'static str> {
+        if self.property(properties::BACKGROUND_ERRORS) > 0 {
+            return Some("its RocksDB has failed in a flush or a compaction");
+        }
+        let is_stopped = self.write_pressure().stopped;
+        is_stopped.then_some("its RocksDB takes no writes until a flush or a compaction is done")
+    }
+
     fn has_backlog(&self) -> bool {
         // Compactions may be waiting for this very installation.
         !self.damaged.is_known()

@@ -276,6 +276,10 @@ impl<E: StateEngine> StateEngine for Buffered<E> {
         self.engine.keep_pace();
     }
 
+    fn write_stop(&self) -> Option<&'static str> {
+        self.engine.write_stop()
+    }
+
     fn has_backlog(&self) -> bool {
         self.engine.has_backlog()
     }

@@ -24,7 +24,8 @@ impl Node {
             .filter(|_| !self.machine.is_stuck())
     }
 
-    fn reaches(&self, store: StoreId) -> bool {
+    /// Whether `store` is this one, or is connected and has not fallen silent.
+    pub(crate) fn reaches(&self, store: StoreId) -> bool {
         store == self.identity.store_id()
             || self.machine.is_connected(store) && self.presence(store) != Some(Presence::Silent)
     }

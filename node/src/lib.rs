@@ -13,6 +13,7 @@
 //! - [`consistency`] compares replicas, and replaces those that differ.
 //! - [`jobs`] is the registry of background jobs, such as backfills and imports.
 //! - [`operator`] has all questions and orders that a cluster accepts from people and programs.
+//! - [`health`] has the named checks that all tools show.
 //! - [`recover`] plans the recovery of ranges that have lost their majority.
 
 #![allow(
@@ -45,6 +46,7 @@ pub mod eviction;
 pub mod jobs;
 pub mod sweep;
 
+pub mod health;
 pub mod operator;
 pub mod recover;
 
@@ -52,5 +54,6 @@ pub mod bugs;
 pub mod request_memory;
 pub mod responses;
 pub mod trace;
+pub mod units;
 
 pub use node::{create_initial_ranges, Node, NodeParts, Task};

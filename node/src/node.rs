@@ -7,6 +7,7 @@ use crate::backups::{self, Backups};
 use crate::client::{request, Client, REQUEST_TIME_MAX};
 use crate::consistency::{self, Consistency};
 use crate::eviction::{self, Eviction};
+use crate::health::monitor::OwnHealth;
 use crate::identity::book::AddressBook;
 use crate::identity::membership::Membership;
 use crate::identity::{bootstrap, join, reunion, Contacts, DataDirError, Identity};
@@ -96,6 +97,8 @@ pub struct Node {
     pub eviction: Arc<Eviction>,
     /// Which keys are used, and the history of the cluster.
     pub activity: Activity,
+    /// What is wrong with this store.
+    pub health: OwnHealth,
     /// Whether this node has access keys of its own, from `--dynamo-credentials-file`.
     pub has_own_keys: bool,
 }
@@ -136,6 +139,7 @@ impl Node {
             jobs: Jobs::new(parts.placement_writes),
             consistency: Consistency::default(),
             activity: Activity::default(),
+            health: OwnHealth::default(),
             book: membership.book.clone(),
             shared: parts.shared,
             engine: parts.engine,

@@ -98,7 +98,7 @@ pub trait Machine: Send + Sync {
     /// Records the time of a round trip to `store`.
     fn note_round_trip(&self, store: StoreId, took: Duration);
 
-    /// The disk space, the pace, the load and the troubles of the store; the other fields are empty. A store that `is_slow` tries its
+    /// The disk space, the pace, the load and the relays of the store; the other fields are empty. A store that `is_slow` tries its
     /// disk first, so this may block.
     fn vitals(&self, is_slow: bool) -> Vitals;
 

@@ -692,6 +692,8 @@ mod tests {
     #[test]
     fn status_names_what_is_wrong() {
         let mut status = Status {
+            health: None,
+            checks: Vec::new(),
             zone_warnings: Vec::new(),
             cluster: "00ff".into(),
             cluster_version: 1,

@@ -15,6 +15,7 @@ use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
 use rangekv_router::last_minute::LastMinute;
 use rangekv_router_redis::session::Door;
 use rangekv_store::measure::activity::{Change, Note};
+use rangekv_store::metrics::Counter;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{OnceLock, Weak};
 
@@ -30,6 +31,8 @@ pub struct Activity {
     /// It knows its clients and their slow commands. Set when it opens; a placement node has none.
     pub redis_door: OnceLock<Weak<Door>>,
     largest: largest::Largest,
+    /// The elections that this store has won since its start. Transfers don't count.
+    pub(crate) elections: Counter,
 }
 
 #[derive(Default)]
@@ -97,6 +100,7 @@ impl Activity {
                 } => recent.add(unit, KeyLoad::of_sample(writes, weight, cost)),
                 Note::Wait(unit, ns) => recent.add(unit, KeyLoad::of_wait(ns)),
                 Note::Led(range, Change::Election) => {
+                    self.elections.increment();
                     recent.present.add_event(RangeEvent::Election, range.0)
                 }
                 // A new range gets its first leader in the same way.

@@ -23,9 +23,9 @@ use std::time::Duration;
 use tonic::{Code, Status};
 
 /// Pause before the leader is looked for again.
-const AGAIN: Duration = Duration::from_millis(100);
+pub(super) const AGAIN: Duration = Duration::from_millis(100);
 /// The leader has this long to answer a question,
-const QUESTION_TIME_MAX: Duration = Duration::from_millis(2_500);
+pub(super) const QUESTION_TIME_MAX: Duration = Duration::from_millis(2_500);
 /// and this long to carry out an order.
 const ORDER_TIME_MAX: Duration = Duration::from_secs(9);
 

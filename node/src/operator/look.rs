@@ -5,6 +5,7 @@
 
 use super::backups::{backup_info, restore_infos};
 use super::failure::Failure;
+use super::forward::{AGAIN, QUESTION_TIME_MAX};
 use super::groups::{leader_status, replica_status};
 use super::placement::{info, schedulers};
 use super::ranges::no_range;
@@ -16,11 +17,12 @@ use super::wire::{
 };
 use super::Cluster;
 use crate::client::Target;
+use crate::health::facts;
+use crate::identity::book::StoreEntry;
 use crate::Node;
 use rangekv_pd::affinity::Load;
 use rangekv_pd::config::Config;
 use rangekv_pd::leader::{Leader, RangeStatus, StoreStatus};
-use rangekv_pd::schedule::departure;
 use rangekv_pd::schedule::split_ranges::SplitVeto;
 use rangekv_pd::state::{StoreRole, StoreState};
 use rangekv_pd::version;
@@ -37,6 +39,9 @@ use std::time::Duration;
 
 /// A range without a leader is shown as it was last heard of, after this long.
 const LEADER_TIME_BUDGET: Duration = Duration::from_millis(500);
+
+/// The placement driver's leader is looked for so long, since a change of leaders is no fault.
+const SUCCESSION_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// A removed store stays in the status for this long.
 const REMOVED_SHOWN_MS: u64 = 10 * 60_000;
@@ -61,13 +66,17 @@ struct Seen {
 impl Cluster<'_> {
     /// All that there is to see.
     pub async fn overview(self) -> Result<Overview, Failure> {
-        self.look(CtlCommand::Overview, without_old_stores).await
+        let mut overview = self.look(CtlCommand::Overview, without_old_stores).await?;
+        facts::complete(self.node, &mut overview.status);
+        Ok(overview)
     }
 
     /// The cluster at a glance.
     pub async fn status(self) -> Result<Status, Failure> {
         let status = |overview| without_old_stores(overview).status;
-        self.look(CtlCommand::Status, status).await
+        let mut status = self.look(CtlCommand::Status, status).await?;
+        facts::complete(self.node, &mut status);
+        Ok(status)
     }
 
     /// All stores, by id, also those that were removed long ago.
@@ -89,15 +98,25 @@ impl Cluster<'_> {
         part: fn(Overview) -> T,
     ) -> Result<T, Failure> {
         let node = self.node;
-        let seen = self.inspect(command, |leader, state| {
-            Ok(part(of_leader(node, leader, state)))
-        });
-        match seen.await {
-            Err(Failure::Unavailable(why)) => {
-                tracing::debug!(why, "the placement driver's leader does not answer");
-                Ok(part(of_node(node)))
+        let began = node.world.uptime();
+        loop {
+            let seen = self.inspect(command.clone(), |leader, state| {
+                Ok(part(of_leader(node, leader, state)))
+            });
+            // The leader's worker may be stuck, also if this store is the leader.
+            let seen = node.world.timeout_at(began + QUESTION_TIME_MAX, seen).await;
+            let late = || Failure::Unavailable(format!("no answer within {QUESTION_TIME_MAX:?}"));
+            match seen.unwrap_or_else(|| Err(late())) {
+                // The store that was asked first shows its own view.
+                Err(Failure::Unavailable(why)) if !self.passed_on => {
+                    if node.world.since(began) >= SUCCESSION_TIME_MAX {
+                        tracing::debug!(why, "the placement driver's leader does not answer");
+                        return Ok(part(of_node(node)));
+                    }
+                }
+                answer => return answer,
             }
-            answer => answer,
+            node.world.sleep(AGAIN).await;
         }
     }
 
@@ -155,20 +174,16 @@ pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) ->
     let behind = leader.voters_behind();
     let stores = state.stores.iter().map(|record| {
         let store = StoreId(record.store);
-        let mut status = leader.store(store).cloned();
-        if let (Some(status), Some(slow)) = (&mut status, leader.slowness(store)) {
-            let why = format!("it is slow, so it leads no data: {}", slow.why);
-            status.troubles.push(why);
-        }
+        let live = leader.is_live(now, store, &config);
         Seen {
-            behind: behind.get(&store).copied().unwrap_or(0),
+            behind: behind.get(&store).copied().filter(|_| live).unwrap_or(0),
             catching_up: leader.catching_up(store).map(|progress| CatchUpInfo {
                 left_entries: progress.left_entries,
                 left_ms: progress.left_ms,
             }),
             record: record.clone(),
-            live: leader.is_live(now, store, &config),
-            status,
+            live,
+            status: leader.store(store).cloned(),
         }
     });
     let ranges = leader.routes().iter().map(|route| {
@@ -201,13 +216,8 @@ pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) ->
     });
     let view = leader.view(now, state);
     add_transactions(&mut overview, &view);
-    for (record, info) in state.stores.iter().zip(&mut overview.status.stores) {
-        if StoreState::of(record) != StoreState::Up && info.replicas > 0 {
-            info.troubles
-                .extend(departure::obstacle(&view, StoreId(info.id)));
-        }
-    }
     overview.status.zone_warnings = view.zone_warnings();
+    facts::judge_as_leader(node, (leader, state), &view, &mut overview.status);
     overview.settings = settings(state, &node.metadata.latest());
     overview.schedulers = schedulers(leader);
     let operators = leader.history().chain(leader.operators());
@@ -228,17 +238,26 @@ fn add_transactions(overview: &mut Overview, view: &ClusterView) {
 
 /// As this store sees it: what it last heard of the placement driver, and its own connections.
 fn of_node(node: &Node) -> Overview {
-    let me = node.identity.store_id();
     let heard = node.heartbeats.state.lock();
-    let stores = heard.stores().iter().map(|record| {
-        let store = StoreId(record.store);
-        Seen {
-            record: record.clone(),
-            live: store == me || node.machine.is_connected(store),
-            status: None,
-            behind: 0,
-            catching_up: None,
-        }
+    let mut records = heard.stores().to_vec();
+    // No heartbeat has been answered since the start.
+    if records.is_empty() {
+        let record = |(store, entry): (StoreId, StoreEntry)| StoreRecord {
+            store: store.0,
+            name: entry.name,
+            grpc_address: entry.grpc,
+            redis_address: entry.redis,
+            http_address: entry.http,
+            ..StoreRecord::default()
+        };
+        records.extend(node.book.all().into_iter().map(record));
+    }
+    let stores = records.into_iter().map(|record| Seen {
+        live: node.reaches(StoreId(record.store)),
+        record,
+        status: None,
+        behind: 0,
+        catching_up: None,
     });
     let stores = stores.collect();
     let ranges = node.client.routes().into_iter().map(|route| KnownRange {

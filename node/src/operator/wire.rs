@@ -8,6 +8,7 @@
 //! `--json` prints the answers as they are, so their names and units are an interface. Keys are bytes,
 //! written in hex.
 
+use crate::health::{Check, Severity};
 use serde::{Deserialize, Serialize};
 
 /// Metadata of an UNAVAILABLE: where the placement driver's leader is.
@@ -357,6 +358,12 @@ pub enum ManualChange {
 /// The cluster at a glance.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub struct Status {
+    /// The severity of the worst check; `None` = a node of release 0.1.0 has answered.
+    #[serde(default)]
+    pub health: Option<Severity>,
+    /// The checks that fail, the worst first.
+    #[serde(default)]
+    pub checks: Vec<Check>,
     /// The cluster's id, in hex.
     pub cluster: String,
     /// What all nodes understand; new formats are used from their version on.
@@ -585,10 +592,10 @@ pub struct StoreInfo {
     /// By how much its clock is ahead of the majority's.
     #[serde(default)]
     pub clock_ahead_ms: i64,
-    /// Why it does not do all of its work, a sentence each.
+    /// What the checks have found about it, a sentence each.
     #[serde(default)]
     pub troubles: Vec<String>,
-    /// Voters on it that lag behind their leaders. While there are any, the store is catching up.
+    /// Voters on it that lag behind their leaders. While there are any, the store is catching up. 0 if it is down.
     #[serde(default)]
     pub replicas_behind: u64,
     /// What they miss; `None` = nothing, or that is not known.

@@ -6,6 +6,7 @@
 
 use crate::client::Client;
 use crate::eviction::{self};
+use crate::health::Finding;
 use crate::identity::book::{AddressBook, StoreEntry};
 use crate::identity::durable::DurableError;
 use crate::identity::{Identity, Versions};
@@ -485,6 +486,7 @@ impl Node {
         Vitals {
             led: led.into_iter().map(report).collect(),
             followed,
+            troubles: self.health.findings().iter().map(Finding::report).collect(),
             uptime_ms: self.world.uptime().as_millis() as u64,
             clock_ahead_ms: self.shared.own_clock_ahead_ms(),
             versions: StoreVersions {

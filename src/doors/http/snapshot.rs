@@ -321,6 +321,8 @@ pub mod tests {
         };
         let overview = Overview {
             status: Status {
+                health: None,
+                checks: Vec::new(),
                 zone_warnings: Vec::new(),
                 cluster: "00000000000000ab".into(),
                 cluster_version: 2,

@@ -1,0 +1,227 @@
+//! The table of all checks. Causes stand before their effects, and checks are shown in this order.
+//!
+//! A test keeps the table in docs/OPERATIONS.md equal to this one: `UPDATE_GOLDEN=1 ./x test -p node health::` rewrites it.
+
+use super::{Finding, Severity};
+
+/// A row of the table.
+#[derive(Debug, PartialEq, Eq)]
+pub struct CheckKind {
+    /// Scripts and alerts rely on it.
+    pub name: &'static str,
+    pub severity: Severity,
+    /// When it fails.
+    pub when: &'static str,
+    /// What clients feel.
+    pub clients: &'static str,
+    /// What mends it. `STORE` stands for the name of the store.
+    pub remedy: &'static str,
+}
+
+impl CheckKind {
+    /// A finding about the whole cluster.
+    pub fn of_cluster(&'static self, text: impl Into<String>) -> Finding {
+        Finding {
+            kind: self,
+            store: None,
+            ranges: Vec::new(),
+            text: text.into(),
+        }
+    }
+
+    /// A finding about the store with this id.
+    pub fn of_store(&'static self, store: u64, text: impl Into<String>) -> Finding {
+        let store = Some(store);
+        Finding {
+            store,
+            ..self.of_cluster(text)
+        }
+    }
+
+    /// A finding about the ranges with these ids.
+    pub fn of_ranges(&'static self, ranges: Vec<u64>, text: impl Into<String>) -> Finding {
+        Finding {
+            ranges,
+            ..self.of_cluster(text)
+        }
+    }
+}
+
+macro_rules! checks {
+    ($($id:ident = $name:literal, $severity:ident, $when:literal, $clients:literal, $remedy:literal;)*) => {
+        $(
+            #[doc = $when]
+            pub static $id: CheckKind = CheckKind {
+                name: $name,
+                severity: Severity::$severity,
+                when: $when,
+                clients: $clients,
+                remedy: $remedy,
+            };
+        )*
+        /// All checks.
+        pub static ALL: &[&CheckKind] = &[$(&$id),*];
+    };
+}
+
+checks! {
+    NO_MAJORITY = "no-majority", Critical,
+        "half or more of the voters of a range are down, or out of the asked node's reach",
+        "reads and writes of the keys in these ranges fail",
+        "start the stores, or mend the network. If they are lost for good: `rangekv ctl recover --help`";
+    WORKER_STUCK = "worker-stuck", Critical,
+        "a store's worker has not finished a step for two seconds, most often because its disk hangs",
+        "requests that need this store wait, or fail",
+        "read `dmesg` on its machine. If it happens again: `rangekv ctl store replace STORE NEW`";
+    DISK_FULL = "disk-full", Critical,
+        "a store has less free disk than its reserve",
+        "only reads and deletions work in ranges that it leads, or whose majority is full",
+        "delete data or other files, or enlarge the disk";
+    MEMORY_SHORT = "memory-short", Critical,
+        "a store refuses requests for lack of memory",
+        "requests get `TRYAGAIN` or a throttling error",
+        "give the store more memory, or less load: `redis-cli CLIENT LIST` shows what each client holds";
+    WRITES_STOPPED = "writes-stopped", Critical,
+        "RocksDB has taken no writes for five seconds, or a flush or a compaction has failed",
+        "writes to the ranges that the store leads wait, or fail",
+        "write less, or use a faster disk. After an error, mend the cause that the log names, and restart the store";
+    CERTIFICATE_ENDED = "certificate-ended", Critical,
+        "the certificate of a node, or of its authority, has ended",
+        "clients and other stores can't connect to it",
+        "`rangekv cert create-node DIR STORE HOST`, and copy the files. Renew the clients' certificates, too";
+    NO_LINK = "no-link", Critical,
+        "a store has not heard another one for eight seconds, not even through a relay, although no store is down",
+        "its clients can't use the ranges that the other store leads",
+        "open the gRPC port between the two. `rangekv ctl store list` has their addresses";
+    NO_LEADER = "no-leader", Critical,
+        "a range has no leader, although a majority of its voters is up",
+        "reads and writes of the keys in these ranges fail",
+        "`rangekv ctl range show RANGE` says what each replica does";
+    OLD_LOCKS = "old-locks", Critical,
+        "a transaction across ranges has held keys for more than ten seconds",
+        "requests for these keys are refused",
+        "it ends when all of its ranges answer again: `rangekv ctl range list` shows which one has no leader";
+    CLIENT_ERRORS = "client-errors", Critical,
+        "for three seconds or more, a node has answered that it is unavailable, or has refused a hundredth of its requests",
+        "requests fail",
+        "mend the other checks. `OOM`: raise `maxmemory`. `TRYAGAIN` or throttling: `rangekv ctl hot-keys`";
+    STORE_DOWN = "store-down", Urgent,
+        "a store has sent no heartbeat for `store-silent-after`",
+        "its own clients must use another node",
+        "start it. If it is lost for good: `rangekv ctl store replace STORE NEW`";
+    NO_PLACEMENT_DRIVER = "no-placement-driver", Urgent,
+        "the leader of range 1 does not answer the asked node, which then shows only what it knows itself",
+        "tables, users and settings can't be changed, and no range is repaired",
+        "start a majority of the stores of range 1, or ask another node with `--endpoints`";
+    ONE_FAILURE_LEFT = "one-failure-left", Urgent,
+        "one more failure would stop a range. A cluster of one store is taken to be meant so",
+        "nothing yet",
+        "start the stores that are down, or add some with `rangekv start --join`. Stop no other store";
+    BACKUP_OLD = "backup-old", Urgent,
+        "the newest restore point is older than two minutes; than 26 hours if there are only single backups",
+        "nothing, but a restore would lose all writes since then",
+        "mend the backup's target, or run `rangekv backup create --to TARGET`";
+    UNDER_REPLICATED = "under-replicated", Warning,
+        "a range has fewer healthy voters than it should have. A voter that lags is not healthy",
+        "nothing yet",
+        "wait while replicas move or catch up. `rangekv ctl why RANGE` says why nothing is done";
+    DISK_FILLING = "disk-filling", Warning,
+        "a store's file system is 80 % used, as `df` counts, or has less than 512 MiB free",
+        "nothing yet",
+        "enlarge the disk, delete data or other files, or add a store with `rangekv start --join`";
+    DISK_FULL_SOON = "disk-full-soon", Warning,
+        "a store's disk is full within 14 days, by the trend of the last two days. A process knows the trend after six hours",
+        "nothing yet",
+        "enlarge the disk, delete data or other files, or add a store with `rangekv start --join`";
+    CERTIFICATE_ENDING = "certificate-ending", Warning,
+        "the certificate of a node, or of its authority, ends within 30 days",
+        "nothing yet. Afterwards they can't connect",
+        "`rangekv cert create-node DIR STORE HOST`, and copy the files. Renew the clients' certificates, too";
+    BACKUP_FAILING = "backup-failing", Warning,
+        "the continuous backup, or a job for a table's backup or restore, fails",
+        "nothing",
+        "mend the cause that the error names. `rangekv ctl jobs list` shows the jobs";
+    DEAD_LINK = "dead-link", Warning,
+        "a store reaches another one only through a third",
+        "some requests take a little longer",
+        "mend the network, or the firewall of the gRPC port";
+    SLOW_STORE = "slow-store", Warning,
+        "a store is several times slower than the others, and so leads no data",
+        "its own clients may wait longer",
+        "find out what slows its machine down, or `rangekv ctl store replace STORE NEW`";
+    SLOW_DISK = "slow-disk", Warning,
+        "a hundredth of the syncs of a store's log take more than 100 ms",
+        "writes are slow",
+        "look for other users of the disk with `iotop`, or use a faster one";
+    ELECTIONS = "elections", Warning,
+        "a store wins elections all the time",
+        "requests stall again and again",
+        "look for lost packets and starved machines, or run `rangekv ctl config set election-timeout 2s`";
+    HOT_KEYS = "hot-keys", Warning,
+        "transactions across ranges queue up for the same keys, and a tenth of them waits more than 20 ms",
+        "these transactions are slow",
+        "give the keys one `{hash tag}`. `rangekv ctl hot-keys` names them";
+    CLIENT_LATENCY = "client-latency", Warning,
+        "a hundredth of a node's requests take more than half a second. Blocking commands don't count",
+        "requests are slow",
+        "mend the other checks. `rangekv ctl hot-keys` and `redis-cli SLOWLOG GET` show the load";
+    CLOCK = "clock", Warning,
+        "a store's clock is more than half a second off the majority's",
+        "nothing: keys expire by the majority's clocks",
+        "run NTP on its machine";
+    ZONE_AT_RISK = "zone-at-risk", Warning,
+        "the ranges don't lie as the zones demand",
+        "nothing yet",
+        "add stores in other zones with `rangekv start --join --zone`";
+    DRAIN_STUCK = "drain-stuck", Warning,
+        "no store can take the replicas of one that is draining or removed",
+        "nothing",
+        "add a store with `rangekv start --join`, or lower `replication-factor`";
+    IMPORT_FAILING = "import-failing", Warning,
+        "an import does not get on, or has found differences",
+        "nothing",
+        "read the output of `rangekv import`";
+    CLOSED = "closed", Warning,
+        "the whole cluster is closed for a restore, or as a standby",
+        "all requests for data are refused",
+        "wait for the restore. `rangekv ctl promote` opens a standby";
+    STORE_TROUBLE = "store-trouble", Warning,
+        "a store of another release reports something that has no check in this one",
+        "that is not known",
+        "finish the upgrade";
+    NO_BACKUP = "no-backup", Warning,
+        "the cluster has never had a backup",
+        "nothing, but deleted data can't be restored",
+        "start the stores with `--backup-to`, or run `rangekv backup create --to TARGET`";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `UPDATE_GOLDEN=1` rewrites the table.
+    #[test]
+    fn the_documents_list_all_checks() {
+        const HEAD: &str =
+        "| check | severity | fails when | clients feel | to mend it |\n|---|---|---|---|---|\n";
+        let row = |it: &&CheckKind| {
+            let (name, severity) = (it.name, it.severity.name());
+            format!(
+                "| `{name}` | {severity} | {} | {} | {} |\n",
+                it.when, it.clients, it.remedy
+            )
+        };
+        let rows = String::from_iter(ALL.iter().map(row));
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/OPERATIONS.md");
+        let page = std::fs::read_to_string(path).unwrap();
+        let (before, rest) = page.split_once(HEAD).unwrap();
+        let (written, after) = rest.split_at(rest.find("\n\n").unwrap() + 1);
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            return std::fs::write(path, [before, HEAD, &rows, after].concat()).unwrap();
+        }
+        assert_eq!(
+            written, rows,
+            "docs/OPERATIONS.md: UPDATE_GOLDEN=1 rewrites it"
+        );
+    }
+}

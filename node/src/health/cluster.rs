@@ -1,0 +1,208 @@
+//! Judges the cluster as a whole: a pure function from [`Facts`] to findings.
+
+use super::checks::{
+    BACKUP_FAILING, BACKUP_OLD, CLOCK, CLOSED, IMPORT_FAILING, NO_BACKUP, NO_LEADER, NO_MAJORITY,
+    NO_PLACEMENT_DRIVER, ONE_FAILURE_LEFT, STORE_DOWN, UNDER_REPLICATED, ZONE_AT_RISK,
+};
+use super::Finding;
+use crate::operator::wire::{Status, StoreInfo};
+use crate::units::duration;
+use rangekv_proto::{RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId, PLACEMENT_RANGE};
+use rangekv_store::clocks::OFF_MS;
+use std::collections::BTreeSet;
+
+/// The greatest age of the newest restore point of a continuous backup,
+const CONTINUOUS_AGE_MAX_MS: u64 = 120_000;
+/// and of single backups, which are taken to be daily.
+const SINGLE_AGE_MAX_MS: u64 = 26 * 3_600_000;
+
+/// What the judging store knows, beside the [`Status`].
+#[derive(Debug, Default)]
+pub(super) struct Facts {
+    /// The name of the store whose own view this is; `None` = it is the placement driver's.
+    pub viewer: Option<String>,
+    /// The stores that are up, or that the viewer reaches.
+    pub up: BTreeSet<StoreId>,
+    /// In key order.
+    pub ranges: Vec<RangeFacts>,
+    /// Some keys lie in none of these ranges.
+    pub has_gap: bool,
+}
+
+/// What it knows of one range.
+#[derive(Debug)]
+pub(super) struct RangeFacts {
+    pub descriptor: RangeDescriptor,
+    /// It has a leader on a store that is up, or is just changing leaders.
+    pub is_led: bool,
+    pub lagging: BTreeSet<ReplicaId>,
+    /// The number of voters that it should have; 0 = not known.
+    pub target: usize,
+}
+
+impl RangeFacts {
+    /// The voters of a configuration: the ordinary ones, and those with the role `joint`.
+    fn voters(&self, joint: ReplicaRole) -> impl Iterator<Item = &Replica> {
+        let replicas = self.descriptor.replicas.iter();
+        replicas.filter(move |it| it.role == ReplicaRole::Voter || it.role == joint)
+    }
+
+    /// How many of the voters that count must fail to stop the range; 0 = it has no majority.
+    fn failures_to_stop(&self, counts: impl Fn(&Replica) -> bool) -> usize {
+        let of = |joint| {
+            let counted = self.voters(joint).filter(|it| counts(it)).count();
+            counted.saturating_sub(self.voters(joint).count() / 2)
+        };
+        of(ReplicaRole::IncomingVoter).min(of(ReplicaRole::DemotingVoter))
+    }
+}
+
+/// All that is wrong. The `troubles` of the stores are what they have reported.
+pub(super) fn judge(status: &Status, facts: &Facts) -> Vec<Finding> {
+    let mut found = of_ranges(status, facts);
+    for store in status.stores.iter().filter(|it| it.state != "removed") {
+        found.extend(of_store(store, facts));
+    }
+    if let (Some(viewer), None) = (&facts.viewer, status.placement_leader) {
+        found.push(NO_PLACEMENT_DRIVER.of_cluster(format!(
+            "{viewer} gets no answer from the placement driver, and shows only what it knows itself"
+        )));
+    }
+    let zones = status.zone_warnings.iter();
+    found.extend(zones.map(|warning| ZONE_AT_RISK.of_cluster(warning)));
+    found.extend(of_backups(status));
+    found
+}
+
+fn of_ranges(status: &Status, facts: &Facts) -> Vec<Finding> {
+    let is_up = |replica: &Replica| facts.up.contains(&replica.store);
+    let is_single = status
+        .stores
+        .iter()
+        .filter(|it| it.state != "removed")
+        .count()
+        == 1;
+    let [mut lost, mut leaderless, mut at_risk, mut short] = [const { Vec::new() }; 4];
+    let mut missed = BTreeSet::new();
+    for range in &facts.ranges {
+        let id = range.descriptor.id.0;
+        let is_healthy = |it: &Replica| is_up(it) && !range.lagging.contains(&it.id);
+        if range.failures_to_stop(is_up) == 0 {
+            lost.push(id);
+            let away = range.descriptor.replicas.iter().filter(|it| !is_up(it));
+            missed.extend(away.map(|it| it.store));
+            continue;
+        }
+        if !range.is_led {
+            leaderless.push(id);
+        }
+        if range.failures_to_stop(is_healthy) <= 1 && !is_single {
+            at_risk.push(id);
+        }
+        let voters = || range.voters(ReplicaRole::IncomingVoter);
+        let target = match range.target {
+            0 => voters().count(),
+            target => target,
+        };
+        if voters().filter(|it| is_healthy(it)).count() < target {
+            short.push(id);
+        }
+    }
+    let all = facts.ranges.len();
+    let some = |ids: &[u64]| format!("{} of {all} ranges", ids.len());
+    // Clients' keys don't need range 1.
+    let has_data = |ids: &[u64]| ids.iter().any(|id| *id != PLACEMENT_RANGE.0);
+    let mut found = Vec::new();
+    if has_data(&lost) {
+        let (some, missed) = (some(&lost), names(status, &missed));
+        let text = match &facts.viewer {
+            None => format!("{some} have no majority without {missed}"),
+            Some(viewer) => format!(
+                "{some} have no majority that {viewer} can reach: it does not hear {missed}"
+            ),
+        };
+        found.push(NO_MAJORITY.of_ranges(lost, text));
+    }
+    if has_data(&leaderless) {
+        let text = format!("{} have no leader", some(&leaderless));
+        found.push(NO_LEADER.of_ranges(leaderless, text));
+    } else if facts.has_gap {
+        found.push(NO_LEADER.of_cluster("no leader is known for some of the keys"));
+    }
+    if !at_risk.is_empty() {
+        let text = format!("one more failure stops {}", some(&at_risk));
+        found.push(ONE_FAILURE_LEFT.of_ranges(at_risk, text));
+    }
+    if !short.is_empty() {
+        let text = format!("{} run with too few healthy replicas", some(&short));
+        found.push(UNDER_REPLICATED.of_ranges(short, text));
+    }
+    found
+}
+
+fn names(status: &Status, stores: &BTreeSet<StoreId>) -> String {
+    let name = |id: &StoreId| {
+        let store = status.stores.iter().find(|it| it.id == id.0);
+        store.map_or_else(|| format!("store {id}"), |it| it.name.clone())
+    };
+    Vec::from_iter(stores.iter().map(name)).join(", ")
+}
+
+fn of_store(store: &StoreInfo, facts: &Facts) -> Vec<Finding> {
+    let reports = store.troubles.iter();
+    let mut found = Vec::from_iter(reports.map(|it| Finding::reported(store.id, it)));
+    if !facts.up.contains(&StoreId(store.id)) {
+        let mut text = match (&facts.viewer, store.heartbeat_age_ms) {
+            (Some(viewer), _) => format!("it is down, or {viewer} is cut off from it"),
+            (None, Some(ms)) => format!("it is down, and was last heard {} ago", duration(ms)),
+            (None, None) => "it is down".into(),
+        };
+        // Its findings are out of date, but may say why.
+        if !found.is_empty() {
+            let last = Vec::from_iter(found.iter().map(|it| it.kind.name));
+            text += &format!(" (its last report: {})", last.join(", "));
+        }
+        return vec![STORE_DOWN.of_store(store.id, text)];
+    }
+    let ahead_ms = store.clock_ahead_ms;
+    if ahead_ms.unsigned_abs() > OFF_MS {
+        let way = if ahead_ms > 0 { "ahead" } else { "behind" };
+        let text = format!("its clock is {} {way}", duration(ahead_ms.unsigned_abs()));
+        found.push(CLOCK.of_store(store.id, text));
+    }
+    found
+}
+
+fn of_backups(status: &Status) -> Vec<Finding> {
+    let mut found = Vec::new();
+    if let Some(backup) = &status.backup {
+        let age_max_ms = match backup.store {
+            Some(_) => CONTINUOUS_AGE_MAX_MS,
+            None => SINGLE_AGE_MAX_MS,
+        };
+        if backup.age_ms > age_max_ms {
+            let age = duration(backup.age_ms);
+            let text = format!("the backup has stored no restore point for {age}");
+            found.push(BACKUP_OLD.of_cluster(text));
+        }
+        let failing = |why| BACKUP_FAILING.of_cluster(format!("the backup fails: {why}"));
+        found.extend(backup.trouble.as_ref().map(failing));
+    } else {
+        found.push(NO_BACKUP.of_cluster("the cluster has no backup"));
+    }
+    for restore in &status.restores {
+        if restore.into == "cluster" {
+            found.push(CLOSED.of_cluster("the cluster is closed to clients"));
+        }
+        let Some(import) = &restore.import else {
+            continue;
+        };
+        let count = import.differences;
+        let differ = (count > 0).then(|| format!("{count} keys or items differ"));
+        for why in differ.iter().chain(&import.trouble) {
+            let text = format!("the import from {} fails: {why}", restore.what);
+            found.push(IMPORT_FAILING.of_cluster(text));
+        }
+    }
+    found
+}

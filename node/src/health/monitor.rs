@@ -1,0 +1,358 @@
+//! Judges this store by what its process measures, once a second. It waits for neither the worker nor the disk.
+//!
+//! Most signs come and go. So a check fails only when its sign has recurred for a while, and passes when the sign has stayed away.
+
+use super::checks::{
+    CheckKind, CERTIFICATE_ENDED, CERTIFICATE_ENDING, CLIENT_ERRORS, CLIENT_LATENCY, DEAD_LINK,
+    DISK_FILLING, DISK_FULL, DISK_FULL_SOON, ELECTIONS, HOT_KEYS, MEMORY_SHORT, NO_LINK, OLD_LOCKS,
+    SLOW_DISK, WORKER_STUCK, WRITES_STOPPED,
+};
+use super::forecast::Forecast;
+use super::Finding;
+use crate::units::{bytes, duration};
+use crate::Node;
+use parking_lot::Mutex;
+use rangekv_pd::leader::DISK_LOW_BYTES;
+use rangekv_pd::state::StoreState;
+use rangekv_proto::StoreId;
+use rangekv_router_redis::metrics::LATENCY_BOUNDS_US;
+use rangekv_store::metrics::{Histogram, Refusal};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const EVERY: Duration = Duration::from_secs(1);
+const DAY_MS: u64 = 86_400_000;
+
+/// Errors that say that the cluster can't serve. Each one counts.
+const UNAVAILABLE: [&str; 4] = [
+    "CLUSTERDOWN",
+    "UNKNOWN",
+    "ServiceUnavailableException",
+    "InternalServerError",
+];
+/// Errors that ask a client to come again. A busy cluster has a few. All other errors are the client's own.
+const REFUSED: [&str; 3] = ["TRYAGAIN", "OOM", "ThrottlingException"];
+
+/// What only the process can measure. Counters run from its start.
+#[derive(Clone, Debug, Default)]
+pub struct Readings {
+    /// The worker has not finished a step for two seconds.
+    pub is_stuck: bool,
+    /// The store carries out deletions only.
+    pub is_disk_full: bool,
+    pub disk_free_bytes: u64,
+    /// Of the whole file system, as `df` counts.
+    pub disk_used_percent: u64,
+    /// Why the store refuses requests; `None` = it has enough memory.
+    pub memory_short: Option<String>,
+    /// Why the state engine takes no writes; `None` = it does.
+    pub write_stop: Option<&'static str>,
+    /// A sentence for each store that this one reaches through a relay.
+    pub dead_links: Vec<String>,
+    /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
+    pub certificate_ends_ms: Option<u64>,
+    /// Requests of clients.
+    pub requests: u64,
+    /// Their errors, by kind.
+    pub errors: BTreeMap<&'static str, u64>,
+    /// The answers to requests that do not block, in each bucket of [`LATENCY_BOUNDS_US`].
+    pub latencies: Vec<u64>,
+}
+
+/// The present findings about this store.
+#[derive(Default)]
+pub struct OwnHealth(Mutex<Vec<Finding>>);
+
+impl OwnHealth {
+    /// They are at most a second old.
+    pub fn findings(&self) -> Vec<Finding> {
+        self.0.lock().clone()
+    }
+}
+
+/// Keeps the node's [`OwnHealth`] up to date, until the process ends. `read` must not block.
+pub async fn watch(node: Arc<Node>, read: impl Fn() -> Readings) {
+    let mut monitor = Monitor::default();
+    loop {
+        let sample = Sample {
+            now_ms: node.world.now_ms(),
+            wall_ms: node.world.now().wall_ms,
+            unheard: unheard(&node),
+            counters: Counters::of(&node),
+            readings: read(),
+        };
+        let findings = monitor.judge(node.identity.store, sample);
+        *node.health.0.lock() = findings;
+        node.world.sleep(EVERY).await;
+    }
+}
+
+/// The names of the registered stores that `node` does not reach.
+fn unheard(node: &Node) -> Vec<String> {
+    let stores = node.heartbeats.state.lock().stores().to_vec();
+    let present = stores
+        .into_iter()
+        .filter(|it| StoreState::of(it) != StoreState::Removed);
+    let unheard = present.filter(|it| !node.reaches(StoreId(it.store)));
+    unheard.map(|it| it.name).collect()
+}
+
+/// All that is known of the store at one moment.
+#[derive(Clone, Default)]
+pub(super) struct Sample {
+    /// By the monotonic clock.
+    pub now_ms: u64,
+    pub wall_ms: u64,
+    /// The names of the stores that it does not reach.
+    pub unheard: Vec<String>,
+    pub counters: Counters,
+    pub readings: Readings,
+}
+
+/// From the worker's metrics.
+#[derive(Clone, Default)]
+pub(super) struct Counters {
+    pub old_locks: u64,
+    pub refused_for_memory: u64,
+    pub elections: u64,
+    pub syncs: Timings,
+    pub lock_waits: Timings,
+}
+
+impl Counters {
+    fn of(node: &Node) -> Counters {
+        let metrics = &node.shared.metrics;
+        Counters {
+            old_locks: metrics.old_transactions.get(),
+            refused_for_memory: metrics.refused.of(Refusal::Memory).get(),
+            elections: node.activity.elections.get(),
+            syncs: Timings::of(&metrics.fsync, 100),
+            lock_waits: Timings::of(&metrics.transaction_waits, 20),
+        }
+    }
+}
+
+/// A histogram of times, reduced to one bound.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Timings {
+    pub all: u64,
+    pub slow: u64,
+    pub sum_ms: u64,
+}
+
+impl Timings {
+    fn of(histogram: &Histogram, slow_above_ms: u64) -> Timings {
+        let read = histogram.read();
+        let mut buckets = read.at_most.iter();
+        let quick = buckets.rfind(|(bound_ns, _)| *bound_ns <= slow_above_ms * 1_000_000);
+        Timings {
+            all: read.count,
+            slow: read.count - quick.map_or(0, |it| it.1),
+            sum_ms: read.sum / 1_000_000,
+        }
+    }
+
+    fn of_requests(latencies: &[u64]) -> Timings {
+        let quick = LATENCY_BOUNDS_US.partition_point(|bound_us| *bound_us <= 500_000);
+        Timings {
+            all: latencies.iter().sum(),
+            slow: latencies.iter().skip(quick).sum(),
+            sum_ms: 0,
+        }
+    }
+
+    /// What was added since `before`, if at least `percent` of it was slow.
+    fn slow_since(self, before: Timings, percent: u64) -> Option<Timings> {
+        let added = Timings {
+            all: self.all.saturating_sub(before.all),
+            slow: self.slow.saturating_sub(before.slow),
+            sum_ms: self.sum_ms.saturating_sub(before.sum_ms),
+        };
+        (added.slow > 0 && added.slow * 100 >= added.all * percent).then_some(added)
+    }
+}
+
+/// When a sign makes its check fail.
+#[derive(Clone, Copy)]
+struct Hysteresis {
+    /// It has recurred for so long,
+    for_ms: u64,
+    /// with no longer gaps. The check passes again after such a gap.
+    gap_ms: u64,
+}
+
+const AT_ONCE: Hysteresis = lasting(0, 0);
+/// For signs of slowness, of which a single stall has some.
+const STEADY: Hysteresis = lasting(8, 3);
+
+const fn lasting(for_seconds: u64, gap_seconds: u64) -> Hysteresis {
+    Hysteresis {
+        for_ms: for_seconds * 1_000,
+        gap_ms: gap_seconds * 1_000,
+    }
+}
+
+/// A sign that recurs.
+struct Streak {
+    kind: &'static CheckKind,
+    /// When it makes its check fail, if it is seen then or later.
+    fails_ms: u64,
+    seen_ms: u64,
+    /// As it was last seen.
+    texts: Vec<String>,
+}
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct Monitor {
+    now_ms: u64,
+    last: Sample,
+    forecast: Forecast,
+    streaks: BTreeMap<&'static str, Streak>,
+}
+
+impl Monitor {
+    /// Takes in the next sample of `store`, and returns the findings.
+    pub fn judge(&mut self, store: u64, sample: Sample) -> Vec<Finding> {
+        self.now_ms = sample.now_ms;
+        let before = std::mem::take(&mut self.last);
+        self.judge_disk(&sample.readings);
+        self.judge_process(&sample);
+        self.judge_worker(&sample, &before.counters);
+        self.judge_clients(&sample.readings, &before.readings);
+        self.last = sample;
+        let mut findings = Vec::new();
+        for streak in self.streaks.values().filter(|it| it.seen_ms >= it.fails_ms) {
+            findings.extend(
+                streak
+                    .texts
+                    .iter()
+                    .map(|it| streak.kind.of_store(store, it)),
+            );
+        }
+        findings
+    }
+
+    /// Notes the signs of one check in this sample.
+    fn note(
+        &mut self,
+        kind: &'static CheckKind,
+        rule: Hysteresis,
+        texts: impl IntoIterator<Item = String>,
+    ) {
+        let (now_ms, texts) = (self.now_ms, Vec::from_iter(texts));
+        let streak = self.streaks.remove(kind.name);
+        let streak = match texts[..] {
+            [] => streak.filter(|it| now_ms < it.seen_ms + rule.gap_ms),
+            _ => Some(Streak {
+                kind,
+                fails_ms: streak.map_or(now_ms + rule.for_ms, |it| it.fails_ms),
+                seen_ms: now_ms,
+                texts,
+            }),
+        };
+        self.streaks.extend(streak.map(|it| (kind.name, it)));
+    }
+
+    fn judge_disk(&mut self, now: &Readings) {
+        let (free, percent) = (bytes(now.disk_free_bytes), now.disk_used_percent);
+        let full = || format!("its disk is almost full: {free} are free");
+        self.note(&DISK_FULL, AT_ONCE, now.is_disk_full.then(full));
+        let is_filling = percent >= 80 || now.disk_free_bytes < DISK_LOW_BYTES;
+        let filling = || format!("its disk is {percent} % used: {free} are free");
+        let filling = (is_filling && !now.is_disk_full).then(filling);
+        self.note(&DISK_FILLING, AT_ONCE, filling);
+        self.forecast.note(self.now_ms, now.disk_free_bytes);
+        let soon = self.forecast.hours_left();
+        let soon = soon.filter(|(hours, _)| *hours < 14 * 24 && !now.is_disk_full);
+        let soon = soon.map(|(hours, daily_bytes)| {
+            let (left, daily) = (days(hours.max(1) * 3_600_000), bytes(daily_bytes));
+            format!("its disk is full in {left}: {free} are free, and {daily} less each day")
+        });
+        self.note(&DISK_FULL_SOON, AT_ONCE, soon);
+    }
+
+    fn judge_process(&mut self, sample: &Sample) {
+        let now = &sample.readings;
+        self.note(&DEAD_LINK, AT_ONCE, now.dead_links.clone());
+        let unheard = sample.unheard.iter();
+        let unheard = unheard.map(|name| format!("it does not hear {name}"));
+        self.note(&NO_LINK, lasting(8, 0), unheard);
+        let left_ms = now.certificate_ends_ms;
+        let left_ms = left_ms.map(|ms| ms.saturating_sub(sample.wall_ms));
+        let ended = (left_ms == Some(0)).then(|| "its certificate has ended".into());
+        self.note(&CERTIFICATE_ENDED, AT_ONCE, ended);
+        let ending = left_ms.filter(|ms| (1..30 * DAY_MS).contains(ms));
+        let ending = ending.map(|ms| format!("its certificate ends in {}", days(ms)));
+        self.note(&CERTIFICATE_ENDING, AT_ONCE, ending);
+    }
+
+    fn judge_worker(&mut self, sample: &Sample, before: &Counters) {
+        let (readings, now) = (&sample.readings, &sample.counters);
+        let stuck = || "its worker has not finished a step for two seconds".into();
+        self.note(&WORKER_STUCK, lasting(0, 2), readings.is_stuck.then(stuck));
+        let stop = readings.write_stop.map(String::from);
+        self.note(&WRITES_STOPPED, lasting(5, 0), stop);
+        let has_refused = now.refused_for_memory > before.refused_for_memory;
+        let refused = has_refused.then(|| "it refuses requests for lack of memory".into());
+        let short = readings.memory_short.clone().or(refused);
+        self.note(&MEMORY_SHORT, lasting(0, 5), short);
+        let count = now.old_locks;
+        let locks = || format!("it has the locks of {count} transactions that do not end");
+        self.note(&OLD_LOCKS, AT_ONCE, (count > 0).then(locks));
+        let has_won = now.elections > before.elections;
+        let elections = has_won.then(|| "it wins one election after the other".into());
+        self.note(&ELECTIONS, STEADY, elections);
+        let syncs = now.syncs.slow_since(before.syncs, 1).map(|it| {
+            format!(
+                "its disk has taken more than 100 ms for {} of the last {} syncs",
+                it.slow, it.all
+            )
+        });
+        self.note(&SLOW_DISK, STEADY, syncs);
+        let waits = now.lock_waits.slow_since(before.lock_waits, 10);
+        let waits = waits.filter(|it| it.sum_ms > 1_000).map(|it| {
+            format!(
+                "it has let {} transactions wait for hot keys in a second, for {} in all",
+                it.all,
+                duration(it.sum_ms)
+            )
+        });
+        self.note(&HOT_KEYS, STEADY, waits);
+    }
+
+    fn judge_clients(&mut self, now: &Readings, before: &Readings) {
+        let added = |kind: &str| {
+            let count = |of: &Readings| of.errors.get(kind).copied().unwrap_or(0);
+            count(now).saturating_sub(count(before))
+        };
+        let requests = now.requests.saturating_sub(before.requests);
+        let refused: u64 = REFUSED.into_iter().map(added).sum();
+        let is_unavailable = UNAVAILABLE.into_iter().any(|kind| added(kind) > 0);
+        let errors = (is_unavailable || refused > 0 && refused * 100 >= requests).then(|| {
+            let kinds = UNAVAILABLE.into_iter().chain(REFUSED);
+            let kinds = kinds.filter(|kind| added(kind) > 0);
+            let counts = Vec::from_iter(kinds.map(|kind| format!("{} {kind}", added(kind))));
+            format!("its clients get errors: {} in a second", counts.join(", "))
+        });
+        // A client that waits for each deadline gets an error every five seconds.
+        self.note(&CLIENT_ERRORS, lasting(3, 8), errors);
+        let [now, before] = [now, before].map(|it| Timings::of_requests(&it.latencies));
+        let slow = now.slow_since(before, 1).map(|it| {
+            format!(
+                "its clients have waited more than half a second for {} of the last {} requests",
+                it.slow, it.all
+            )
+        });
+        self.note(&CLIENT_LATENCY, STEADY, slow);
+    }
+}
+
+/// A time in days, or in a smaller unit below two days.
+fn days(ms: u64) -> String {
+    match ms / DAY_MS {
+        0 | 1 => duration(ms),
+        days => format!("{days} days"),
+    }
+}

@@ -100,6 +100,8 @@ pub struct Exits {
     pub underway: u8,
     /// `range check` has found a wrong replica.
     pub differs: u8,
+    /// The status has a critical check.
+    pub critical: u8,
 }
 
 /// See [`Exits`].
@@ -109,6 +111,7 @@ pub const CTL_EXIT: Exits = Exits {
     unknown: 4,
     underway: 5,
     differs: 6,
+    critical: 6,
 };
 
 /// Ends `rangekv ctl --help`.
@@ -132,7 +135,8 @@ Exit status:
   3  no store answered within --timeout; nothing was changed
   4  the command was sent but not answered; it may or may not have taken effect
   5  the change is still running after --wait. For `can-stop`: do not stop the store now
-  6  `range check` has found a replica that differs or is damaged, even if it is replaced by now";
+  6  for `status`: a check is critical, so requests of clients fail. Other checks leave the status at 0.
+     For `range check`: a replica differs or is damaged, even if it is replaced by now";
 
 /// See [`CtlArgs`].
 #[derive(Subcommand, Debug)]

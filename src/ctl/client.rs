@@ -7,7 +7,8 @@ use super::table::{self, Names};
 use super::{recover, report};
 use crate::container::noted_address;
 use crate::terminal::{exit_code, output, with_causes};
-use rangekv_node::operator::wire::{CtlCommand, StoreInfo, Underway, LEADER_HINT};
+use rangekv_node::health::Severity;
+use rangekv_node::operator::wire::{self, CtlCommand, StoreInfo, Underway, LEADER_HINT};
 use rangekv_proto::internal as pb;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -77,10 +78,17 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
     let found = is_check.then(|| super::check::exit_status(&json)).flatten();
     match print(args, &command, &json, &names).map(|()| found) {
         Ok(Some(status)) => ExitCode::from(status),
+        Ok(None) if is_critical(&command, &json) => ExitCode::from(CTL_EXIT.critical),
         Ok(None) if done => ExitCode::SUCCESS,
         Ok(None) => ExitCode::from(CTL_EXIT.underway),
         Err(why) => Problem::Refused(why).exit(),
     }
+}
+
+/// Whether the answer to `command` is a status with a critical check.
+fn is_critical(command: &CtlCommand, json: &str) -> bool {
+    let health = || serde_json::from_str::<wire::Status>(json).ok()?.health;
+    *command == CtlCommand::Status && health() == Some(Severity::Critical)
 }
 
 async fn write_report(

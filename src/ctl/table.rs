@@ -10,9 +10,10 @@ use rangekv_node::operator::wire::{
     SecretKey, Setting, SplitDone, Status, Stopping, StoreDetail, StoreInfo, TransferDone, WhyInfo,
 };
 use rangekv_proto::hex::unhex;
-use rangekv_store::clocks::OFF_MS;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
+
+pub use rangekv_node::units::{bytes, duration};
 
 /// What people call the stores; who is not in it is shown by number.
 pub type Names = BTreeMap<u64, String>;
@@ -113,24 +114,7 @@ fn name(names: &Names, store: u64) -> String {
 fn status(status: &Status, names: &Names) -> String {
     let placement = match status.placement_leader {
         Some(store) => format!("led by {}", name(names, store)),
-        None => "without a leader: no scheduling; reads and writes go on".into(),
-    };
-    let mut troubles = Vec::new();
-    for (count, what) in [
-        (status.ranges_without_leader, "without a leader"),
-        (
-            status.ranges_under_replicated,
-            "with too few healthy replicas",
-        ),
-    ] {
-        if count > 0 {
-            troubles.push(format!("{count} {what}"));
-        }
-    }
-    let health = if troubles.is_empty() {
-        "all healthy".into()
-    } else {
-        troubles.join(", ")
+        None => "does not answer".into(),
     };
     let held_back = status.version_held_back.iter();
     let held_back: Vec<String> = held_back
@@ -143,9 +127,10 @@ fn status(status: &Status, names: &Names) -> String {
     let notes = backups(status, names)
         + &across_ranges(status.cross_range_per_10_000)
         + &zones(status)
-        + &notes(status.moves, &status.stores);
+        + &progress(status.moves, &status.stores);
     format!(
-        "cluster           {}\ncluster version   {}{held_back}\nplacement driver  {placement}\nranges            {} ({health}), catalog version {}\n{notes}\n{}",
+        "{}\ncluster           {}\ncluster version   {}{held_back}\nplacement driver  {placement}\nranges            {}, catalog version {}\n{notes}\n{}",
+        health(status),
         status.cluster,
         status.cluster_version,
         status.ranges,
@@ -154,29 +139,40 @@ fn status(status: &Status, names: &Names) -> String {
     )
 }
 
-/// Lines about all that is unusual.
-fn notes(moving: Option<MovesInfo>, stores: &[StoreInfo]) -> String {
-    moves(moving) + &catching_up(stores) + &wrong_clocks(stores) + &troubles_of(stores)
+/// The health in a word, and three lines for each check that fails.
+fn health(status: &Status) -> String {
+    let Some(health) = status.health else {
+        return "health            not known: this node's release has no checks\n".into();
+    };
+    let mut text = format!("health            {}\n", health.name());
+    for check in &status.checks {
+        let severity = check.severity.name().to_uppercase();
+        text += &format!("  {severity:<16}{}: {}\n", check.name, check.facts);
+        text += &format!("    clients feel  {}\n", check.clients);
+        text += &format!("    to mend it    {}\n", check.remedy);
+    }
+    text
 }
 
-/// A line with the stores of each zone, and one for each warning; nothing if there are no zones.
+/// Lines about the copying of data.
+fn progress(moving: Option<MovesInfo>, stores: &[StoreInfo]) -> String {
+    moves(moving) + &catching_up(stores)
+}
+
+/// A line with the stores of each zone; nothing if there are no zones.
 fn zones(status: &Status) -> String {
     let mut zones = BTreeMap::<_, Vec<_>>::new();
     let present = status.stores.iter().filter(|it| it.state != "removed");
     for store in present.filter(|it| !it.zone.is_empty()) {
         zones.entry(&store.zone).or_default().push(&store.name[..]);
     }
-    let mut text = String::new();
-    if !zones.is_empty() {
-        let members = zones
-            .iter()
-            .map(|(zone, names)| format!("{zone}: {}", names.join(", ")));
-        text += &format!("zones             {}\n", Vec::from_iter(members).join("; "));
+    if zones.is_empty() {
+        return String::new();
     }
-    for warning in &status.zone_warnings {
-        text += &format!("zones at risk     {warning}\n");
-    }
-    text
+    let members = zones
+        .iter()
+        .map(|(zone, names)| format!("{zone}: {}", names.join(", ")));
+    format!("zones             {}\n", Vec::from_iter(members).join("; "))
 }
 
 /// A line about transactions across ranges; nothing if there are none.
@@ -204,9 +200,6 @@ fn backups(status: &Status, names: &Names) -> String {
             ),
             None => format!("no restore point after {age}\n"),
         };
-        if let Some(why) = &backup.trouble {
-            text += &format!("backup in trouble: {why}\n");
-        }
     }
     for restore in &status.restores {
         let (into, source, heard) = (&restore.into, &restore.what, duration(restore.heard_ms_ago));
@@ -219,12 +212,6 @@ fn backups(status: &Status, names: &Names) -> String {
                 "{into} is closed for an import from {source}: {phase}, {keys} keys or items, {lag} and {lag_bytes} behind; its process was \
                  heard {heard} ago\n"
             );
-            if let count @ 1.. = import.differences {
-                text += &format!("import in trouble: {count} keys or items differ\n");
-            }
-            if let Some(why) = &import.trouble {
-                text += &format!("import in trouble: {why}\n");
-            }
             continue;
         }
         let how = if restore.is_standby {
@@ -268,30 +255,7 @@ fn moves(moves: Option<MovesInfo>) -> String {
     format!("moves             {copied} copied, about {left} left{time}\n")
 }
 
-/// A line about the stores that do not go by their own clocks; nothing if there are none.
-fn wrong_clocks(stores: &[StoreInfo]) -> String {
-    let wrong = stores
-        .iter()
-        .filter(|store| store.clock_ahead_ms.unsigned_abs() > OFF_MS);
-    let wrong: Vec<String> = wrong
-        .map(|store| {
-            let by = duration(store.clock_ahead_ms.unsigned_abs());
-            let way = if store.clock_ahead_ms > 0 {
-                "ahead"
-            } else {
-                "behind"
-            };
-            format!("{} is {by} {way}", store.name)
-        })
-        .collect();
-    if wrong.is_empty() {
-        String::new()
-    } else {
-        format!("clocks            {}\n", wrong.join(", "))
-    }
-}
-
-/// A line for each reason why a store does not do all of its work.
+/// A line for each finding about a store.
 fn troubles_of(stores: &[StoreInfo]) -> String {
     let lines = stores.iter().flat_map(|store| {
         let line = |why| format!("trouble           {}: {why}\n", store.name);
@@ -306,10 +270,9 @@ fn stores(stores: &[StoreInfo]) -> String {
         "SEEN",
     ];
     let rows = stores.iter().map(|store| {
-        let seen = match store.heartbeat_age_ms {
-            Some(age) => format!("{} ago", duration(age)),
-            None => "never".into(),
-        };
+        // Only heartbeats bring these.
+        let heard = |text| store.heartbeat_age_ms.map_or("-".into(), |_| text);
+        let age = duration(store.heartbeat_age_ms.unwrap_or(0));
         [
             store.id.to_string(),
             store.name.clone(),
@@ -322,9 +285,9 @@ fn stores(stores: &[StoreInfo]) -> String {
             store.redis_address.clone(),
             store.leaders.to_string(),
             store.replicas.to_string(),
-            bytes(store.disk_used_bytes),
-            bytes(store.disk_free_bytes),
-            seen,
+            heard(bytes(store.disk_used_bytes)),
+            heard(bytes(store.disk_free_bytes)),
+            heard(format!("{age} ago")),
         ]
     });
     table(header, &[0, 6, 7, 8, 9, 10], rows)
@@ -332,7 +295,7 @@ fn stores(stores: &[StoreInfo]) -> String {
 
 fn store(detail: &StoreDetail, names: &Names) -> String {
     let store = std::slice::from_ref(&detail.store);
-    let mut text = notes(detail.moves, store) + &stores(store);
+    let mut text = progress(detail.moves, store) + &troubles_of(store) + &stores(store);
     if let Some(progress) = &detail.drain {
         text += &format!("\n\n{}", drain(progress));
     }
@@ -585,27 +548,6 @@ fn bound(hex: &str, when_empty: &str) -> String {
     }
 }
 
-pub fn bytes(count: u64) -> String {
-    let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-    let mut value = count as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < units.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    let decimals = usize::from(unit > 0 && value < 100.0);
-    format!("{value:.decimals$} {}", units[unit])
-}
-
-pub fn duration(millis: u64) -> String {
-    match millis {
-        0..1_000 => format!("{millis} ms"),
-        1_000..120_000 => format!("{:.1} s", millis as f64 / 1e3),
-        120_000..7_200_000 => format!("{} min", millis / 60_000),
-        _ => format!("{} h", millis / 3_600_000),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -690,69 +632,47 @@ mod tests {
     }
 
     #[test]
-    fn status_names_what_is_wrong() {
-        let mut status = Status {
-            health: None,
-            checks: Vec::new(),
-            zone_warnings: Vec::new(),
-            cluster: "00ff".into(),
+    fn status_shows_the_checks_and_what_is_under_way() {
+        use rangekv_node::health::{Check, Severity};
+        use rangekv_node::operator::wire::{CatchUpInfo, HeldBack};
+        let status = Status {
+            health: Some(Severity::Urgent),
+            checks: vec![Check {
+                name: "store-down".into(),
+                severity: Severity::Urgent,
+                store: Some(3),
+                ranges: Vec::new(),
+                facts: "n3 is down".into(),
+                clients: "nothing".into(),
+                remedy: "start it".into(),
+            }],
             cluster_version: 1,
-            moves: None,
-            backup: None,
-            restores: Vec::new(),
-            findings: Vec::new(),
-            version_held_back: vec![rangekv_node::operator::wire::HeldBack {
+            version_held_back: vec![HeldBack {
                 store: 3,
                 why: "it has not been heard".into(),
             }],
-            catalog_version: 4,
-            placement_leader: None,
-            ranges: 9,
-            ranges_without_leader: 2,
-            ranges_under_replicated: 0,
-            cross_range_per_10_000: 0,
-            stores: vec![],
-        };
-        let store = |id, name: &str| StoreInfo {
-            id,
-            name: name.into(),
-            ..StoreInfo::default()
-        };
-        status.stores = vec![
-            StoreInfo {
-                clock_ahead_ms: 3_600_000,
-                ..store(1, "n1")
-            },
-            StoreInfo {
-                clock_ahead_ms: -90_000,
-                troubles: vec!["its disk is nearly full".into()],
-                ..store(2, "n2")
-            },
-            StoreInfo {
-                catching_up: Some(rangekv_node::operator::wire::CatchUpInfo {
+            stores: vec![StoreInfo {
+                name: "n4".into(),
+                catching_up: Some(CatchUpInfo {
                     left_entries: 700,
                     left_ms: Some(90_000),
                 }),
-                ..store(4, "n4")
-            },
-        ];
+                ..StoreInfo::default()
+            }],
+            ..Status::default()
+        };
         let text = render_json(&CtlCommand::Status, &status);
-        let behind = "catching up       n4 misses at least 700 log entries, 90.0 s at this pace\n";
-        assert!(text.contains(behind), "{text}");
-        let clocks = "clocks            n1 is 60 min ahead, n2 is 90.0 s behind\n";
-        assert!(text.contains(clocks), "{text}");
-        let trouble = "trouble           n2: its disk is nearly full\n";
-        assert!(text.contains(trouble), "{text}");
-        assert!(
-            text.contains("9 (2 without a leader), catalog version 4"),
-            "{text}"
-        );
-        assert!(
-            text.contains("placement driver  without a leader"),
-            "{text}"
-        );
-        let version = "cluster version   1, held back by store 3 (it has not been heard)\n";
-        assert!(text.contains(version), "{text}");
+        for line in [
+            "health            urgent\n",
+            "  URGENT          store-down: n3 is down\n    clients feel  nothing\n    to mend it    start it\n",
+            "catching up       n4 misses at least 700 log entries, 90.0 s at this pace\n",
+            "placement driver  does not answer\n",
+            "cluster version   1, held back by store 3 (it has not been heard)\n",
+        ] {
+            assert!(text.contains(line), "{text}");
+        }
+        let older = render_json(&CtlCommand::Status, &Status::default());
+        assert!(older.starts_with("health            not known"), "{older}");
     }
 
     #[test]
@@ -769,27 +689,6 @@ mod tests {
         ] {
             let shown = shown.replace("3391", &keys::slot(b"foo\xff").to_string());
             assert_eq!(bound(&key, "end"), shown);
-        }
-    }
-
-    #[test]
-    fn quantities() {
-        for (count, shown) in [
-            (0, "0 B"),
-            (1023, "1023 B"),
-            (1536, "1.5 KiB"),
-            (150 << 20, "150 MiB"),
-            (u64::MAX, "16384 PiB"),
-        ] {
-            assert_eq!(bytes(count), shown);
-        }
-        for (millis, shown) in [
-            (999, "999 ms"),
-            (1_500, "1.5 s"),
-            (150_000, "2 min"),
-            (7_200_000, "2 h"),
-        ] {
-            assert_eq!(duration(millis), shown);
         }
     }
 }

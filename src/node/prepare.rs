@@ -352,7 +352,6 @@ fn transports(
         mailbox: mailbox.clone(),
         transport: transport.clone(),
         disk: DiskWatch::new(membership.path()).context("the free space of the disk")?,
-        memory: memory.clone(),
         backup_pages: RateLimiter::new(RATE_MIN..=RATE_MAX, mailbox.clone()),
         data_dir: membership.path().into(),
         tracer: tracer.transpose()?,

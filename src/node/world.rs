@@ -1,6 +1,5 @@
 //! What a node gets from a real process: tokio, gRPC, and the threads and gauges of its store.
 
-use super::memory::MemoryWatch;
 use super::rate_limiter::{least_rate, RateLimiter};
 use super::transport::Transport;
 use super::worker::disk::DiskWatch;
@@ -17,7 +16,6 @@ use rangekv_model_redis::cache;
 use rangekv_net::dial::Dialer;
 use rangekv_net::tls::HTTP1;
 use rangekv_node::backups::barriers::Standstill;
-use rangekv_node::identity::book::StoreEntry;
 use rangekv_node::rpc::{Peer, Rpc};
 use rangekv_node::trace::Span;
 use rangekv_node::world::{LocalTask, Machine, World};
@@ -166,7 +164,6 @@ pub struct RealMachine {
     pub mailbox: Arc<Mailbox>,
     pub transport: Arc<Transport>,
     pub disk: Arc<DiskWatch>,
-    pub memory: Arc<MemoryWatch>,
     pub backup_pages: Arc<RateLimiter>,
     pub data_dir: PathBuf,
     pub tracer: Option<Arc<Tracer>>,
@@ -221,17 +218,10 @@ impl Machine for RealMachine {
                 tracing::warn!(%error, "the disk can't be tried");
             }
         }
-        let troubles = [self.disk.trouble(), self.memory.trouble()];
         let relayed = self.transport.relayed();
-        let dead_links = relayed
-            .iter()
-            .map(|(StoreEntry { name, grpc, .. }, relay)| {
-                format!("it reaches {name} only through {relay}: mend the network to {grpc}")
-            });
         Vitals {
             disk_used_bytes: self.disk.used_bytes(),
             disk_free_bytes: self.disk.free_bytes(),
-            troubles: troubles.into_iter().flatten().chain(dead_links).collect(),
             relays: relayed.into_iter().map(|(_, relay)| relay).collect(),
             busy_percent: self.mailbox.busy_percent.load(Ordering::Relaxed),
             pace: self.mailbox.pacer.lock().pace(clock::mono_ns() / 1_000),

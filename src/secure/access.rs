@@ -57,6 +57,8 @@ pub struct Access {
     pub tls: Option<Arc<Tls>>,
     /// What needs neither TLS nor a role.
     pub public: Vec<Public>,
+    /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
+    pub certificate_ends_ms: RwLock<Option<u64>>,
     pub(super) tokens: RwLock<Tokens>,
 }
 

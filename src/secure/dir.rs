@@ -8,6 +8,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use x509_parser::pem::Pem as Block;
 
 /// The certificates of the authorities that are trusted, the newest first.
 pub const CA: &str = "ca.crt";
@@ -45,6 +46,21 @@ impl Pem {
             .as_ref()
             .map(|(chain, key)| (chain.as_bytes(), key.as_bytes()));
         Certificates::from_pem(self.authorities.as_bytes(), own).context(self.source.clone())
+    }
+
+    /// When the first certificate of the own chain ends, or else its authority, in ms since the Unix epoch. `None` = there is no chain.
+    pub fn ends_ms(&self) -> Option<u64> {
+        let blocks =
+            |text: &str| Vec::from_iter(Block::iter_from_buffer(text.as_bytes()).flatten());
+        let (chain, authorities) = (blocks(&self.own.as_ref()?.0), blocks(&self.authorities));
+        let chain = Vec::from_iter(chain.iter().filter_map(|it| it.parse_x509().ok()));
+        let issuer = chain.last()?.issuer();
+        let authorities = authorities.iter().filter_map(|it| it.parse_x509().ok());
+        let authorities = authorities.filter(|it| it.subject() == issuer);
+        let authority_end = authorities.map(|it| it.validity().not_after).max();
+        let ends = chain.iter().map(|it| it.validity().not_after);
+        let end = ends.chain(authority_end).min()?;
+        Some(end.timestamp().max(0).unsigned_abs() * 1_000)
     }
 }
 

@@ -322,6 +322,22 @@ async fn a_faulty_file_keeps_neither_the_node_from_serving_nor_a_token_valid() {
 }
 
 #[test]
+fn a_node_knows_when_its_certificate_or_the_authority_ends() {
+    let ours = Authority::new();
+    ours.tls("store/n1", false);
+    let mut watch = ours.watch("store/n1").unwrap();
+    let days_left = |watch: &Watch| {
+        let ends_ms = watch.access.certificate_ends_ms.read().unwrap();
+        (ends_ms - crate::clock::wall_ms()).div_ceil(DAY.as_millis() as u64)
+    };
+    assert_eq!(days_left(&watch), 2);
+    let n1 = "store/n1".parse().unwrap();
+    issue::create_certificate(&ours.dir, &ours.dir, &n1, &[], 20 * 365).unwrap();
+    assert!(watch.look().is_empty());
+    assert_eq!(days_left(&watch) / 365, 10);
+}
+
+#[test]
 fn a_node_starts_only_with_a_valid_certificate_of_its_own() {
     let ours = Authority::new();
     let certificates = ours.tls("store/n1", false).unwrap().certificates();

@@ -38,6 +38,7 @@ impl Watch {
         let access = Arc::new(Access {
             tls: Some(tls.clone()),
             public: options.public.clone(),
+            certificate_ends_ms: pem.ends_ms().into(),
             ..Access::default()
         });
         let mut watch = Watch {
@@ -105,6 +106,7 @@ impl Watch {
         let pem = self.dir.pem(Some(&stem(&self.me)))?;
         if pem != self.pem {
             self.tls.replace(certificates_of(&self.me, &pem)?);
+            *self.access.certificate_ends_ms.write() = pem.ends_ms();
             self.pem = pem;
             tracing::info!("new certificates are in use");
         }

@@ -24,6 +24,7 @@ use crate::terminal::output;
 use anyhow::Context;
 use rangekv_net::dial::Dialer;
 use rangekv_net::gate::Gate;
+use rangekv_node::health::monitor;
 use rangekv_node::identity;
 use rangekv_node::identity::book::AddressBook;
 use rangekv_node::identity::membership::{Addresses, Membership};
@@ -171,6 +172,9 @@ fn start_background_work(
     background.spawn(forever(history::keep(node.node.clone(), move || {
         doors.answered()
     })));
+    let (running, doors) = (node.clone(), site.clone());
+    let read = move || http::readings::of(&running, &doors);
+    background.spawn(forever(monitor::watch(node.node.clone(), read)));
     node.metrics.get_or_init(|| site.gatherer());
 }
 

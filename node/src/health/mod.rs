@@ -16,6 +16,9 @@ pub(crate) mod facts;
 mod forecast;
 pub mod monitor;
 
+#[cfg(test)]
+mod tests;
+
 use crate::operator::wire::Status;
 use checks::{CheckKind, NO_LINK, STORE_TROUBLE};
 use serde::{Deserialize, Serialize};

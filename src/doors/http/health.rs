@@ -2,9 +2,11 @@
 //!
 //! A store is healthy if its process can work: its worker makes progress and its disk accepts
 //! writes. A store is ready if clients can use it. A healthy store is not ready while it waits for
-//! its place in a cluster, until its replicas have caught up after a start, while its memory is short, or while it is
-//! stopping. Replicas that fall behind later don't count here: under too much load every store may have some, and a
+//! its place in a cluster, until its replicas have caught up after a start, while its memory is short, after its certificate
+//! has ended, or while it is stopping. Replicas that fall behind later don't count here: under too much load every store may have some, and a
 //! load balancer would be left without any store.
+//!
+//! These answers are about one process. `/health/detailed` also lists the cluster's [checks](rangekv_node::health), which don't change its status.
 //!
 //! Short memory doesn't make a store unhealthy, because supervisors restart unhealthy stores. Under
 //! too much load, one restart would only pass the load on to the next store.
@@ -40,6 +42,8 @@ pub struct Vitals {
     pub disk_full: Option<String>,
     /// Why the store refuses requests; `None` = it has enough memory.
     pub memory_short: Option<String>,
+    /// Whether clients refuse the store's certificate, because it has ended.
+    pub certificate_ended: bool,
     /// Whether the cluster has accepted this store since the process started.
     pub registered: bool,
     /// The store's replicas have yet to catch up, since the process started.
@@ -67,7 +71,7 @@ impl Vitals {
                 .then(|| *node.heartbeats.standing.behind.lock()),
             ranges_known: node.cache.snapshot().cache.routes().len(),
             stopping,
-            notice: None,
+            ..Vitals::default()
         }
     }
 
@@ -85,6 +89,9 @@ impl Vitals {
     fn obstacles(&self) -> Vec<String> {
         let mut obstacles = self.ailments();
         obstacles.extend(self.memory_short.clone());
+        if self.certificate_ended {
+            obstacles.push("its certificate has ended".into());
+        }
         match self.store {
             None => {
                 let notice = self.notice.clone();
@@ -167,6 +174,8 @@ pub async fn detailed(node: &Running, vitals: &Vitals, snapshot: Option<&Snapsho
     let stores = node.book.all();
     let others = stores.keys().filter(|store| **store != me);
     let details = json!({
+        "health": snapshot.map(|s| s.overview.status.health),
+        "checks": snapshot.map(|s| &s.overview.status.checks),
         "node_id": node.identity.store,
         "cluster": format!("{:016x}", node.identity.cluster),
         "ready": vitals.obstacles().is_empty(),
@@ -319,6 +328,19 @@ mod tests {
             assert_eq!(status(health(&vitals)), code(healthy), "{vitals:?}");
             assert_eq!(status(ready(&vitals, None)), code(is_ready), "{vitals:?}");
         }
+    }
+
+    #[test]
+    fn a_store_whose_certificate_has_ended_is_not_ready() {
+        let vitals = Vitals {
+            store: Some(1),
+            registered: true,
+            ranges_known: 3,
+            certificate_ended: true,
+            ..Vitals::default()
+        };
+        assert_eq!(vitals.obstacles(), ["its certificate has ended"]);
+        assert_eq!(status(health(&vitals)), 200);
     }
 
     #[test]

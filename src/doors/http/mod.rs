@@ -7,7 +7,7 @@
 //! Most handlers are pure functions of a [`snapshot`] of the cluster: [`placement`] (`/pd/api/v1`)
 //! and [`membership`] (`/cluster`, `/partitions`). Any store gets the snapshot from the placement
 //! driver's leader and keeps it for a moment, so a hundred viewers cost the cluster as much as one.
-//! [`raft`] and [`health`] show what only a store itself knows. [`metrics`] are for Prometheus.
+//! [`raft`] and [`health`] show what only a store itself knows, and [`readings`] feed its checks. [`metrics`] are for Prometheus.
 //! [`page`] is the status page, which is kept up to date by [`events`].
 //!
 //! Nothing here changes the cluster, except that a configuration value can be set.
@@ -34,6 +34,7 @@ pub mod membership;
 pub mod raft;
 
 pub mod health;
+pub mod readings;
 
 pub mod metrics;
 

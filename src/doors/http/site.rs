@@ -154,6 +154,11 @@ impl Site {
         })
     }
 
+    /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
+    pub fn certificate_ends_ms(&self) -> Option<u64> {
+        *self.access.certificate_ends_ms.read()
+    }
+
     /// Time since the process started.
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
@@ -178,7 +183,12 @@ impl Site {
     fn vitals(&self) -> health::Vitals {
         let stopping = self.stopping.load(Ordering::Relaxed);
         match self.running() {
-            Some(node) => health::Vitals::of(node, stopping),
+            Some(node) => health::Vitals {
+                certificate_ended: self
+                    .certificate_ends_ms()
+                    .is_some_and(|ms| ms <= crate::clock::wall_ms()),
+                ..health::Vitals::of(node, stopping)
+            },
             None => health::Vitals {
                 node: self.membership.name(),
                 uptime_ms: self.uptime().as_millis() as u64,
@@ -302,12 +312,7 @@ async fn health_detailed(State(site): Shared, head: Parts) -> Reply {
     let vitals = site.vitals();
     let answer = match site.running() {
         Some(node) => {
-            // A stuck worker would not answer.
-            let snapshot = if vitals.stuck {
-                None
-            } else {
-                site.snapshot().await.ok()
-            };
+            let snapshot = site.snapshot().await.ok();
             health::detailed(node, &vitals, snapshot.as_deref()).await
         }
         None => health::health(&vitals),

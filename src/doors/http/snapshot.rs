@@ -19,9 +19,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// Time limit for the leader's answer. Short, so that a reader of the page soon learns of a
-/// problem.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 /// A snapshot is shared until it is this old.
 const AGE_MAX: Duration = Duration::from_millis(500);
 
@@ -84,22 +81,8 @@ impl Snapshot {
     }
 
     async fn take(node: &Running) -> Result<Self, Failure> {
-        let asked = tokio::time::timeout(ANSWER_TIME_MAX, Cluster::of(node).overview()).await;
-        let overview = match asked {
-            Ok(Ok(overview)) => overview,
-            Ok(Err(failure)) => return Err(Failure::unavailable(failure.to_string())),
-            Err(_) if node.machine.is_stuck() => {
-                return Err(Failure::unavailable(
-                    "this store's worker has not finished a step for seconds: its disk hangs, or \
-                     the machine does",
-                ));
-            }
-            Err(_) => {
-                return Err(Failure::unavailable(format!(
-                    "the placement driver's leader has not answered within {ANSWER_TIME_MAX:?}"
-                )));
-            }
-        };
+        let overview = Cluster::of(node).overview().await;
+        let overview = overview.map_err(|failure| Failure::unavailable(failure.to_string()))?;
         let mut snapshot = Snapshot::new(me(node), crate::clock::wall_ms(), overview);
         if snapshot.is_of_leader() {
             snapshot.backfills = backfills(node).await;
@@ -167,6 +150,8 @@ impl Snapshot {
             let status = &self.overview.status;
             let page = json!({
                 "source": self.source(),
+                "health": status.health,
+                "checks": status.checks,
                 "cluster": status.cluster,
                 "cluster_version": status.cluster_version,
                 "version_held_back": status.version_held_back,

@@ -4,6 +4,7 @@
 
 use super::ballast::Ballast;
 use super::mailbox::Mailbox;
+use parking_lot::Mutex;
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::Event;
 use std::path::{Path, PathBuf};
@@ -28,7 +29,9 @@ pub struct DiskWatch {
     path: PathBuf,
     free_bytes: AtomicU64,
     used_bytes: AtomicU64,
+    used_percent: AtomicU64,
     full: AtomicBool,
+    write_stop: Mutex<Option<&'static str>>,
 }
 
 impl DiskWatch {
@@ -38,7 +41,9 @@ impl DiskWatch {
             path: path.to_path_buf(),
             free_bytes: AtomicU64::new(free_bytes(path)?),
             used_bytes: AtomicU64::new(directory_bytes(path)),
+            used_percent: AtomicU64::new(0),
             full: AtomicBool::new(false),
+            write_stop: Mutex::default(),
         };
         Ok(Arc::new(watch))
     }
@@ -51,6 +56,16 @@ impl DiskWatch {
     /// Bytes in the data directory.
     pub fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The used share of the file system, as `df` counts.
+    pub fn used_percent(&self) -> u64 {
+        self.used_percent.load(Ordering::Relaxed)
+    }
+
+    /// As [`StateEngine::write_stop`], at the last look.
+    pub fn write_stop(&self) -> Option<&'static str> {
+        *self.write_stop.lock()
     }
 
     /// Whether so little is free that only what frees space is written.
@@ -80,8 +95,11 @@ impl DiskWatch {
         let mut detector = FullDiskDetector::default();
         let ballast = Ballast::of(&self.path, reserve);
         for look in 0u32.. {
-            match free_bytes(&self.path) {
-                Ok(free) => self.free_bytes.store(free, Ordering::Relaxed),
+            match space(&self.path) {
+                Ok((free, used_percent)) => {
+                    self.free_bytes.store(free, Ordering::Relaxed);
+                    self.used_percent.store(used_percent, Ordering::Relaxed);
+                }
                 Err(error) => tracing::error!(%error, "the free space of the disk is unknown"),
             }
             if look % COUNT_EVERY == 0 {
@@ -125,8 +143,13 @@ impl DiskWatch {
                 log_bytes = wanted;
                 mailbox.push(Event::KeepLog(log_bytes));
             }
-            let paced = engine.clone();
-            if let Err(error) = tokio::task::spawn_blocking(move || paced.keep_pace()).await {
+            let (this, paced) = (self.clone(), engine.clone());
+            let pace = move || {
+                paced.keep_pace();
+                let stop = paced.write_stop();
+                *this.write_stop.lock() = stop;
+            };
+            if let Err(error) = tokio::task::spawn_blocking(pace).await {
                 tracing::error!(%error, "pacing compactions");
             }
             let is_idle = reclaiming.as_ref().is_none_or(JoinHandle::is_finished);
@@ -174,8 +197,15 @@ impl FullDiskDetector {
 
 /// Bytes that this process may still write to the file system of `path`.
 pub fn free_bytes(path: &Path) -> std::io::Result<u64> {
+    Ok(space(path)?.0)
+}
+
+/// The free bytes, and the used share in percent. Like `df`, it leaves out the blocks that only root may use.
+fn space(path: &Path) -> std::io::Result<(u64, u64)> {
     let stat = rustix::fs::statvfs(path)?;
-    Ok(stat.f_bavail * stat.f_frsize)
+    let used = stat.f_blocks.saturating_sub(stat.f_bfree);
+    let percent = (used * 100).div_ceil((used + stat.f_bavail).max(1));
+    Ok((stat.f_bavail * stat.f_frsize, percent))
 }
 
 /// Files come and go while they are counted: what can't be read counts nothing.

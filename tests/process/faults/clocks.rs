@@ -83,8 +83,10 @@ fn status_names_the_clock(cluster: &Cluster, offset: i32) {
         let ask = ["ctl", "--endpoints", &endpoint, "status"];
         let output = rangekv().args(ask).output().map_err(|e| e.to_string())?;
         let status = String::from_utf8_lossy(&output.stdout).into_owned();
-        let line = status.lines().find(|line| line.starts_with("clocks"));
-        let is_named = line.is_some_and(|line| line.contains("n1 is ") && line.contains(way));
+        let line = status
+            .lines()
+            .find(|line| line.contains("clock: n1's clock is "));
+        let is_named = line.is_some_and(|line| line.contains(way));
         is_named.then_some(()).ok_or(status)
     });
 }

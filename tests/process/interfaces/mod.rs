@@ -5,6 +5,7 @@ mod dynamo;
 mod events;
 mod functions;
 pub(crate) mod grpc;
+mod health;
 mod indexes;
 mod kv;
 mod pubsub;

@@ -56,7 +56,7 @@ pub fn request(to: SocketAddr, head: &str, body: &str) -> std::io::Result<Answer
     })
 }
 
-fn get(to: SocketAddr, path: &str) -> Answer {
+pub fn get(to: SocketAddr, path: &str) -> Answer {
     request(to, &format!("GET {path} HTTP/1.1"), "").unwrap_or_else(|e| panic!("{to}{path}: {e}"))
 }
 
@@ -279,6 +279,8 @@ fn a_dead_node_stays_listed_and_the_page_says_so() {
     cluster.nodes[1].kill();
     if let Some(page) = &mut browser {
         page.until("!document.querySelector('#banner').hidden");
+        page.until("document.querySelector('#verdict[data-tone=bad]')?.textContent.includes('no majority')");
+        page.until("document.querySelector('#attention li').textContent.startsWith('no-majority')");
         keep(page, "no-leader");
         assert_eq!(page.evaluate("faults"), json!([]));
     }

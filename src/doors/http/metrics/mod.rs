@@ -8,6 +8,7 @@
 mod backups;
 mod doors;
 mod eviction;
+mod health;
 mod imports;
 mod json;
 mod placement;
@@ -33,9 +34,9 @@ use tokio::task::JoinError;
 /// Collects all metrics, sorted by name. While the store has no place in a cluster, the metrics
 /// that depend on it are missing.
 pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
-    let placement = match site.running() {
-        Some(node) => placement::look(node).await,
-        None => None,
+    let (placement, health) = match site.running() {
+        Some(node) => tokio::join!(placement::look(node), health::look(node)),
+        None => (None, None),
     };
     let site = site.clone();
     // The engine's metrics and those from /proc need blocking reads.
@@ -59,6 +60,7 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
     });
     let mut families = read.await?;
     families.extend(placement.unwrap_or_default());
+    families.extend(health);
     families.sort_by_key(|family| family.name);
     Ok(families)
 }

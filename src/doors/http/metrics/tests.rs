@@ -63,6 +63,7 @@ fn all() -> Vec<Family> {
         import: Some(Default::default()),
         ..Default::default()
     }]));
+    families.push(health::of(&[]));
     families.extend(pubsub::of(&Default::default()));
     families.extend(transactions::of(&Default::default()));
     families.extend(transactions::of_ambiguous_results(&Default::default()));

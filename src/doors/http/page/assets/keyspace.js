@@ -30,7 +30,7 @@ export function drawKeyspace(next, chosen, open) {
   const scale = cluster.known ? `full = ${sizes.map((size) => bytes(size)).join(" or ")}, where it is split` : `full = the largest, ${bytes(full)}`;
   // The eye compares areas: the square root keeps a tenth of the load visible beside the whole.
   const tallest = most > 1 ? ` (the tallest: ${short(most)} per second; a tower half as high: a quarter)` : "";
-  const ill = [...cluster.health.values()].some((range) => range.tone === "warn");
+  const ill = [...cluster.findings.values()].some((range) => range.tone === "warn");
   const folded = ill ? " A folded corner: a replica is missing or lags." : "";
   say(document.getElementById("key"), cluster.known
     ? `${count(cluster.ranges.length, "range")} in key order. Colour: the leader. Fill: size, ${scale}. Towers: requests${tallest}.${folded}`
@@ -71,7 +71,7 @@ function create(cell, open) {
 }
 
 function update(element, range, most, full) {
-  const health = cluster.health.get(range.id);
+  const health = cluster.findings.get(range.id);
   element.className = `cell ${colour(cluster, range.leader)}`;
   set(element, "data-tone", health.tone === "good" ? null : health.tone);
   set(element, "--load", Math.sqrt((range.reads + range.writes) / most).toFixed(3));
@@ -84,7 +84,7 @@ function update(element, range, most, full) {
 }
 
 function sentence(range) {
-  const health = cluster.health.get(range.id);
+  const health = cluster.findings.get(range.id);
   const words = [`range ${range.id}`, slots(range), range.leader ? `led by ${name(cluster, range.leader)}` : "no leader"];
   if (cluster.known) words.push(bytes(range.size_bytes), `${short(range.reads)} reads/s`, `${short(range.writes)} writes/s`);
   if (range.not_split) words.push(range.not_split);

@@ -10,13 +10,11 @@ import { followClients } from "./clients.js";
 import { followKeys } from "./keys.js";
 import { followTimeline } from "./timeline.js";
 import { focusRange, showRange } from "./range.js";
-import { drawAttention, drawWork, examine } from "./work.js";
+import { drawAttention, drawWork, findingsByRange, sentence, TONES } from "./work.js";
 
 /** Longer than the store's longest turn. */
 const STALE_MS = 12_000;
 const HISTORY = 60;
-/** As the alert RangeKVBackupOld. */
-const BACKUP_OLD_MS = 120_000;
 
 const at = (id) => document.getElementById(id);
 const moment = (ms) => new Date(ms).toLocaleString();
@@ -29,17 +27,12 @@ let broken = false;
 let chosen = null;
 
 function hear(page) {
-  const setting = (name) => page.settings.find((setting) => setting.name === name)?.value;
-  const present = page.stores.filter((store) => store.state !== "removed").length;
-  const odd = Math.max(1, Math.min(present, 5));
-  const factor = Number(setting("replication-factor")) || (odd % 2 ? odd : odd - 1);
   cluster = {
     ...page,
     leader: page.source.placement_leader,
     known: page.source.seen_by === "placement-driver",
-    wanted: setting("replication-factor") ? factor : 0,
   };
-  cluster.health = examine(cluster);
+  cluster.findings = findingsByRange(cluster);
   const sum = (figure) => cluster.ranges.reduce((all, range) => all + range[figure], 0);
   for (const figure of ["reads", "writes"]) {
     history[figure].push(sum(figure));
@@ -64,39 +57,23 @@ function draw() {
 }
 
 function drawVerdict() {
-  const down = cluster.stores.filter((store) => store.state === "down").map((store) => store.name);
-  const tones = [...cluster.health.values()];
-  const bad = tones.filter((range) => range.tone === "bad").length;
-  const warn = tones.filter((range) => range.tone === "warn").length;
-  const all = cluster.ranges.length;
+  const [worst] = cluster.checks;
+  const tone = TONES[cluster.health];
   const present = cluster.stores.filter((store) => store.state !== "removed").length;
-  let tone = "good";
-  let text = present === 1 ? `One store serves ${count(all, "range")}.` : `${count(present, "store")} serve ${count(all, "range")}.`;
+  const up = cluster.stores.filter((store) => store.state === "up" || store.state === "draining").length;
+  const stores = present === 1 ? "One store serves" : `${up === present ? "" : `${up} of `}${present} stores serve`;
+  const serving = `${stores} ${count(cluster.ranges.length, "range")}`;
+  let text = `${serving}.`;
   const more = [];
-  if (bad > 0) {
-    tone = "bad";
-    text = bad === all ? "No range can be served." : `${bad} of ${count(all, "range")} can't be served.`;
-    more.push("A range is served while a majority of its replicas is up and has elected a leader; until then requests for its keys fail.");
-  } else if (down.length > 0) {
-    tone = "warn";
-    text = `${down.join(", ")} ${down.length === 1 ? "is" : "are"} down; every range is served.`;
-  } else if (!cluster.known) {
-    tone = "warn";
-    text = "The placement driver has no leader.";
-  } else if (warn > 0) {
-    tone = "warn";
-    text = `Every range is served; ${warn} of ${all} ${warn === 1 ? "is" : "are"} not as ${warn === 1 ? "it" : "they"} should be.`;
+  if (tone === "bad") {
+    text = `${worst.facts}.`;
+    more.push(sentence(worst.clients));
+  } else if (worst) {
+    text = `${serving}, but ${worst.facts}.`;
   }
-  if (bad > 0 && down.length > 0) more.push(`Down: ${down.join(", ")}.`);
-  if (cluster.ranges_under_replicated > 0) {
-    more.push(`${count(cluster.ranges_under_replicated, "range")} ${cluster.ranges_under_replicated === 1 ? "has" : "have"} fewer healthy replicas than wanted.`);
-  }
+  if (cluster.checks.length > 1) more.push(`${count(cluster.checks.length - 1, "more check fails", "more checks fail")}.`);
   const waiting = cluster.version_held_back.map((held) => `${name(cluster, held.store)} (${held.why})`);
   if (waiting.length > 0) more.push(`An upgrade is under way: cluster version ${cluster.cluster_version} is held back by ${waiting.join(", ")}.`);
-  const off = cluster.stores.filter((store) => Math.abs(store.clock_ahead_ms) > 500);
-  const clocks = off.map((store) => `${store.name}'s is ${age(Math.abs(store.clock_ahead_ms))} ${store.clock_ahead_ms > 0 ? "ahead" : "behind"}`);
-  if (clocks.length > 0) more.push(`Clocks differ: ${clocks.join(", ")}; the majority's time counts.`);
-  for (const store of cluster.stores) for (const why of store.troubles ?? []) more.push(`${store.name}: ${why}.`);
   for (const store of cluster.stores.filter((store) => store.replicas_behind > 0)) {
     const time = store.catching_up?.left_ms ?? null;
     more.push(`${store.name} is catching up: ${count(store.replicas_behind, "replica")} behind${time === null ? "" : `, ${age(time)} left at this pace`}.`);
@@ -110,14 +87,9 @@ function drawVerdict() {
   for (const restore of cluster.restores ?? []) {
     const how = restore.is_standby ? "as a standby, at" : "for a restore to";
     more.push(`The ${restore.into} is closed ${how} ${moment(restore.point_ms)}.`);
-    if (restore.into === "cluster" && tone === "good") [tone, text] = ["warn", "The cluster is closed to clients."];
   }
   const { backup } = cluster;
   if (backup?.newest_ms) more.push(`${backup.target} has restore points from ${moment(backup.oldest_ms)} to ${moment(backup.newest_ms)}.`);
-  if (backup?.trouble) more.push(`The backup is in trouble: ${backup.trouble}.`);
-  if (backup?.store && backup.age_ms > BACKUP_OLD_MS && tone === "good") {
-    [tone, text] = ["warn", `Every range is served, but the backup has stored no restore point for ${age(backup.age_ms)}.`];
-  }
   say(at("verdict"), text);
   set(at("verdict"), "data-tone", tone);
   say(at("verdict-more"), more.join(" "));
@@ -224,7 +196,7 @@ function drawLive() {
   else if (lost) banner = ["bad", "This store does not answer."];
   else if (trouble) banner = ["bad", trouble + (clock ? ` What stands below is from ${clock}.` : "")];
   else if (cluster && !cluster.known) {
-    banner = ["warn", `The placement driver has no leader that ${cluster.source.answered_by.name} can reach: nothing is repaired or balanced, while ranges with a majority go on serving. Below is what ${cluster.source.answered_by.name} last heard and can reach itself; sizes and loads are not known.`];
+    banner = ["warn", `The placement driver has no leader that ${cluster.source.answered_by.name} can reach. Below is what ${cluster.source.answered_by.name} last heard and can reach itself; sizes and loads are not known.`];
   }
   set(at("banner"), "hidden", banner === null);
   if (banner) {

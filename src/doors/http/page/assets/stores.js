@@ -1,6 +1,7 @@
 // The stores: zone, liveness, what they lead and hold, load, disk.
 
 import { age, bytes, colour, make, number, say, set, short, sync } from "./dom.js";
+import { TONES } from "./work.js";
 
 const STATES = {
   up: ["good", "up"],
@@ -60,7 +61,8 @@ function update(card, cluster, store, most) {
   say(figure("used"), known && disk > 0 ? bytes(store.disk_used_bytes) : "not known");
   say(figure("free"), known && disk > 0 ? bytes(store.disk_free_bytes) : "not known");
   const filled = disk > 0 ? store.disk_used_bytes / disk : 0;
-  bars(meter("disk"), [filled, 0], filled > .9 ? "bad" : filled > .75 ? "warn" : null);
+  const check = cluster.checks.find((check) => check.store === store.id && check.name.startsWith("disk-"));
+  bars(meter("disk"), [filled, 0], check ? TONES[check.severity] : null);
   set(meter("disk"), "hidden", !known || disk === 0);
 
   let heard = "not heard by this leader yet";

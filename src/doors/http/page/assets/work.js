@@ -1,61 +1,43 @@
 // What needs attention, and what is done about it: operators, schedulers, settings.
 
-import { age, count, make, name, say, set, sync } from "./dom.js";
+import { age, count, make, say, set, sync } from "./dom.js";
 
 const LISTED_MAX = 12;
 const NAMED_MAX = 12;
 
-/** What is wrong with each range: `Map(id → {tone, notes})`. */
-export function examine(cluster) {
-  const down = new Set(cluster.stores.filter((store) => store.state === "down" || store.state === "removed").map((store) => store.id));
-  const health = new Map();
-  for (const range of cluster.ranges) {
-    const notes = [];
-    let tone = "good";
-    const names = (replicas) => replicas.map((replica) => name(cluster, replica.store)).sort().join(", ");
-    const on = (replicas, one, many) => (replicas.length === 1 ? `replica on ${names(replicas)} ${one}` : `replicas on ${names(replicas)} ${many}`);
-    const dead = range.replicas.filter((replica) => down.has(replica.store));
-    const lagging = range.replicas.filter((replica) => replica.lagging && !down.has(replica.store));
-    const other = range.replicas.filter((replica) => replica.role !== "voter");
-    const voters = range.replicas.length - other.length;
-    const silent = dead.filter((replica) => replica.role === "voter").length;
-    if (silent * 2 >= voters && silent > 0) notes.push("no majority is up");
-    else if (!range.leader || down.has(range.leader)) notes.push("no leader");
-    if (notes.length > 0) tone = "bad";
-    if (dead.length > 0) notes.push(on(dead, "is down", "are down"));
-    if (lagging.length > 0) notes.push(on(lagging, "lags", "lag"));
-    if (other.length > 0) notes.push(`${names(other)}: ${other[0].role}`);
-    if (range.id !== 1 && voters < cluster.wanted) notes.push(`${count(voters, "voter")} instead of ${cluster.wanted}`);
-    if (notes.length > 0 && tone === "good") tone = "warn";
-    health.set(range.id, { tone, notes });
+/** The colour of each severity. */
+export const TONES = { ok: "good", warning: "warn", urgent: "warn", critical: "bad" };
+
+export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
+
+/** The checks that name each range: `Map(id → {tone, notes})`. The worst one comes first, and gives the tone. */
+export function findingsByRange(cluster) {
+  const findings = new Map(cluster.ranges.map((range) => [range.id, { tone: "good", notes: [] }]));
+  for (const check of cluster.checks) {
+    for (const found of check.ranges.map((id) => findings.get(id)).filter(Boolean)) {
+      if (found.notes.length === 0) found.tone = TONES[check.severity];
+      found.notes.push(check.name);
+    }
   }
-  return health;
+  return findings;
 }
 
 export function drawAttention(cluster, open) {
-  const order = { bad: 0, warn: 1 };
-  const ill = cluster.ranges
-    .map((range) => ({ key: range.id, range, ...cluster.health.get(range.id) }))
-    .filter((range) => range.tone !== "good")
-    .sort((a, b) => order[a.tone] - order[b.tone]);
-  // What has one cause is one line, however many ranges it concerns.
-  const causes = new Map();
-  for (const range of ill) {
-    const cause = range.notes.join("; ");
-    const same = causes.get(cause) ?? { key: cause, tone: range.tone, text: cause, ranges: [] };
-    same.ranges.push(range.range);
-    causes.set(cause, same);
-  }
-  const items = [...causes.values()].slice(0, LISTED_MAX);
-  if (causes.size > LISTED_MAX) items.push({ key: "more", tone: "warn", text: `and ${count(causes.size - LISTED_MAX, "more kind", "more kinds")} of trouble`, ranges: [] });
-  for (const warning of cluster.zone_warnings) items.push({ key: warning, tone: "warn", text: `Zones: ${warning}.`, ranges: [] });
-  if (items.length === 0) items.push({ key: "none", tone: "good", text: "Every range has a leader, and every replica keeps up.", ranges: [] });
+  const items = cluster.checks.map((check, at) => ({
+    key: `${check.name} ${at}`,
+    tone: TONES[check.severity],
+    text: `${check.name} (${check.severity}): ${check.facts}`,
+    ranges: check.ranges,
+    advice: `Clients feel: ${check.clients}. To mend it: ${check.remedy}.`,
+  }));
+  if (items.length === 0) items.push({ key: "none", tone: "good", text: "All checks pass.", ranges: [], advice: "" });
   sync(document.getElementById("attention"), items, (item) => item.key,
-    () => make("li", {}, make("div", {}, make("span"), make("span", { class: "quiet" }))),
+    () => make("li", {}, make("div", {}, make("span"), make("span", { class: "quiet" }), make("div", { class: "quiet" }))),
     (element, item) => {
       set(element, "data-tone", item.tone);
-      const [text, where] = element.firstChild.children;
+      const [text, where, advice] = element.firstChild.children;
       say(text, item.text);
+      say(advice, item.advice);
       sync(where, named(item.ranges), (part) => part.key, (part) => part.id ? link(part.id, open) : make("span"), (child, part) => {
         if (!part.id) say(child, part.text);
       });
@@ -66,9 +48,9 @@ export function drawAttention(cluster, open) {
 function named(ranges) {
   if (ranges.length === 0) return [];
   const parts = [{ key: "head", text: ranges.length === 1 ? ` · range ` : ` · ${ranges.length} ranges: ` }];
-  ranges.slice(0, NAMED_MAX).forEach((range, at) => {
-    if (at > 0) parts.push({ key: `, ${range.id}`, text: ", " });
-    parts.push({ key: range.id, id: range.id });
+  ranges.slice(0, NAMED_MAX).forEach((id, at) => {
+    if (at > 0) parts.push({ key: `, ${id}`, text: ", " });
+    parts.push({ key: id, id });
   });
   if (ranges.length > NAMED_MAX) parts.push({ key: "tail", text: " …" });
   return parts;

@@ -1,0 +1,29 @@
+//! What the [health monitor](rangekv_node::health::monitor) is told of this process: its gauges, and the counters of its doors.
+
+use super::site::Site;
+use crate::node::running::Running;
+use rangekv_node::health::monitor::Readings;
+use rangekv_node::identity::book::StoreEntry;
+
+/// The present readings. It waits for neither the worker nor the disk.
+pub fn of(node: &Running, site: &Site) -> Readings {
+    let dead_link = |(StoreEntry { name, grpc, .. }, relay)| {
+        format!("it reaches {name} only through {relay}: mend the network to {grpc}")
+    };
+    let relayed = node.stores.transport.relayed();
+    let (answered, mut errors) = (site.answered(), site.dynamo.metrics.errors());
+    errors.extend(site.redis().iter().flat_map(|door| door.metrics.errors()));
+    Readings {
+        is_stuck: node.pulse.is_stuck(),
+        is_disk_full: node.disk.is_full(),
+        disk_free_bytes: node.disk.free_bytes(),
+        disk_used_percent: node.disk.used_percent(),
+        memory_short: node.stores.memory.trouble(),
+        write_stop: node.disk.write_stop(),
+        dead_links: relayed.into_iter().map(dead_link).collect(),
+        certificate_ends_ms: site.certificate_ends_ms(),
+        requests: answered.requests,
+        errors: errors.into_iter().collect(),
+        latencies: answered.latencies,
+    }
+}

@@ -259,6 +259,8 @@ pub struct Counts {
     pub commands: u64,
     /// Bytes that the last processes have read for checksums.
     pub checked_bytes: u64,
+    /// Statuses that were judged after clients had failed for ten seconds.
+    pub outages: u64,
     /// Loads of restores while the faults lasted.
     pub loads: u64,
     /// Stores that were told to join.

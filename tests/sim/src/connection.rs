@@ -632,6 +632,7 @@ impl Cluster {
 
     fn settle(&mut self, c: usize, reply: &Bytes) -> Result<(), String> {
         let owed = self.take_owed(c, reply)?;
+        self.note_reply(self.connections[c].node, reply);
         let now = self.schedule.now();
         self.position += 1;
         let at = self.position;

@@ -312,6 +312,7 @@ impl Cluster {
         self.check_version(node)?;
         self.check_metadata(node)?;
         self.check_gateway(node)?;
+        self.check_health(node)?;
         if !self.has_placement() {
             self.tell_routes(node);
         }

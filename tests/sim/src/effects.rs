@@ -19,6 +19,7 @@ use rangekv_node::world::World;
 use rangekv_proto::backup::{order, question, Answer};
 use rangekv_proto::internal::{SequencerRequest, TxnReply, TxnRequest};
 use rangekv_proto::{Body, PeerCall, ReplySink, RequestError, Response, StoreId};
+use rangekv_store::event::is_refusable;
 use std::sync::Arc;
 use tonic::Status;
 
@@ -212,6 +213,18 @@ impl Cluster {
         let process = self.nodes[node].process();
         let sink = Responder(process.machine.world.clone());
         match call {
+            PeerCall::Range(request)
+                if process.machine.gauges.lock().is_memory_short && is_refusable(&request) =>
+            {
+                let (reason, retry_after_ms) = ("memory is short".into(), 100);
+                sink.complete(
+                    token,
+                    Err(RequestError::Busy {
+                        reason,
+                        retry_after_ms,
+                    }),
+                );
+            }
             PeerCall::Range(request) => {
                 self.refusals.asked(node, token, &request);
                 process.request(request, token);

@@ -66,7 +66,8 @@ impl Cluster {
         if let Some(groups) = &self.workload.groups {
             groups.judge()?;
         }
-        self.judge_history()
+        self.judge_history()?;
+        self.judge_health()
     }
 
     fn heal(&mut self) -> Result<(), String> {

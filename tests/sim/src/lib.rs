@@ -18,6 +18,7 @@
 //! - [`failover`](measures::failover) measures how soon a lost leader is replaced, [`reshape`](measures::reshape) how long clients wait while ranges change,
 //!   and [`limp`](measures::limp) how soon a slow store leads no data. [`narrow`](measures::narrow) gives snapshots little bandwidth. [`colocate`](measures::colocate) shows that
 //!   the placement comes to rest, with transactions across ranges and without. [`zones`](measures::zones) loses whole zones.
+//!   [`outage`](measures::outage) holds each fault that stops clients, until the health checks must name it.
 //! - [`consistency`](measures::consistency) has replicas compared in each run, and changes records behind Raft's back.
 //! - [`run`] runs seeds, and reduces failing ones.
 //!

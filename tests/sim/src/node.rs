@@ -7,6 +7,7 @@
 use crate::backups::storage::BUCKET;
 use crate::backups::Standstills;
 use crate::bugs::FaultyCollector;
+use crate::checker::health::Replies;
 use crate::door::Front;
 use crate::effects::OpenCall;
 use crate::startup::Program;
@@ -138,6 +139,7 @@ pub struct Process {
     /// When a link to another store was last up.
     pub(crate) reached_others_at: Time,
     pub(crate) standstills: Standstills,
+    pub(crate) replies: Replies,
 }
 
 /// See the module's documentation.
@@ -356,7 +358,11 @@ impl Node {
             metadata_floor: 0,
             reached_others_at: now,
             standstills: Standstills::default(),
+            replies: Replies::default(),
         });
+        if sends_heartbeats {
+            self.process().start_monitor();
+        }
         Ok(())
     }
 
@@ -707,6 +713,12 @@ impl Process {
             .synced(clock.mono_ns / 1_000, took_ns / 1_000);
         self.inbox.push(Event::Synced { sequence, took_ns });
         Ran::Done(())
+    }
+
+    /// When the oldest sync began that has not ended.
+    pub fn oldest_sync(&self) -> Option<Time> {
+        let beside = self.jobs.values().map(|(_, began)| *began);
+        beside.chain(self.syncing.then_some(self.sync_began)).min()
     }
 
     /// Share of the optional waits for a sync that rounds skip.

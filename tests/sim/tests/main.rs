@@ -16,6 +16,7 @@ use rangekv_sim::measures::hung_disk::hang_disk;
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
 use rangekv_sim::measures::maintenance::{replace_store, stop_together};
 use rangekv_sim::measures::narrow::drain_slowly;
+use rangekv_sim::measures::outage::{hold, lose_one_of_three, reshape_in_health, Outage};
 use rangekv_sim::measures::zones::lose_zones;
 use rangekv_sim::run::{run, Clients, Report, RunParameters};
 use rangekv_sim::timing::restart_under_a_long_lease;
@@ -511,6 +512,31 @@ fn changed_records_are_found_and_mended() {
 }
 
 #[test]
+fn health_checks_name_what_stops_clients() {
+    hold_each_outage(1..2);
+}
+
+fn hold_each_outage(seeds: std::ops::Range<u64>) {
+    for (outage, cause) in Outage::ALL {
+        for seed in seeds.clone() {
+            let held = hold(seed, outage, cause);
+            let took = held.unwrap_or_else(|e| panic!("hold({seed}, {outage:?}): {e}"));
+            println!("{outage:?}: {} ms", took / MS);
+        }
+    }
+}
+
+#[test]
+fn health_checks_say_when_one_failure_is_left() {
+    each_seed("lose_one_of_three", lose_one_of_three, 1..2);
+}
+
+#[test]
+fn health_checks_pass_while_ranges_change() {
+    each_seed("reshape_in_health", reshape_in_health, 1..3);
+}
+
+#[test]
 fn a_replacement_copies_each_range_once() {
     each_seed("replace_store", replace_store, 1..3);
 }
@@ -576,6 +602,9 @@ mod seeds {
         each_seed("replace_store", replace_store, seeds(20));
         each_seed("stop_together", stop_together, seeds(20));
         each_seed("kill_link", |seed| kill_link(seed, true), seeds(20));
+        hold_each_outage(seeds(10));
+        each_seed("lose_one_of_three", lose_one_of_three, seeds(10));
+        each_seed("reshape_in_health", reshape_in_health, seeds(10));
     }
 }
 

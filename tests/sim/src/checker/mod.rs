@@ -9,6 +9,7 @@
 
 pub mod expiry;
 pub mod group;
+pub(crate) mod health;
 pub mod jit;
 pub mod model;
 pub mod order;

@@ -67,11 +67,20 @@ pub fn fill_disks(seed: u64) -> Result<Time, String> {
 impl Cluster {
     /// A cluster without faults and with a light load, whose placement driver has nothing left to do.
     pub(super) fn at_rest(seed: u64, stores: usize) -> Result<Cluster, String> {
+        let mut workload = Workload::even(8, 2, 120 * MS);
+        workload.clients = 3;
+        Cluster::at_rest_with(seed, stores, workload)
+    }
+
+    /// The same, with this load.
+    pub(super) fn at_rest_with(
+        seed: u64,
+        stores: usize,
+        workload: Workload,
+    ) -> Result<Cluster, String> {
         let mut faults = Faults::none();
         faults.classes.push(Class::Placement);
         (faults.stores, faults.sync_mean) = (stores, MS / 2);
-        let mut workload = Workload::even(8, 2, 120 * MS);
-        workload.clients = 3;
         let mut cluster = Cluster::with_workload(seed, faults, workload, false)?;
         cluster.keeps_pace = true;
         cluster.run_until(6 * SEC)?;

@@ -9,5 +9,6 @@ pub mod hung_disk;
 pub mod limp;
 pub mod maintenance;
 pub mod narrow;
+pub mod outage;
 pub mod reshape;
 pub mod zones;

@@ -70,8 +70,8 @@ checks! {
         "reads and writes of the keys in these ranges fail",
         "start the stores, or mend the network. If they are lost for good: `rangekv ctl recover --help`";
     WORKER_STUCK = "worker-stuck", Critical,
-        "a store's worker has not finished a step for two seconds, most often because its disk hangs",
-        "requests that need this store wait, or fail",
+        "a store's worker has not finished a step for three seconds, most often because its disk hangs",
+        "requests fail, unless the other stores can take over",
         "read `dmesg` on its machine. If it happens again: `rangekv ctl store replace STORE NEW`";
     DISK_FULL = "disk-full", Critical,
         "a store has less free disk than its reserve",
@@ -88,9 +88,9 @@ checks! {
     CERTIFICATE_ENDED = "certificate-ended", Critical,
         "the certificate of a node, or of its authority, has ended",
         "clients and other stores can't connect to it",
-        "`rangekv cert create-node DIR STORE HOST`, and copy the files. Renew the clients' certificates, too";
+        "`rangekv cert create-node DIR STORE HOST`, and copy the files. Renew the clients' certificates, too. If `ca.crt` ends, begin with `rangekv cert rotate-ca DIR`";
     NO_LINK = "no-link", Critical,
-        "a store has not heard another one for eight seconds, not even through a relay, although no store is down",
+        "a store has not heard another one for eight seconds, not even through a relay, although that one is up",
         "its clients can't use the ranges that the other store leads",
         "open the gRPC port between the two. `rangekv ctl store list` has their addresses";
     NO_LEADER = "no-leader", Critical,
@@ -101,6 +101,10 @@ checks! {
         "a transaction across ranges has held keys for more than ten seconds",
         "requests for these keys are refused",
         "it ends when all of its ranges answer again: `rangekv ctl range list` shows which one has no leader";
+    TOO_MANY_CLIENTS = "too-many-clients", Critical,
+        "a node has refused Redis connections for three seconds",
+        "new connections get `ERR max number of clients reached`",
+        "`redis-cli CLIENT LIST` shows who leaks connections. Or raise `maxclients`, and the limit of open files";
     CLIENT_ERRORS = "client-errors", Critical,
         "for three seconds or more, a node has answered that it is unavailable, or has refused a hundredth of its requests",
         "requests fail",
@@ -117,6 +121,14 @@ checks! {
         "one more failure would stop a range. A cluster of one store is taken to be meant so",
         "nothing yet",
         "start the stores that are down, or add some with `rangekv start --join`. Stop no other store";
+    REPLICA_WRONG = "replica-wrong", Urgent,
+        "a replica differs from the others or has a damaged file, and is not replaced yet",
+        "wrong answers, if it leads",
+        "give it what it waits for. `rangekv ctl range check RANGE` checks again";
+    RESTORE_ABANDONED = "restore-abandoned", Urgent,
+        "the process of a restore, a standby or an import has not been heard for a minute",
+        "its data stays closed",
+        "run the same `rangekv restore` or `rangekv import` again";
     BACKUP_OLD = "backup-old", Urgent,
         "the newest restore point is older than two minutes; than 26 hours if there are only single backups",
         "nothing, but a restore would lose all writes since then",
@@ -130,17 +142,21 @@ checks! {
         "nothing yet",
         "enlarge the disk, delete data or other files, or add a store with `rangekv start --join`";
     DISK_FULL_SOON = "disk-full-soon", Warning,
-        "a store's disk is full within 14 days, by the trend of the last two days. A process knows the trend after six hours",
+        "a store's disk is full within 14 days, by the trend of the last three days. A process knows the trend after six hours",
         "nothing yet",
         "enlarge the disk, delete data or other files, or add a store with `rangekv start --join`";
     CERTIFICATE_ENDING = "certificate-ending", Warning,
         "the certificate of a node, or of its authority, ends within 30 days",
         "nothing yet. Afterwards they can't connect",
-        "`rangekv cert create-node DIR STORE HOST`, and copy the files. Renew the clients' certificates, too";
+        "`rangekv cert create-node DIR STORE HOST`, and copy the files. Renew the clients' certificates, too. If `ca.crt` ends, begin with `rangekv cert rotate-ca DIR`";
     BACKUP_FAILING = "backup-failing", Warning,
         "the continuous backup, or a job for a table's backup or restore, fails",
         "nothing",
         "mend the cause that the error names. `rangekv ctl jobs list` shows the jobs";
+    REPLICA_REPLACED = "replica-replaced", Warning,
+        "a replica that differed or had a damaged file was replaced in the last day",
+        "nothing any more",
+        "test the disk and the memory of its machine. If it happens again: `rangekv ctl store replace STORE NEW`";
     DEAD_LINK = "dead-link", Warning,
         "a store reaches another one only through a third",
         "some requests take a little longer",
@@ -182,9 +198,9 @@ checks! {
         "nothing",
         "read the output of `rangekv import`";
     CLOSED = "closed", Warning,
-        "the whole cluster is closed for a restore, or as a standby",
-        "all requests for data are refused",
-        "wait for the restore. `rangekv ctl promote` opens a standby";
+        "the cluster, a database or a table is closed for a restore or an import, or as a standby",
+        "requests for that data are refused",
+        "wait for the restore or the cut-over. `rangekv ctl promote` opens a standby";
     STORE_TROUBLE = "store-trouble", Warning,
         "a store of another release reports something that has no check in this one",
         "that is not known",

@@ -2,9 +2,11 @@
 
 use super::checks::{
     BACKUP_FAILING, BACKUP_OLD, CLOCK, CLOSED, IMPORT_FAILING, NO_BACKUP, NO_LEADER, NO_MAJORITY,
-    NO_PLACEMENT_DRIVER, ONE_FAILURE_LEFT, STORE_DOWN, UNDER_REPLICATED, ZONE_AT_RISK,
+    NO_PLACEMENT_DRIVER, ONE_FAILURE_LEFT, REPLICA_REPLACED, REPLICA_WRONG, RESTORE_ABANDONED,
+    STORE_DOWN, UNDER_REPLICATED, WORKER_STUCK, ZONE_AT_RISK,
 };
 use super::Finding;
+use crate::consistency::record::FindingState;
 use crate::operator::wire::{Status, StoreInfo};
 use crate::units::duration;
 use rangekv_proto::{RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId, PLACEMENT_RANGE};
@@ -15,6 +17,11 @@ use std::collections::BTreeSet;
 const CONTINUOUS_AGE_MAX_MS: u64 = 120_000;
 /// and of single backups, which are taken to be daily.
 const SINGLE_AGE_MAX_MS: u64 = 26 * 3_600_000;
+
+/// The process of a restore notes its progress far more often.
+const ABANDONED_AFTER_MS: u64 = 60_000;
+/// A replaced replica is shown for so long.
+const REPLACED_SHOWN_MS: u64 = 86_400_000;
 
 /// What the judging store knows, beside the [`Status`].
 #[derive(Debug, Default)]
@@ -27,6 +34,8 @@ pub(super) struct Facts {
     pub ranges: Vec<RangeFacts>,
     /// Some keys lie in none of these ranges.
     pub has_gap: bool,
+    /// The cluster's time, ms since the Unix epoch.
+    pub time_ms: u64,
 }
 
 /// What it knows of one range.
@@ -70,6 +79,7 @@ pub(super) fn judge(status: &Status, facts: &Facts) -> Vec<Finding> {
     }
     let zones = status.zone_warnings.iter();
     found.extend(zones.map(|warning| ZONE_AT_RISK.of_cluster(warning)));
+    found.extend(of_replicas(status, facts));
     found.extend(of_backups(status));
     found
 }
@@ -162,7 +172,10 @@ fn of_store(store: &StoreInfo, facts: &Facts) -> Vec<Finding> {
             let last = Vec::from_iter(found.iter().map(|it| it.kind.name));
             text += &format!(" (its last report: {})", last.join(", "));
         }
-        return vec![STORE_DOWN.of_store(store.id, text)];
+        // A stuck store counts as down, although it reports.
+        found.retain(|it| *it.kind == WORKER_STUCK);
+        found.push(STORE_DOWN.of_store(store.id, text));
+        return found;
     }
     let ahead_ms = store.clock_ahead_ms;
     if ahead_ms.unsigned_abs() > OFF_MS {
@@ -171,6 +184,27 @@ fn of_store(store: &StoreInfo, facts: &Facts) -> Vec<Finding> {
         found.push(CLOCK.of_store(store.id, text));
     }
     found
+}
+
+/// What the comparison of replicas has found.
+fn of_replicas<'a>(status: &'a Status, facts: &'a Facts) -> impl Iterator<Item = Finding> + 'a {
+    status.findings.iter().filter_map(|it| {
+        let text = format!("its replica of range {} {}", it.range, it.kind);
+        let is_recent = it
+            .closed_ms
+            .is_some_and(|ms| facts.time_ms < ms + REPLACED_SHOWN_MS);
+        let finding = match it.state {
+            FindingState::Open => {
+                REPLICA_WRONG.of_store(it.store, format!("{text}, and waits for {}", it.waits_for))
+            }
+            FindingState::Replaced if is_recent => {
+                REPLICA_REPLACED.of_store(it.store, format!("{text}, and is replaced"))
+            }
+            FindingState::Replaced | FindingState::Gone => return None,
+        };
+        let ranges = vec![it.range];
+        Some(Finding { ranges, ..finding })
+    })
 }
 
 fn of_backups(status: &Status) -> Vec<Finding> {
@@ -187,12 +221,19 @@ fn of_backups(status: &Status) -> Vec<Finding> {
         }
         let failing = |why| BACKUP_FAILING.of_cluster(format!("the backup fails: {why}"));
         found.extend(backup.trouble.as_ref().map(failing));
-    } else {
+    } else if status.placement_leader.is_some() {
+        // Only range 1 knows for sure.
         found.push(NO_BACKUP.of_cluster("the cluster has no backup"));
     }
     for restore in &status.restores {
-        if restore.into == "cluster" {
-            found.push(CLOSED.of_cluster("the cluster is closed to clients"));
+        let (into, silent_ms) = (&restore.into, restore.heard_ms_ago);
+        found.push(CLOSED.of_cluster(format!("{into} is closed to clients")));
+        if silent_ms > ABANDONED_AFTER_MS {
+            let text = format!(
+                "the process that loads {into} was last heard {} ago",
+                duration(silent_ms)
+            );
+            found.push(RESTORE_ABANDONED.of_cluster(text));
         }
         let Some(import) = &restore.import else {
             continue;

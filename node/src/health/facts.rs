@@ -3,6 +3,7 @@
 use super::checks::{DRAIN_STUCK, SLOW_STORE};
 use super::cluster::{judge, Facts, RangeFacts};
 use super::{show, Finding};
+use crate::operator::groups::known_leader;
 use crate::operator::wire::Status;
 use crate::Node;
 use rangekv_pd::leader::Leader;
@@ -62,6 +63,7 @@ pub(crate) fn judge_as_leader(
         up,
         ranges,
         has_gap,
+        time_ms: node.time_ms(),
     };
     let mut found = judge(status, &facts);
     for (record, info) in state.stores.iter().zip(&status.stores) {
@@ -94,8 +96,7 @@ fn own_view(node: &Node, status: &Status) -> Facts {
     let up = BTreeSet::from_iter(stores.filter(|it| node.reaches(*it)));
     let of_route = |cached: Arc<Route>| {
         // A replica knows that it has lost its leader. The router only learns that by a request.
-        let own = node.shared.cell(cached.range.id).and_then(|it| it.route());
-        let leader = own.map_or(cached.leader, |it| it.leader);
+        let leader = known_leader(node, cached.range.id);
         unreported(&cached, leader.is_some_and(|it| up.contains(&it.store)))
     };
     let ranges = Vec::from_iter(node.client.routes().into_iter().map(of_route));
@@ -104,6 +105,7 @@ fn own_view(node: &Node, status: &Status) -> Facts {
         has_gap: !gaps(&ranges, status).is_empty(),
         up,
         ranges,
+        time_ms: node.time_ms(),
     }
 }
 

@@ -1,7 +1,8 @@
 //! Says when a disk will be full, by the trend of its free space.
 //!
 //! Compactions make the free space a saw-tooth, and an import or a deleted table makes a step. So each hour counts with its most free
-//! space, and the trend is the lower quartile of the slopes between all pairs of hours, as in the Theil-Sen estimator.
+//! space, and the trend is the lower quartile of the slopes between all pairs of hours, as in the Theil-Sen estimator. A nightly
+//! job makes only steps. So the least loss of the last three days counts, too.
 
 use rangekv_pd::leader::DISK_FREE_BYTES_MIN;
 use std::collections::VecDeque;
@@ -9,7 +10,7 @@ use std::collections::VecDeque;
 const HOUR_MS: u64 = 3_600_000;
 /// The trend is known after so many hours, and takes in so many at most.
 const HOURS_MIN: usize = 6;
-const HOURS_MAX: usize = 48;
+const HOURS_MAX: usize = 3 * 24 + 1;
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -40,7 +41,7 @@ impl Forecast {
             self.hours.pop_front();
         }
         if self.hours.len() >= HOURS_MIN {
-            self.bytes_per_hour = self.trend();
+            self.bytes_per_hour = self.trend().max(self.least_daily_loss() / 24);
         }
         self.hours.push_back(Hour {
             number,
@@ -56,6 +57,12 @@ impl Forecast {
         let spare_bytes = least_bytes.saturating_sub(DISK_FREE_BYTES_MIN);
         let hours = spare_bytes.checked_div(self.bytes_per_hour)?;
         Some((hours, self.bytes_per_hour.saturating_mul(24)))
+    }
+
+    fn least_daily_loss(&self) -> u64 {
+        let days = Vec::from_iter(self.hours.iter().rev().step_by(24).map(|it| it.most_bytes));
+        let losses = days.windows(2).map(|two| two[1].saturating_sub(two[0]));
+        losses.min().filter(|_| days.len() > 3).unwrap_or(0)
     }
 
     fn trend(&self) -> u64 {

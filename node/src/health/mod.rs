@@ -19,13 +19,19 @@ pub mod monitor;
 #[cfg(test)]
 mod tests;
 
-use crate::operator::wire::Status;
-use checks::{CheckKind, NO_LINK, STORE_TROUBLE};
+use crate::operator::wire::{Status, StoreInfo};
+use checks::{CheckKind, DISK_FULL, MEMORY_SHORT, NO_LINK, STORE_TROUBLE};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 
 /// For so long after the start of a store, others may not have noticed yet that they reach it again.
 const RECONNECTED_WITHIN_MS: u64 = 15_000;
+
+/// A store whose last heartbeat is older may be down already.
+const HEARD_WITHIN_MS: u64 = 3_000;
+
+/// The text of a finding of `no-link`, without the other store's name.
+const UNHEARD: &str = "it does not hear ";
 
 /// How soon a person must act.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,22 +101,38 @@ impl Finding {
             let kind = checks::ALL.iter().find(|kind| kind.name == name)?;
             Some(kind.of_store(store, text))
         });
-        known.unwrap_or_else(|| STORE_TROUBLE.of_store(store, report))
+        // Release 0.1.0 has two reports, without names.
+        let kind = match report.split_once(':') {
+            Some(("the disk is almost full", _)) => &DISK_FULL,
+            Some(("memory is short", _)) => &MEMORY_SHORT,
+            _ => &STORE_TROUBLE,
+        };
+        known.unwrap_or_else(|| kind.of_store(store, report))
+    }
+
+    /// Whether this is a missing link to a store that is down, or has just come back. All stores miss such links.
+    fn is_explained(&self, status: &Status) -> bool {
+        let is_up = |store: &&StoreInfo| {
+            !matches!(&store.state[..], "down" | "removed")
+                && !(1..RECONNECTED_WITHIN_MS).contains(&store.uptime_ms)
+                && store.heartbeat_age_ms < Some(HEARD_WITHIN_MS)
+        };
+        let (name, mut up) = (
+            self.text.strip_prefix(UNHEARD),
+            status.stores.iter().filter(is_up),
+        );
+        *self.kind == NO_LINK && !up.any(|store| Some(&store.name[..]) == name)
     }
 }
 
 /// Adds `findings` to the checks of `status`, the worst first, and to the troubles of their stores. Sets its health.
 pub(crate) fn show(status: &mut Status, findings: Vec<Finding>) {
-    // All stores miss their links to one that is down.
-    let is_link_explained = status.stores.iter().any(|store| {
-        store.state == "down" || (1..RECONNECTED_WITHIN_MS).contains(&store.uptime_ms)
-    });
     let shown_before = status.checks.len();
     for finding in findings {
         let kind = finding.kind;
         let is_same = |check: &Check| check.name == kind.name && check.store == finding.store;
         let is_shown = status.checks[..shown_before].iter().any(is_same);
-        if is_shown || *kind == NO_LINK && is_link_explained {
+        if is_shown || finding.is_explained(status) {
             continue;
         }
         let mut stores = status.stores.iter_mut();

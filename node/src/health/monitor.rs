@@ -5,10 +5,10 @@
 use super::checks::{
     CheckKind, CERTIFICATE_ENDED, CERTIFICATE_ENDING, CLIENT_ERRORS, CLIENT_LATENCY, DEAD_LINK,
     DISK_FILLING, DISK_FULL, DISK_FULL_SOON, ELECTIONS, HOT_KEYS, MEMORY_SHORT, NO_LINK, OLD_LOCKS,
-    SLOW_DISK, WORKER_STUCK, WRITES_STOPPED,
+    SLOW_DISK, TOO_MANY_CLIENTS, WORKER_STUCK, WRITES_STOPPED,
 };
 use super::forecast::Forecast;
-use super::Finding;
+use super::{Finding, UNHEARD};
 use crate::units::{bytes, duration};
 use crate::Node;
 use parking_lot::Mutex;
@@ -22,23 +22,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const EVERY: Duration = Duration::from_secs(1);
+/// A store that is not heard for so long is reported.
+const UNHEARD_MS: u64 = 8_000;
 const DAY_MS: u64 = 86_400_000;
 
 /// Errors that say that the cluster can't serve. Each one counts.
-const UNAVAILABLE: [&str; 4] = [
+const UNAVAILABLE: [&str; 5] = [
     "CLUSTERDOWN",
+    "LOADING",
     "UNKNOWN",
     "ServiceUnavailableException",
     "InternalServerError",
 ];
 /// Errors that ask a client to come again. A busy cluster has a few. All other errors are the client's own.
-const REFUSED: [&str; 3] = ["TRYAGAIN", "OOM", "ThrottlingException"];
+const REFUSED: [&str; 4] = ["TRYAGAIN", "BUSY", "OOM", "ThrottlingException"];
 
 /// What only the process can measure. Counters run from its start.
 #[derive(Clone, Debug, Default)]
 pub struct Readings {
-    /// The worker has not finished a step for two seconds.
-    pub is_stuck: bool,
     /// The store carries out deletions only.
     pub is_disk_full: bool,
     pub disk_free_bytes: u64,
@@ -52,6 +53,8 @@ pub struct Readings {
     pub dead_links: Vec<String>,
     /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
     pub certificate_ends_ms: Option<u64>,
+    /// Redis connections beyond `maxclients`.
+    pub refused_connections: u64,
     /// Requests of clients.
     pub requests: u64,
     /// Their errors, by kind.
@@ -78,6 +81,7 @@ pub async fn watch(node: Arc<Node>, read: impl Fn() -> Readings) {
         let sample = Sample {
             now_ms: node.world.now_ms(),
             wall_ms: node.world.now().wall_ms,
+            is_stuck: node.machine.is_stuck(),
             unheard: unheard(&node),
             counters: Counters::of(&node),
             readings: read(),
@@ -104,6 +108,8 @@ pub(super) struct Sample {
     /// By the monotonic clock.
     pub now_ms: u64,
     pub wall_ms: u64,
+    /// Of its worker.
+    pub is_stuck: bool,
     /// The names of the stores that it does not reach.
     pub unheard: Vec<String>,
     pub counters: Counters,
@@ -209,6 +215,8 @@ pub(super) struct Monitor {
     now_ms: u64,
     last: Sample,
     forecast: Forecast,
+    /// Since when each of the stores with these names has not been reached.
+    unheard_ms: BTreeMap<String, u64>,
     streaks: BTreeMap<&'static str, Streak>,
 }
 
@@ -276,9 +284,18 @@ impl Monitor {
     fn judge_process(&mut self, sample: &Sample) {
         let now = &sample.readings;
         self.note(&DEAD_LINK, AT_ONCE, now.dead_links.clone());
-        let unheard = sample.unheard.iter();
-        let unheard = unheard.map(|name| format!("it does not hear {name}"));
-        self.note(&NO_LINK, lasting(8, 0), unheard);
+        let since = |name| self.unheard_ms.get(name).map_or(self.now_ms, |ms| *ms);
+        let unheard = sample
+            .unheard
+            .iter()
+            .map(|name| (name.clone(), since(name)));
+        self.unheard_ms = unheard.collect();
+        let lasts = self
+            .unheard_ms
+            .iter()
+            .filter(|(_, ms)| self.now_ms >= *ms + UNHEARD_MS);
+        let unheard = Vec::from_iter(lasts.map(|(name, _)| format!("{UNHEARD}{name}")));
+        self.note(&NO_LINK, AT_ONCE, unheard);
         let left_ms = now.certificate_ends_ms;
         let left_ms = left_ms.map(|ms| ms.saturating_sub(sample.wall_ms));
         let ended = (left_ms == Some(0)).then(|| "its certificate has ended".into());
@@ -290,8 +307,8 @@ impl Monitor {
 
     fn judge_worker(&mut self, sample: &Sample, before: &Counters) {
         let (readings, now) = (&sample.readings, &sample.counters);
-        let stuck = || "its worker has not finished a step for two seconds".into();
-        self.note(&WORKER_STUCK, lasting(0, 2), readings.is_stuck.then(stuck));
+        let stuck = || "its worker is stuck, most likely in its disk".into();
+        self.note(&WORKER_STUCK, lasting(2, 2), sample.is_stuck.then(stuck));
         let stop = readings.write_stop.map(String::from);
         self.note(&WRITES_STOPPED, lasting(5, 0), stop);
         let has_refused = now.refused_for_memory > before.refused_for_memory;
@@ -338,6 +355,9 @@ impl Monitor {
         });
         // A client that waits for each deadline gets an error every five seconds.
         self.note(&CLIENT_ERRORS, lasting(3, 8), errors);
+        let has_refused = now.refused_connections > before.refused_connections;
+        let refused = has_refused.then(|| "it refuses new Redis connections".into());
+        self.note(&TOO_MANY_CLIENTS, lasting(3, 8), refused);
         let [now, before] = [now, before].map(|it| Timings::of_requests(&it.latencies));
         let slow = now.slow_since(before, 1).map(|it| {
             format!(

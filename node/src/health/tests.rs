@@ -3,7 +3,7 @@
 use super::cluster::{judge, Facts, RangeFacts};
 use super::monitor::{Monitor, Readings, Sample};
 use super::*;
-use crate::operator::wire::{BackupInfo, StoreInfo};
+use crate::operator::wire::{BackupInfo, RestoreInfo, StoreInfo};
 use rangekv_proto::{RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 
 const GIB: u64 = 1 << 30;
@@ -151,6 +151,47 @@ fn reports_of_stores_become_checks() {
 }
 
 #[test]
+fn a_store_that_is_down_explains_only_the_links_to_itself() {
+    let shown = shown(5, |status, facts| {
+        let reports = ["it does not hear n2", "it does not hear n5"];
+        status.stores[0].troubles = reports.map(|it| NO_LINK.of_store(1, it).report()).into();
+        status.stores[2].troubles = vec!["memory is short: 9 of 10 MiB are in use".into()];
+        status.stores[4].state = "down".into();
+        facts.up.remove(&StoreId(5));
+    });
+    assert!(shown[0].starts_with("memory-short: n3"), "{shown:?}");
+    assert_eq!(
+        shown[1..3],
+        ["no-link: n1 does not hear n2", "store-down: n5 is down"]
+    );
+}
+
+#[test]
+fn a_closed_database_is_named_and_so_is_its_dead_restore() {
+    let restore = RestoreInfo {
+        into: "database 3".into(),
+        heard_ms_ago: 120_000,
+        ..RestoreInfo::default()
+    };
+    let expected = [
+        "restore-abandoned: the process that loads database 3 was last heard 2 min ago",
+        "closed: database 3 is closed to clients",
+    ];
+    assert_eq!(
+        shown(3, |status, _| status.restores.push(restore)),
+        expected
+    );
+}
+
+#[test]
+fn the_forecast_sees_a_nightly_job() {
+    let hourly = monitored(4 * 24, HOUR_MS, |hour, sample| {
+        sample.readings.disk_free_bytes = (60 - (hour + 5) / 24 * 5) * GIB;
+    });
+    assert!(hourly[95].contains("full in 7 days"), "{}", hourly[95]);
+}
+
+#[test]
 fn backups_that_are_missing_old_or_failing() {
     assert_eq!(
         shown(3, |status, _| status.backup = None),
@@ -213,8 +254,11 @@ fn errors_count_if_they_last_and_are_the_fault_of_the_cluster() {
 #[test]
 fn each_lasting_sign_fails_its_check() {
     type Sign = fn(&mut Sample);
-    let signs: [(&str, Sign); 13] = [
-        ("worker-stuck", |it| it.readings.is_stuck = true),
+    let signs: [(&str, Sign); 14] = [
+        ("worker-stuck", |it| it.is_stuck = true),
+        ("too-many-clients", |it| {
+            it.readings.refused_connections += 1
+        }),
         ("disk-full", |it| it.readings.is_disk_full = true),
         ("disk-filling", |it| it.readings.disk_used_percent = 93),
         ("disk-filling", |it| it.readings.disk_free_bytes = GIB / 3),

@@ -34,6 +34,8 @@ pub const RESP_ERRORS: &[&str] = &[
     "WRONGPASS",
     "NOAUTH",
     "NOPERM",
+    "LOADING",
+    "BUSY",
 ];
 
 /// About as many as the threads that serve connections at the same time.

@@ -79,7 +79,7 @@ impl Vitals {
     fn ailments(&self) -> Vec<String> {
         let mut ailments = Vec::new();
         if self.stuck {
-            ailments.push("the worker has not finished a step for two seconds".to_owned());
+            ailments.push("the worker is stuck, most likely in the disk".to_owned());
         }
         ailments.extend(self.disk_full.clone());
         ailments

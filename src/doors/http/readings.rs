@@ -14,7 +14,6 @@ pub fn of(node: &Running, site: &Site) -> Readings {
     let (answered, mut errors) = (site.answered(), site.dynamo.metrics.errors());
     errors.extend(site.redis().iter().flat_map(|door| door.metrics.errors()));
     Readings {
-        is_stuck: node.pulse.is_stuck(),
         is_disk_full: node.disk.is_full(),
         disk_free_bytes: node.disk.free_bytes(),
         disk_used_percent: node.disk.used_percent(),
@@ -22,6 +21,7 @@ pub fn of(node: &Running, site: &Site) -> Readings {
         write_stop: node.disk.write_stop(),
         dead_links: relayed.into_iter().map(dead_link).collect(),
         certificate_ends_ms: site.certificate_ends_ms(),
+        refused_connections: site.redis().map_or(0, |door| door.clients.refused()),
         requests: answered.requests,
         errors: errors.into_iter().collect(),
         latencies: answered.latencies,

@@ -715,12 +715,6 @@ impl Process {
         Ran::Done(())
     }
 
-    /// When the oldest sync began that has not ended.
-    pub fn oldest_sync(&self) -> Option<Time> {
-        let beside = self.jobs.values().map(|(_, began)| *began);
-        beside.chain(self.syncing.then_some(self.sync_began)).min()
-    }
-
     /// Share of the optional waits for a sync that rounds skip.
     pub fn syncs_later(&self) -> f64 {
         self.syncs_later

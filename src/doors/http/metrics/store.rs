@@ -120,7 +120,7 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
         ),
         Family::gauge(
             "rangekv_worker_stuck",
-            "1 while the worker has not finished a step for two seconds, else 0.",
+            "1 while the worker is stuck, as in a disk that hangs, else 0.",
             facts.stuck.into(),
         ),
         Family::gauge(

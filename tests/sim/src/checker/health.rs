@@ -73,7 +73,6 @@ impl Process {
             let gauges = machine.gauges.lock();
             let disk_free_bytes = gauges.disk_free_bytes.unwrap_or(1 << 40);
             Readings {
-                is_stuck: gauges.is_stuck,
                 is_disk_full: disk_free_bytes < DISK_FREE_BYTES_MIN,
                 disk_free_bytes,
                 memory_short: gauges.is_memory_short.then(|| "memory is short".into()),
@@ -109,12 +108,10 @@ impl Cluster {
         }
     }
 
-    /// Does the work of the watchdog of `node`, and judges the status that was asked for, if it has come.
+    /// Judges the status that was asked of `node`, if it has come.
     pub(crate) fn check_health(&mut self, node: usize) -> Result<(), String> {
         let now = self.schedule.now();
         let process = self.nodes[node].process();
-        let is_stuck = process.oldest_sync().is_some_and(|it| it + 2 * SEC <= now);
-        process.machine.gauges.lock().is_stuck = is_stuck;
         let (asked_at, answer) = &process.replies.asked;
         let checks = answer.as_ref().and_then(|it| it.lock().take());
         let Some(checks) = checks.filter(|_| now <= asked_at + ANSWER_TIME_MAX) else {
@@ -172,7 +169,8 @@ impl Cluster {
     fn is_left_behind(&self, check: &str) -> bool {
         let has_lost_store = self.nodes.iter().any(|it| it.wiped);
         match check {
-            "no-backup" => true,
+            // Each run makes sure that only changed records are found.
+            "no-backup" | "replica-replaced" => true,
             // The backup has been stopped, so that it can be judged.
             "backup-old" => self.backups.is_some(),
             "clock" => self.faults.wall_jump_ms > 0 || self.faults.wrong_clock.is_some(),

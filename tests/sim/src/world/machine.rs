@@ -42,8 +42,6 @@ pub(crate) struct Gauges {
     pub is_stuck: bool,
     /// The free space that the store reports; `None` = plenty.
     pub disk_free_bytes: Option<u64>,
-    /// A sync has not ended for two seconds.
-    pub is_stuck: bool,
     /// The store refuses the requests that reach it by a call.
     pub is_memory_short: bool,
 }

@@ -82,7 +82,9 @@ pub fn clients(load: &ClientLoad) -> String {
         (true, false) => "(hidden)".into(),
     };
     let slow = |it: &SlowCommand| {
-        let mut line = [&[it.command.clone()], &it.args[..]].concat().join(" ");
+        let mut line = [std::slice::from_ref(&it.command), &it.args[..]]
+            .concat()
+            .join(" ");
         if let Some((end, _)) = line.char_indices().nth(COMMAND_CHARS_MAX) {
             line.replace_range(end.., "…");
         }

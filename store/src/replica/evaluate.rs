@@ -301,8 +301,7 @@ impl Replica {
             Ok(model) => model,
             Err((reason, error)) => return self.refuse(waiter, reason, error),
         };
-        let descriptor = self.descriptor.as_ref();
-        let descriptor = descriptor.expect("only an initialised replica leads");
+        let descriptor = self.descriptor.as_ref().expect("a leader is initialised");
         let has_disk_space = !self.is_short_of_disk_space(ctx.full_stores);
         let (subscriptions, steps_max) = (ctx.subscriptions(), ctx.config.evaluation_steps_max);
         let latest_ms = ctx.time_ms.max(self.clock_ms);
@@ -370,9 +369,9 @@ impl Replica {
         if is_handed_back {
             lead.lanes.break_off(waiter.request.lane);
         }
+        let served = |writes| Served::one(&command, &reply, writes, steps, measured_ns);
         if !cleared.is_empty() {
-            let served = Served::one(&command, &reply, true, steps, measured_ns);
-            ctx.metrics.activity.observe(&**model, seed, served);
+            ctx.metrics.activity.observe(&**model, seed, served(true));
             return self.propose_clear(ctx, waiter, reply, &cleared, latest_ms);
         }
         let parking = parking.filter(|_| writes.is_empty());
@@ -390,9 +389,9 @@ impl Replica {
                 return self.wait_behind(ctx, waiter, touched, true);
             }
         }
-        let served = Served::one(&command, &reply, !written.is_empty(), steps, measured_ns);
-        ctx.metrics.activity.observe(&**model, seed, served);
-        self.cell.count_keys(footprint, steps, !written.is_empty());
+        let writes = !written.is_empty();
+        ctx.metrics.activity.observe(&**model, seed, served(writes));
+        self.cell.count_keys(footprint, steps, writes);
         let evaluation = Evaluation {
             reply,
             written,

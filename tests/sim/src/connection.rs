@@ -602,6 +602,7 @@ impl Cluster {
             ));
         };
         trace!(self, "connection {c} gets {}", reply.escape_ascii());
+        self.note_reply(self.connections[c].node, reply);
         if now > owed.late_at {
             return Err(format!(
                 "connection {c} is answered {:.3} s after the deadline: {owed:?}",
@@ -632,7 +633,6 @@ impl Cluster {
 
     fn settle(&mut self, c: usize, reply: &Bytes) -> Result<(), String> {
         let owed = self.take_owed(c, reply)?;
-        self.note_reply(self.connections[c].node, reply);
         let now = self.schedule.now();
         self.position += 1;
         let at = self.position;

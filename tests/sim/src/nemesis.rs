@@ -197,18 +197,7 @@ impl Cluster {
             Trouble::Forget(leader, voter) => self.forget(leader, voter),
             Trouble::WallJump => self.jump_wall(),
             Trouble::WrongClock => self.set_wrong_clock(),
-            Trouble::SlowDisk => {
-                let node = self.any_node();
-                trace!(self, "n{node}: the disk is slow");
-                self.nodes[node].sync_mean = self.faults.slow_sync_mean;
-                let time = self.rng.random_range(100 * MS..4_000 * MS);
-                if time.is_multiple_of(2) {
-                    trace!(self, "n{node}: the disk even hangs");
-                    self.nodes[node].disk_hangs_until = self.schedule.now() + time;
-                }
-                self.schedule
-                    .after(time, Event::Trouble(Trouble::FastDisk(node)));
-            }
+            Trouble::SlowDisk => self.slow_disk(),
             Trouble::FastDisk(node) => self.nodes[node].sync_mean = self.faults.sync_mean,
             Trouble::DiskFull => self.disk_full(),
             Trouble::DiskFree(node) => self.disk_free(node),
@@ -579,6 +568,19 @@ impl Cluster {
         cuts.iter().for_each(|(from, to)| self.net.cut(*from, *to));
         self.schedule
             .after(time, Event::Trouble(Trouble::Mend(cuts)));
+    }
+
+    fn slow_disk(&mut self) {
+        let node = self.any_node();
+        trace!(self, "n{node}: the disk is slow");
+        self.nodes[node].sync_mean = self.faults.slow_sync_mean;
+        let time = self.rng.random_range(100 * MS..4_000 * MS);
+        if time.is_multiple_of(2) {
+            trace!(self, "n{node}: the disk even hangs");
+            self.nodes[node].disk_hangs_until = self.schedule.now() + time;
+        }
+        self.schedule
+            .after(time, Event::Trouble(Trouble::FastDisk(node)));
     }
 
     fn disk_full(&mut self) {

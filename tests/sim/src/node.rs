@@ -258,6 +258,14 @@ impl Node {
         }
     }
 
+    fn log_config(&self) -> LogConfig {
+        LogConfig {
+            segment_bytes: self.tuning.segment_bytes,
+            target_bytes: self.tuning.segment_bytes * 4,
+            collected_bytes_max: self.tuning.collected_bytes_max,
+        }
+    }
+
     /// Starts the store in the running program, with the contents of the disks. An error is a bug that was found.
     pub fn start(&mut self, now: Time, sends_heartbeats: bool) -> Result<(), String> {
         let program = self.program.as_ref().expect("it runs");
@@ -265,12 +273,7 @@ impl Node {
         membership
             .with_data(|data| data.check_state(&*self.engine))
             .map_err(|e| e.to_string())?;
-        let sizes = LogConfig {
-            segment_bytes: self.tuning.segment_bytes,
-            target_bytes: self.tuning.segment_bytes * 4,
-            collected_bytes_max: self.tuning.collected_bytes_max,
-        };
-        let (log, recovered) = SegmentedLog::open(self.disk.clone(), sizes)
+        let (log, recovered) = SegmentedLog::open(self.disk.clone(), self.log_config())
             .map_err(|e| format!("store {} can't open its log: {e}", self.store))?;
         self.check_recovered(&recovered)?;
         self.log_copy = Arc::new(Mutex::new(LogCopy::recovered(&recovered)));

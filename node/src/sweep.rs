@@ -15,7 +15,7 @@ use rangekv_model::eval::UNITS;
 use rangekv_model_redis::events::Classes;
 use rangekv_model_redis::internal::sweep::{command, Page};
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RangeId};
-use rangekv_store::meta::{applied_key, Applied};
+use rangekv_store::meta::{applied_key, spans, Applied};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,10 +71,6 @@ pub async fn run(node: Arc<Node>) {
     let (mut swept, mut closed) = (BTreeMap::<RangeId, Swept>::new(), 0);
     loop {
         node.world.sleep(LOOK_EVERY).await;
-        // A pass would meet the damaged file, which ends the process (damage-is-noted).
-        if node.engine.damage().is_some() {
-            continue;
-        }
         // A pass leaves closed databases out (closed-while-loading).
         let now_closed = node.backups.closed.redis();
         let has_opened = std::mem::replace(&mut closed, now_closed) != now_closed;
@@ -151,13 +147,21 @@ fn pause(page: &Page, took: Duration) -> Duration {
     }
 }
 
-/// Sweeps one page from `start` on. `None` if the range was split, or is led by another.
+/// Sweeps one page from `start` on. `None` if the range was split, is led by another, or may have keys in a damaged file.
 pub async fn page(
     node: &Arc<Node>,
     range: &RangeDescriptor,
     term: u64,
     start: &Bytes,
 ) -> Option<Page> {
+    // The read would end the process (damage-is-noted).
+    if node
+        .engine
+        .damage()
+        .is_some_and(|it| it.may_hit(&spans(range).all()))
+    {
+        return None;
+    }
     let (id, version, redis) = (range.id, range.epoch.version, EvaluatorId::REDIS);
     let command = command(start, PAGE_RECORDS);
     // It may wait for the disk: not on this thread.

@@ -117,3 +117,66 @@ fn a_replica_that_misses_a_few_large_entries_does_not_keep_up() {
         assert_eq!(cluster.run("keeping-up s1 r2"), expected);
     }
 }
+
+/// Runs `lines`, and returns the output of the last one.
+fn run_all(cluster: &mut support::Cluster, lines: &str) -> String {
+    lines
+        .split("; ")
+        .fold(String::new(), |_, line| cluster.run(line))
+}
+
+/// The store that leads, and its term.
+fn leader(cluster: &mut support::Cluster) -> (String, String) {
+    let status = cluster.run("status");
+    let line = status.lines().find(|line| line.contains(" leads "));
+    let words = Vec::from_iter(line.expect(&status).split(' '));
+    (words[0].into(), words[5].into())
+}
+
+#[test]
+fn a_replica_that_stops_asking_for_a_snapshot_gets_entries_before_that_arrives() {
+    let cluster = &mut support::Cluster::new();
+    run_all(
+        cluster,
+        "cluster 3; campaign s1 r2; tick 1; s1 set a 1; slow-snapshots",
+    );
+    let (_, term) = leader(cluster);
+    let progress = run_all(
+        cluster,
+        &format!("rebuild s2 r2 {term}; tick 52; progress s1 r2"),
+    );
+    assert!(progress.contains("p22@s2 snapshot"), "{progress}");
+    assert_eq!(
+        run_all(cluster, "crash s3; tick 15; s1 set a 2"),
+        "s1 set a 2 → ok\n"
+    );
+    assert!(cluster.run("deliver r2").starts_with("snapshot of r2"));
+    assert_eq!(run_all(cluster, "tick 1; s1 set b 3"), "s1 set b 3 → ok\n");
+    assert_eq!(
+        run_all(cluster, "tick 20; hashes"),
+        "r2: 2 replicas, equal\n"
+    );
+}
+
+#[test]
+fn a_damaged_replica_leads_only_if_no_other_one_does() {
+    let start = "cluster 3; campaign s1 r2; tick 1; s1 set a 1";
+    for (lines, expected) in [
+        ("damage s1; tick 5", "s2"),
+        ("damage s1; damage s2; tick 100", "s3"),
+        ("damage s1; damage s2; damage s3; tick 100", "s1"),
+        ("damage s2; transfer s1 r2 s2; tick 1", "s1"),
+        // Only the damaged replica can win. It then hands over.
+        ("cut s1 s3; s1 set a 2; damage s2; crash s1; tick 300", "s3"),
+    ] {
+        let cluster = &mut support::Cluster::new();
+        run_all(cluster, &format!("{start}; {lines}"));
+        assert_eq!(leader(cluster).0, expected, "{lines}");
+    }
+    // It would be the first in line. The other one wins the next term.
+    let cluster = &mut support::Cluster::new();
+    run_all(cluster, start);
+    let next = leader(cluster).1.parse::<u64>().unwrap() + 1;
+    run_all(cluster, "damage s2; crash s1; tick 100");
+    assert_eq!(leader(cluster), ("s3".into(), next.to_string()));
+}

@@ -8,7 +8,7 @@
 
 mod cow;
 
-use super::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
+use super::{Damage, Snapshot, Staged, Stager, StateEngine, WriteBatch};
 use bytes::Bytes;
 use cow::CowMap;
 use parking_lot::RwLock;
@@ -35,6 +35,7 @@ struct State {
     /// Number of `unflushed` batches that a background flush covers.
     flush_requested: Option<usize>,
     generation: u64,
+    damage: Option<Damage>,
 }
 
 impl State {
@@ -53,6 +54,11 @@ impl MemEngine {
     /// An empty engine.
     pub fn new() -> Self {
         MemEngine::default()
+    }
+
+    /// Makes the engine report a damaged file. Its reads still succeed.
+    pub fn set_damage(&self, damage: Damage) {
+        self.state.write().damage = Some(damage);
     }
 
     /// Number of batches written since the last flush, which a crash can lose.
@@ -140,6 +146,10 @@ impl View for MemEngine {
 }
 
 impl StateEngine for MemEngine {
+    fn damage(&self) -> Option<Damage> {
+        self.state.read().damage.clone()
+    }
+
     fn write(&self, batch: &WriteBatch) {
         if batch.is_empty() {
             return;

@@ -88,7 +88,7 @@ pub trait Stager: Send {
 pub struct Damage {
     /// It names the file.
     pub error: String,
-    /// The keys `[start, end)` whose replicas must be replaced. Empty while the engine looks for them, or removes the file.
+    /// The keys `[start, end)` whose replicas must be replaced. Empty while the engine looks for them, removes the file, or can't.
     pub spans: Vec<(Bytes, Bytes)>,
     /// The file can't be removed, so the whole store must be replaced.
     pub is_permanent: bool,
@@ -100,6 +100,11 @@ impl Damage {
         let is_hit =
             |(start, end): &(Bytes, Bytes)| spans.iter().any(|it| it.0 < *end && *start < it.1);
         self.spans.iter().any(is_hit)
+    }
+
+    /// Whether a read of `spans` may meet a bad block. Any read may while the keys of these blocks are not known.
+    pub fn may_hit(&self, spans: &[(Bytes, Bytes)]) -> bool {
+        self.spans.is_empty() || self.overlaps(spans)
     }
 }
 

@@ -6,20 +6,27 @@
 //! - replaced-in-place: a replica asks its leader for a snapshot, by raft's own means. It stays a voter, and keeps its term and its vote.
 //!   It keeps its log and its records, too, until the snapshot has arrived whole. That snapshot covers all that it has acknowledged.
 //! - request-is-a-lease: the replica takes no entries while it asks. So it stops asking when its leader changes, or the order is not repeated.
+//!   Its leader then sends it entries again, although a snapshot may be under way.
+//! - damaged-leads-last: a replica that may have keys in a damaged file leads only if no other voter does, because a leader reads its records.
 
 use super::{Ctx, Replica, Waiter};
 use crate::admin::invalid;
+use crate::engine::Damage;
 use crate::event::Now;
-use crate::payload;
+use crate::{meta, payload};
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use raft::INVALID_INDEX;
+use raft::{ProgressState, INVALID_INDEX};
 use rangekv_proto::internal::admin_command::{Checksum, Rebuild};
 use rangekv_proto::internal::AdminReply;
-use rangekv_proto::ClusterVersion;
+use rangekv_proto::{ClusterVersion, StoreId};
 
 /// A replica asks for a snapshot for so long after the last order, ns.
 const ORDER_NS: u64 = 3_000_000_000;
+/// A damaged replica lets so many of its turns to campaign pass: some seconds. Then it may be the only one whose log can win.
+const TURNS_PASSED: u32 = 4;
+/// A damaged leader offers its leadership to each voter once in this time, ns. Writes wait while a damaged one ignores the offer.
+const OFFER_AGAIN_NS: u64 = 60_000_000_000;
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -30,6 +37,10 @@ pub(super) struct Check {
     order: Option<(u64, u64)>,
     /// The id of the last order that was carried out.
     rebuilt: Option<u64>,
+    /// The replica may have keys in a damaged file.
+    is_damaged: bool,
+    /// The stores to which it has offered its leadership for that reason, and when it forgets them, monotonic ns.
+    offered: (Vec<StoreId>, u64),
 }
 
 impl Check {
@@ -108,10 +119,49 @@ impl Replica {
         } else if kind == MessageType::MsgHeartbeatResponse
             || kind == MessageType::MsgAppendResponse && !message.reject
         {
-            // A replica that still asks sends neither. Raft would withhold entries from it until a snapshot is sent.
+            // A replica that still asks sends neither. Raft would withhold entries from it until a snapshot has arrived.
+            let (truncated, _) = raft.store().truncated();
             if let Some(progress) = raft.mut_prs().get_mut(message.from) {
-                progress.pending_request_snapshot = INVALID_INDEX;
+                let asked =
+                    std::mem::replace(&mut progress.pending_request_snapshot, INVALID_INDEX);
+                let needs_none = asked != INVALID_INDEX && progress.matched >= truncated;
+                if needs_none && progress.state == ProgressState::Snapshot {
+                    // The late snapshot cuts no log: raft ignores one that a replica has not asked for, and whose entry it has.
+                    progress.snapshot_failure();
+                    progress.become_probe();
+                }
             }
+        }
+    }
+
+    /// Notes whether this replica may have keys in the engine's damaged file, and returns that (damaged-leads-last).
+    pub(crate) fn heed_damage(&mut self, damage: Option<&Damage>) -> bool {
+        let both = damage.zip(self.descriptor.as_ref());
+        self.check.is_damaged = both.is_some_and(|(it, d)| it.may_hit(&meta::spans(d).all()));
+        if !self.is_leader() {
+            self.check.offered.0.clear();
+        }
+        self.check.is_damaged
+    }
+
+    /// Whether this replica leaves its `nth` turn to campaign, counted from 1, to the others.
+    pub(super) fn passes_turn(&self, nth: u32) -> bool {
+        self.check.is_damaged && nth <= TURNS_PASSED && !self.is_quorum(&[self.id.0])
+    }
+
+    /// Offers the leadership of a damaged replica to the next voter, unless a transfer is under way.
+    pub(crate) fn offer_leadership(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        leaving: &dyn Fn(StoreId) -> bool,
+    ) {
+        if ctx.now.mono_ns >= self.check.offered.1 {
+            self.check.offered = (Vec::new(), ctx.now.mono_ns + OFFER_AGAIN_NS);
+        }
+        let next = self.best_successor(&|it| leaving(it) || self.check.offered.0.contains(&it));
+        if let Some(to) = next.filter(|to| self.transfer_to(ctx, *to)) {
+            let store = self.store_of(to);
+            self.check.offered.0.extend(store);
         }
     }
 

@@ -138,6 +138,9 @@ impl Replica {
         self.campaign.turn.failed += 1;
         self.campaign.is_first = false;
         self.refuse_unelected();
+        if self.passes_turn(self.campaign.turn.failed) {
+            return;
+        }
         let raft = &mut self.raw.raft;
         raft.election_elapsed = raft.randomized_election_timeout();
         self.raw.tick();

@@ -82,7 +82,11 @@ impl Worker {
         if !is_sent_by_stores(kind, staged.is_some()) {
             return self.drop_message(MessageDrop::Malformed);
         }
-        if kind == MessageType::MsgTimeoutNow && self.needs_damaged_file(e.range) {
+        // damaged-leads-last
+        let is_damaged = |r: &mut Replica| r.heed_damage(self.engine.damage().as_ref());
+        if kind == MessageType::MsgTimeoutNow
+            && self.replicas.get_mut(&e.range).is_some_and(is_damaged)
+        {
             return self.drop_message(MessageDrop::Raft);
         }
         // ids-never-reused (I5)
@@ -135,19 +139,6 @@ impl Worker {
         let replica = self.replicas.get_mut(&e.range).expect("seen above");
         replica.step(now, message);
         self.after_event(now, e.range, Wake::Message);
-    }
-
-    /// Whether the replica may have keys in a damaged file, and waits to be replaced. It then takes no leadership over, because a leader
-    /// reads its records (damage-is-noted).
-    fn needs_damaged_file(&self, range: RangeId) -> bool {
-        let descriptor = self
-            .replicas
-            .get(&range)
-            .and_then(|r| r.descriptor.as_ref());
-        let damage = self.engine.damage().filter(|it| !it.is_permanent);
-        damage
-            .zip(descriptor)
-            .is_some_and(|(it, d)| it.spans.is_empty() || it.overlaps(&meta::spans(d).all()))
     }
 
     /// Whether a leader may rely on it that this store does not vote for the sender of `request`.

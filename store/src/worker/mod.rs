@@ -709,11 +709,13 @@ impl Worker {
         self.follow_setting(now);
         self.tick_neighbours(now);
         self.quiesce_idle(now);
+        let damage = self.engine.damage();
         let mut ctx = ctx!(self, now);
         for range in &self.awake {
             let Some(r) = self.replicas.get_mut(range).filter(|r| !r.is_installing()) else {
                 continue;
             };
+            let is_damaged = r.heed_damage(damage.as_ref());
             let config = &self.config;
             let timeout = quiesce::timeout(&self.neighbours, config, r.leader_store());
             r.tick(now, config, timeout, &mut || {
@@ -726,13 +728,15 @@ impl Worker {
                 self.orphans
                     .extend(r.look_after_transactions(&mut ctx, &door));
             }
+            let leaving = |store| quiesce::is_leaving(&self.neighbours, store);
             if r.is_leader() && (self.draining || r.must_hand_over()) {
-                let leaving = |store| quiesce::is_leaving(&self.neighbours, store);
                 let is_unfit = |store| leaving(store) || self.full_stores.contains(&store);
                 let successor = r.best_successor(&is_unfit);
                 if let Some(to) = successor.or_else(|| r.best_successor(&leaving)) {
                     r.transfer_to(&mut ctx, to);
                 }
+            } else if r.is_leader() && is_damaged {
+                r.offer_leadership(&mut ctx, &leaving);
             }
             // A leader with requests must renew its lease in time.
             if r.is_leader() || r.has_work() {

@@ -12,7 +12,7 @@ use rangekv_proto::internal::{admin_command as admin, AdminCommand, AdminReply, 
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::engine::StateEngine;
+use rangekv_store::engine::{Damage, StateEngine};
 use rangekv_store::event::{Event, Now, Outbox, SnapshotToSend};
 use rangekv_store::log::disk::SimDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
@@ -203,6 +203,15 @@ impl Cluster {
                 for worker in self.nodes.values_mut().filter_map(|n| n.worker.as_mut()) {
                     worker.handle(now, Event::ElectionTimeout(number(ms)));
                 }
+            }
+            ["damage", s] => self.nodes[&store(s)].engine.set_damage(Damage {
+                is_permanent: true,
+                ..Damage::default()
+            }),
+            ["rebuild", s, r, term] => {
+                let (d, term) = (self.descriptor(store(s), number(r)), number(term));
+                let kind = admin::Kind::Rebuild(admin::Rebuild { id: 1, term });
+                self.admin(store(s), &d, kind, line);
             }
             ["crash", s] => self.crash(store(s)),
             ["recover", ref survivors @ ..] => {

@@ -291,6 +291,9 @@ pub enum RangeCommand {
     Check {
         /// Id of the range, as `range list` shows it [default: all ranges]
         id: Option<u64>,
+        /// Take the replica on this store for right, and overwrite those that differ from it, even a majority. That can't be undone
+        #[arg(long, value_name = "STORE", requires = "id")]
+        trust: Option<String>,
     },
     /// Cut a range in two; reads and writes go on
     Split(SplitArgs),
@@ -535,9 +538,11 @@ impl RangeCommand {
                 range: split.id,
                 key: split.raw_key()?,
             },
-            Self::Check { id } => CtlCommand::RangeCheck {
+            Self::Check { id, trust } => CtlCommand::RangeCheck {
                 range: *id,
                 id: rand::random_range(1..1 << 53),
+                trust: trust.clone(),
+                again: false,
             },
             Self::Merge { id } => CtlCommand::RangeMerge { range: *id },
             Self::Move { id, from, to, .. } => CtlCommand::RangeMove {

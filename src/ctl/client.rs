@@ -122,8 +122,12 @@ async fn pursue(
 ) -> Result<(String, bool), Problem> {
     let began = Instant::now();
     let (mut shown, mut is_first) = (String::new(), true);
+    let mut command = command.clone();
     loop {
-        let json = ask(args, login, command).await?;
+        let json = ask(args, login, &command).await?;
+        if let CtlCommand::RangeCheck { again, .. } = &mut command {
+            *again = true;
+        }
         let Some(wait) = args.command.wait() else {
             return Ok((json, true));
         };

@@ -37,7 +37,12 @@ pub async fn answer(
     if let CtlCommand::NodeChecksum { .. } = command {
         caller.require(Role::Store, "ctl NodeChecksum")?;
     }
-    if !command.changes() {
+    let follows = matches!(command, CtlCommand::RangeCheck { again: true, .. });
+    if follows {
+        // The audit log has the command that began the check.
+        caller.require(Role::Operator, "ctl RangeCheck")?;
+    }
+    if follows || !command.changes() {
         return Ok(carry_out(node, passed_on, may_read_keys, report, command).await);
     }
     // No command holds a secret.

@@ -1,6 +1,6 @@
 //! Compares the replicas of one range, span by span. Both ends are here: the question, and a store's [`answer`].
 
-use super::record::{FindingKind, BACKGROUND};
+use super::record::{self, Finding, FindingKind, Sweep, BACKGROUND};
 use crate::operator::failure::Failure;
 use crate::operator::groups::leader_status;
 use crate::operator::wire::CtlCommand;
@@ -86,7 +86,13 @@ pub(super) struct Comparison {
     pub wrong: BTreeMap<StoreId, (FindingKind, String)>,
     /// The replicas that have missed a span, and why. They are not asked again.
     pub silent: BTreeMap<StoreId, String>,
-    /// A majority has agreed on each span, up to the range's end.
+    /// Where the next span begins, in hex; `None` = the comparison is over.
+    pub next: Option<String>,
+    /// The differences that were open in this range before.
+    doubts: Vec<Finding>,
+    /// The store whose replica a person has declared right.
+    pub trusted: Option<StoreId>,
+    /// Each span was decided, up to the range's end.
     is_whole: bool,
 }
 
@@ -98,7 +104,7 @@ impl Comparison {
     }
 
     /// Whether the replica on `store` is with the majority in all of the range.
-    pub fn is_sound(&self, store: StoreId) -> bool {
+    fn is_sound(&self, store: StoreId) -> bool {
         self.is_whole && !self.wrong.contains_key(&store) && !self.silent.contains_key(&store)
     }
 
@@ -107,8 +113,18 @@ impl Comparison {
         self.votes(store) && self.is_sound(store)
     }
 
-    /// Takes in the answers for the span at `from`. Returns where the next span begins; `None` = the comparison is over.
-    fn add(&mut self, from: &str, answers: &BTreeMap<StoreId, Answer>) -> Option<String> {
+    /// Whether an open `finding` in this range is no longer true.
+    pub fn refutes(&self, finding: &Finding) -> bool {
+        let store = StoreId(finding.store);
+        let is_gone = self.range.replica_on(store).is_none() || self.is_sound(store);
+        // doubts-last
+        let all_agree = self.is_whole && self.wrong.is_empty() && self.silent.is_empty();
+        let is_decided = self.is_whole && self.trusted.is_some();
+        is_gone && (!finding.is_difference() || all_agree || is_decided)
+    }
+
+    /// Takes in the answers for the span at `next`, and moves that on.
+    fn add(&mut self, answers: &BTreeMap<StoreId, Answer>) {
         let damaged = answers
             .iter()
             .filter_map(|(store, it)| Some((*store, it.damage.clone()?)));
@@ -126,37 +142,51 @@ impl Comparison {
                 .filter(|it| self.votes(it.0) && it.1 == sum)
                 .count()
         };
-        let right = sums
-            .iter()
-            .map(|it| it.1)
-            .find(|sum| 2 * votes(sum) > voters);
         let all_agree = sums.windows(2).all(|two| two[0].1 == two[1].1);
+        let sum_of = |store| answers.get(&store)?.sum.as_ref();
+        // doubts-last: a majority may be made of copies of a wrong replica, also of one that has left.
+        let is_doubted = |sum: &Sum| {
+            self.doubts.iter().any(|it| {
+                let store = StoreId(it.store);
+                let has_left = self.range.replica_on(store).is_none();
+                it.kind == FindingKind::NoMajority || has_left || sum_of(store) == Some(sum)
+            })
+        };
+        let overrules_none = all_agree && sums.len() == answers.len();
+        let decides = |sum: &&Sum| 2 * votes(sum) > voters && (overrules_none || !is_doubted(sum));
+        let (right, who) = match self.trusted {
+            Some(store) => (sum_of(store), "the trusted replica"),
+            None => (sums.iter().map(|it| it.1).find(decides), "the majority"),
+        };
         for (store, sum) in sums.iter().filter(|it| Some(it.1) != right && !all_agree) {
             let of = |sum: &Sum| format!("{} bytes with the checksum {}", sum.bytes, sum.hash);
-            let facts = format!("from the key {from:?} on, it has {}", of(sum));
+            let facts = format!(
+                "from byte {} of the range on, it has {}",
+                self.bytes,
+                of(sum)
+            );
             self.wrong.entry(*store).or_insert(match right {
                 Some(right) => (
                     FindingKind::Differs,
-                    format!("{facts}, and the majority {}", of(right)),
+                    format!("{facts}, and {who} {}", of(right)),
                 ),
                 None => (FindingKind::NoMajority, facts),
             });
         }
-        let right = right?;
-        self.bytes += right.bytes;
-        self.is_whole = right.rest.is_none();
-        right.rest.clone()
+        self.bytes += right.map_or(0, |it| it.bytes);
+        self.is_whole = right.is_some_and(|it| it.rest.is_none());
+        self.next = right.and_then(|it| it.rest.clone());
     }
 }
 
-/// Compares the range `id`, which should hold `key`, for a sweep. `None` = another sweep has got its turn. Fails if the range has no
-/// leader, or changes meanwhile.
+/// Goes on with the `comparison` of the range `id`, which should hold `key`, or begins it anew if the range has changed. Returns whether
+/// it is over; `false` = another sweep has got its turn. Fails if the range has no leader, or changes meanwhile.
 pub(super) async fn range(
     node: &Node,
-    id: RangeId,
-    key: &[u8],
-    sweep: u64,
-) -> Result<Option<Comparison>, Failure> {
+    (id, key): (RangeId, &[u8]),
+    sweep: &Sweep,
+    comparison: &mut Comparison,
+) -> Result<bool, Failure> {
     let changes = || Failure::Unavailable("its bounds or its members are changing".into());
     let (_, range) = leader_status(node, id, CALL_TIME_MAX).await?;
     if !range.contains(key) || range.is_joint() {
@@ -166,16 +196,32 @@ pub(super) async fn range(
         }]);
         return Err(changes());
     }
-    let epoch = (range.epoch.conf_version, range.epoch.version);
-    let (mut next, mut time_min) = (Some(hex(&range.start)), RANGE_TIME_MIN);
-    let mut comparison = Comparison {
-        range,
-        ..Comparison::default()
+    let (epoch, mut time_min) = (
+        (range.epoch.conf_version, range.epoch.version),
+        RANGE_TIME_MIN,
+    );
+    let doubts = record::update(node, |record| record.doubts(&range)).await?;
+    // Another sweep may have found a difference in the spans that are done.
+    let is_known = |store| {
+        comparison.wrong.contains_key(&StoreId(store))
+            || comparison.doubts.iter().any(|it| it.store == store)
     };
-    while let Some(from) = next {
+    if comparison.range != range || !doubts.iter().all(|it| is_known(it.store)) {
+        *comparison = Comparison {
+            next: Some(hex(&range.start)),
+            trusted: sweep
+                .trust
+                .filter(|it| it.0 == id.0)
+                .map(|it| StoreId(it.1)),
+            range,
+            ..Comparison::default()
+        };
+    }
+    comparison.doubts = doubts;
+    while let Some(from) = comparison.next.clone() {
         let (config, turn) = super::turn(node).await?;
-        if turn.is_none_or(|it| it.id != sweep) {
-            return Ok(None);
+        if turn.is_none_or(|it| it.id != sweep.id) {
+            return Ok(false);
         }
         let rate = Some(config.replica_check_rate)
             .filter(|it| *it > 0)
@@ -201,16 +247,16 @@ pub(super) async fn range(
             }
         }
         let before = comparison.bytes;
-        next = comparison.add(&from, &answers);
-        // bounded-rate: the last span of a wrong range is followed by its report at once.
-        if sweep == BACKGROUND && (next.is_some() || comparison.wrong.is_empty()) {
+        comparison.add(&answers);
+        // bounded-rate
+        if sweep.id == BACKGROUND {
             let pause = Duration::from_millis((comparison.bytes - before) * 1_000 / rate);
             node.world
                 .sleep(pause.max(std::mem::take(&mut time_min)))
                 .await;
         }
     }
-    Ok(Some(comparison))
+    Ok(true)
 }
 
 /// Asks a store until it has its answer. A store that can't be reached three times is not waited for.
@@ -239,16 +285,19 @@ mod tests {
     use super::*;
     use rangekv_proto::{Replica, ReplicaId};
 
-    /// A span has a letter for each voter's checksum, `!` for a damaged file, and `-` for silence. The verdict has a sign for each: a
-    /// `s`ource, `d`iffers, `n`o majority, `!` for a damaged file, and `-` for none of these.
-    fn verdict(spans: &[&str]) -> String {
+    /// A span has a letter for each voter's checksum, `!` for a damaged file, and `-` for silence.
+    fn compare(spans: &[&str], doubts: Vec<Finding>, trusted: Option<StoreId>) -> Comparison {
         let stores = || (0..spans[0].len() as u64).map(StoreId);
         let voter = |store: StoreId| Replica {
             id: ReplicaId(store.0),
             store,
             role: ReplicaRole::Voter,
         };
-        let mut comparison = Comparison::default();
+        let mut comparison = Comparison {
+            doubts,
+            trusted,
+            ..Comparison::default()
+        };
         comparison.range.replicas.extend(stores().map(voter));
         for (n, span) in spans.iter().enumerate() {
             let mut answers = BTreeMap::<_, Answer>::new();
@@ -264,10 +313,16 @@ mod tests {
                     _ => answers.entry(store).or_default().sum = Some(Sum { hash, bytes, rest }),
                 }
             }
-            if comparison.add("", &answers).is_none() {
+            comparison.add(&answers);
+            if comparison.next.is_none() {
                 break;
             }
         }
+        comparison
+    }
+
+    /// A sign for each voter: a `s`ource, `d`iffers, `n`o majority, `!` for a damaged file, and `-` for none of these.
+    fn verdict(comparison: &Comparison) -> String {
         let sign = |store| match comparison.wrong.get(&store).map(|it| it.0) {
             Some(FindingKind::Differs) => 'd',
             Some(FindingKind::NoMajority) => 'n',
@@ -275,7 +330,38 @@ mod tests {
             None if comparison.is_source(store) => 's',
             None => '-',
         };
-        stores().map(sign).collect()
+        let stores = comparison.range.replicas.iter().map(|it| it.store);
+        stores.map(sign).collect()
+    }
+
+    #[test]
+    fn copies_of_a_doubted_replica_overrule_nobody_until_a_person_trusts_one() {
+        use FindingKind::{Differs, NoMajority};
+        // The open finding and its store, the trusted store, the span, the verdict, and whether the finding closes.
+        for (kind, store, trusted, span, expected, closes) in [
+            (NoMajority, 0, None, "aba", "nnn", false),
+            (NoMajority, 1, None, "aba", "nnn", false),
+            (NoMajority, 0, None, "a!a", "-!-", false),
+            (NoMajority, 0, None, "a-a", "s-s", false),
+            (NoMajority, 0, None, "aaa", "sss", true),
+            (NoMajority, 1, Some(1), "aba", "dsd", true),
+            (NoMajority, 0, Some(1), "aba", "dsd", false),
+            (NoMajority, 0, Some(1), "a-a", "---", false),
+            (Differs, 0, None, "aba", "nnn", false),
+            (Differs, 0, None, "abb", "dss", false),
+            (Differs, 0, None, "a-a", "s-s", false),
+            (Differs, 7, None, "aba", "nnn", false),
+            (Differs, 7, None, "aaa", "sss", true),
+        ] {
+            let open = record::tests::finding(kind, store, "", "");
+            let comparison = compare(&[span], vec![open.clone()], trusted.map(StoreId));
+            let found = (&verdict(&comparison)[..], comparison.refutes(&open));
+            assert_eq!(
+                found,
+                (expected, closes),
+                "{kind:?} {store} {trusted:?} {span}"
+            );
+        }
     }
 
     #[test]
@@ -296,7 +382,11 @@ mod tests {
             (&["aabb-"], "nnnn-"),
         ];
         for (spans, expected) in cases {
-            assert_eq!(verdict(spans), expected, "{spans:?}");
+            assert_eq!(
+                verdict(&compare(spans, Vec::new(), None)),
+                expected,
+                "{spans:?}"
+            );
         }
     }
 }

@@ -14,22 +14,23 @@ use crate::client::Target;
 use crate::operator::failure::Failure;
 use crate::operator::ranges::no_range;
 use crate::operator::stores::store_name;
+use crate::operator::Cluster;
 use crate::Node;
 use compare::Comparison;
 use parking_lot::Mutex;
 use rangekv_pd::config::Config;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::settings::REPLICA_REPAIR;
-use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
+use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use rangekv_store::meta::spans;
-use record::{Finding, FindingKind, FindingState, Record, Sweep};
+use record::{Finding, FindingKind, FindingState, Record, Sweep, BACKGROUND};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a node looks for work.
 const LOOK: Duration = Duration::from_secs(1);
-/// A range is left out after so many attempts in a row have failed.
-const ATTEMPTS_MAX: u32 = 3;
+/// A range is left out after so many attempts in a row have got no further: if none of it is compared, and if a part is.
+const ATTEMPTS_MAX: (u32, u32) = (3, 30);
 /// A store with a damaged file asks for the next sweep after a pause, which doubles from the first of these to the second.
 const ASK_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3_600));
 
@@ -47,15 +48,99 @@ impl Consistency {
     }
 }
 
-/// Has `range` checked, or all ranges, and returns how far that is. The check goes on while the call is repeated with the same `id`.
-pub async fn check(node: &Node, range: Option<RangeId>, id: u64) -> Result<Sweep, Failure> {
-    let bounds = range.map_or(Ok(Default::default()), |range| {
-        let route = node.client.route(Target::Range(range));
-        let range = &route.ok_or_else(|| no_range(range))?.range;
-        Ok((hex(&range.start), hex(&range.end)))
-    });
-    let ask = |record: &mut Record| record.ask(id, bounds.clone(), node.time_ms());
-    record::update(node, ask).await?
+/// The work on the range at which a sweep stands. It outlasts failed calls and the turns of other sweeps, but not this process.
+#[derive(Default)]
+struct Work {
+    /// Identifies the sweep, and its place.
+    of: (u64, String),
+    comparison: Comparison,
+    /// The most bytes that an attempt has reached, and the attempts that have failed since.
+    bytes_max: u64,
+    failures: u32,
+}
+
+impl Work {
+    /// That of `sweep`, out of the work in the background and the work that somebody waits for.
+    fn of<'a>(both: &'a mut [Work; 2], sweep: &Sweep) -> &'a mut Work {
+        let (work, id) = match sweep.id {
+            BACKGROUND => (&mut both[0], sweep.asked_ms),
+            id => (&mut both[1], id),
+        };
+        let of = (id, sweep.next.clone());
+        if work.of != of {
+            *work = Work {
+                of,
+                ..Work::default()
+            };
+        }
+        work
+    }
+
+    /// Counts a failed attempt. Returns whether another one follows.
+    fn retries(&mut self) -> bool {
+        if self.comparison.bytes > self.bytes_max {
+            (self.bytes_max, self.failures) = (self.comparison.bytes, 0);
+        }
+        self.failures += 1;
+        self.failures
+            < if self.bytes_max == 0 {
+                ATTEMPTS_MAX.0
+            } else {
+                ATTEMPTS_MAX.1
+            }
+    }
+}
+
+/// Has `range` checked, or all ranges, and returns how far that is. The check goes on while this call, or [`follow`], is repeated with the
+/// same `id`. With `trust`, the replica of `range` on that store is right, whatever the others say. Fails if it has no voter there.
+pub async fn check(
+    node: &Node,
+    range: Option<RangeId>,
+    trust: Option<&str>,
+    id: u64,
+) -> Result<Sweep, Failure> {
+    let trust = match trust {
+        Some(name) => Some(Cluster::of(node).find(name, "").await?),
+        None => None,
+    };
+    let new = || {
+        let route = range.map(|id| {
+            node.client
+                .route(Target::Range(id))
+                .ok_or_else(|| no_range(id))
+        });
+        let range = route
+            .transpose()?
+            .map_or_else(RangeDescriptor::default, |it| it.range.clone());
+        let votes = |store| {
+            range
+                .replica_on(store)
+                .is_some_and(|it| it.role == ReplicaRole::Voter)
+        };
+        if let Some(store) = trust.filter(|it| !votes(*it)) {
+            let name = store_name(node, store);
+            return Err(Failure::Invalid(format!(
+                "store {name} has no voter of range {}",
+                range.id
+            )));
+        }
+        Ok(Sweep {
+            trust: trust.map(|store| (range.id.0, store.0)),
+            ..Sweep::between(hex(&range.start), hex(&range.end))
+        })
+    };
+    record::update(node, |record| record.ask(id, new(), node.time_ms())).await?
+}
+
+/// Keeps the [`check`] `id` going, and returns how far it is. Begins none: fails if it has ended because nobody asked.
+pub async fn follow(node: &Node, id: u64) -> Result<Sweep, Failure> {
+    let ended = || {
+        Failure::Refused(
+            "the check has ended, because it was not asked about for half a minute; begin it again"
+                .into(),
+        )
+    };
+    record::update(node, |record| record.ask(id, Err(ended()), node.time_ms())).await?
 }
 
 /// Releases pinned states, and has the replicas on a damaged file checked, until the process ends.
@@ -82,8 +167,8 @@ pub async fn watch_engine(node: Arc<Node>) {
             continue;
         };
         let own = *id.get_or_insert_with(|| node.world.random().max(1));
-        let bounds = (hex(&first.start), hex(&last.end));
-        let ask = |record: &mut Record| record.ask(own, Ok(bounds.clone()), node.time_ms());
+        let new = Sweep::between(hex(&first.start), hex(&last.end));
+        let ask = |record: &mut Record| record.ask(own, Ok(new.clone()), node.time_ms());
         match record::update(&node, ask).await.and_then(|sweep| sweep) {
             Ok(sweep) if sweep.done => {
                 (id, due) = (None, node.world.uptime() + pause);
@@ -99,9 +184,9 @@ pub async fn watch_engine(node: Arc<Node>) {
 
 /// Carries out the sweeps whenever this store leads range 1, until the process ends.
 pub async fn run(node: Arc<Node>) {
-    let mut failures = 0;
+    let mut work = <[Work; 2]>::default();
     loop {
-        match step(&node, &mut failures).await {
+        match step(&node, &mut work).await {
             Ok(true) => continue,
             Ok(false) => {}
             Err(error) => tracing::trace!(%error, "this store compares no replicas now"),
@@ -127,15 +212,19 @@ async fn turn(node: &Node) -> Result<(Config, Option<Sweep>), Failure> {
 }
 
 /// Checks one range. Returns whether the next one may follow at once.
-async fn step(node: &Node, failures: &mut u32) -> Result<bool, Failure> {
+async fn step(node: &Node, both: &mut [Work; 2]) -> Result<bool, Failure> {
     let (config, Some(sweep)) = turn(node).await? else {
-        *failures = 0;
         return Ok(false);
     };
-    let key = unhex(&sweep.next).unwrap_or_default();
+    let (work, key) = (
+        Work::of(both, &sweep),
+        unhex(&sweep.next).unwrap_or_default(),
+    );
     let route = node.client.route(Target::Key(&key));
     let compared = match &route {
-        Some(route) => compare::range(node, route.range.id, &key, sweep.id).await,
+        Some(route) => {
+            compare::range(node, (route.range.id, &key), &sweep, &mut work.comparison).await
+        }
         None => {
             node.stores.want_route(&key);
             Err(Failure::Unavailable(format!(
@@ -144,32 +233,38 @@ async fn step(node: &Node, failures: &mut u32) -> Result<bool, Failure> {
             )))
         }
     };
-    let (range, bytes, left_out) = match compared {
-        Ok(None) => return Ok(true),
-        Ok(Some(comparison)) => {
-            report(node, sweep.id, &comparison).await?;
+    // A difference is recorded even if the range is never finished.
+    if matches!(compared, Ok(true)) || !work.comparison.wrong.is_empty() {
+        report(node, sweep.id, &work.comparison).await?;
+    }
+    let (range, bytes, left_out) = match (compared, route) {
+        (Ok(false), _) => return Ok(true),
+        (Ok(true), _) => {
+            let comparison = std::mem::take(work).comparison;
             mend(node, &comparison, &config).await?;
-            let silent = comparison.silent.iter();
-            let silent = silent.map(|(store, why)| format!("{}: {why}", store_name(node, *store)));
+            let (id, silent) = (comparison.range.id, comparison.silent.iter());
+            let silent = silent
+                .map(|(store, why)| format!("range {id}: {}: {why}", store_name(node, *store)));
             let left_out = Vec::from_iter(silent).join("; ");
             (comparison.range, comparison.bytes, left_out)
         }
-        Err(error) if *failures + 1 < ATTEMPTS_MAX => {
-            *failures += 1;
-            return Err(error);
-        }
-        Err(error) => {
-            let range = route.map_or_else(RangeDescriptor::default, |it| it.range.clone());
-            (range, 0, error.to_string())
+        (Err(error), _) if work.retries() => return Err(error),
+        (Err(error), Some(route)) => (
+            route.range.clone(),
+            0,
+            format!("range {}: {error}", route.range.id),
+        ),
+        (Err(error), None) => {
+            let known = node.cache.snapshot();
+            (
+                gap(known.cache.routes().iter().map(|it| &it.range), &key),
+                0,
+                error.to_string(),
+            )
         }
     };
-    *failures = 0;
     if !left_out.is_empty() {
-        tracing::info!(
-            range = range.id.0,
-            why = left_out,
-            "not all replicas were compared"
-        );
+        tracing::info!(why = left_out, "not all replicas were compared");
     }
     let passed =
         |record: &mut Record| record.pass(&sweep, (&range, bytes), &left_out, node.time_ms());
@@ -177,7 +272,17 @@ async fn step(node: &Node, failures: &mut u32) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// Records what a comparison has found, and closes the findings that it has not confirmed.
+/// The keys from `key` up to the next one of the `known` ranges.
+fn gap<'a>(known: impl Iterator<Item = &'a RangeDescriptor>, key: &[u8]) -> RangeDescriptor {
+    let later = known.map(|it| &it.start).filter(|start| start[..] > *key);
+    RangeDescriptor {
+        start: key.to_vec().into(),
+        end: later.min().cloned().unwrap_or_default(),
+        ..RangeDescriptor::default()
+    }
+}
+
+/// Records what a comparison has found, and closes the findings that it refutes.
 async fn report(node: &Node, sweep: u64, comparison: &Comparison) -> Result<(), Failure> {
     let (range, now_ms) = (&comparison.range, node.time_ms());
     let finding = |(store, (kind, facts)): (&StoreId, &(FindingKind, String))| Finding {
@@ -186,17 +291,19 @@ async fn report(node: &Node, sweep: u64, comparison: &Comparison) -> Result<(), 
         kind: *kind,
         facts: facts.clone(),
         state: FindingState::Open,
-        waits_for: "its replacement".into(),
+        waits_for: match comparison.next {
+            Some(_) => "a check of the rest of the range".into(),
+            None => "its replacement".into(),
+        },
         found_ms: now_ms,
         closed_ms: None,
         start: hex(&range.start),
         end: hex(&range.end),
     };
     let found = Vec::from_iter(comparison.wrong.iter().map(finding));
-    let is_gone = |store| range.replica_on(store).is_none() || comparison.is_sound(store);
     let note = |record: &mut Record| {
         record.amend(range, |it| {
-            if is_gone(StoreId(it.store)) {
+            if comparison.refutes(it) {
                 it.close(FindingState::Gone, now_ms);
             }
         });
@@ -214,20 +321,24 @@ async fn report(node: &Node, sweep: u64, comparison: &Comparison) -> Result<(), 
 /// Replaces the wrong replicas, one at a time, or records why not.
 async fn mend(node: &Node, comparison: &Comparison, config: &Config) -> Result<(), Failure> {
     let range = &comparison.range;
+    let has_source = range
+        .replicas
+        .iter()
+        .any(|it| comparison.is_source(it.store));
     for (store, (kind, _)) in &comparison.wrong {
         let name = store_name(node, *store);
         let refuse = |why: String| Err(Failure::Refused(why));
         let outcome = if *kind == FindingKind::DamagedStore {
             refuse(format!("a person: `rangekv ctl store replace {name} NEW`"))
-        } else if !range
-            .replicas
-            .iter()
-            .any(|it| comparison.is_source(it.store))
-        {
+        } else if !has_source {
             // repaired-from-a-whole-source
-            refuse("a person: no replica is known to be right in all of the range".into())
-        } else if !config.is_on(REPLICA_REPAIR.name) {
-            refuse("`rangekv ctl config set replica-repair on`".into())
+            refuse(format!(
+                "a person, as no replica is known to be right: `rangekv ctl range check {} --trust STORE`",
+                range.id
+            ))
+        } else if !config.is_on(REPLICA_REPAIR.name) && comparison.trusted.is_none() {
+            let moved = rebuild::move_leader(node, comparison).await;
+            moved.and(refuse("`rangekv ctl config set replica-repair on`".into()))
         } else {
             rebuild::rebuild(node, comparison, *store).await
         };
@@ -247,4 +358,41 @@ async fn mend(node: &Node, comparison: &Comparison, config: &Config) -> Result<(
         record::update(node, |record| record.amend(range, amend)).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_work_on_a_range_outlasts_failures_and_other_sweeps() {
+        let mut both = <[Work; 2]>::default();
+        let (background, asked) = (
+            Sweep::default(),
+            Sweep {
+                id: 7,
+                ..Sweep::default()
+            },
+        );
+        let retries = |work: &mut Work| (0..99).take_while(|_| work.retries()).count();
+        for bytes in [1, 2] {
+            Work::of(&mut both, &background).comparison.bytes = bytes;
+            assert_eq!(Work::of(&mut both, &asked).comparison.bytes, 0);
+            assert_eq!(retries(Work::of(&mut both, &background)), 29);
+        }
+        let moved_on = Sweep::between("6d".into(), String::new());
+        assert_eq!(retries(Work::of(&mut both, &moved_on)), 2);
+    }
+
+    #[test]
+    fn keys_without_a_route_are_left_out_up_to_the_next_range() {
+        let known = ["a", "p", "x"].map(|start| RangeDescriptor {
+            start: start.into(),
+            ..RangeDescriptor::default()
+        });
+        assert_eq!(
+            [b"m", b"z"].map(|key| gap(known.iter(), key).end),
+            ["p", ""]
+        );
+    }
 }

@@ -9,7 +9,7 @@ use crate::Node;
 use prost::Message;
 use rangekv_pd::operators::{BRIEF_MS, LONG_MS};
 use rangekv_proto::internal::admin_command::{Kind, Rebuild, TransferLeader};
-use rangekv_proto::internal::PeerProgress;
+use rangekv_proto::internal::{PeerProgress, ReplicaStatus};
 use rangekv_proto::{ReplicaId, ReplicaRole, StoreId};
 use std::time::Duration;
 
@@ -55,12 +55,19 @@ pub(super) async fn rebuild(
     ))
 }
 
-/// The term of the range's leader, if that may send the snapshot now. If it is not known to be right, it is told to hand over.
-async fn allowing_term(
-    node: &Node,
-    comparison: &Comparison,
-    store: StoreId,
-) -> Result<u64, Failure> {
+/// Moves the leadership to a replica that is known to be right. Gives up after some seconds.
+pub(super) async fn move_leader(node: &Node, comparison: &Comparison) -> Result<(), Failure> {
+    for _ in 0..10 {
+        if right_leader(node, comparison).await.is_ok() {
+            return Ok(());
+        }
+        node.world.sleep(REPEAT).await;
+    }
+    right_leader(node, comparison).await.map(drop)
+}
+
+/// The status of the range's leader, if that is known to be right. Any other one is told to hand over.
+async fn right_leader(node: &Node, comparison: &Comparison) -> Result<ReplicaStatus, Failure> {
     let id = comparison.range.id;
     // A quiesced leader does not know who answers.
     node.client
@@ -72,34 +79,42 @@ async fn allowing_term(
             "another check, because the range has changed".into(),
         ));
     }
-    let others = || status.peers.iter().filter(|it| it.store != store.0);
-    let votes = |it: &&PeerProgress| {
-        let replica = range.replica_on(StoreId(it.store));
-        replica.is_some_and(|it| it.role == ReplicaRole::Voter)
-    };
-    let healthy = || {
-        others()
-            .filter(votes)
-            .filter(|it| it.active && it.caught_up)
-    };
-    // one-rebuild-at-a-time
-    let voters = status.peers.iter().filter(votes).count();
-    if 2 * healthy().count() <= voters || others().any(|it| it.state == "snapshot") {
-        return Err(Failure::Unavailable(
-            "a healthy majority among the other replicas".into(),
-        ));
-    }
     let leader = range.store_of(ReplicaId(status.replica));
     if leader.is_some_and(|it| comparison.is_source(it)) {
-        return Ok(status.term);
+        return Ok(status);
     }
-    if let Some(source) = healthy().find(|it| comparison.is_source(StoreId(it.store))) {
-        let transfer = Kind::TransferLeader(TransferLeader {
-            store: source.store,
-        });
+    let is_fit =
+        |it: &&PeerProgress| it.active && it.caught_up && comparison.is_source(StoreId(it.store));
+    if let Some(&PeerProgress { store, .. }) = status.peers.iter().find(is_fit) {
+        let transfer = Kind::TransferLeader(TransferLeader { store });
         node.client.admin(id, transfer, CALL_TIME_MAX).await?;
     }
     Err(Failure::Unavailable(
         "a leader that is known to be right".into(),
     ))
+}
+
+/// The term of the range's leader, if that may send the snapshot now.
+async fn allowing_term(
+    node: &Node,
+    comparison: &Comparison,
+    store: StoreId,
+) -> Result<u64, Failure> {
+    let status = right_leader(node, comparison).await?;
+    let others = || status.peers.iter().filter(|it| it.store != store.0);
+    let votes = |it: &&PeerProgress| {
+        let replica = comparison.range.replica_on(StoreId(it.store));
+        replica.is_some_and(|it| it.role == ReplicaRole::Voter)
+    };
+    let healthy = others()
+        .filter(votes)
+        .filter(|it| it.active && it.caught_up);
+    // one-rebuild-at-a-time
+    let voters = status.peers.iter().filter(votes).count();
+    if 2 * healthy.count() <= voters || others().any(|it| it.state == "snapshot") {
+        return Err(Failure::Unavailable(
+            "a healthy majority among the other replicas".into(),
+        ));
+    }
+    Ok(status.term)
 }

@@ -9,7 +9,7 @@ use crate::operator::failure::Failure;
 use crate::{backups, Node};
 use prost::Message;
 use rangekv_pd::config::Config;
-use rangekv_proto::hex::hex;
+use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::{ClusterVersion, RangeDescriptor};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -37,7 +37,7 @@ pub struct Finding {
     pub range: u64,
     pub store: u64,
     pub kind: FindingKind,
-    /// The checksums, or the error of the file. They may name a key.
+    /// The checksums, or the error of the file. They name no key.
     pub facts: String,
     pub state: FindingState,
     /// While it is open: what its replacement waits for.
@@ -69,7 +69,7 @@ pub enum FindingState {
     Open,
     /// The replica has got a snapshot from one that was right.
     Replaced,
-    /// A later check has found it equal to the majority, or on the store no more.
+    /// A later check has found all replicas equal. Or the replica was only damaged, and is so no more, or has left the store.
     Gone,
 }
 
@@ -91,8 +91,17 @@ impl Finding {
         self.waits_for.clear();
     }
 
+    fn begins_in(&self, range: &RangeDescriptor) -> bool {
+        unhex(&self.start).is_some_and(|key| range.contains(&key))
+    }
+
     fn is_open(&self) -> bool {
         self.state == FindingState::Open
+    }
+
+    /// Whether it says that records differ. Snapshots may have spread them to other replicas since.
+    pub(super) fn is_difference(&self) -> bool {
+        matches!(self.kind, FindingKind::Differs | FindingKind::NoMajority)
     }
 }
 
@@ -103,7 +112,9 @@ pub struct Sweep {
     /// A key of the range that is compared next.
     pub next: String,
     pub end: String,
-    /// When somebody has last asked about it.
+    /// A range, and the store whose replica of it a person has declared right.
+    pub trust: Option<(u64, u64)>,
+    /// When somebody has last asked about it; for the one in the background, when it began.
     pub asked_ms: u64,
     pub done: bool,
     /// For people.
@@ -114,6 +125,17 @@ pub struct Sweep {
     pub findings: Vec<Finding>,
     /// The first ranges of which not all replicas were compared, a sentence each.
     pub left_out: Vec<String>,
+}
+
+impl Sweep {
+    /// One that has not begun, with the id of the one in the background.
+    pub(super) fn between(next: String, end: String) -> Sweep {
+        Sweep {
+            next,
+            end,
+            ..Sweep::default()
+        }
+    }
 }
 
 /// See the module's documentation.
@@ -128,19 +150,28 @@ pub(super) struct Record {
     ended_ms: u64,
 }
 
-/// Adds `new`, or updates the open finding of its replica. Returns whether there was none.
+/// Adds `new`, or updates the open finding of its replica, or of its damaged store. Returns whether there was none.
 fn add(findings: &mut Vec<Finding>, new: &Finding) -> bool {
+    let place = |it: &Finding| (it.kind != FindingKind::DamagedStore).then(|| it.start.clone());
     let is_same =
-        |it: &&mut Finding| it.is_open() && (&it.start, it.store) == (&new.start, new.store);
+        |it: &&mut Finding| it.is_open() && it.store == new.store && place(it) == place(new);
     if let Some(known) = findings.iter_mut().find(is_same) {
-        *known = Finding {
-            found_ms: known.found_ms,
-            ..new.clone()
-        };
+        // doubts-last: damage must not hide a difference.
+        if new.is_difference() || known.kind == FindingKind::Damaged {
+            *known = Finding {
+                found_ms: known.found_ms,
+                ..new.clone()
+            };
+        }
         return false;
     }
-    if findings.len() == FINDINGS_MAX {
-        findings.remove(findings.iter().position(|it| !it.is_open()).unwrap_or(0));
+    if findings.len() >= FINDINGS_MAX {
+        // A store reports its damage again by itself. An open difference is never dropped.
+        let closed = findings.iter().position(|it| !it.is_open());
+        let Some(least) = closed.or(findings.iter().position(|it| !it.is_difference())) else {
+            return true;
+        };
+        findings.remove(least);
     }
     findings.push(new.clone());
     true
@@ -151,23 +182,19 @@ impl Record {
         self.sweeps.iter_mut().find(|it| it.id == id)
     }
 
-    fn begin(&mut self, id: u64, (next, end): (String, String), asked_ms: u64) {
-        let waits_for = "the first range is being compared".into();
+    fn begin(&mut self, sweep: Sweep, asked_ms: u64) {
         self.sweeps.push(Sweep {
-            id,
-            next,
-            end,
             asked_ms,
-            waits_for,
-            ..Sweep::default()
+            waits_for: "the first range is being compared".into(),
+            ..sweep
         });
     }
 
-    /// Begins the sweep `id` within `bounds`, or keeps it going.
+    /// Keeps the sweep `id` going. If there is none, it begins `new` under that id.
     pub fn ask(
         &mut self,
         id: u64,
-        bounds: Result<(String, String), Failure>,
+        new: Result<Sweep, Failure>,
         now_ms: u64,
     ) -> Result<Sweep, Failure> {
         if id == BACKGROUND {
@@ -176,6 +203,7 @@ impl Record {
             )));
         }
         if self.sweep(id).is_none() {
+            let new = Sweep { id, ..new? };
             if self.sweeps.len() >= SWEEPS_MAX {
                 let oldest = self.sweeps.iter().position(|it| it.done);
                 let busy = || {
@@ -183,7 +211,7 @@ impl Record {
                 };
                 self.sweeps.remove(oldest.ok_or_else(busy)?);
             }
-            self.begin(id, bounds?, now_ms);
+            self.begin(new, now_ms);
         }
         let sweep = self.sweep(id).expect("it was there, or has begun");
         if now_ms.abs_diff(sweep.asked_ms) > ASKED_MS / 3 {
@@ -222,16 +250,17 @@ impl Record {
                 .max_by_key(|it| (it.is_empty(), it.clone()));
             if is_over(self.began_ms, config.replica_check_interval_ms) {
                 self.began_ms = now_ms;
-                self.begin(BACKGROUND, Default::default(), now_ms);
-            } else if let Some(bounds) = start.zip(end).filter(|_| is_over(self.ended_ms, again_ms))
+                self.begin(Sweep::default(), now_ms);
+            } else if let Some((start, end)) =
+                start.zip(end).filter(|_| is_over(self.ended_ms, again_ms))
             {
-                self.begin(BACKGROUND, bounds, now_ms);
+                self.begin(Sweep::between(start, end), now_ms);
             }
         }
         self.sweep(BACKGROUND).cloned()
     }
 
-    /// Moves a sweep behind `range`, unless it has moved since it `was`. `left_out` says why not all replicas were compared.
+    /// Moves a sweep behind `range`, unless it has moved since it `was`. `left_out` says what was not compared, and why.
     pub fn pass(
         &mut self,
         was: &Sweep,
@@ -250,9 +279,7 @@ impl Record {
         (sweep.ranges, sweep.bytes) = (sweep.ranges + 1, sweep.bytes + bytes);
         sweep.waits_for = format!("ranges so far: {}", sweep.ranges);
         if !left_out.is_empty() && sweep.left_out.len() < LEFT_OUT_MAX {
-            sweep
-                .left_out
-                .push(format!("range {}: {left_out}", range.id));
+            sweep.left_out.push(left_out.into());
         }
         if sweep.done {
             self.ended_ms = now_ms;
@@ -268,13 +295,34 @@ impl Record {
         add(&mut self.findings, finding)
     }
 
+    /// The open differences in `range`. One that reaches beyond it, since a split, is cut first, so that each part closes by itself.
+    pub fn doubts(&mut self, range: &RangeDescriptor) -> Vec<Finding> {
+        let is_doubt = |it: &Finding| it.is_open() && it.is_difference();
+        for key in [hex(&range.start), hex(&range.end)] {
+            let holds = |it: &Finding| it.start < key && (it.end.is_empty() || key < it.end);
+            let cut = self
+                .findings
+                .iter_mut()
+                .filter(|it| is_doubt(it) && holds(it));
+            let rests = Vec::from_iter(cut.map(|it| Finding {
+                start: key.clone(),
+                end: std::mem::replace(&mut it.end, key.clone()),
+                ..it.clone()
+            }));
+            self.findings.extend(rests);
+        }
+        let all = self.findings.iter();
+        Vec::from_iter(
+            all.filter(|it| is_doubt(it) && it.begins_in(range))
+                .cloned(),
+        )
+    }
+
     /// Changes the open findings that begin in `range`.
     pub fn amend(&mut self, range: &RangeDescriptor, change: impl Fn(&mut Finding)) {
-        let (start, end) = (hex(&range.start), hex(&range.end));
-        let is_inside = |key: &String| start <= *key && (end.is_empty() || *key < end);
         let of_sweeps = self.sweeps.iter_mut().flat_map(|it| &mut it.findings);
         let all = self.findings.iter_mut().chain(of_sweeps);
-        all.filter(|it| it.is_open() && is_inside(&it.start))
+        all.filter(|it| it.is_open() && it.begins_in(range))
             .for_each(change);
     }
 }
@@ -319,7 +367,7 @@ pub(super) async fn update<T>(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
     const DAY_MS: u64 = 86_400_000;
@@ -331,6 +379,48 @@ mod tests {
             end: end.into(),
             ..RangeDescriptor::default()
         }
+    }
+
+    pub fn finding(kind: FindingKind, store: u64, start: &str, end: &str) -> Finding {
+        Finding {
+            range: 2,
+            store,
+            kind,
+            facts: String::new(),
+            state: FindingState::Open,
+            waits_for: String::new(),
+            found_ms: 0,
+            closed_ms: None,
+            start: start.into(),
+            end: end.into(),
+        }
+    }
+
+    #[test]
+    fn a_difference_outlasts_damage_a_full_list_and_the_check_of_half_its_range() {
+        let mut record = Record::default();
+        let differs = finding(FindingKind::Differs, 1, "61", "");
+        record.add(BACKGROUND, &differs);
+        record.add(BACKGROUND, &finding(FindingKind::Damaged, 1, "61", ""));
+        for (kind, expected) in [
+            (FindingKind::DamagedStore, 2),
+            (FindingKind::Damaged, FINDINGS_MAX),
+        ] {
+            for n in 0..99 {
+                record.add(BACKGROUND, &finding(kind, 2, &hex(&[n]), ""));
+            }
+            assert_eq!(
+                (record.findings.len(), &record.findings[0]),
+                (expected, &differs)
+            );
+        }
+        assert_eq!(record.doubts(&range("a", "m")).len(), 1);
+        record.amend(&range("a", "m"), |it| it.close(FindingState::Gone, 0));
+        assert_eq!(record.doubts(&range("a", "m")), []);
+        assert_eq!(
+            record.doubts(&range("m", "")),
+            [finding(FindingKind::Differs, 1, "6d", "")]
+        );
     }
 
     #[test]
@@ -363,18 +453,7 @@ mod tests {
     #[test]
     fn an_open_finding_is_checked_again_and_a_closed_one_is_forgotten() {
         let (mut record, config) = (Record::default(), Config::default());
-        let finding = Finding {
-            range: 2,
-            store: 1,
-            kind: FindingKind::Differs,
-            facts: String::new(),
-            state: FindingState::Open,
-            waits_for: String::new(),
-            found_ms: 0,
-            closed_ms: None,
-            start: "6d".into(),
-            end: "70".into(),
-        };
+        let finding = finding(FindingKind::Differs, 1, "6d", "70");
         assert!(record.add(BACKGROUND, &finding) && !record.add(BACKGROUND, &finding));
         assert_eq!(record.next(&config, AGAIN_MS - 1, LONG), None);
         let again = record.next(&config, AGAIN_MS, LONG).expect("it is due");

@@ -69,9 +69,12 @@ pub async fn carry_out(
             let key = unhex(&key).ok_or_else(not_hex)?;
             encode(cluster.split(range.map(RangeId), &key).await)
         }
-        CtlCommand::RangeCheck { range, id } => {
-            encode(consistency::check(node, range.map(RangeId), id).await)
-        }
+        CtlCommand::RangeCheck {
+            id, again: true, ..
+        } => encode(consistency::follow(node, id).await),
+        CtlCommand::RangeCheck {
+            range, id, trust, ..
+        } => encode(consistency::check(node, range.map(RangeId), trust.as_deref(), id).await),
         CtlCommand::NodeChecksum { range, index } => {
             encode(Ok(compare::answer(node, RangeId(range), index).await))
         }

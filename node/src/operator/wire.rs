@@ -140,6 +140,11 @@ pub enum CtlCommand {
         range: Option<u64>,
         /// Drawn at random, not 0, and the same in each repetition.
         id: u64,
+        /// Id or name of the store whose replica of `range` is right, whatever the others say.
+        trust: Option<String>,
+        /// It only follows a check that has begun, and is left out of the audit log.
+        #[serde(default)]
+        again: bool,
     },
     /// One node asks another for the checksum at an entry of a range. → `Option<`[`Answer`](crate::consistency::compare::Answer)`>`
     NodeChecksum { range: u64, index: u64 },
@@ -394,7 +399,7 @@ pub struct Status {
     /// Those that are under way.
     #[serde(default)]
     pub restores: Vec<RestoreInfo>,
-    /// Replicas that differ or are damaged, and those that were in the last week; oldest first, 50 at most.
+    /// Replicas that differ or are damaged, and those that were in the last week; oldest first, about 50 at most.
     #[serde(default)]
     pub findings: Vec<crate::consistency::record::Finding>,
     /// How the ranges fall short of what the zones demand, a sentence each.

@@ -65,7 +65,8 @@ pub fn change_records(seed: u64) -> Result<Time, String> {
         let is_closed = |it: &Finding| it.kind == FindingKind::Differs && it.closed_ms.is_some();
         all.iter().all(is_closed) && BTreeSet::from_iter(all.iter().map(|it| it.store)) == victims
     };
-    if cluster.rng.random() {
+    // A crash between two replacements may leave the second one to a person (doubts-last).
+    if cluster.rng.random() || victims.len() > 1 {
         let sweep = cluster.check(None)?;
         if !is_mended(&sweep.findings) {
             return Err(format!("{victims:?} differ, and the check says {sweep:?}"));
@@ -127,7 +128,7 @@ impl Cluster {
             process.machine.world.spawn(async move {
                 match choice {
                     0 => drop(ask(&node, range_id, 0, store, order).await),
-                    _ => drop(check(&node, (choice > 1).then_some(range_id), id).await),
+                    _ => drop(check(&node, (choice > 1).then_some(range_id), None, id).await),
                 }
             });
         }
@@ -163,7 +164,7 @@ impl Cluster {
         let (node, result) = (self.nodes[0].process().node.clone(), done.clone());
         node.world.clone().spawn(async move {
             while result.get().is_none() {
-                match check(&node, range, id).await {
+                match check(&node, range, None, id).await {
                     Ok(sweep) if sweep.done => drop(result.set(sweep)),
                     _ => node.world.sleep(Duration::from_millis(500)).await,
                 }

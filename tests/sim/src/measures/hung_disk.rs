@@ -10,7 +10,7 @@ use crate::world::schedule::{Time, MS, SEC};
 const WAIT_MAX: Time = 3 * SEC;
 const HANGS_FOR: Time = 8 * SEC;
 
-/// Returns the longest wait of a command. In odd seeds the store leads range 1. An error is a bug that was found.
+/// Returns the longest wait of a command. The store leads a key that is used, or in one seed of four range 1. An error is a bug that was found.
 pub fn hang_disk(seed: u64) -> Result<Time, String> {
     let mut faults = Faults::none();
     faults.classes.push(Class::Placement);
@@ -27,10 +27,11 @@ pub fn hang_disk(seed: u64) -> Result<Time, String> {
     }
     cluster.keeps_pace = true;
     cluster.run_until(8 * SEC)?;
-    let leaders = cluster.leaders();
-    let victim = match seed % 2 {
-        0 => *leaders.keys().max_by_key(|s| leaders[s]).expect("stores"),
-        _ => cluster.leader_of_range_1()?,
+    let used = &cluster.workload.keys[0].record;
+    let led = cluster.led().into_iter().find(|it| it.0.contains(used));
+    let victim = match seed % 4 {
+        3 => cluster.leader_of_range_1()?,
+        _ => led.ok_or("a key is not led")?.1.store,
     };
     let node = cluster.node_of(victim).expect("a store of the cluster");
     let began = cluster.schedule.now();

@@ -198,7 +198,7 @@ checks! {
         "nothing",
         "read the output of `rangekv import`";
     CLOSED = "closed", Warning,
-        "the cluster, a database or a table is closed for a restore or an import, or as a standby",
+        "the cluster or a database is closed for a restore or an import, or as a standby",
         "requests for that data are refused",
         "wait for the restore or the cut-over. `rangekv ctl promote` opens a standby";
     STORE_TROUBLE = "store-trouble", Warning,

@@ -227,8 +227,10 @@ fn of_backups(status: &Status) -> Vec<Finding> {
     }
     for restore in &status.restores {
         let (into, silent_ms) = (&restore.into, restore.heard_ms_ago);
-        found.push(CLOSED.of_cluster(format!("{into} is closed to clients")));
-        if silent_ms > ABANDONED_AFTER_MS {
+        // A table is still `CREATING`, and the cluster looks after its job.
+        let is_missed = !into.starts_with("table");
+        found.extend(is_missed.then(|| CLOSED.of_cluster(format!("{into} is closed to clients"))));
+        if is_missed && silent_ms > ABANDONED_AFTER_MS {
             let text = format!(
                 "the process that loads {into} was last heard {} ago",
                 duration(silent_ms)

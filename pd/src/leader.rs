@@ -75,6 +75,8 @@ pub const HOT_MS: u64 = 10_000;
 pub struct StoreStatus {
     /// When the last heartbeat arrived, in ms of the leader's monotonic clock. Those of a stuck store don't count: it is down.
     pub heard_ms: u64,
+    /// Since when they have arrived without a gap of three seconds.
+    pub heard_since_ms: u64,
     /// Bytes used in the store's data directory.
     pub disk_used_bytes: u64,
     /// Bytes free on the disk of the data directory.
@@ -474,7 +476,10 @@ impl Leader {
             .stores
             .get(&store)
             .map_or(self.began_ms, |s| s.heard_ms);
+        let is_steady = |s: &&StoreStatus| now_ms < s.heard_ms + 3_000;
+        let steady = self.stores.get(&store).filter(is_steady);
         let status = StoreStatus {
+            heard_since_ms: steady.map_or(now_ms, |s| s.heard_since_ms),
             disk: disks::judge(heartbeat.disk_used_bytes, heartbeat.disk_free_bytes, before),
             heard_ms: if heartbeat.stuck { heard_ms } else { now_ms },
             disk_used_bytes: heartbeat.disk_used_bytes,

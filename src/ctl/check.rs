@@ -25,7 +25,8 @@ pub fn render(sweep: &Sweep, names: &Names) -> String {
         .map(|why| format!("not compared: {why}\n"));
     let lines: String = sweep.findings.iter().map(line).chain(left_out).collect();
     let verdict = match sweep.findings.len() {
-        0 => "no difference found".into(),
+        0 if sweep.left_out.is_empty() => "no difference found".into(),
+        0 => "NOT all replicas were compared".into(),
         found => format!("wrong replicas: {found}"),
     };
     let so_far = if sweep.done { "" } else { " so far" };

@@ -14,6 +14,7 @@ use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, Route, StoreId};
 use rangekv_store::meta::spans;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,11 +49,15 @@ struct Sum {
     rest: Option<String>,
 }
 
-/// This store's answer for the checksum entry at `index`; `None` = not yet.
-pub async fn answer(node: &Arc<Node>, range: RangeId, index: u64) -> Option<Answer> {
+/// This store's answer for the checksum entry at `index`; `None` = not yet. `sweep` is a number that only this sweep has.
+pub async fn answer(node: &Arc<Node>, range: RangeId, index: u64, sweep: u64) -> Option<Answer> {
     let (pinned, own) = (node.shared.checksums.find(range, index)?, node.clone());
     let range = pinned.range.clone();
     let read = node.world.blocking(move || {
+        // A cached block would hide the damage of its file.
+        if own.consistency.last_sweep.swap(sweep, Relaxed) != sweep {
+            own.engine.forget_blocks();
+        }
         own.shared.checksums.sum(&pinned, |bytes| {
             own.shared.metrics.checked_bytes.add(bytes);
             own.machine.throttle_backup(bytes, false);
@@ -237,7 +242,17 @@ pub(super) async fn range(
 
         let stores = comparison.range.replicas.iter().map(|it| it.store);
         let stores = Vec::from_iter(stores.filter(|it| !comparison.silent.contains_key(it)));
-        let asked = join_all(stores.iter().map(|store| ask(node, *store, id, index))).await;
+        let question = CtlCommand::NodeChecksum {
+            range: id.0,
+            index,
+            // All sweeps in the background have one id, but each its own time.
+            sweep: if sweep.id == BACKGROUND {
+                sweep.asked_ms
+            } else {
+                sweep.id
+            },
+        };
+        let asked = join_all(stores.iter().map(|store| ask(node, *store, &question))).await;
         let mut answers = BTreeMap::new();
         for (store, answer) in stores.into_iter().zip(asked) {
             match answer {
@@ -260,14 +275,10 @@ pub(super) async fn range(
 }
 
 /// Asks a store until it has its answer. A store that can't be reached three times is not waited for.
-async fn ask(node: &Node, store: StoreId, range: RangeId, index: u64) -> Result<Answer, Failure> {
+async fn ask(node: &Node, store: StoreId, question: &CtlCommand) -> Result<Answer, Failure> {
     let (began, mut pause, mut failures) = (node.world.uptime(), ASK_AGAIN.0, 0);
     while node.world.since(began) < ANSWER_TIME_MAX {
-        let question = CtlCommand::NodeChecksum {
-            range: range.0,
-            index,
-        };
-        match Cluster::of(node).ask_store(store, question).await {
+        match Cluster::of(node).ask_store(store, question.clone()).await {
             Ok(Some(answer)) => return Ok(answer),
             Err(error) if failures == 2 => return Err(error),
             answer => failures += u32::from(answer.is_err()),

@@ -24,6 +24,7 @@ use rangekv_proto::settings::REPLICA_REPAIR;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use rangekv_store::meta::spans;
 use record::{Finding, FindingKind, FindingState, Record, Sweep, BACKGROUND};
+use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +40,8 @@ const ASK_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from
 pub struct Consistency {
     /// As this node has last read them. The leader of range 1 reads them every second, except while it waits for a replacement.
     findings: Mutex<Vec<Finding>>,
+    /// The sweep for which this store has last read a span.
+    last_sweep: AtomicU64,
 }
 
 impl Consistency {
@@ -244,7 +247,7 @@ async fn step(node: &Node, both: &mut [Work; 2]) -> Result<bool, Failure> {
             mend(node, &comparison, &config).await?;
             let (id, silent) = (comparison.range.id, comparison.silent.iter());
             let silent = silent
-                .map(|(store, why)| format!("range {id}: {}: {why}", store_name(node, *store)));
+                .map(|(store, why)| format!("range {id} on {} ({why})", store_name(node, *store)));
             let left_out = Vec::from_iter(silent).join("; ");
             (comparison.range, comparison.bytes, left_out)
         }
@@ -333,7 +336,7 @@ async fn mend(node: &Node, comparison: &Comparison, config: &Config) -> Result<(
         } else if !has_source {
             // repaired-from-a-whole-source
             refuse(format!(
-                "a person, as no replica is known to be right: `rangekv ctl range check {} --trust STORE`",
+                "a replica that is known to be right. Start the stores that are down, or choose one: `rangekv ctl range check {} --trust STORE`",
                 range.id
             ))
         } else if !config.is_on(REPLICA_REPAIR.name) && comparison.trusted.is_none() {

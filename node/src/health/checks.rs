@@ -101,6 +101,14 @@ checks! {
         "a transaction across ranges has held keys for more than ten seconds",
         "requests for these keys are refused",
         "it ends when all of its ranges answer again: `rangekv ctl range list` shows which one has no leader";
+    CLIENTS_WAIT = "clients-wait", Critical,
+        "clients wait for the keys of a command that has run for eight seconds, or have been held by `CLIENT PAUSE` for three",
+        "their commands get no answer",
+        "`redis-cli SCRIPT KILL`, `FUNCTION KILL` or `CLIENT UNPAUSE`";
+    OVER_MAXMEMORY = "over-maxmemory", Critical,
+        "Redis's keys take more than `maxmemory`, and none can be evicted",
+        "writes get `OOM`",
+        "delete keys, or `redis-cli CONFIG SET` a higher `maxmemory` or another `maxmemory-policy`";
     TOO_MANY_CLIENTS = "too-many-clients", Critical,
         "a node has refused Redis connections for three seconds",
         "new connections get `ERR max number of clients reached`",
@@ -108,7 +116,7 @@ checks! {
     CLIENT_ERRORS = "client-errors", Critical,
         "for three seconds or more, a node has answered that it is unavailable, or has refused a hundredth of its requests",
         "requests fail",
-        "mend the other checks. `OOM`: raise `maxmemory`. `TRYAGAIN` or throttling: `rangekv ctl hot-keys`";
+        "mend the other checks. `TRYAGAIN` or throttling: `rangekv ctl hot-keys`";
     STORE_DOWN = "store-down", Urgent,
         "a store has sent no heartbeat for `store-silent-after`",
         "its own clients must use another node",
@@ -152,7 +160,7 @@ checks! {
     BACKUP_FAILING = "backup-failing", Warning,
         "the continuous backup, or a job for a table's backup or restore, fails",
         "nothing",
-        "mend the cause that the error names. `rangekv ctl jobs list` shows the jobs";
+        "mend the cause that the error names";
     REPLICA_REPLACED = "replica-replaced", Warning,
         "a replica that differed or had a damaged file was replaced in the last day",
         "nothing any more",

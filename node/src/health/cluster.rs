@@ -197,9 +197,13 @@ fn of_replicas<'a>(status: &'a Status, facts: &'a Facts) -> impl Iterator<Item =
             FindingState::Open => {
                 REPLICA_WRONG.of_store(it.store, format!("{text}, and waits for {}", it.waits_for))
             }
-            FindingState::Replaced if is_recent => {
-                REPLICA_REPLACED.of_store(it.store, format!("{text}, and is replaced"))
-            }
+            FindingState::Replaced if is_recent => REPLICA_REPLACED.of_store(
+                it.store,
+                format!(
+                    "its replica of range {} was replaced, for the reason that it {}",
+                    it.range, it.kind
+                ),
+            ),
             FindingState::Replaced | FindingState::Gone => return None,
         };
         let ranges = vec![it.range];

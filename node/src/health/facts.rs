@@ -1,6 +1,6 @@
 //! Gathers the facts about ranges and stores, at the placement driver's leader or at any other node, and has them judged.
 
-use super::checks::{DRAIN_STUCK, SLOW_STORE};
+use super::checks::{DRAIN_STUCK, OVER_MAXMEMORY, SLOW_STORE};
 use super::cluster::{judge, Facts, RangeFacts};
 use super::{show, Finding};
 use crate::operator::groups::known_leader;
@@ -87,7 +87,11 @@ pub(crate) fn complete(node: &Node, status: &mut Status) {
         let found = judge(status, &own_view(node, status));
         replace_reports(status, found);
     }
-    show(status, node.health.findings());
+    let mut found = node.health.findings();
+    if node.eviction.is_full(node.world.now_ms()) {
+        found.push(OVER_MAXMEMORY.of_cluster("Redis's keys take more than `maxmemory`"));
+    }
+    show(status, found);
 }
 
 fn own_view(node: &Node, status: &Status) -> Facts {

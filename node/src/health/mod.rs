@@ -24,8 +24,8 @@ use checks::{CheckKind, DISK_FULL, MEMORY_SHORT, NO_LINK, STORE_TROUBLE};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 
-/// For so long after the start of a store, others may not have noticed yet that they reach it again.
-const RECONNECTED_WITHIN_MS: u64 = 15_000;
+/// For so long after the return of a store, others may not have reported yet that they reach it again.
+const RECONNECTED_WITHIN_MS: u64 = 8_000;
 
 /// A store whose last heartbeat is older may be down already.
 const HEARD_WITHIN_MS: u64 = 3_000;
@@ -43,7 +43,7 @@ pub enum Severity {
     Warning,
     /// Today: clients are served, but the next fault would stop them or lose data.
     Urgent,
-    /// Now: requests of clients fail.
+    /// Now: requests of clients fail, or are about to.
     Critical,
 }
 
@@ -114,7 +114,9 @@ impl Finding {
     fn is_explained(&self, status: &Status) -> bool {
         let is_up = |store: &&StoreInfo| {
             !matches!(&store.state[..], "down" | "removed")
-                && !(1..RECONNECTED_WITHIN_MS).contains(&store.uptime_ms)
+                && store
+                    .heard_for_ms
+                    .is_none_or(|ms| ms >= RECONNECTED_WITHIN_MS)
                 && store.heartbeat_age_ms < Some(HEARD_WITHIN_MS)
         };
         let (name, mut up) = (

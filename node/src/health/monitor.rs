@@ -3,9 +3,9 @@
 //! Most signs come and go. So a check fails only when its sign has recurred for a while, and passes when the sign has stayed away.
 
 use super::checks::{
-    CheckKind, CERTIFICATE_ENDED, CERTIFICATE_ENDING, CLIENT_ERRORS, CLIENT_LATENCY, DEAD_LINK,
-    DISK_FILLING, DISK_FULL, DISK_FULL_SOON, ELECTIONS, HOT_KEYS, MEMORY_SHORT, NO_LINK, OLD_LOCKS,
-    SLOW_DISK, TOO_MANY_CLIENTS, WORKER_STUCK, WRITES_STOPPED,
+    CheckKind, CERTIFICATE_ENDED, CERTIFICATE_ENDING, CLIENTS_WAIT, CLIENT_ERRORS, CLIENT_LATENCY,
+    DEAD_LINK, DISK_FILLING, DISK_FULL, DISK_FULL_SOON, ELECTIONS, HOT_KEYS, MEMORY_SHORT, NO_LINK,
+    OLD_LOCKS, SLOW_DISK, TOO_MANY_CLIENTS, WORKER_STUCK, WRITES_STOPPED,
 };
 use super::forecast::Forecast;
 use super::{Finding, UNHEARD};
@@ -55,6 +55,8 @@ pub struct Readings {
     pub certificate_ends_ms: Option<u64>,
     /// Redis connections beyond `maxclients`.
     pub refused_connections: u64,
+    /// Clients wait for the end of a `CLIENT PAUSE`.
+    pub pauses_clients: bool,
     /// Requests of clients.
     pub requests: u64,
     /// Their errors, by kind.
@@ -87,7 +89,15 @@ pub async fn watch(node: Arc<Node>, read: impl Fn() -> Readings) {
             readings: read(),
         };
         let findings = monitor.judge(node.identity.store, sample);
-        *node.health.0.lock() = findings;
+        let before = std::mem::replace(&mut *node.health.0.lock(), findings.clone());
+        let is_new = |it: &&Finding| before.iter().all(|known| known.kind != it.kind);
+        for Finding { kind, text, .. } in findings.iter().filter(is_new) {
+            tracing::warn!(
+                check = kind.name,
+                facts = text,
+                "a health check of this store fails"
+            );
+        }
         node.world.sleep(EVERY).await;
     }
 }
@@ -120,6 +130,7 @@ pub(super) struct Sample {
 #[derive(Clone, Default)]
 pub(super) struct Counters {
     pub old_locks: u64,
+    pub held_up: u64,
     pub refused_for_memory: u64,
     pub elections: u64,
     pub syncs: Timings,
@@ -130,6 +141,7 @@ impl Counters {
     fn of(node: &Node) -> Counters {
         let metrics = &node.shared.metrics;
         Counters {
+            held_up: metrics.held_up.get(),
             old_locks: metrics.old_transactions.get(),
             refused_for_memory: metrics.refused.of(Refusal::Memory).get(),
             elections: node.activity.elections.get(),
@@ -315,6 +327,16 @@ impl Monitor {
         let refused = has_refused.then(|| "it refuses requests for lack of memory".into());
         let short = readings.memory_short.clone().or(refused);
         self.note(&MEMORY_SHORT, lasting(0, 5), short);
+        let slow =
+            (now.held_up > before.held_up).then_some("it runs a command that holds up others");
+        let paused = readings
+            .pauses_clients
+            .then_some("its clients are held by CLIENT PAUSE");
+        self.note(
+            &CLIENTS_WAIT,
+            lasting(3, 2),
+            slow.into_iter().chain(paused).map(String::from),
+        );
         let count = now.old_locks;
         let locks = || format!("it has the locks of {count} transactions that do not end");
         self.note(&OLD_LOCKS, AT_ONCE, (count > 0).then(locks));

@@ -153,7 +153,12 @@ fn reports_of_stores_become_checks() {
 #[test]
 fn a_store_that_is_down_explains_only_the_links_to_itself() {
     let shown = shown(5, |status, facts| {
-        let reports = ["it does not hear n2", "it does not hear n5"];
+        let reports = [
+            "it does not hear n2",
+            "it does not hear n4",
+            "it does not hear n5",
+        ];
+        status.stores[3].heard_for_ms = Some(1_000);
         status.stores[0].troubles = reports.map(|it| NO_LINK.of_store(1, it).report()).into();
         status.stores[2].troubles = vec!["memory is short: 9 of 10 MiB are in use".into()];
         status.stores[4].state = "down".into();
@@ -254,7 +259,9 @@ fn errors_count_if_they_last_and_are_the_fault_of_the_cluster() {
 #[test]
 fn each_lasting_sign_fails_its_check() {
     type Sign = fn(&mut Sample);
-    let signs: [(&str, Sign); 14] = [
+    let signs: [(&str, Sign); 16] = [
+        ("clients-wait", |it| it.counters.held_up += 1),
+        ("clients-wait", |it| it.readings.pauses_clients = true),
         ("worker-stuck", |it| it.is_stuck = true),
         ("too-many-clients", |it| {
             it.readings.refused_connections += 1

@@ -75,9 +75,11 @@ pub async fn carry_out(
         CtlCommand::RangeCheck {
             range, id, trust, ..
         } => encode(consistency::check(node, range.map(RangeId), trust.as_deref(), id).await),
-        CtlCommand::NodeChecksum { range, index } => {
-            encode(Ok(compare::answer(node, RangeId(range), index).await))
-        }
+        CtlCommand::NodeChecksum {
+            range,
+            index,
+            sweep,
+        } => encode(Ok(compare::answer(node, RangeId(range), index, sweep).await)),
         CtlCommand::RangeMerge { range } => encode(cluster.merge(RangeId(range)).await),
         CtlCommand::RangeTransferLeader { range, store } => {
             let store = cluster.find(&store, "").await?;

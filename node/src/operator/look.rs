@@ -332,6 +332,9 @@ fn store_info(seen: &Seen, ranges: &[KnownRange], now: Now) -> StoreInfo {
         catching_up: seen.catching_up,
         removed_ms_ago: (StoreState::of(record) == StoreState::Removed)
             .then(|| now.wall_ms.saturating_sub(record.removed_ms)),
+        heard_for_ms: status
+            .as_ref()
+            .map(|s| s.heard_ms.saturating_sub(s.heard_since_ms)),
         heartbeat_age_ms: status
             .as_ref()
             .map(|s| (now.mono_ms() as u64).saturating_sub(s.heard_ms)),

@@ -147,7 +147,7 @@ pub enum CtlCommand {
         again: bool,
     },
     /// One node asks another for the checksum at an entry of a range. → `Option<`[`Answer`](crate::consistency::compare::Answer)`>`
-    NodeChecksum { range: u64, index: u64 },
+    NodeChecksum { range: u64, index: u64, sweep: u64 },
     /// → `Vec<`[`WhyInfo`]`>`
     RangeWhy {
         /// The range's id.
@@ -611,6 +611,9 @@ pub struct StoreInfo {
     pub removed_ms_ago: Option<u64>,
     /// Since its last heartbeat reached the placement driver; `None` = it never did.
     pub heartbeat_age_ms: Option<u64>,
+    /// For how long its heartbeats have arrived without a gap of three seconds; `None` = that is not known.
+    #[serde(default)]
+    pub heard_for_ms: Option<u64>,
 }
 
 /// A store, and what it holds.

@@ -16,6 +16,7 @@ use super::snapshot::{hint, Snapshot};
 use crate::node::running::Running;
 use axum::http::StatusCode;
 use futures::future::join_all;
+use rangekv_node::health::Severity;
 use rangekv_node::operator::groups::replica_status;
 use rangekv_pd::client::Behind;
 use rangekv_proto::internal::ReplicaStatus;
@@ -167,14 +168,19 @@ pub async fn detailed(node: &Running, vitals: &Vitals, snapshot: Option<&Snapsho
         join_all(held.iter().copied().take(GROUPS_MAX).map(ask)).await
     };
     let why = vitals.ailments();
-    let mut body = vitals.body("healthy", "unhealthy", &why);
+    let health = snapshot.and_then(|s| s.overview.status.health);
+    let good = match health {
+        Some(Severity::Critical) => "this process works, but a check of the cluster is critical",
+        _ => "healthy",
+    };
+    let mut body = vitals.body(good, "unhealthy", &why);
     let placement = groups.iter().find(|g| g["group"] == PLACEMENT_RANGE.0);
     let (leaders, movable) = node.led();
     let disk = &node.disk;
     let stores = node.book.all();
     let others = stores.keys().filter(|store| **store != me);
     let details = json!({
-        "health": snapshot.map(|s| s.overview.status.health),
+        "health": health,
         "checks": snapshot.map(|s| &s.overview.status.checks),
         "node_id": node.identity.store,
         "cluster": format!("{:016x}", node.identity.cluster),

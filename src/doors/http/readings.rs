@@ -22,6 +22,7 @@ pub fn of(node: &Running, site: &Site) -> Readings {
         dead_links: relayed.into_iter().map(dead_link).collect(),
         certificate_ends_ms: site.certificate_ends_ms(),
         refused_connections: site.redis().map_or(0, |door| door.clients.refused()),
+        pauses_clients: node.hub.pauses_clients(node.time_ms()),
         requests: answered.requests,
         errors: errors.into_iter().collect(),
         latencies: answered.latencies,

@@ -278,6 +278,7 @@ pub mod tests {
             replicas_behind: 0,
             catching_up: None,
             heartbeat_age_ms: Some(200),
+            heard_for_ms: None,
         };
         let range = |id: u64, start: &str, end: &str, leader: Option<u64>| RangeInfo {
             id,

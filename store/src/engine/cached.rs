@@ -450,6 +450,10 @@ impl<E: StateEngine> StateEngine for Cached<E> {
         self.engine.throttle_compactions(throttle);
     }
 
+    fn forget_blocks(&self) {
+        self.engine.forget_blocks();
+    }
+
     fn damage(&self) -> Option<Damage> {
         self.engine.damage()
     }

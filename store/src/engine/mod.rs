@@ -179,6 +179,9 @@ pub trait StateEngine: View + Send + Sync {
     /// Has compactions wait for `throttle` while they are in time. To be called once.
     fn throttle_compactions(&self, _throttle: Throttle) {}
 
+    /// Empties the cache of blocks, so that the next reads notice a damaged file.
+    fn forget_blocks(&self) {}
+
     /// `None` = no file is known to be damaged.
     fn damage(&self) -> Option<Damage> {
         None

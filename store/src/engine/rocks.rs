@@ -76,6 +76,8 @@ pub struct RocksEngine {
     old_versions: Arc<AtomicU64>,
     cleared: Cleared,
     damaged: Arc<damage::Damaged>,
+    /// With its capacity, bytes.
+    block_cache: (rocksdb::Cache, usize),
     write_options: WriteOptions,
     read_options: ReadOptions,
     durable_options: ReadOptions,
@@ -86,8 +88,9 @@ impl RocksEngine {
     /// Opens the engine in `dir`, or creates it. Discards received snapshots that were not installed.
     pub fn open(dir: &Path, config: &RocksConfig) -> Result<Self, OpenError> {
         let compaction_throttle = Arc::new(CompactionThrottle::default());
+        let cache = open::block_cache(config.block_cache_bytes);
         let (db, compactions, staging, damaged) =
-            open::open(dir, config, compaction_throttle.meter())?;
+            open::open(dir, config, &cache, compaction_throttle.meter())?;
         let shrinker =
             Shrinker::start(db.path().to_owned()).map_err(|error| OpenError::io(dir, error))?;
         let mut write_options = WriteOptions::default();
@@ -108,6 +111,7 @@ impl RocksEngine {
             old_versions: Arc::default(),
             cleared: Cleared::default(),
             damaged: Arc::new(damaged),
+            block_cache: (cache, config.block_cache_bytes),
             write_options,
             read_options: ReadOptions::default(),
             durable_options,
@@ -340,6 +344,12 @@ impl StateEngine for RocksEngine {
     fn throttle_compactions(&self, throttle: Throttle) {
         let is_first = self.compaction_throttle.limiter.set(throttle).is_ok();
         assert!(is_first, "compactions have a throttle already");
+    }
+
+    fn forget_blocks(&self) {
+        let (mut cache, bytes) = self.block_cache.clone();
+        cache.set_capacity(0);
+        cache.set_capacity(bytes);
     }
 
     fn damage(&self) -> Option<Damage> {

@@ -288,6 +288,10 @@ impl<E: StateEngine> StateEngine for Buffered<E> {
         self.engine.throttle_compactions(throttle);
     }
 
+    fn forget_blocks(&self) {
+        self.engine.forget_blocks();
+    }
+
     fn damage(&self) -> Option<Damage> {
         self.engine.damage()
     }

@@ -252,6 +252,8 @@ pub struct Metrics {
     pub lookups: LookupCounters,
     /// Slow evaluations that went to other threads.
     pub long_evaluations: Counter,
+    /// Grows while a request waits for one of these that has run for five seconds.
+    pub held_up: Counter,
     /// Votes on participants of transactions across ranges.
     pub votes: Counters<Vote>,
     /// Participants of transactions that ended on this store as their leader.
@@ -335,6 +337,7 @@ impl Default for Metrics {
             commands: Counter::default(),
             lookups: LookupCounters::default(),
             long_evaluations: Counter::default(),
+            held_up: Counter::default(),
             workers: Gauge::default(),
             warmed: Counter::default(),
             votes: Counters::default(),

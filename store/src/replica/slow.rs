@@ -778,6 +778,7 @@ impl Replica {
             };
             let running_ms = ctx.now.mono_ns.saturating_sub(running.began_ns) / 1_000_000;
             let refusal = |waiter: &Waiter| {
+                ctx.metrics.held_up.add(u64::from(running_ms >= 5_000));
                 let command = waiter.request.body.command();
                 let (.., waiting) = command.filter(|(of, ..)| *of == evaluator)?;
                 ctx.evaluators

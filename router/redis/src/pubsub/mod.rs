@@ -96,6 +96,11 @@ pub struct HubMetrics {
 }
 
 impl Hub {
+    /// Whether clients of this node wait for the end of a `CLIENT PAUSE` at this time.
+    pub fn pauses_clients(&self, now_unix_ms: u64) -> bool {
+        self.pause.holds_clients(now_unix_ms)
+    }
+
     /// Subscribes connection `id`. Returns whether the subscription is new.
     pub fn subscribe(&self, space: Space, name: &[u8], id: u64, outbox: &Arc<Outbox>) -> bool {
         let mut registry = self.registry.write();

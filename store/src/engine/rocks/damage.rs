@@ -459,6 +459,20 @@ mod tests {
     }
 
     #[test]
+    fn damage_to_a_cached_block_is_found_once_the_blocks_are_forgotten() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = damaged_file(dir.path(), true, (0, 0));
+        let engine = open(dir.path());
+        assert!(records(3).all(|(key, _)| engine.db.get(key).is_ok()));
+        let file = OpenOptions::new().write(true).open(path).expect("the file");
+        let middle = file.metadata().expect("its length").len() / 2;
+        file.write_all_at(&[7; 64], middle).expect("the file");
+        assert_eq!(count(&engine, 3), Ok(RECORDS));
+        engine.forget_blocks();
+        assert!(count(&engine, 3).is_err());
+    }
+
+    #[test]
     fn a_compaction_that_has_met_a_damaged_file_does_not_meet_it_again() {
         let dir = tempfile::tempdir().expect("a directory");
         damaged_file(dir.path(), true, (50, 51));

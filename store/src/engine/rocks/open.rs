@@ -137,12 +137,17 @@ pub(super) fn table_options(cache: Option<&Cache>) -> Options {
     options
 }
 
-fn options(config: &RocksConfig) -> Result<Options, rocksdb::Error> {
+/// The cache of blocks, with room for `bytes`.
+pub(super) fn block_cache(bytes: usize) -> Cache {
     let mut cache = LruCacheOptions::default();
-    cache.set_capacity(config.block_cache_bytes);
+    cache.set_capacity(bytes);
     // 16 shards. The default of 64 would make the shards of a small cache tiny.
     cache.set_num_shard_bits(4);
-    let mut options = table_options(Some(&Cache::new_lru_cache_opts(&cache)));
+    Cache::new_lru_cache_opts(&cache)
+}
+
+fn options(config: &RocksConfig, cache: &Cache) -> Result<Options, rocksdb::Error> {
+    let mut options = table_options(Some(cache));
     options.create_if_missing(true);
     options.set_write_buffer_size(config.memtable_bytes);
     // One memtable is written, one is flushed, and one is spare before writes stop.
@@ -179,6 +184,7 @@ fn options(config: &RocksConfig) -> Result<Options, rocksdb::Error> {
 pub(super) fn open(
     dir: &Path,
     config: &RocksConfig,
+    cache: &Cache,
     meter: Meter,
 ) -> Result<(DB, Compactions, PathBuf, Damaged), OpenError> {
     let (data, staging) = (dir.join("db"), dir.join("staging"));
@@ -195,7 +201,7 @@ pub(super) fn open(
     usable().map_err(|error| OpenError::io(dir, error))?;
     let compactions = Compactions::start().map_err(|error| OpenError::io(dir, error))?;
     let damaged = Damaged::read(&data).map_err(|error| OpenError::io(dir, error))?;
-    let db = options(config)
+    let db = options(config, cache)
         .and_then(|mut options| {
             options.set_compaction_filter_factory(meter);
             // damage-is-noted

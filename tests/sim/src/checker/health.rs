@@ -174,6 +174,7 @@ impl Cluster {
             // The backup has been stopped, so that it can be judged.
             "backup-old" => self.backups.is_some(),
             "clock" => self.faults.wall_jump_ms > 0 || self.faults.wrong_clock.is_some(),
+            "over-maxmemory" => self.tasks.is_some(),
             "store-down" => has_lost_store,
             "one-failure-left" | "under-replicated" | "drain-stuck" => {
                 has_lost_store

@@ -71,6 +71,12 @@ impl Pause {
         self.is_on.load(Ordering::Relaxed)
     }
 
+    /// Whether commands wait for the end of a pause at this time.
+    pub fn holds_clients(&self, now_unix_ms: u64) -> bool {
+        let order = self.order.lock();
+        !order.held.is_empty() && now_unix_ms < order.until_unix_ms
+    }
+
     /// Until when a command has to wait that `writes` or not. `unix_ms` tells the time.
     fn holds(&self, writes: bool, now_ms: u64, unix_ms: impl Fn() -> u64) -> Option<u64> {
         if !self.is_on() {

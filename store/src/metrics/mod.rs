@@ -566,7 +566,9 @@ impl Metrics {
                 "Ranges that absorbed their right neighbour on this store, as leaders and as followers.",
                 self.merges.get(),
             ),
-            Family::counter(
+            Family::number(
+                MetricKind::Counter,
+                Unit::Bytes,
                 "rangekv_replica_check_bytes_total",
                 "Bytes of keys and values that this store has read to compare its replicas with the others.",
                 self.checked_bytes.get(),

@@ -8,8 +8,8 @@ use crate::writers::Writers;
 
 fn wait_for_state(cluster: &Cluster, n: usize, state: &str) {
     until(state, || {
-        let status = ask(cluster, &["status"])?;
-        let mut stores = status["stores"].as_array().into_iter().flatten();
+        let status = ask(cluster, &["store", "list"])?;
+        let mut stores = status.as_array().into_iter().flatten();
         let name = cluster.nodes[n].name.as_str();
         let is_so = stores.any(|it| it["name"] == name && it["state"] == state);
         is_so.then_some(()).ok_or_else(|| status.to_string())

@@ -616,7 +616,10 @@ impl Cluster {
             }
         }
         if let Some(waits) = &mut self.waits {
-            if reply.starts_with(b"-") {
+            // A store whose disk hangs loses what it had taken, as one that crashes.
+            let is_overtaken = reply.ends_with(b"of this connection went through\r\n")
+                && self.nodes.iter().any(|it| it.disk_hangs_until > now);
+            if reply.starts_with(b"-") && !is_overtaken {
                 return Err(format!(
                     "connection {c}, {owed:?}: {}",
                     reply.escape_ascii()

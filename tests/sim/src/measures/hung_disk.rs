@@ -1,6 +1,7 @@
 //! Lets the disk of one store hang while clients use all nodes. Nothing else fails.
 //!
-//! No command may fail, or wait for longer than [`WAIT_MAX`]. The store must count as down, and must be of use again afterwards.
+//! No command may wait for longer than [`WAIT_MAX`]. None may fail, except one that was lost while a later one of its pipeline took effect.
+//! Sentinels must name another master, and the store must be of use again afterwards.
 
 use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};

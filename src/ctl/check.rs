@@ -10,7 +10,7 @@ pub fn render(sweep: &Sweep, names: &Names) -> String {
         let store = names.get(&it.store).cloned();
         let store = store.unwrap_or_else(|| format!("store {}", it.store));
         let state = match it.state {
-            FindingState::Open => format!("it is NOT replaced, and waits for {}", it.waits_for),
+            FindingState::Open => format!("that is NOT mended, and waits for {}", it.waits_for),
             FindingState::Replaced => "it was replaced".into(),
             FindingState::Gone => "that is no longer so".into(),
         };

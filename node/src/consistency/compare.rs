@@ -157,7 +157,8 @@ impl Comparison {
                 it.kind == FindingKind::NoMajority || has_left || sum_of(store) == Some(sum)
             })
         };
-        let overrules_none = all_agree && sums.len() == answers.len();
+        let is_one_missed = self.silent.keys().any(|it| self.wrong.contains_key(it));
+        let overrules_none = all_agree && sums.len() == answers.len() && !is_one_missed;
         let decides = |sum: &&Sum| 2 * votes(sum) > voters && (overrules_none || !is_doubted(sum));
         let (right, who) = match self.trusted {
             Some(store) => (sum_of(store), "the trusted replica"),
@@ -373,6 +374,22 @@ mod tests {
                 "{kind:?} {store} {trusted:?} {span}"
             );
         }
+    }
+
+    #[test]
+    fn a_damaged_replica_that_falls_silent_is_not_overruled_in_doubt() {
+        let open = record::tests::finding(FindingKind::NoMajority, 1, "", "");
+        let mut comparison = compare(&["a-a"], vec![open], None);
+        assert!(comparison.is_source(StoreId(0)));
+        let damage = (FindingKind::Damaged, String::new());
+        comparison.wrong.insert(StoreId(1), damage);
+        let (hash, bytes, rest) = ("a".into(), 1, None);
+        let answer = Answer {
+            sum: Some(Sum { hash, bytes, rest }),
+            ..Answer::default()
+        };
+        comparison.add(&[0, 2].map(|it| (StoreId(it), answer.clone())).into());
+        assert_eq!(verdict(&comparison), "-!-");
     }
 
     #[test]

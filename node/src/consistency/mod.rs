@@ -28,6 +28,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// What the finding of a difference waits for when its replica has been replaced.
+const REPLACED: &str = "a check in which all replicas agree with its new records";
 /// How often a node looks for work.
 const LOOK: Duration = Duration::from_secs(1);
 /// A range is left out after so many attempts in a row have got no further: if none of it is compared, and if a part is.
@@ -60,6 +62,8 @@ struct Work {
     /// The most bytes that an attempt has reached, and the attempts that have failed since.
     bytes_max: u64,
     failures: u32,
+    /// The range is compared a second time, after a replacement.
+    is_repeated: bool,
 }
 
 impl Work {
@@ -243,8 +247,12 @@ async fn step(node: &Node, both: &mut [Work; 2]) -> Result<bool, Failure> {
     let (range, bytes, left_out) = match (compared, route) {
         (Ok(false), _) => return Ok(true),
         (Ok(true), _) => {
+            let (of, is_repeated) = (work.of.clone(), work.is_repeated);
             let comparison = std::mem::take(work).comparison;
-            mend(node, &comparison, &config).await?;
+            if mend(node, &comparison, &config).await? && !is_repeated {
+                (work.of, work.is_repeated) = (of, true);
+                return Ok(true);
+            }
             let (id, silent) = (comparison.range.id, comparison.silent.iter());
             let silent = silent
                 .map(|(store, why)| format!("range {id} on {} ({why})", store_name(node, *store)));
@@ -305,10 +313,10 @@ async fn report(node: &Node, sweep: u64, comparison: &Comparison) -> Result<(), 
     };
     let found = Vec::from_iter(comparison.wrong.iter().map(finding));
     let note = |record: &mut Record| {
-        record.amend(range, |it| {
-            if comparison.refutes(it) {
-                it.close(FindingState::Gone, now_ms);
-            }
+        record.amend(range, |it| match comparison.refutes(it) {
+            true if it.waits_for == REPLACED => it.close(FindingState::Replaced, now_ms),
+            true => it.close(FindingState::Gone, now_ms),
+            false => {}
         });
         Vec::from_iter(found.iter().filter(|it| record.add(sweep, it)))
     };
@@ -321,9 +329,9 @@ async fn report(node: &Node, sweep: u64, comparison: &Comparison) -> Result<(), 
     Ok(())
 }
 
-/// Replaces the wrong replicas, one at a time, or records why not.
-async fn mend(node: &Node, comparison: &Comparison, config: &Config) -> Result<(), Failure> {
-    let range = &comparison.range;
+/// Replaces the wrong replicas, one at a time, or records why not. Returns whether a replacement waits for a second comparison.
+async fn mend(node: &Node, comparison: &Comparison, config: &Config) -> Result<bool, Failure> {
+    let (range, mut is_unproven) = (&comparison.range, false);
     let has_source = range
         .replicas
         .iter()
@@ -355,12 +363,15 @@ async fn mend(node: &Node, comparison: &Comparison, config: &Config) -> Result<(
         settings(node).await?;
         let amend = |it: &mut Finding| match &outcome {
             _ if it.store != store.0 => {}
+            // doubts-last: the source may itself have got a snapshot from this replica since it was compared.
+            Ok(()) if it.is_difference() => it.waits_for = REPLACED.into(),
             Ok(()) => it.close(FindingState::Replaced, node.time_ms()),
             Err(why) => it.waits_for = why.to_string(),
         };
         record::update(node, |record| record.amend(range, amend)).await?;
+        is_unproven |= outcome.is_ok() && *kind != FindingKind::Damaged;
     }
-    Ok(())
+    Ok(is_unproven)
 }
 
 #[cfg(test)]

@@ -287,7 +287,7 @@ impl Node {
         counted: eviction::Report,
     ) {
         let (state, standing) = (&self.heartbeats.state, &self.heartbeats.standing);
-        let stopping = heartbeat.stopping;
+        let stopping = heartbeat.stopping && standing.stopping.load(Relaxed);
         let heartbeat = heartbeat.encode_to_vec().into();
         let within = Duration::from_millis(rangekv_pd::client::LOST_MS);
         let reply = match self.heartbeats.reports.heartbeat(heartbeat, within).await {
@@ -493,7 +493,9 @@ impl Node {
                 supports: self.membership.supports,
                 sealed: self.membership.versions().sealed,
             },
-            stopping: standing.stopping.load(Relaxed),
+            // A store with such damage refuses leaderships, and each transfer to it would stall a range.
+            stopping: standing.stopping.load(Relaxed)
+                || self.engine.damage().is_some_and(|it| it.is_permanent),
             stuck,
             has_sentinel_clients: standing.has_sentinel_clients.load(Relaxed),
             announced_gateway: standing.announced_gateway.load(Relaxed),

@@ -397,7 +397,7 @@ impl Dispatcher {
     }
 
     /// Ends the calls whose deadline has passed, and gives up waiting for tries that are unanswered
-    /// for too long, and for writes whose store is silent.
+    /// for too long, or whose store is silent.
     pub fn on_timer(&mut self, now_ms: u64, stores: &dyn Stores, outcomes: &mut Vec<Outcome>) {
         if self.expiry_ms <= now_ms {
             self.expiry_ms = u64::MAX;
@@ -406,8 +406,9 @@ impl Dispatcher {
                     continue;
                 };
                 let attempts = &call.attempts;
-                // Only such a write can be asked for. A read is sent again soon enough.
-                let is_open = attempts.named.is_some() && attempts.ambiguous_result.is_none();
+                // Only a write with a name can be asked for. A read is sent again soon enough, unless it was given more time.
+                let can_end = attempts.named.is_some() || call.read_only && attempts.is_at_work;
+                let is_open = can_end && attempts.ambiguous_result.is_none();
                 let asked = attempts.last.filter(|_| is_open);
                 let is_lost = asked.is_some_and(|asked| stores.is_silent(asked.store));
                 if attempts.try_until_ms > now_ms && !is_lost {

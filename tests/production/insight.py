@@ -119,9 +119,15 @@ def timeline(cluster):
     until("the timeout is reset", lambda: cluster.ask("ctl config set election-timeout default"))
 
     cluster.redis().config_set("requirepass", "a secret password")
-    answer = cluster.ask("ctl report out.tar.gz")
-    with tarfile.open("out.tar.gz") as archive:
-        files = {it.name.split("/", 1)[1]: archive.extractfile(it).read().decode() for it in archive}
+
+    def report():
+        """Only the placement driver's leader has the settings, and the short timeout may have caused another election."""
+        answer = cluster.ask("ctl report out.tar.gz")
+        with tarfile.open("out.tar.gz") as archive:
+            files = {it.name.split("/", 1)[1]: archive.extractfile(it).read().decode() for it in archive}
+        return "no-placement-driver" not in files["status.txt"] and (answer, files)
+
+    answer, files = until("a report with a leader", report)
     assert len(answer["missing"]) == 1 and f"{victim.name[1]}-{victim.name}/error.txt" in files, answer
     assert "zones" in files["status.txt"] and "election-timeout" in files["settings.txt"] and json.loads(files["timeline.json"])["periods"]
     assert "started" in files["1-n1/log.txt"] and "rangekv_evicted_keys_total" in files["1-n1/metrics.txt"]

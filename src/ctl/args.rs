@@ -98,10 +98,8 @@ pub struct Exits {
     pub unknown: u8,
     /// It is under way.
     pub underway: u8,
-    /// `range check` has found a wrong replica.
-    pub differs: u8,
-    /// The status has a critical check.
-    pub critical: u8,
+    /// The status has a critical check, or `range check` has found a wrong replica.
+    pub unhealthy: u8,
 }
 
 /// See [`Exits`].
@@ -110,8 +108,7 @@ pub const CTL_EXIT: Exits = Exits {
     unavailable: 3,
     unknown: 4,
     underway: 5,
-    differs: 6,
-    critical: 6,
+    unhealthy: 6,
 };
 
 /// Ends `rangekv ctl --help`.
@@ -171,7 +168,7 @@ pub enum CtlSubcommand {
     /// Reset Redis's user `default` if its password is lost. The user may then do everything, and needs
     /// only the password that a node was started with
     ResetDefaultUser,
-    /// Open a standby for clients, at the newest restore point that its `rangekv restore --follow` can load. Fails if the cluster is
+    /// Open a standby for clients, at the newest restore point that it can load. Fails if the cluster is
     /// no standby
     Promote {
         /// Wait this long for the cluster to open

@@ -1,6 +1,5 @@
-//! `rangekv ctl range check`: its result for people, and as an exit status.
+//! `rangekv ctl range check`: its result for people.
 
-use super::args::CTL_EXIT;
 use super::table::{bytes, Names};
 use rangekv_node::consistency::record::{Finding, FindingState, Sweep};
 
@@ -35,13 +34,4 @@ pub fn render(sweep: &Sweep, names: &Names) -> String {
         sweep.ranges,
         bytes(sweep.bytes)
     )
-}
-
-/// The exit status for the answer `json`; `None` = it shows no problem.
-pub fn exit_status(json: &str) -> Option<u8> {
-    match serde_json::from_str::<Sweep>(json) {
-        Ok(sweep) if !sweep.findings.is_empty() => Some(CTL_EXIT.differs),
-        Ok(sweep) if sweep.left_out.is_empty() => None,
-        _ => Some(CTL_EXIT.refused),
-    }
 }

@@ -7,6 +7,7 @@ use super::table::{self, Names};
 use super::{recover, report};
 use crate::container::noted_address;
 use crate::terminal::{exit_code, output, with_causes};
+use rangekv_node::consistency::record::Sweep;
 use rangekv_node::health::Severity;
 use rangekv_node::operator::wire::{self, CtlCommand, StoreInfo, Underway, LEADER_HINT};
 use rangekv_proto::internal as pb;
@@ -74,21 +75,26 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
     } else {
         runtime.block_on(names(args, login))
     };
-    let is_check = matches!(command, CtlCommand::RangeCheck { .. });
-    let found = is_check.then(|| super::check::exit_status(&json)).flatten();
-    match print(args, &command, &json, &names).map(|()| found) {
+    match print(args, &command, &json, &names).map(|()| exit_status(&command, &json)) {
         Ok(Some(status)) => ExitCode::from(status),
-        Ok(None) if is_critical(&command, &json) => ExitCode::from(CTL_EXIT.critical),
         Ok(None) if done => ExitCode::SUCCESS,
         Ok(None) => ExitCode::from(CTL_EXIT.underway),
         Err(why) => Problem::Refused(why).exit(),
     }
 }
 
-/// Whether the answer to `command` is a status with a critical check.
-fn is_critical(command: &CtlCommand, json: &str) -> bool {
+/// The exit status for the answer `json` to `command`; `None` = it shows no problem.
+fn exit_status(command: &CtlCommand, json: &str) -> Option<u8> {
     let health = || serde_json::from_str::<wire::Status>(json).ok()?.health;
-    *command == CtlCommand::Status && health() == Some(Severity::Critical)
+    match command {
+        CtlCommand::Status if health() == Some(Severity::Critical) => Some(CTL_EXIT.unhealthy),
+        CtlCommand::RangeCheck { .. } => match serde_json::from_str::<Sweep>(json) {
+            Ok(sweep) if !sweep.findings.is_empty() => Some(CTL_EXIT.unhealthy),
+            Ok(sweep) if sweep.left_out.is_empty() => None,
+            _ => Some(CTL_EXIT.refused),
+        },
+        _ => None,
+    }
 }
 
 async fn write_report(

@@ -149,12 +149,11 @@ impl Comparison {
         };
         let all_agree = sums.windows(2).all(|two| two[0].1 == two[1].1);
         let sum_of = |store| answers.get(&store)?.sum.as_ref();
-        // doubts-last: a majority may be made of copies of a wrong replica, also of one that has left.
+        // doubts-last: a majority may be made of copies of a wrong replica, also of one that has left or is silent.
         let is_doubted = |sum: &Sum| {
             self.doubts.iter().any(|it| {
-                let store = StoreId(it.store);
-                let has_left = self.range.replica_on(store).is_none();
-                it.kind == FindingKind::NoMajority || has_left || sum_of(store) == Some(sum)
+                let own = answers.get(&StoreId(it.store)).map(|it| it.sum.as_ref());
+                it.kind == FindingKind::NoMajority || own.is_none_or(|it| it == Some(sum))
             })
         };
         let is_one_missed = self.silent.keys().any(|it| self.wrong.contains_key(it));
@@ -362,6 +361,7 @@ mod tests {
             (Differs, 0, None, "aba", "nnn", false),
             (Differs, 0, None, "abb", "dss", false),
             (Differs, 0, None, "a-a", "s-s", false),
+            (Differs, 0, None, "-aaab", "-nnnn", false),
             (Differs, 7, None, "aba", "nnn", false),
             (Differs, 7, None, "aaa", "sss", true),
         ] {

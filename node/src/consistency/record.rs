@@ -145,13 +145,15 @@ pub(super) struct Record {
     /// Oldest first.
     sweeps: Vec<Sweep>,
     findings: Vec<Finding>,
+    /// The last difference for which `findings` had no room. It is the doubt of each range that has no other, until a whole sweep has dropped none.
+    dropped: Option<Finding>,
     /// When the last background sweep over all ranges began, and when the last one of any kind ended.
     began_ms: u64,
     ended_ms: u64,
 }
 
-/// Adds `new`, or updates the open finding of its replica, or of its damaged store. Returns whether there was none.
-fn add(findings: &mut Vec<Finding>, new: &Finding) -> bool {
+/// Adds `new`, or updates the open finding of its replica, or of its damaged store. Returns whether there was none; `None` = there is no room.
+fn add(findings: &mut Vec<Finding>, new: &Finding) -> Option<bool> {
     let place = |it: &Finding| (it.kind != FindingKind::DamagedStore).then(|| it.start.clone());
     let is_same =
         |it: &&mut Finding| it.is_open() && it.store == new.store && place(it) == place(new);
@@ -163,18 +165,16 @@ fn add(findings: &mut Vec<Finding>, new: &Finding) -> bool {
                 ..new.clone()
             };
         }
-        return false;
+        return Some(false);
     }
     if findings.len() >= FINDINGS_MAX {
         // A store reports its damage again by itself. An open difference is never dropped.
         let closed = findings.iter().position(|it| !it.is_open());
-        let Some(least) = closed.or(findings.iter().position(|it| !it.is_difference())) else {
-            return true;
-        };
+        let least = closed.or(findings.iter().position(|it| !it.is_difference()))?;
         findings.remove(least);
     }
     findings.push(new.clone());
-    true
+    Some(true)
 }
 
 impl Record {
@@ -249,6 +249,7 @@ impl Record {
                 .map(|it| it.end.clone())
                 .max_by_key(|it| (it.is_empty(), it.clone()));
             if is_over(self.began_ms, config.replica_check_interval_ms) {
+                self.dropped.take_if(|it| it.found_ms < self.began_ms);
                 self.began_ms = now_ms;
                 self.begin(Sweep::default(), now_ms);
             } else if let Some((start, end)) =
@@ -292,7 +293,11 @@ impl Record {
             sweep.waits_for = format!("a replica of range {} {}", finding.range, finding.kind);
             add(&mut sweep.findings, finding);
         }
-        add(&mut self.findings, finding)
+        let is_new = add(&mut self.findings, finding);
+        if is_new.is_none() && finding.is_difference() {
+            self.dropped.insert(finding.clone()).kind = FindingKind::NoMajority;
+        }
+        is_new.unwrap_or(true)
     }
 
     /// The open differences in `range`. One that reaches beyond it, since a split, is cut first, so that each part closes by itself.
@@ -311,11 +316,10 @@ impl Record {
             }));
             self.findings.extend(rests);
         }
-        let all = self.findings.iter();
-        Vec::from_iter(
-            all.filter(|it| is_doubt(it) && it.begins_in(range))
-                .cloned(),
-        )
+        let own = self.findings.iter().filter(|it| it.begins_in(range));
+        let mut own = own.filter(|it| is_doubt(it));
+        let first = own.next().or(self.dropped.as_ref());
+        first.into_iter().chain(own).cloned().collect()
     }
 
     /// Changes the open findings that begin in `range`.
@@ -421,6 +425,20 @@ pub(super) mod tests {
             record.doubts(&range("m", "")),
             [finding(FindingKind::Differs, 1, "6d", "")]
         );
+    }
+
+    #[test]
+    fn a_dropped_difference_is_a_doubt_until_a_whole_sweep_has_dropped_none() {
+        let (mut record, config) = (Record::default(), Config::default());
+        for n in 0..=FINDINGS_MAX as u8 {
+            let differs = finding(FindingKind::Differs, 1, &hex(&[n]), &hex(&[n + 1]));
+            record.add(BACKGROUND, &differs);
+        }
+        for (now_ms, doubts) in [(DAY_MS, 1), (2 * DAY_MS, 0)] {
+            let sweep = record.next(&config, now_ms, LONG).expect("it is due");
+            assert_eq!(record.doubts(&range("2", "3")).len(), doubts);
+            record.pass(&sweep, (&range("", ""), 1), "", now_ms);
+        }
     }
 
     #[test]

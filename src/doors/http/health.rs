@@ -16,6 +16,7 @@ use super::snapshot::{hint, Snapshot};
 use crate::node::running::Running;
 use axum::http::StatusCode;
 use futures::future::join_all;
+use rangekv_node::health::checks::CERTIFICATE_ENDED;
 use rangekv_node::health::Severity;
 use rangekv_node::operator::groups::replica_status;
 use rangekv_pd::client::Behind;
@@ -60,6 +61,7 @@ pub struct Vitals {
 impl Vitals {
     /// The facts about a store that has its place in a cluster.
     pub fn of(node: &Running, stopping: bool) -> Vitals {
+        let findings = node.health.findings();
         Vitals {
             node: node.identity.name.clone(),
             store: Some(node.identity.store),
@@ -67,6 +69,7 @@ impl Vitals {
             stuck: node.machine.is_stuck(),
             disk_full: node.disk.trouble(),
             memory_short: node.stores.memory.trouble(),
+            certificate_ended: findings.iter().any(|it| *it.kind == CERTIFICATE_ENDED),
             registered: node.heartbeats.standing.registered.load(Ordering::Relaxed),
             catching_up: (!node.heartbeats.standing.caught_up.load(Ordering::Relaxed))
                 .then(|| *node.heartbeats.standing.behind.lock()),

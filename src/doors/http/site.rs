@@ -183,12 +183,7 @@ impl Site {
     fn vitals(&self) -> health::Vitals {
         let stopping = self.stopping.load(Ordering::Relaxed);
         match self.running() {
-            Some(node) => health::Vitals {
-                certificate_ended: self
-                    .certificate_ends_ms()
-                    .is_some_and(|ms| ms <= crate::clock::wall_ms()),
-                ..health::Vitals::of(node, stopping)
-            },
+            Some(node) => health::Vitals::of(node, stopping),
             None => health::Vitals {
                 node: self.membership.name(),
                 uptime_ms: self.uptime().as_millis() as u64,

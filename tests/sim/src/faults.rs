@@ -178,6 +178,8 @@ pub struct Faults {
     pub pause_max: Time,
     /// Mean time between leaders that stop receiving and are paused.
     pub deafen_every: Time,
+    /// One store after the other gets no cluster metadata for seconds. If it has just started, it sends no heartbeat meanwhile.
+    pub withholds_metadata: bool,
     /// Mean time between restarts that make a voter forget the leader.
     pub amnesia_every: Time,
     /// Clock rates lie in 1,000 ± this.
@@ -237,7 +239,10 @@ pub struct Faults {
 impl Faults {
     /// No faults.
     pub fn none() -> Faults {
-        Faults::draw(0, Class::ALL)
+        Faults {
+            withholds_metadata: false,
+            ..Faults::draw(0, Class::ALL)
+        }
     }
 
     /// The faults of `seed`, without the classes in `without`.
@@ -292,11 +297,7 @@ impl Faults {
             calm: 0,
             loss: share(on(Class::Loss), loss),
             duplicate: share(on(Class::Duplicate), duplicate),
-            delay_mean: if on(Class::Delay) {
-                delay_mean
-            } else {
-                200_000
-            },
+            delay_mean: [200_000, delay_mean][usize::from(on(Class::Delay))],
             delay_tail: share(on(Class::Delay), delay_tail),
             reorder: on(Class::Reorder),
             partition_every: every(on(Class::Partition), time(SEC, 6 * SEC)),
@@ -309,6 +310,7 @@ impl Faults {
             power_cut: share(on(Class::PowerCut), power_cut),
             pause_every: every(on(Class::Pause), time(700 * MS, 6 * SEC)),
             pause_max: time(100 * MS, 5 * SEC),
+            withholds_metadata: seed.is_multiple_of(3),
             deafen_every: every(on(Class::Deafen), time(SEC, 6 * SEC)),
             amnesia_every: every(on(Class::Amnesia), time(SEC, 6 * SEC)),
             clock_rate: if on(Class::Clock) { time(1, 100) } else { 0 },

@@ -533,7 +533,7 @@ fn health_checks_say_when_one_failure_is_left() {
 
 #[test]
 fn health_checks_pass_while_ranges_change() {
-    each_seed("reshape_in_health", reshape_in_health, 1..3);
+    each_seed("reshape_in_health", reshape_in_health, 5..7);
 }
 
 #[test]

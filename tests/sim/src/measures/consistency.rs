@@ -67,7 +67,7 @@ pub fn change_records(seed: u64) -> Result<Time, String> {
     };
     // A crash between two replacements may leave the second one to a person (doubts-last).
     if cluster.rng.random() || victims.len() > 1 {
-        let sweep = cluster.check(None)?;
+        let sweep = cluster.check(None, None)?;
         if !is_mended(&sweep.findings) {
             return Err(format!("{victims:?} differ, and the check says {sweep:?}"));
         }
@@ -156,7 +156,11 @@ impl Cluster {
     }
 
     /// As `rangekv ctl range check`, at the first node.
-    fn check(&mut self, range: Option<RangeId>) -> Result<Sweep, String> {
+    fn check(
+        &mut self,
+        range: Option<RangeId>,
+        trust: Option<&'static str>,
+    ) -> Result<Sweep, String> {
         let (id, done) = (
             self.rng.random_range(1..u64::MAX),
             Arc::new(OnceLock::new()),
@@ -164,7 +168,7 @@ impl Cluster {
         let (node, result) = (self.nodes[0].process().node.clone(), done.clone());
         node.world.clone().spawn(async move {
             while result.get().is_none() {
-                match check(&node, range, None, id).await {
+                match check(&node, range, trust, id).await {
                     Ok(sweep) if sweep.done => drop(result.set(sweep)),
                     _ => node.world.sleep(Duration::from_millis(500)).await,
                 }
@@ -209,13 +213,13 @@ impl Cluster {
         engine.flush();
     }
 
-    /// Gives each replica its own value of `record`, which it must keep. The findings must close when a person has made them equal.
+    /// Gives each replica its own value of `record`, which it must keep, also against a later majority. The findings must close when a person trusts one.
     fn lose_the_majority(&mut self, record: &Bytes) -> Result<(), String> {
         let (all, (range, _)) = (0..self.nodes.len(), self.holder(record)?);
         let own = |node: usize| Some(Bytes::from(vec![node as u8]));
         all.clone()
             .for_each(|node| self.tamper(node, record, own(node)));
-        let sweep = self.check(Some(range.id))?;
+        let sweep = self.check(Some(range.id), None)?;
         let is_open =
             |it: &&Finding| (it.kind, it.state) == (FindingKind::NoMajority, FindingState::Open);
         let are_kept = all
@@ -224,8 +228,18 @@ impl Cluster {
         if sweep.findings.iter().filter(is_open).count() != all.len() || !are_kept {
             return Err(format!("all replicas differ, and the check says {sweep:?}"));
         }
-        all.for_each(|node| self.tamper(node, record, Some(VALUE)));
-        let (sweep, findings) = (self.check(None)?, self.findings());
+        // As if the first node had sent snapshots to all but the second.
+        (2..all.end).for_each(|node| self.tamper(node, record, own(0)));
+        for trust in [None, Some("n1")] {
+            let sweep = self.check(Some(range.id), trust)?;
+            let right = all.clone().filter(|it| self.record(*it, record) == own(1));
+            if right.count() != trust.map_or(1, |_| all.len()) {
+                return Err(format!(
+                    "{trust:?} is trusted, and the check says {sweep:?}"
+                ));
+            }
+        }
+        let (sweep, findings) = (self.check(None, None)?, self.findings());
         let are_closed = findings.iter().all(|it| it.state != FindingState::Open);
         if !sweep.findings.is_empty() || !sweep.left_out.is_empty() || !are_closed {
             return Err(format!("all replicas are equal: {sweep:?}, {findings:?}"));

@@ -55,7 +55,7 @@ impl Cluster {
     /// leader of range 1 is dead, or its queue of messages is full.
     pub(crate) fn withholds_metadata(&self, [from, to]: [usize; 2], call: &PeerCall) -> bool {
         let starved = (self.schedule.now() / (4 * SEC) + self.seed / 3) as usize % self.nodes.len();
-        self.seed.is_multiple_of(3)
+        self.faults.withholds_metadata
             && !self.healed
             && match call {
                 PeerCall::Metadata(_) => [from, to].contains(&starved),

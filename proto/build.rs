@@ -2,6 +2,8 @@
 
 use protox::prost::Message;
 
+const SERDE: &str = "#[derive(serde::Serialize, serde::Deserialize)]";
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let files = [
@@ -21,6 +23,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         // Encode maps in a fixed order, so that replies to equal commands have equal bytes.
         .btree_map(".")
+        // The timeline travels as JSON.
+        .message_attribute(".rangekv.backup.Deletion", SERDE)
+        .message_attribute(".rangekv.backup.PointId", SERDE)
+        .boxed(".rangekv.backup.Answer.kind.continuous")
         .compile_fds(all)?;
     Ok(())
 }

@@ -138,6 +138,10 @@ rangekv_proto::declare_bugs! {
         LostRaceIgnored = "lost_race_ignored",
         /// Retention removes the full backup of the oldest restore points that it keeps.
         BaseRemovedEarly = "base_removed_early",
+        /// A tailer goes on behind the entries of another history.
+        ForkIgnored = "fork_ignored",
+        /// New restore points build on a damaged object.
+        DamageIgnored = "damage_ignored",
     }
 }
 

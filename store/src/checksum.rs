@@ -6,7 +6,7 @@
 //! Invariant: a snapshot is pinned for [`PINNED_NS`] at most, unless it is being read.
 
 use crate::engine::Snapshot;
-use crate::meta;
+use crate::meta::{self, Applied};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::View;
@@ -68,7 +68,7 @@ pub type Summed = Result<(Checksum, Option<Bytes>), String>;
 pub struct Pinned {
     /// With its bounds at that entry.
     pub range: RangeDescriptor,
-    index: u64,
+    applied: Applied,
     wanted: admin_command::Checksum,
     since_ns: u64,
     /// `None` once it is being read.
@@ -86,6 +86,8 @@ impl Pinned {
         let rest = checksum.add_span(state, &meta::spans(&span).data, bytes_max)?;
         span.end = rest.clone().unwrap_or(span.end);
         checksum.add_span(state, &meta::spans(&span).locks, u64::MAX)?;
+        // A replica with another history would make each backup that reads it begin anew.
+        checksum.hash ^= u128::from(self.applied.history);
         Ok((checksum, rest))
     }
 }
@@ -108,7 +110,7 @@ impl fmt::Debug for Checksums {
 impl Checksums {
     pub(crate) fn pin(
         &self,
-        (range, index): (RangeDescriptor, u64),
+        (range, applied): (RangeDescriptor, Applied),
         wanted: admin_command::Checksum,
         state: Snapshot,
         now_ns: u64,
@@ -119,7 +121,7 @@ impl Checksums {
         }
         pinned.push_back(Arc::new(Pinned {
             range,
-            index,
+            applied,
             wanted,
             since_ns: now_ns,
             state: Mutex::new(Some(state)),
@@ -129,7 +131,7 @@ impl Checksums {
 
     /// The state after entry `index`; `None` = the entry is not applied yet, or was too long ago, or a snapshot has replaced it.
     pub fn find(&self, range: RangeId, index: u64) -> Option<Arc<Pinned>> {
-        let is_it = |it: &&Arc<Pinned>| (it.range.id, it.index) == (range, index);
+        let is_it = |it: &&Arc<Pinned>| (it.range.id, it.applied.index) == (range, index);
         self.pinned.lock().iter().find(is_it).cloned()
     }
 

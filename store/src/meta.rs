@@ -40,26 +40,42 @@ pub struct Applied {
     pub term: u64,
     /// The range's clock: the latest time at which it has written, ms since the Unix epoch.
     pub clock_ms: u64,
+    /// The [history hash](crate::payload::history_after) of the log up to `index`.
+    pub history: u64,
+}
+
+impl From<Applied> for rangekv_proto::backup::LogPosition {
+    fn from(applied: Applied) -> Self {
+        Self {
+            index: applied.index,
+            term: applied.term,
+            history: applied.history,
+        }
+    }
 }
 
 impl Applied {
-    /// 24 bytes.
+    /// 24 bytes, or 32 with a history hash.
     pub fn encode(&self) -> Bytes {
-        let mut b = BytesMut::with_capacity(24);
+        let mut b = BytesMut::with_capacity(32);
         b.put_u64(self.index);
         b.put_u64(self.term);
         b.put_u64(self.clock_ms);
+        if self.history != 0 {
+            b.put_u64(self.history);
+        }
         b.freeze()
     }
 
     /// The reverse of [`encode`](Self::encode).
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let part = |i: usize| bytes.get(i..i + 8)?.try_into().ok().map(u64::from_be_bytes);
-        (bytes.len() == 24).then_some(())?;
+        matches!(bytes.len(), 24 | 32).then_some(())?;
         Some(Applied {
             index: part(0)?,
             term: part(8)?,
             clock_ms: part(16)?,
+            history: part(24).unwrap_or(0),
         })
     }
 }

@@ -37,6 +37,8 @@ pub struct RangeCell {
     routes_generation: Arc<AtomicU64>,
     /// As [`Marks::changes`].
     changes: Arc<AtomicU64>,
+    /// As [`StoreShared::fenced`].
+    pub fenced: Arc<RwLock<Vec<StoreId>>>,
     /// Other replicas that keep up, as the leader last saw. Valid only while this store leads.
     keeping_up: RwLock<Vec<ReplicaId>>,
     /// The entries that the other replicas miss, if that is known. Valid only while this store leads.
@@ -218,6 +220,8 @@ pub struct StoreShared {
     /// How far this store's clock is ahead of the majority's, ms.
     own_clock_ahead: AtomicI64,
     presence: RwLock<BTreeMap<StoreId, Presence>>,
+    /// Stores to which no range but range 1 sends Raft messages. So they get neither data nor votes.
+    pub fenced: Arc<RwLock<Vec<StoreId>>>,
     /// The spans whose bytes somebody counts.
     pub counted: CountedSpans,
     /// The states of replicas that are being compared.
@@ -249,6 +253,7 @@ impl StoreShared {
             Arc::new(RangeCell {
                 routes_generation: self.routes_generation.clone(),
                 changes: self.marks.changes.clone(),
+                fenced: self.fenced.clone(),
                 ..Default::default()
             })
         };

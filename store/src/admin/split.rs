@@ -134,7 +134,7 @@ impl Replica {
                 let applied = Applied {
                     index: INITIAL_INDEX,
                     term: INITIAL_TERM,
-                    clock_ms: self.applied.clock_ms,
+                    ..self.applied
                 };
                 round.batch.put(
                     meta::descriptor_key(right.id),

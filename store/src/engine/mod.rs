@@ -64,6 +64,9 @@ impl WriteBatch {
 /// A consistent view at one moment, readable from any thread.
 pub type Snapshot = Arc<dyn View + Send + Sync>;
 
+/// Shows its argument all that a replica had applied at one instant.
+pub type AppliedState = Arc<dyn Fn(&mut dyn FnMut(&dyn View)) + Send + Sync>;
+
 /// Sleeps until so many bytes may pass. The second argument is the least rate, in bytes per second.
 pub type Throttle = Box<dyn Fn(u64, u64) + Send + Sync>;
 

@@ -84,6 +84,9 @@ impl Replica {
         self.end_incomplete_chunks(entry.term);
         self.applied.index = entry.index;
         self.applied.term = entry.term;
+        let is_normal = entry.get_entry_type() == EntryType::EntryNormal;
+        let data = if is_normal { &entry.data[..] } else { &[] };
+        self.applied.history = payload::history_after(self.applied.history, entry.term, data);
         Some(entry)
     }
 

@@ -78,7 +78,7 @@ impl Replica {
     pub(super) fn pin_state(&mut self, ctx: &Ctx<'_>) {
         if let Some(wanted) = self.check.due.take() {
             let range = self.descriptor.clone().expect("it has applied an entry");
-            let (at, state) = ((range, self.applied.index), ctx.engine.snapshot());
+            let (at, state) = ((range, self.applied), ctx.engine.snapshot());
             ctx.checksums.pin(at, wanted, state, ctx.now.mono_ns);
         }
     }

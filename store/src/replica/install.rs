@@ -131,6 +131,7 @@ impl Replica {
             index,
             term,
             clock_ms: data.clock_ms.max(self.clock_ms),
+            history: data.history,
         };
         let mut puts = WriteBatch::default();
         puts.put(meta::applied_key(self.range), applied.encode());

@@ -21,6 +21,7 @@ use super::ready::Round;
 use super::txn::{ParticipantId, Resolving};
 use super::unwritten::Unwritten;
 use super::{outcomes, Ctx, Replica, Waiter};
+use crate::engine::{AppliedState, Snapshot};
 use crate::locks;
 use crate::meta::Applied;
 use crate::moment::{Hold, Marks};
@@ -31,6 +32,7 @@ use bytes::Bytes;
 use raft::eraftpb::Entry;
 use rangekv_model::eval::{Evaluator, View};
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 /// Chunks that a leader proposes in one round, at most.
 const CHUNKS_PER_ROUND: usize = 4;
@@ -277,6 +279,15 @@ impl Replica {
     /// The applied state before the first chunk, while chunks are collected or written.
     pub(super) fn before_chunks(&self) -> Option<Applied> {
         self.collected.before
+    }
+
+    /// What this replica has applied, given a snapshot of the engine: that may lack chunks which have taken effect.
+    pub(crate) fn applied_state(&self, engine: Snapshot) -> AppliedState {
+        let unwritten = self.collected.unwritten().cloned();
+        Arc::new(move |read| match &unwritten {
+            Some(chunks) => read(&chunks.over(&*engine)),
+            None => read(&*engine),
+        })
     }
 
     /// Queues the writes of a command that travel in chunks, and holds their units until they are written.

@@ -437,18 +437,22 @@ impl Replica {
                 Some(d) if vote || newcomer => Some((d.start.clone(), d.end.clone())),
                 _ => None,
             };
+            // fenced-gets-no-data
+            let is_fenced = self.range != rangekv_proto::PLACEMENT_RANGE
+                && self.cell.fenced.read().contains(&store);
             let prepared = match kind {
                 MessageType::MsgSnapshot => {
                     let index = m.get_snapshot().get_metadata().index;
                     match self.raw.store().take_prepared(to, index) {
-                        Some(state) => Some(state),
-                        None => {
+                        Some(state) if !is_fenced => Some(state),
+                        _ => {
                             self.raw
                                 .report_snapshot(m.to, raft::SnapshotStatus::Failure);
                             continue;
                         }
                     }
                 }
+                _ if is_fenced => continue,
                 _ => None,
             };
             // The bounds that the prepared state has. A split or a merge may have been applied since.

@@ -1,18 +1,19 @@
 //! What a backup asks of a worker: the state of its replicas at one instant, and entries of their logs.
 //!
 //! Both are for an [`Event::Inspect`](crate::event::Event::Inspect), when the worker has all its replicas. Neither wakes a
-//! range, and nothing is kept for the backup (backup-pins-nothing).
+//! range, and no log is kept for the backup (backup-pins-no-log).
 
 use super::Worker;
 use crate::bugs::{self, Bug};
+use crate::engine::AppliedState;
 use crate::log::entry_bytes;
-use crate::meta::Applied;
 use crate::replica::catch_up::READ_BYTES;
 use crate::replica::Replica;
 use raft::eraftpb::{Entry, EntryType};
 use rangekv_proto::backup::read_entries::Stretch;
-use rangekv_proto::backup::{entries, Entries, Held, Led, LogPosition, ReadEntries, ReplicaTerm};
+use rangekv_proto::backup::{entries, Entries, Held, Led, ReadEntries, ReplicaTerm};
 use rangekv_proto::RangeId;
+use std::collections::BTreeMap;
 
 /// Yields the first entries of a stretch, or says why it can't. It may wait for the disk.
 type Reading = Box<dyn FnOnce() -> Result<Vec<Entry>, String> + Send>;
@@ -34,6 +35,14 @@ impl Worker {
             time_ms: 0,
             cluster_version: self.shared.cluster_version().0,
         }
+    }
+
+    /// The states of the ranges that this store leads, by their ids. They pin a snapshot of the engine.
+    pub fn led_states(&self) -> BTreeMap<u64, AppliedState> {
+        let engine = self.engine.snapshot();
+        let led = self.replicas.values().filter(|it| it.lead().is_some());
+        led.map(|it| (it.range.0, it.applied_state(engine.clone())))
+            .collect()
     }
 
     /// Returns work that yields the entries, for another thread. It may wait for the disk.
@@ -59,8 +68,8 @@ impl Worker {
         }
     }
 
-    /// A log that has both ends of a stretch has the same entries in between as the leader's (Raft's log matching). So
-    /// this replica need not know that they are committed.
+    /// A log that has the end of a stretch has the same entries before it as the leader's (Raft's log matching). So
+    /// this replica need not know that they are committed. The history hash tells the caller whether they follow its own.
     fn read(&self, stretch: &Stretch, bytes_left: &mut u64) -> Result<Reading, String> {
         let replica = self.replicas.get(&RangeId(stretch.range));
         let replica = replica.ok_or("the range is not here")?;
@@ -70,10 +79,12 @@ impl Worker {
             stretch.last.unwrap_or_default(),
         );
         // entries-without-a-gap
-        for LogPosition { index, term } in [after, last] {
-            if storage.term_at(index) != Some(term) {
-                return Err(format!("the log has no entry {index} of term {term}"));
-            }
+        if storage.term_at(after.index).is_none() || storage.term_at(last.index) != Some(last.term)
+        {
+            return Err(format!(
+                "the log lacks entry {} or {}",
+                after.index, last.index
+            ));
         }
         let (truncated, _) = storage.truncated();
         if after.index >= truncated || *bytes_left == 0 {
@@ -111,12 +122,11 @@ fn led(replica: &Replica) -> Option<Led> {
     if !lead.has_own_entry && !bugs::active(Bug::CutBeforeFirstEntry) {
         return None;
     }
-    let position = |Applied { index, term, .. }| Some(LogPosition { index, term });
     Some(Led {
         range: replica.descriptor.as_ref().map(Into::into),
         store: replica.store().0,
-        applied: position(replica.applied),
-        replayed_from: position(replica.replayed_from()),
+        applied: Some(replica.applied.into()),
+        replayed_from: Some(replica.replayed_from().into()),
     })
 }
 

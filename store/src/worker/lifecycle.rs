@@ -328,7 +328,7 @@ impl Worker {
         let applied = Applied {
             index: INITIAL_INDEX,
             term: INITIAL_TERM,
-            clock_ms: 0,
+            ..Applied::default()
         };
         let mut new = Vec::new();
         for d in descriptors {

@@ -139,6 +139,10 @@ commands! {
     Make = b"\0MAKE", 3..=ANY, Keys::Found(serialized::record_keys), MayGrow::No, serialized::make;
     /// Stores a serialized value, see [`serialized`].
     Put = b"\0PUT", 4..=4, Keys::First, MayGrow::Yes, serialized::put;
+    /// The digest of a value, see [`serialized`].
+    Digest = b"\0DIGEST", 2..=2, Keys::First, MayGrow::No, serialized::digest;
+    /// Stores a serialized value if the key has a given digest, see [`serialized`].
+    PutIf = b"\0PUTIF", 4..=4, Keys::First, MayGrow::Yes, serialized::put_if;
     /// Removes a key whose value another range has stored, see [`serialized`].
     Moved = b"\0MOVED", 2..=3, Keys::First, MayGrow::No, serialized::moved;
     /// Says that a `MIGRATE` has removed a key, see [`migrate`].

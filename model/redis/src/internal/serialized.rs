@@ -10,6 +10,8 @@
 //!                             [the command's reply, 2, value]    if it would store a value there
 //! \0PUT key value command     sets a key to a value, as part of this command
 //! \0MOVED key [MOVE]          removes a key whose value was moved, by RENAME or by MOVE
+//! \0DIGEST key                a digest of the key's value and expiry; empty if there is no such key
+//! \0PUTIF key value digest    compare-and-set for a restore of keys: 1 if the key had this digest and is set, otherwise 0
 //! ```
 //!
 //! `\0TAKE` and `\0MAKE` write nothing. `\0MAKE` saves the way of large sources: only the result travels.
@@ -31,7 +33,8 @@ use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::Classes;
 use crate::layout::keys;
-use crate::layout::value::Value;
+use crate::layout::text::{Text, WHOLE_BYTES_MAX};
+use crate::layout::value::{string, Value};
 use crate::number::parse_int;
 use crate::reply::{self, Reply};
 use crate::table::plan::{Plan, Transfer};
@@ -40,11 +43,13 @@ use crate::types::{self, data_type::DataType};
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View};
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 /// The most bytes of a serialized value: it travels in one message between stores.
 const BYTES_MAX: usize = crate::reply::BYTES_MAX;
 
-const TOO_LARGE: CommandError = CommandError::Of(
+/// The error for a value that can't be serialized.
+pub const TOO_LARGE: CommandError = CommandError::Of(
     "ERR a value of more than 200 MiB can't be moved to a key in another range, use a {hash tag}",
 );
 
@@ -176,6 +181,50 @@ fn arrive(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
         call.notify_key(store.class, store.event, key);
     }
     Ok(reply::ok())
+}
+
+/// `\0DIGEST key`. It leaves out the version, so a value keeps its digest when it is stored again.
+pub(crate) fn digest(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let Some(value) = call.inspect(&key) else {
+        return Ok(reply::bulk(b""));
+    };
+    let mut hash = xxhash_rust::xxh3::Xxh3::new();
+    let is_short = |text: &Text<'_>| text.len() <= WHOLE_BYTES_MAX as u64;
+    if let Some(text) = Text::new(&key, value.clone()).filter(is_short) {
+        // If it is in pieces, it is stored again as one record.
+        hash.update(&string(0, value.expires_at_ms, &[&text.all(&*call.txn)]));
+        return Ok(reply::bulk(&hash.digest128().to_be_bytes()));
+    }
+    let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
+    data_type.sub_records(&*call.txn, &key, &value, &mut |sub_key, record| {
+        for part in [sub_key, record] {
+            hash.update(&(part.len() as u32).to_be_bytes());
+            hash.update(part);
+        }
+        ControlFlow::Continue(())
+    })?;
+    let mut discarded = call.txn.nested();
+    if data_type.version(&key, &value).is_some() {
+        let mut inner = Call::new(call.context, call.protocol, call.db, &[], &mut discarded);
+        data_type.put_with_version(&mut inner, &key, &value, 1)?;
+    }
+    hash.update(&discarded.get(&key).unwrap_or_default());
+    Ok(reply::bulk(&hash.digest128().to_be_bytes()))
+}
+
+/// `\0PUTIF key value digest`. It has the events of `RESTORE`.
+pub(crate) fn put_if(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    if !call.contains(&key) || digest(call)? != reply::bulk(&call.args[3]) {
+        return Ok(reply::int(0));
+    }
+    let before = call.kind_before_overwrite(&key);
+    let stored = call.replace(&key, |call| unpack(call, key.clone()));
+    stored.inspect_err(|_| call.txn.clear())?;
+    call.notify_key(Classes::GENERIC, "restore", &key);
+    call.notify_overwritten(&key, before);
+    Ok(reply::int(1))
 }
 
 /// `\0MOVED key [MOVE]`.

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
-/// Counts the keys of all databases, expired ones included. The error names the first key whose own record does not
+/// Counts the keys of all databases without a bit in `closed`, expired ones included. The error names the first key whose own record does not
 /// decode, or whose collection has another number of elements than that record says.
-pub fn check_all(view: &dyn View) -> Result<u64, String> {
+pub fn check_all(view: &dyn View, closed: u32) -> Result<u64, String> {
     let (mut count, mut result) = (0, Ok(()));
     let (start, end) = (keys::slot_start(0), keys::slot_start(keys::SLOTS));
     view.scan(&start, &end, &mut |key, record| {
-        if keys::is_metadata(key) {
+        if keys::is_metadata(key) && crate::closed::behind(closed, key).is_none() {
             count += 1;
             result = check(view, key, record).map_err(|why| {
                 let (_, db, name) = keys::decode(key).expect("it is a key's own record");
@@ -69,6 +69,6 @@ mod tests {
         keyspace.run(&format!("RPUSH l{}", " x".repeat(5_000)));
         keyspace.run("LTRIM l 4000 4001");
         assert!(keyspace.records.len() > 3);
-        assert_eq!(super::check_all(&keyspace.records), Ok(1));
+        assert_eq!(super::check_all(&keyspace.records, 0), Ok(1));
     }
 }

@@ -388,6 +388,15 @@ fn header(version: u16) -> String {
 /// Writes a file with all functions and keys, in the order of their records. Its header has the dialect's version:
 /// see [`lower_version`].
 pub fn write(selection: &Selection<'_>, sink: Box<dyn Write>) -> Result<Written, Fault> {
+    write_keys(selection, None, sink)
+}
+
+/// As [`write()`]. With `only`, the file has no functions, and only the keys whose own records these are.
+pub fn write_keys(
+    selection: &Selection<'_>,
+    only: Option<&[Bytes]>,
+    sink: Box<dyn Write>,
+) -> Result<Written, Fault> {
     let Selection { view, dialect, .. } = *selection;
     let mut file = FileWriter {
         selection,
@@ -408,7 +417,8 @@ pub fn write(selection: &Selection<'_>, sink: Box<dyn Write>) -> Result<Written,
     file.out
         .raw(header(newest.unwrap_or(VERSION_MIN)).as_bytes());
 
-    let libraries = functions::read(&view.get(keys::FUNCTIONS).unwrap_or_default());
+    let libraries = view.get(keys::FUNCTIONS).filter(|_| only.is_none());
+    let libraries = functions::read(&libraries.unwrap_or_default());
     for library in libraries.ok_or_else(|| unreadable(&"the functions"))? {
         file.out.byte(kind::LIBRARY).text(&library.code);
         file.needs(
@@ -417,8 +427,11 @@ pub fn write(selection: &Selection<'_>, sink: Box<dyn Write>) -> Result<Written,
         )?;
         file.written.libraries += 1;
     }
+    for key in only.unwrap_or_default() {
+        view.get(key).map_or(Ok(()), |it| file.key(key, &it))?;
+    }
     let (mut next, end) = (Some(keys::slot_start(0)), keys::slot_start(keys::SLOTS));
-    while let Some(start) = next.take() {
+    while let Some(start) = next.take().filter(|_| only.is_none()) {
         let mut result = Ok(());
         view.scan(&start, &end, &mut |key, record| {
             if !keys::is_metadata(key) {

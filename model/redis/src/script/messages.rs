@@ -5,6 +5,7 @@
 //! 1 | number of messages | message × number | reply
 //! 0 | length | channel | length | payload        a message of PUBLISH; 1 in the place of 0: of SPUBLISH
 //! 2 | length | command                           a called command, in the encoding of `codec`
+//! 2 | 11 | 0 | kind | database | count, 8 bytes  a deletion. Doors of version 0.1 skip it, as a command that does not decode
 //! 3 | lack | length | name                       a command, key or channel that the script's user may not use
 //! 4                                              a turn of the session
 //! 5 | number + 1 | (length | key) × number       the keys that the script has read; 5 | 0: too many to name
@@ -16,6 +17,7 @@
 
 use crate::acl::{Denial, Lack};
 use bytes::{Buf, Bytes};
+use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::varint;
 
 /// First byte of a reply with messages.
@@ -44,6 +46,8 @@ pub enum Message {
     },
     /// The script has called this command.
     Called(Bytes),
+    /// The script has flushed this database, or has named so many of its keys for deletion.
+    Deleted(Kind, u8, u64),
     /// The script has called a command that its user may not run.
     Denied(Denial),
     /// Here a transaction has a command that the session answers. The messages behind it wait for that command.
@@ -73,6 +77,10 @@ impl Message {
             Message::Called(command) => {
                 out.push(CALLED);
                 put_text(&mut out, command);
+            }
+            Message::Deleted(kind, db, count) => {
+                out.extend([CALLED, 11, 0, *kind as u8, *db]);
+                out.extend(count.to_be_bytes());
             }
             Message::Turn => out.push(TURN),
             Message::Read(keys) => {
@@ -121,7 +129,16 @@ pub(crate) fn unwrap(mut reply: Bytes) -> Option<(Vec<Message>, Bytes)> {
                 channel: take_text(&mut reply)?,
                 payload: take_text(&mut reply)?,
             },
-            CALLED => Message::Called(take_text(&mut reply)?),
+            CALLED => {
+                let command = take_text(&mut reply)?;
+                match command[..] {
+                    [0, kind, db, ref count @ ..] => {
+                        let count = u64::from_be_bytes(count.try_into().ok()?);
+                        Message::Deleted(i32::from(kind).try_into().ok()?, db, count)
+                    }
+                    _ => Message::Called(command),
+                }
+            }
             DENIED => Message::Denied(Denial {
                 lack: *Lack::ALL.get(take_number(&mut reply)? as usize)?,
                 object: take_text(&mut reply)?,
@@ -172,6 +189,7 @@ mod tests {
         let all = vec![
             message(false, "a"),
             called,
+            Message::Deleted(Kind::Keys, 3, 500),
             Message::Turn,
             Message::Read(None),
             Message::Read(Some(vec!["a".into(), "".into()])),

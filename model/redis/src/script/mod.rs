@@ -60,9 +60,10 @@ use kill::{Since, Slow};
 use messages::Message;
 use rangekv_model::eval::{Context, Txn, SEED_STEP};
 use rangekv_model::quarantine;
+use rangekv_proto::backup::deletion;
 use sha1::{Digest, Sha1};
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 pub use suspended::forget_ended;
 use suspended::{on_own_stack, Pause, Ticket, COMMANDS_FEW};
@@ -332,7 +333,12 @@ struct Own {
     shown_bytes: usize,
     /// The keys that were read, if the caller tracks keys, and their bytes.
     read: (BTreeSet<Bytes>, usize),
+    /// How many keys it has named for deletion, by database.
+    deleted: BTreeMap<(deletion::Kind, u8), u64>,
 }
+
+/// A script reports deletions from so many keys on. So the replies of locks and job queues need no message.
+const DELETED_KEYS_MIN: u64 = 10;
 
 impl Own {
     fn new(
@@ -354,6 +360,7 @@ impl Own {
             messages: Vec::new(),
             shown_bytes: if is_monitored { SHOWN_BYTES_MAX } else { 0 },
             read: Default::default(),
+            deleted: BTreeMap::new(),
         }
     }
 
@@ -378,6 +385,11 @@ impl Own {
             let keys = (bytes <= READ_BYTES_MAX).then(|| keys.into_iter().collect());
             self.messages.push(Message::Read(keys));
         }
+        for ((kind, db), count) in self.deleted {
+            if kind != deletion::Kind::Keys || count >= DELETED_KEYS_MIN {
+                self.messages.push(Message::Deleted(kind, db, count));
+            }
+        }
         self.messages
     }
 
@@ -387,7 +399,13 @@ impl Own {
         let answered = self.answer_alone(args, protocol);
         match answered {
             Err(spec) if self.is_tracking() && spec.is_readonly() => self.note_read(spec, args),
-            _ => {}
+            Err(spec) => {
+                if let Some(kind) = spec.deletes() {
+                    let count = spec::keys(spec, args).count() as u64;
+                    *self.deleted.entry((kind, self.db)).or_default() += count;
+                }
+            }
+            Ok(_) => {}
         }
         let is_refused = answered
             .as_ref()

@@ -2,7 +2,7 @@
 //!
 //! The commands themselves are in [`commands`](super::commands), a row for each.
 
-use super::action::Action;
+use super::action::{Action, KeyspaceCommand};
 use super::commands::TABLE;
 use super::key_specs::{Movable, Uses, NOT_KEY};
 use super::plan::Plan;
@@ -12,6 +12,7 @@ use crate::number;
 use crate::types::generic::{keyspace, sort};
 use crate::types::{geo, stream};
 use bytes::Bytes;
+use rangekv_proto::backup::deletion;
 
 /// How much of the cluster a command concerns, and so which part of the system answers it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -175,6 +176,8 @@ impl Flags {
     pub(crate) const MAY_REPLICATE: Flags = Flags(1 << 20);
     /// Only reads, although Redis does not flag it as [`READONLY`](Self::READONLY).
     pub(crate) const ONLY_READS: Flags = Flags(1 << 21);
+    /// Its purpose is to delete whole keys; not shown as a flag.
+    pub(crate) const DELETES: Flags = Flags(1 << 24);
 
     /// Flags with their names, in the order in which `COMMAND INFO` lists them.
     pub const NAMES: &'static [(Flags, &'static str)] = &[
@@ -247,6 +250,18 @@ pub struct Spec {
 }
 
 impl Spec {
+    /// What the command deletes, for the timeline and for backups.
+    #[inline]
+    pub fn deletes(&self) -> Option<deletion::Kind> {
+        self.flags
+            .contains(Flags::DELETES)
+            .then_some(match self.action {
+                Action::Keyspace(KeyspaceCommand::FlushAll) => deletion::Kind::Flushall,
+                Action::Keyspace(KeyspaceCommand::FlushDb) => deletion::Kind::Flushdb,
+                _ => deletion::Kind::Keys,
+            })
+    }
+
     /// Whether the command takes `argc` arguments, including the name.
     pub fn accepts(&self, argc: usize) -> bool {
         let wanted = usize::from(self.arity.unsigned_abs());

@@ -5,7 +5,8 @@
 //!
 //! In reading order:
 //! - [`outside`] has the traits through which this crate reaches clocks, stores and objects. It has no I/O of its own.
-//! - [`tailer`] reads a cluster into an [`archive`]. [`page`] is a store's part in that.
+//! - [`tailer`] reads a cluster into an [`archive`]. [`page`] is a store's part in that. [`deletions`] lists flushes and the like.
+//! - [`checksums`] compares an archive with the cluster.
 //! - [`replay`] reads an archive back. [`restore`] loads that into a cluster, and [`verify`] checks it.
 //! - [`closed`] and [`load`] are a store's part in a restore.
 //! - [`spans`], [`writes`] and [`error`] serve all of them.
@@ -13,6 +14,8 @@
 pub mod outside;
 
 pub mod archive;
+pub mod checksums;
+pub mod deletions;
 pub mod page;
 pub mod tailer;
 

@@ -4,9 +4,11 @@
 //! Every call ends within a bounded time. An error is a sentence for people.
 
 use crate::pb::{answer, order, question, Description, Outcome};
+use crate::Error;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use rangekv_proto::StoreId;
+use std::future::Future;
 
 /// The result of a call, later.
 pub type Call<T> = LocalBoxFuture<'static, Result<T, String>>;
@@ -21,6 +23,21 @@ pub trait World {
 
     /// Bits that nobody can guess.
     fn random(&self) -> u128;
+}
+
+/// Calls `attempt` again after errors that pass, so that one lost answer does not end an hour of work. The pauses begin at 40 ms, and grow fourfold.
+pub(crate) async fn persist<T, F: Future<Output = Result<T, Error>>>(
+    world: &dyn World,
+    tries_max: u32,
+    attempt: impl Fn() -> F,
+) -> Result<T, Error> {
+    for tries in 1..tries_max {
+        match attempt().await {
+            Err(error) if error.is_passing() => world.sleep(10_000 << (2 * tries)).await,
+            result => return result,
+        }
+    }
+    attempt().await
 }
 
 /// A cluster that is read.

@@ -51,5 +51,6 @@ pub fn read(state: &dyn View, wanted: &ReadPage) -> Result<Page, String> {
         writes: records.into(),
         end,
         disk_bytes: 0,
+        applied: Some(applied.into()),
     })
 }

@@ -1,16 +1,17 @@
 //! Checks an archive without a cluster.
 //!
 //! [`verify`] reads every object that a restore point needs. [`verify_deep`] replays the newest point into a scratch engine, and
-//! checks the records there. If the archive has an earlier full backup, it replays the same point from there, too, without the pages of the
+//! checks the records there, also by the cluster's [checksums]. If the archive has an earlier full backup, it replays the same point from there, too, without the pages of the
 //! later full backup. Those were read from the cluster. So a difference shows that entries were lost.
 
-use crate::archive::points::Contents;
+use crate::archive::contents::{is_sound, Contents};
 use crate::archive::{bytes_of, Archive};
 use crate::outside::Progress;
-use crate::pb::{ArchivePosition, Catalog};
+use crate::pb::{ArchivePosition, Catalog, Checksums};
 use crate::replay::{Changes, Mapping, Replay};
+use crate::restore::everything;
 use crate::restore::is_whole;
-use crate::{time_text, Error};
+use crate::{checksums, time_text, Error};
 use rangekv_model::eval::View;
 use rangekv_model_dynamo::codec::decode_item;
 use rangekv_model_dynamo::index::Index;
@@ -19,8 +20,8 @@ use rangekv_model_dynamo::schema::KeySchema;
 use rangekv_model_redis::layout::check::check_all;
 use rangekv_proto::internal::TableRecord;
 use rangekv_store::engine::{StateEngine, WriteBatch};
-use ring::digest::{Context, SHA256};
-use std::ops::ControlFlow;
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, RangeBounds};
 
 /// What a deep check has seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,8 +34,12 @@ pub struct Checked {
     pub items: u64,
     /// Entries of all complete indexes.
     pub entries: u64,
+    /// The databases and tables that were being loaded, and so are not checked.
+    pub left_out: Option<String>,
     /// Whether a replay from an earlier full backup was compared.
     pub is_compared: bool,
+    /// The time of the cluster's checksums that the replay has matched on its way; `None` = the archive has none.
+    pub checksums_ms: Option<u64>,
 }
 
 /// How a table and its complete indexes are laid out.
@@ -43,30 +48,95 @@ pub type Layout = (KeySchema, Vec<Index>);
 /// Reads a table's record. The error says what is wrong with it.
 pub type LayoutOf<'a> = &'a dyn Fn(&TableRecord) -> Result<Layout, String>;
 
-/// Reads all objects from the oldest full backup on, and checks their checksums, their chain and their batches.
+/// Reads all objects that a listed point needs, and checks their checksums, their chain and their batches. Any fault is an error, unless
+/// the cluster has noted it, and has made a new full backup since.
 pub async fn verify(archive: &Archive, progress: Progress<'_>) -> Result<Contents, Error> {
     let contents = archive.contents().await?;
-    let point = archive.point(&contents.listing, None).await?;
-    let first = contents
-        .windows
-        .first()
-        .map_or(point.start.object, |window| window.full_backup);
-    let newest = *contents.listing.keys().next_back().expect("it has a point");
-    archive
-        .check_listed(&contents.listing, first, newest)
-        .await?;
-    let end = ArchivePosition {
-        object: newest,
-        batches: archive.read(newest).await?.object.batches.len() as u32,
-    };
-    let nothing = Mapping::Tables(Vec::new());
-    let mut replay = Replay::new(archive, point.archive, &nothing, start_of(first), end);
-    let (mut done, total) = (0, bytes_of(&contents.listing, first..));
-    while let Some(changes) = replay.next().await? {
-        done += changes.stored_bytes;
-        progress(done, total);
+    let index = &contents.newest.object;
+    let newest = index.windows.last().map_or(0, |it| it.full_backup);
+    for (first, (number, fault)) in &contents.faults {
+        if *first == newest || !index.damaged.contains(number) {
+            return Err(archive.fault(*number, fault.clone()).await);
+        }
+    }
+    archive.point(&contents.listing, None).await?;
+    read_through(archive, &contents, .., progress).await?;
+    // The checksums of a single backup lie behind its last point.
+    for proof in &index.proofs {
+        let is_known = contents.faults.contains_key(&proof.full_backup)
+            || index.damaged.contains(&proof.object);
+        if !is_known && contents.listing.contains_key(&proof.full_backup) {
+            archive.read(proof.object).await?;
+        }
     }
     Ok(contents)
+}
+
+/// Reads the objects that the listed points of these full backups need.
+async fn read_through(
+    archive: &Archive,
+    contents: &Contents,
+    full_backups: impl RangeBounds<u64>,
+    progress: Progress<'_>,
+) -> Result<(), Error> {
+    let windows = contents
+        .windows
+        .iter()
+        .filter(|it| full_backups.contains(&it.full_backup));
+    let mut runs = BTreeMap::new();
+    for window in windows {
+        let overlaps = runs
+            .last_key_value()
+            .filter(|(_, last)| window.full_backup <= **last);
+        runs.insert(
+            overlaps.map_or(window.full_backup, |(first, _)| *first),
+            window.last_object,
+        );
+    }
+    let total = runs
+        .iter()
+        .map(|(first, last)| bytes_of(&contents.listing, *first..=*last.max(first)))
+        .sum();
+    let (mut done, nothing) = (0, Mapping::Tables(Vec::new()));
+    for (first, object) in runs {
+        let batches = archive.read(object).await?.object.batches.len() as u32;
+        let (id, end) = (
+            contents.newest.object.archive,
+            ArchivePosition { object, batches },
+        );
+        let mut replay = Replay::new(archive, id, &nothing, start_of(first), end);
+        while let Some(changes) = replay.next().await? {
+            done += changes.stored_bytes;
+            progress(done, total);
+        }
+    }
+    Ok(())
+}
+
+/// Removes the objects that no restore to a time from `from_ms` on needs, and returns their number and their bytes. It first reads the
+/// oldest full backup that stays (sound-full-backup-stays). Points after `now_ms` are from wrong clocks, and don't count.
+pub async fn prune(
+    archive: &Archive,
+    (from_ms, now_ms): (u64, u64),
+    progress: Progress<'_>,
+) -> Result<(usize, u64), Error> {
+    let contents = archive.contents().await?;
+    let (index, listing) = (&contents.newest.object, &contents.listing);
+    let dated = contents.windows.iter().filter(|it| it.first_ms <= now_ms);
+    let (mut kept, mut is_needed) = (0, false);
+    for window in dated {
+        is_needed |= window.first_ms > from_ms;
+        if !is_needed && is_sound(index, &contents.faults, window.full_backup) {
+            kept = window.full_backup;
+        }
+        is_needed |= window.last_ms > from_ms;
+    }
+    let objects = listing.range(..kept).count();
+    if objects > 0 {
+        read_through(archive, &contents, kept..=kept, progress).await?;
+        archive.remove_before(listing, kept).await?;
+    }
+    Ok((objects, bytes_of(listing, ..kept)))
 }
 
 fn start_of(object: u64) -> ArchivePosition {
@@ -99,8 +169,16 @@ pub async fn verify_deep(
     progress: Progress<'_>,
 ) -> Result<Checked, Error> {
     let point = archive.point(&contents.listing, None).await?;
-    let mut full_backups = contents.windows.iter().rev().map(|it| it.full_backup);
-    let earlier = full_backups.find(|full_backup| *full_backup < point.start.object);
+    let proven = archive.checksums(&contents.newest.object, &point).await?;
+    let earlier = contents
+        .windows
+        .iter()
+        .rfind(|it| it.full_backup < point.start.object);
+    // Otherwise nothing says that the objects between the two are sound.
+    let earlier = earlier.filter(|it| {
+        it.last_object + 1 >= point.start.object && !contents.faults.contains_key(&it.full_backup)
+    });
+    let earlier = earlier.map(|it| it.full_backup);
     let bytes = |first: u64| bytes_of(&contents.listing, first..=point.end.object);
     let (mut done, total) = (0, bytes(point.start.object) + earlier.map_or(0, bytes));
     let wrong = |why: String| {
@@ -112,20 +190,26 @@ pub async fn verify_deep(
 
     let mut digests = Vec::new();
     for full_backup in earlier.into_iter().chain([point.start.object]) {
-        let replay = Replay::new(
-            archive,
-            point.archive,
-            &Mapping::Cluster,
-            start_of(full_backup),
-            point.end,
-        );
-        let mut replay = replay.of_one_full_backup();
-        while let Some(changes) = replay.next().await? {
-            done += changes.stored_bytes;
-            apply(changes, scratch);
-            progress(done, total);
+        let stop = proven
+            .as_ref()
+            .map(|(proof, sums)| (proof.end.unwrap_or_default(), Some(sums)));
+        let mut from = start_of(full_backup);
+        for (to, expected) in stop.into_iter().chain([(point.end, None)]) {
+            let replay = Replay::new(archive, point.archive, &Mapping::Cluster, from, to);
+            let mut replay = replay.of_one_full_backup(full_backup);
+            while let Some(changes) = replay.next().await? {
+                done += changes.stored_bytes;
+                apply(changes, scratch);
+                progress(done, total);
+            }
+            if let Some(expected) = expected.filter(|_| full_backup == point.start.object) {
+                if digest(scratch, &expected.left_out)? != *expected {
+                    return Err(wrong("it differs from the cluster's checksums".into()));
+                }
+            }
+            from = to;
         }
-        digests.extend(earlier.map(|_| digest(scratch)));
+        digests.extend(earlier.map(|_| digest(scratch, &[])).transpose()?);
     }
     if digests.first() != digests.last() {
         return Err(wrong(
@@ -135,21 +219,15 @@ pub async fn verify_deep(
     Ok(Checked {
         time_ms: point.time_ms,
         is_compared: earlier.is_some(),
+        checksums_ms: proven.map(|(proof, _)| proof.time_ms),
         ..check(scratch, &point.catalog, layout_of).map_err(wrong)?
     })
 }
 
-/// The SHA-256 of all records.
-fn digest(view: &dyn View) -> Vec<u8> {
-    let mut hash = Context::new(&SHA256);
-    view.scan(&[], &[], &mut |key, value| {
-        for part in [key, value] {
-            hash.update(&(part.len() as u64).to_be_bytes());
-            hash.update(part);
-        }
-        ControlFlow::Continue(())
-    });
-    hash.finish().as_ref().to_vec()
+fn digest(view: &dyn View, left_out: &[u64]) -> Result<Checksums, Error> {
+    let mut sums = checksums::empty(left_out.to_vec());
+    checksums::add_span(&mut sums, view, &everything(), u64::MAX).map_err(Error::Refused)?;
+    Ok(sums)
 }
 
 /// Checks the records of a restore point. The error names the first that is wrong.
@@ -158,11 +236,12 @@ pub fn check(
     catalog: &Catalog,
     layout_of: LayoutOf<'_>,
 ) -> Result<Checked, String> {
-    let mut checked = Checked::default();
-    // Half a restore has half collections.
-    if catalog.closed_databases == 0 {
-        checked.keys = check_all(view)?;
-    }
+    let mut checked = Checked {
+        // Half a restore has half collections.
+        keys: check_all(view, catalog.closed_databases)?,
+        left_out: crate::restore::left_out(catalog, &Mapping::Cluster.scope()),
+        ..Checked::default()
+    };
     for table in catalog.tables.iter().filter(|table| is_whole(table)) {
         let counts = layout_of(table).and_then(|layout| check_table(view, table.id, &layout));
         let (items, entries) = counts.map_err(|why| format!("table {}: {why}", table.name))?;

@@ -1,16 +1,19 @@
 //! An archive: one sequence of write batches with restore points, in objects that are numbered from 1.
 //!
 //! It knows keys and values, and no ranges, terms, chunks or locks. This file reads single objects. [`points`] finds restore
-//! points, [`writer`] appends objects and removes old ones, and `seal` has the bytes of an object.
+//! points, [`contents`] says which can be restored and removes old ones, [`writer`] appends objects, and `seal` has the bytes of an object.
 //!
 //! Invariant (chain-or-error): a reader follows numbers and checksums. A missing or damaged object is an error that names
 //! it, and names the last point that can still be restored.
 
+mod before;
+pub mod contents;
 pub mod points;
 mod seal;
 pub mod writer;
 
 pub use seal::Keys;
+pub(crate) use seal::DAMAGED;
 
 use crate::outside::Target;
 use crate::pb::Object;
@@ -29,6 +32,8 @@ const MARKER: &str = "README";
 
 /// The fault of an object that is not there.
 const MISSING: &str = "is missing";
+/// That of an object which is sound by itself.
+pub(crate) const REPLACED: &str = "is not the one that the next object follows";
 
 /// Objects that a search for the last restorable point reads at most.
 const SEARCH_READS_MAX: usize = 64;
@@ -57,8 +62,12 @@ pub struct Archive {
     keys: Keys,
     /// The last object that was read. A search, the catalog and the replay often need the same one.
     last: RefCell<Option<Rc<Stored>>>,
-    /// See [`after`](Self::after).
-    hint: u64,
+    /// See [`expecting`](Self::expecting).
+    expected: (u64, u64),
+    is_forced: bool,
+    /// See [`choose_before`](Self::choose_before).
+    chosen: Option<points::RestorePoint>,
+    warn: Box<dyn Fn(String)>,
 }
 
 fn name_of(number: u64) -> String {
@@ -72,22 +81,34 @@ impl Archive {
             target,
             keys,
             last: RefCell::default(),
-            hint: 0,
+            expected: (0, 0),
+            is_forced: false,
+            chosen: None,
+            warn: Box::new(drop),
         }
     }
 
-    /// Says that the archive probably has objects behind this number. A writer then lists only those: a week has 80,000.
-    pub fn after(self, hint: u64) -> Archive {
-        Archive { hint, ..self }
+    /// Says that the target has held the archive with this random number, up to this object; 0 = nothing is known. A writer then
+    /// accepts no other archive, and lists only the later objects: a week has 80,000.
+    pub fn expecting(self, archive: u64, object: u64) -> Archive {
+        let expected = (archive, object);
+        Archive { expected, ..self }
     }
 
-    /// The number of the newest object, if there is one.
-    async fn newest_number(&self) -> Result<Option<u64>, Error> {
-        let mut listing = self.list(self.hint).await?;
-        if listing.is_empty() && self.hint != 0 {
-            listing = self.list(0).await?;
-        }
-        Ok(listing.into_keys().next_back())
+    /// `warn` hears what a person should know of the points that are chosen.
+    pub fn with_warnings(self, warn: impl Fn(String) + 'static) -> Archive {
+        let warn = Box::new(warn);
+        Archive { warn, ..self }
+    }
+
+    /// Sets [`is_forced`](Self::is_forced).
+    pub fn forced(self, is_forced: bool) -> Archive {
+        Archive { is_forced, ..self }
+    }
+
+    /// Whether a person wants even a point that is in doubt: `--force`.
+    pub fn is_forced(&self) -> bool {
+        self.is_forced
     }
 
     /// Where it is, for people.
@@ -97,12 +118,19 @@ impl Archive {
 
     /// The objects behind number `after`. Other files don't count.
     pub async fn list(&self, after: u64) -> Result<Listing, Error> {
+        // Whoever lists wants to know what the target has now.
+        self.last.take();
         let all = self.target.list(&name_of(after)).await;
         let number = |name: &str| name.parse().ok().filter(|number| name_of(*number) == name);
         let all = all.map_err(Error::Target)?.into_iter();
         Ok(all
             .filter_map(|(name, bytes)| Some((number(&name)?, bytes)))
             .collect())
+    }
+
+    /// Drops the cached object. Another one may have its number by now.
+    pub(crate) fn forget(&self) {
+        self.last.take();
     }
 
     /// Reads an object.
@@ -170,7 +198,7 @@ impl Archive {
     }
 
     /// The inner error is the object's fault.
-    async fn try_read(&self, number: u64) -> Result<Result<Rc<Stored>, String>, Error> {
+    pub(crate) async fn try_read(&self, number: u64) -> Result<Result<Rc<Stored>, String>, Error> {
         Ok(self.open(self.fetch(number).await?))
     }
 

@@ -3,13 +3,18 @@
 //! Each object lists the windows of all points up to it. So the newest object says what can be restored, and a binary search
 //! over one window finds the point for a time.
 
-use super::{Archive, Listing, Stored, MISSING, SEARCH_READS_MAX};
-use crate::pb::{ArchivePosition, Catalog, Point, Window};
-use crate::{time_text, Error};
+use super::contents::{as_of, doubt, proofs_of};
+use super::{Archive, Listing, Stored, SEARCH_READS_MAX};
+use crate::pb::{ArchivePosition, Catalog, Checksums, Object, Point, Proof, Window};
+use crate::replay::order;
+use crate::{checksums, time_text, Error};
 use std::rc::Rc;
 
 /// Points are a second apart. So no unreadable object hides a better point for a time than one that is this near, ms.
 const NEAR_MS: u64 = 1_000;
+
+/// A point that is further before the wanted time is worth a warning, ms.
+pub(super) const FAR_MS: u64 = 3_000;
 
 /// A restore point, with all that a restore must know beforehand.
 #[derive(Clone, Debug)]
@@ -30,43 +35,82 @@ pub struct RestorePoint {
     pub catalog: Catalog,
 }
 
-/// What an archive has.
-pub struct Contents {
-    /// The id of the cluster that it shows.
-    pub cluster: u64,
-    /// Oldest first.
-    pub windows: Vec<Window>,
-    /// All objects.
-    pub listing: Listing,
-}
-
 /// An object that can't be read: its number and its fault.
 type Unreadable = Option<(u64, String)>;
 
 impl Archive {
-    /// Reads the newest object. Fails if there is none.
-    pub async fn contents(&self) -> Result<Contents, Error> {
+    /// As [`point`](Self::point), for a restore or an export. Fails unless the point is [listed](super::contents), and the objects give the
+    /// last checksums that the cluster has stored before it. That reads them all once. A [forced](Self::is_forced) point only needs its objects.
+    pub async fn checked_point(
+        &self,
+        at_ms: Option<u64>,
+    ) -> Result<(RestorePoint, Listing), Error> {
         let listing = self.list(0).await?;
-        let newest = listing.keys().next_back().ok_or_else(|| self.is_empty())?;
-        let newest = self.read(*newest).await?;
-        Ok(Contents {
-            cluster: newest.object.cluster,
-            windows: newest.object.windows.clone(),
-            listing,
-        })
+        let (newest, _) = self.newest_readable(&listing).await?;
+        let (index, point) = (&newest.object, self.point(&listing, at_ms).await?);
+        let (first, last, time) = (
+            point.start.object,
+            point.end.object,
+            time_text(point.time_ms),
+        );
+        if let Some((number, fault)) = self.first_fault(index, &listing, first..=last).await? {
+            return Err(self.fault(number, fault).await);
+        }
+        if let Some(at_ms) = at_ms {
+            let (at, early_ms) = (time_text(at_ms), at_ms - point.time_ms);
+            if early_ms > FAR_MS {
+                (self.warn)(format!("{at} lies in a gap of the backup: the last point before it is {time}, {} s earlier", early_ms / 1_000));
+            }
+            if index
+                .windows
+                .iter()
+                .filter(|it| (it.first_ms..=it.last_ms).contains(&at_ms))
+                .count()
+                > 1
+            {
+                (self.warn)(format!("the cluster's clocks have shown {at} more than once: this is the point in the longest run of points"));
+            }
+        }
+        if self.is_forced {
+            return Ok((point, listing));
+        }
+        let mut is_wrong = doubt(index, first).is_some_and(|(bad, _)| bad <= last);
+        match self.checksums(index, &point).await? {
+            _ if is_wrong => {}
+            Some((proof, sums)) => {
+                is_wrong = checksums::compare(self, proof, &sums, None)
+                    .await?
+                    .has_failed
+            }
+            None => (self.warn)(format!(
+                "the archive has no checksums of the cluster for the point of {time}"
+            )),
+        }
+        if is_wrong {
+            return Err(Error::Refused(format!(
+                "the backup with the point of {time} differs from the cluster's checksums. Choose a time that `rangekv backup list` shows, \
+                 or restore it all the same with --force"
+            )));
+        }
+        Ok((point, listing))
     }
 
-    /// Fails unless `listing` has all objects from `first` to `last`.
-    pub async fn check_listed(
+    /// The last checksums on the way to `point` that can be read.
+    pub(crate) async fn checksums(
         &self,
-        listing: &Listing,
-        first: u64,
-        last: u64,
-    ) -> Result<(), Error> {
-        match (first..=last).find(|number| !listing.contains_key(number)) {
-            Some(number) => Err(self.fault(number, MISSING.into()).await),
-            None => Ok(()),
+        index: &Object,
+        point: &RestorePoint,
+    ) -> Result<Option<(Proof, Checksums)>, Error> {
+        let proofs = proofs_of(index, point.start.object);
+        let proofs =
+            Vec::from_iter(proofs.filter(|it| it.end.map(order) <= Some(order(point.end))));
+        for proof in proofs.into_iter().rev() {
+            let holder = self.try_read(proof.object).await?;
+            if let Some(checksums) = holder.ok().and_then(|it| it.object.checksums.clone()) {
+                return Ok(Some((*proof, checksums)));
+            }
         }
+        Ok(None)
     }
 
     /// The last point that is not after `at_ms`, or the newest one. `listing` has at least the newest object.
@@ -75,10 +119,17 @@ impl Archive {
         listing: &Listing,
         at_ms: Option<u64>,
     ) -> Result<RestorePoint, Error> {
+        if let Some(chosen) = self.chosen.as_ref().filter(|it| Some(it.time_ms) == at_ms) {
+            return Ok(chosen.clone());
+        }
         let at_ms = at_ms.unwrap_or(u64::MAX);
         let (newest, mut unreadable) = self.newest_readable(listing).await?;
         let windows = &newest.object.windows;
-        let Some(window) = windows.iter().rev().find(|it| it.first_ms <= at_ms) else {
+        // Wrong clocks make windows that are out of order, or overlap. They are seldom wrong for long.
+        let earlier = windows.iter().filter(|it| it.first_ms <= at_ms);
+        let nearest =
+            earlier.max_by_key(|it| (it.last_ms.min(at_ms), it.last_ms.abs_diff(it.first_ms)));
+        let Some(window) = windows.last().filter(|_| at_ms == u64::MAX).or(nearest) else {
             return Err(match (windows.first(), unreadable) {
                 (Some(oldest), _) => Error::Refused(format!(
                     "{} has no restore point at or before {}. Its oldest one is {}",
@@ -104,7 +155,8 @@ impl Archive {
         if let Some(holder) = holder {
             let holder = self.read(holder).await?;
             let mut points = holder.object.points.iter().rev();
-            let point = points.find(|point| point.time_ms <= at_ms).copied();
+            let times = window.first_ms..=window.last_ms.min(at_ms);
+            let point = points.find(|point| times.contains(&point.time_ms)).copied();
             found = point.map(|point| (holder, point));
         }
         match (found, unreadable) {
@@ -127,7 +179,10 @@ impl Archive {
     }
 
     /// The newest object that can be read, and the one behind it if that can't.
-    async fn newest_readable(&self, listing: &Listing) -> Result<(Rc<Stored>, Unreadable), Error> {
+    pub(super) async fn newest_readable(
+        &self,
+        listing: &Listing,
+    ) -> Result<(Rc<Stored>, Unreadable), Error> {
         let (mut newest, mut behind) = (None, None);
         for number in listing.keys().rev().take(SEARCH_READS_MAX) {
             match self.try_read(*number).await? {
@@ -158,13 +213,14 @@ impl Archive {
                     continue;
                 }
             };
-            let (first, last) = (object.object.points.first(), object.object.windows.last());
-            match (first, last) {
+            let mut points = object.object.points.iter();
+            let near = points.find(|it| (window.first_ms..=at_ms).contains(&it.time_ms));
+            match (near, as_of(&object.object, window)) {
                 (_, None) => low = middle + 1,
                 (_, Some(last)) if last.last_ms <= at_ms => {
                     (low, holder) = (middle + 1, Some(last.last_object));
                 }
-                (Some(first), _) if first.time_ms <= at_ms => return Ok((Some(middle), None)),
+                (Some(_), _) => return Ok((Some(middle), None)),
                 _ => (high, unreadable) = (middle, None),
             }
         }

@@ -6,6 +6,8 @@
 //!        | AES-256-GCM(zstd(Object in protobuf)) otherwise
 //! ```
 //!
+//! A skippable frame of zstd pads each object to a multiple of [`SIZE_UNIT`]. So a listing shows which objects were cut short.
+//!
 //! Each object has a cipher key of its own, by HKDF-SHA-256 from the secret and the salt, so the nonce is 0. The associated
 //! data is all before the body, and the object's number.
 //!
@@ -21,6 +23,14 @@ use ring::hkdf::{Salt, HKDF_SHA256};
 const MAGIC: &[u8] = b"RangeKV";
 const FORMAT: u8 = 1;
 const PREFIX_BYTES: usize = MAGIC.len() + 1 + 8 + 16;
+
+/// A prime, because files are cut at powers of two.
+pub(super) const SIZE_UNIT: u64 = 251;
+/// The magic number of a skippable frame (RFC 8878, 3.1.2). Its length follows, in four bytes.
+const SKIPPABLE: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
+
+/// The fault of an object that no key and no newer program would make readable begins with this.
+pub(crate) const DAMAGED: &str = "is damaged";
 
 /// A shorter secret could be guessed.
 const SECRET_BYTES_MIN: usize = 32;
@@ -53,8 +63,13 @@ impl Keys {
         }
     }
 
+    /// The id of the secret that encrypts; 0 = there is none.
+    pub(super) fn id(&self) -> u64 {
+        self.0.first().map_or(0, |secret| id_of(secret))
+    }
+
     /// The secret with this id; `None` for the id 0. The error is the end of a sentence about an object.
-    fn find(&self, id: u64) -> Result<Option<&[u8]>, String> {
+    pub(super) fn find(&self, id: u64) -> Result<Option<&[u8]>, String> {
         let found = self.0.iter().find(|secret| id_of(secret) == id);
         match (id, found, self.0.first()) {
             (0, _, None) | (1.., Some(_), _) => Ok(found.map(Vec::as_slice)),
@@ -102,10 +117,14 @@ fn associated(prefix: &[u8], number: u64) -> Aad<Vec<u8>> {
 /// The bytes of `object`. `salt` is random.
 pub(super) fn seal(object: &Object, keys: &Keys, salt: u128) -> Bytes {
     let (secret, salt) = (keys.0.first(), salt.to_be_bytes());
-    let id = secret.map_or(0, |secret| id_of(secret));
-    let mut out = [MAGIC, &[FORMAT], &id.to_be_bytes(), &salt].concat();
+    let mut out = [MAGIC, &[FORMAT], &keys.id().to_be_bytes(), &salt].concat();
     let body = zstd::bulk::compress(&object.encode_to_vec(), ZSTD_LEVEL);
     let mut body = body.expect("zstd compresses any bytes in memory");
+    let tag_bytes = secret.map_or(0, |_| AES_256_GCM.tag_len());
+    let size = out.len() + body.len() + 8 + tag_bytes + SHA256_OUTPUT_LEN;
+    let padding = size.next_multiple_of(SIZE_UNIT as usize) - size;
+    body.extend([SKIPPABLE, (padding as u32).to_le_bytes()].concat());
+    body.resize(body.len() + padding, 0);
     if let Some(secret) = secret {
         let associated = associated(&out, object.number);
         let sealed = cipher(secret, &salt).seal_in_place_append_tag(nonce(), associated, &mut body);
@@ -124,7 +143,7 @@ pub(super) fn checksum(sealed: &[u8]) -> Bytes {
 
 /// The reverse of [`seal`]. The error is the end of a sentence about the object.
 pub(super) fn open(sealed: &[u8], number: u64, keys: &Keys) -> Result<Object, String> {
-    let damaged = |why: &str| format!("is damaged: {why}");
+    let damaged = |why: &str| format!("{DAMAGED}: {why}");
     let (content, checksum) = sealed.split_at(sealed.len().saturating_sub(SHA256_OUTPUT_LEN));
     if content.len() < PREFIX_BYTES || !content.starts_with(MAGIC) {
         return Err(damaged("it does not begin as an object of an archive does"));

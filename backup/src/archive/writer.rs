@@ -1,19 +1,20 @@
-//! Appends objects to an archive, and removes old ones.
+//! Appends objects to an archive.
 //!
 //! Invariants:
 //! - created-once: objects are created in order, only if their name is free, and never changed. A writer that loses the race
 //!   for a name stops.
 //! - one-cluster-one-archive: all objects of an archive come from one cluster.
-//! - newest-full-backup-stays: retention removes objects only before a full backup, and only if a stored object no longer lists the points
-//!   that need them.
+//! - lost-archive-stays-lost: a writer that [expects](Archive::expecting) an archive begins no other one, and gives no object a number that
+//!   it knows to have been used.
 
-use super::{name_of, seal, Archive, MARKER};
+use super::{name_of, seal, Archive, MARKER, SEARCH_READS_MAX};
 use crate::outside::World;
-use crate::pb::{Batch, Catalog, Checkpoint, Object, Point, Span, Window};
+use crate::pb::{
+    ArchivePosition, Batch, Catalog, Checkpoint, Checksums, Deletion, Object, Point, Proof, Span,
+    Window,
+};
 use crate::{writes, Error};
 use bytes::Bytes;
-use futures::future::LocalBoxFuture;
-use futures::{stream, StreamExt, TryStreamExt};
 use rangekv_store::bugs::{self, Bug};
 use std::rc::Rc;
 
@@ -24,29 +25,28 @@ const MARKER_TEXT: &str =
 /// Points that are further apart have a gap between them, and lie in different windows, ms.
 pub const GAP_MS: u64 = 30_000;
 
-/// Objects that are removed at the same time.
-const DELETES_MAX: usize = 16;
-
 /// See the module's documentation.
 pub struct Writer {
     archive: Rc<Archive>,
     world: Rc<dyn World>,
+    /// The archive's uptime, less the time of `world`, ms.
+    clock_ms: u64,
     /// The next object, without its last batch.
     open: Object,
     /// The last batch: the spans that it clears, and its writes.
     batch: (Vec<Span>, Vec<u8>),
     /// Of the batches in `open`.
     bytes: usize,
-    /// The object before `open` and its windows, until it is known to be stored.
-    sealed: Option<(Bytes, Vec<Window>)>,
-    /// The windows of the newest stored object.
-    stored: Vec<Window>,
+    /// The object before `open` and its [index](Self::index), until it is known to be stored.
+    sealed: Option<(Bytes, Object)>,
+    /// The index of the newest stored object.
+    stored: Object,
     /// The last catalog, the object that has it, and its place there.
     catalog: Option<(Catalog, u64, u32)>,
 }
 
 impl Writer {
-    /// Prepares to write behind the archive's newest object. Also returns that object's checkpoint. `name` says who writes.
+    /// Prepares to write behind the archive's newest object. Also returns that object's checkpoint, unless it is lost. `name` says who writes.
     pub async fn open(
         archive: Rc<Archive>,
         world: Rc<dyn World>,
@@ -61,8 +61,21 @@ impl Writer {
             ..Object::default()
         };
         let mut checkpoint = None;
-        if let Some(number) = archive.newest_number().await? {
-            let newest = archive.read(number).await?;
+        let (expected, known) = archive.expected;
+        let mut listing = archive
+            .list(known.saturating_sub(SEARCH_READS_MAX as u64))
+            .await?;
+        if listing.is_empty() && known != 0 {
+            listing = archive.list(0).await?;
+        }
+        if let Some(&last) = listing.keys().next_back() {
+            let (newest, unreadable) = archive.newest_readable(&listing).await?;
+            // Another key or a newer program may read it, and its points must not be forgotten.
+            if let Some((number, fault)) = unreadable.filter(|it| !it.1.starts_with(seal::DAMAGED))
+            {
+                return Err(archive.fault(number, fault).await);
+            }
+            let number = newest.object.number;
             // one-cluster-one-archive
             if newest.object.cluster != cluster {
                 let fault = format!(
@@ -71,14 +84,32 @@ impl Writer {
                 );
                 return Err(archive.foreign(number, fault).await);
             }
-            (open.archive, open.number) = (newest.object.archive, number + 1);
-            (open.previous, open.windows) =
-                (newest.checksum.clone(), newest.object.windows.clone());
-            checkpoint = newest.object.checkpoint.clone();
+            open = Object {
+                number: last.max(known) + 1,
+                previous: newest.checksum.clone(),
+                writer: open.writer,
+                ..newest.object.clone()
+            };
+            checkpoint = open.checkpoint.take().filter(|_| open.number == number + 1);
+            keep_index(&mut open);
             archive.last.take();
         }
+        // lost-archive-stays-lost
+        if expected != 0 && expected != open.archive {
+            return Err(Error::Refused(format!(
+                "{} has lost the archive that it held. Mount it or put it back, or accept the loss with `rangekv backup reset`",
+                archive.name()
+            )));
+        }
+        if open.keys.values().next_back() != Some(&archive.keys.id()) {
+            open.keys.insert(open.number, archive.keys.id());
+        }
+        // A target that is full refuses the marker too, and only a writer frees it.
         let marker = || archive.target.create(MARKER, MARKER_TEXT.into());
-        if marker().await.map_err(Error::Target)? && marker().await.map_err(Error::Target)? {
+        let is_new = marker()
+            .await
+            .or_else(|why| (open.number > 1).then_some(false).ok_or(why));
+        if is_new.map_err(Error::Target)? && marker().await.map_err(Error::Target)? {
             archive.target.delete(MARKER).await.map_err(Error::Target)?;
             return Err(Error::Refused(format!(
                 "{} has created one object twice. An archive needs conditional writes (If-None-Match)",
@@ -87,8 +118,9 @@ impl Writer {
         }
         let writer = Writer {
             archive,
+            clock_ms: open.uptime_ms.wrapping_sub(world.now_us() / 1_000),
             world,
-            stored: open.windows.clone(),
+            stored: open.clone(),
             open,
             batch: Default::default(),
             bytes: 0,
@@ -110,7 +142,32 @@ impl Writer {
 
     /// The windows of the points that are stored, oldest first.
     pub fn stored(&self) -> &[Window] {
+        &self.stored.windows
+    }
+
+    /// What the newest stored object says of the whole archive. Its `number` is that of the next object.
+    pub fn index(&self) -> &Object {
         &self.stored
+    }
+
+    /// See [`Object::uptime_ms`]. Retention goes by this time, which no clock that jumps can hasten.
+    pub fn uptime_ms(&self) -> u64 {
+        self.clock_ms.wrapping_add(self.world.now_us() / 1_000)
+    }
+
+    /// Makes the uptime at least `least_ms`.
+    pub fn raise_uptime(&mut self, least_ms: u64) {
+        self.clock_ms = self
+            .clock_ms
+            .wrapping_add(least_ms.saturating_sub(self.uptime_ms()));
+    }
+
+    /// The place of a point that was just appended.
+    pub fn position(&self) -> ArchivePosition {
+        ArchivePosition {
+            object: self.number(),
+            batches: self.open.batches.len() as u32,
+        }
     }
 
     /// The time of the newest point, whether it is stored or not; 0 = there is none.
@@ -143,7 +200,7 @@ impl Writer {
         });
     }
 
-    /// Appends a restore point. Its time is at least `time_ms`, and behind that of the last one.
+    /// Appends a restore point. Its time is at least `time_ms`, and behind that of the last one unless the clocks have jumped back.
     pub fn point(
         &mut self,
         time_ms: u64,
@@ -152,7 +209,9 @@ impl Writer {
         catalog: Catalog,
     ) {
         self.end_batch();
-        let (time_ms, number) = (time_ms.max(self.newest_ms() + 1), self.number());
+        let (number, uptime_ms) = (self.number(), self.uptime_ms());
+        let is_near = time_ms.abs_diff(self.newest_ms()) <= GAP_MS;
+        let time_ms = time_ms.max(if is_near { self.newest_ms() + 1 } else { 0 });
         let known = self.catalog.take();
         let known = known.filter(|(last, object, _)| *last == catalog && *object >= full_backup);
         let (_, catalog_object, catalog) = self.catalog.insert(known.unwrap_or_else(|| {
@@ -168,7 +227,7 @@ impl Writer {
             cluster_version,
         });
         match self.open.windows.last_mut() {
-            Some(last) if last.full_backup == full_backup && time_ms <= last.last_ms + GAP_MS => {
+            Some(last) if last.full_backup == full_backup && is_near => {
                 (last.last_ms, last.last_object) = (time_ms, number);
             }
             _ => self.open.windows.push(Window {
@@ -176,6 +235,8 @@ impl Writer {
                 first_ms: time_ms,
                 last_ms: time_ms,
                 last_object: number,
+                uptime_ms,
+                history: self.open.history,
             }),
         }
     }
@@ -196,19 +257,18 @@ impl Writer {
     pub async fn store(&mut self, checkpoint: Option<Checkpoint>) -> Result<(), Error> {
         assert!(self.sealed.is_none(), "an object overtakes the one before");
         self.end_batch();
-        self.open.checkpoint = checkpoint;
+        (self.open.checkpoint, self.open.uptime_ms) = (checkpoint, self.uptime_ms());
         let sealed = seal::seal(&self.open, &self.archive.keys, self.world.random());
         self.open.number += 1;
         self.open.previous = seal::checksum(&sealed);
-        (self.open.batches, self.open.points) = Default::default();
-        (self.open.catalogs, self.bytes) = Default::default();
-        self.sealed = Some((sealed, self.open.windows.clone()));
+        keep_index(&mut self.open);
+        (self.sealed, self.bytes) = (Some((sealed, self.open.clone())), 0);
         self.retry().await
     }
 
     /// Stores the object that [`store`](Self::store) could not, if there is one.
     pub async fn retry(&mut self) -> Result<(), Error> {
-        let Some((sealed, windows)) = &self.sealed else {
+        let Some((sealed, index)) = &self.sealed else {
             return Ok(());
         };
         let (target, number) = (&self.archive.target, self.open.number - 1);
@@ -236,76 +296,62 @@ impl Writer {
                 return Err(self.archive.foreign(number, fault).await);
             }
         }
-        self.stored.clone_from(windows);
+        self.stored.clone_from(index);
         self.sealed = None;
         Ok(())
     }
 
-    /// Gives up the points that are not needed to restore any time from `from_ms` on. Once an object without them is stored,
-    /// [`tidy`](Self::tidy) removes their objects.
-    pub fn forget_before(&mut self, from_ms: u64) {
-        let mut windows = self.open.windows.iter().rev();
-        if let Some(full_backup) = windows
-            .find(|it| it.first_ms <= from_ms)
-            .map(|it| it.full_backup)
+    /// The [deletions](crate::deletions) that the next object lists.
+    pub fn deletions(&mut self) -> &mut Vec<Deletion> {
+        &mut self.open.deletions
+    }
+
+    /// Later points belong to a new history.
+    pub fn fork(&mut self) {
+        self.open.history += 1;
+    }
+
+    /// Notes that an object can't be read. Returns whether that is news.
+    pub fn note_damage(&mut self, number: u64) -> bool {
+        let place = self.open.damaged.binary_search(&number);
+        place
+            .map_err(|at| self.open.damaged.insert(at, number))
+            .is_err()
+    }
+
+    /// Appends a proof. An object takes one.
+    pub fn proof(&mut self, proof: Proof, checksums: Checksums) {
+        let (object, proofs) = (self.number(), &mut self.open.proofs);
+        if !proof.has_failed
+            && proofs
+                .iter()
+                .rev()
+                .nth(1)
+                .is_some_and(|it| it.full_backup == proof.full_backup)
         {
-            self.open
-                .windows
-                .retain(|window| window.full_backup >= full_backup);
+            proofs.pop_if(|it| !it.has_failed);
         }
+        proofs.push(Proof { object, ..proof });
+        self.open.checksums = Some(checksums);
     }
 
-    /// Gives up the points of these full backups.
-    pub fn forget(&mut self, full_backups: &[u64]) {
-        self.open
-            .windows
-            .retain(|window| !full_backups.contains(&window.full_backup));
-    }
-
-    /// Returns work that removes the objects which no stored point needs, if `removes`. It may run beside this writer, and take
-    /// minutes. No object may be waiting for a [`retry`](Self::retry) now.
-    pub fn tidy(&self, removes: bool) -> LocalBoxFuture<'static, Tidied> {
-        // newest-full-backup-stays
-        let oldest = self.stored.first().filter(|_| removes);
-        let kept = oldest.map_or(0, |it| {
-            it.full_backup + u64::from(bugs::active(Bug::BaseRemovedEarly))
-        });
-        let (archive, next) = (self.archive.clone(), self.number());
-        let full_backups = Vec::from_iter(self.stored.iter().map(|window| window.full_backup));
-        Box::pin(async move {
-            let listing = match archive.list(0).await {
-                Ok(listing) => listing,
-                Err(error) => {
-                    return Tidied {
-                        error: Some(error),
-                        ..Tidied::default()
-                    }
-                }
-            };
-            let old = listing.range(..kept).map(|(number, _)| name_of(*number));
-            let deletes = stream::iter(old).map(|name| archive.target.delete(&name));
-            let deleted = deletes.buffered(DELETES_MAX).try_collect::<()>().await;
-            Tidied {
-                last_missing: (0..next)
-                    .rfind(|number| !listing.contains_key(number))
-                    .unwrap_or(0),
-                lost_full_backups: full_backups
-                    .into_iter()
-                    .filter(|full_backup| !listing.contains_key(full_backup))
-                    .collect(),
-                error: deleted.err().map(Error::Target),
-            }
-        })
+    /// Forgets what is known of the objects before `kept`.
+    pub fn forget_before(&mut self, kept: u64) {
+        let index = &mut self.open;
+        index.windows.retain(|it| it.full_backup >= kept);
+        index.proofs.retain(|it| it.full_backup >= kept);
+        index
+            .deletions
+            .retain(|it| it.before.is_none_or(|point| point.object >= kept));
+        index.damaged.retain(|number| *number >= kept);
+        while index.keys.range(..=kept).count() > 1 {
+            index.keys.pop_first();
+        }
     }
 }
 
-/// What [`Writer::tidy`] has found.
-#[derive(Debug, Default)]
-pub struct Tidied {
-    /// The newest object that was stored once, and was not there; 0 = none is known.
-    pub last_missing: u64,
-    /// The full backups of stored points whose first object is gone.
-    pub lost_full_backups: Vec<u64>,
-    /// Why old objects are still there.
-    pub error: Option<Error>,
+/// Leaves only what the next object repeats.
+fn keep_index(object: &mut Object) {
+    (object.batches, object.points, object.catalogs) = Default::default();
+    (object.checkpoint, object.checksums) = (None, None);
 }

@@ -5,10 +5,12 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use proptest::prelude::*;
 use rangekv_backup::replay::Mapping;
+use rangekv_backup::restore::everything;
 use rangekv_backup::spans::span;
-use rangekv_backup::{verify, Error};
+use rangekv_backup::{checksums, verify, Error};
 use rangekv_model_redis::layout::keys;
-use rangekv_proto::backup::Catalog;
+use rangekv_proto::backup::{Catalog, Checksums, Proof};
+use rangekv_store::engine::mem::MemEngine;
 use std::rc::Rc;
 
 const KEY: &str = "0123456789abcdef0123456789abcdef";
@@ -152,20 +154,108 @@ fn an_archive_takes_one_cluster_and_one_writer() {
 }
 
 #[test]
-fn retention_keeps_the_full_backup_of_the_oldest_wanted_point() {
-    let target = eight_objects("");
-    let mut writer = writer(&target, "", 1, "second").unwrap();
-    let mut oldest = |from_ms| {
-        writer.forget_before(from_ms);
-        block_on(writer.store(None)).unwrap();
-        assert_eq!(block_on(writer.tidy(true)).error, None);
-        target.objects.borrow().keys().next().cloned()
+fn a_listing_shows_objects_that_are_gone_or_cut_short() {
+    for left in [None, Some(0), Some(128), Some(250)] {
+        let target = eight_objects(KEY);
+        let whole = target.objects.borrow_mut().remove(&name(3)).unwrap();
+        target
+            .objects
+            .borrow_mut()
+            .extend(left.map(|left| (name(3), whole.slice(..left))));
+        let windows = block_on(archive(&target, KEY).contents()).unwrap().windows;
+        let times = Vec::from_iter(windows.iter().map(|it| (it.first_ms, it.last_ms)));
+        assert_eq!(times, [(10_000, 20_000), (50_000, 80_000)]);
+    }
+}
+
+#[test]
+fn clocks_that_were_wrong_misdate_only_their_own_points() {
+    for wrong in [1_005, 9_000] {
+        let target = Rc::default();
+        let mut writer = writer(&target, "", 1, "").unwrap();
+        for (n, second) in (1..).zip([1_000, 1_025, 1_050, wrong, 1_052, 1_060]) {
+            writer.write(&keys::record_key(0, b"key"), Some(&[n]));
+            writer.point(second * 1_000, 1, 10, Catalog::default());
+            block_on(writer.store(None)).unwrap();
+        }
+        let found = [1_005, 1_030, 1_051, 1_055, 1_070].map(|second| restored(&target, "", second));
+        assert_eq!(found, [1, 2, 3, 5, 6].map(Ok));
+        assert_eq!(
+            replay(&archive(&target, ""), None, &Mapping::Cluster)
+                .unwrap()
+                .0,
+            1_060_000
+        );
+    }
+}
+
+fn checksums_of(records: &Records) -> Checksums {
+    let mut sums = checksums::empty(Vec::new());
+    checksums::add_span(&mut sums, records, &everything(), u64::MAX).unwrap();
+    sums
+}
+
+/// Compares a point with `expected`.
+fn prove(target: &Rc<Memory>, at_ms: u64, expected: &Checksums) -> Proof {
+    let archive = archive(target, "");
+    let (point, _) = block_on(archive.checked_point(Some(at_ms))).unwrap();
+    let proof = Proof {
+        full_backup: 1,
+        end: Some(point.end),
+        time_ms: at_ms,
+        ..Proof::default()
     };
-    assert_eq!(
-        [49_999, 50_000, u64::MAX].map(&mut oldest),
-        [1, 5, 5].map(|n| Some(name(n)))
+    block_on(checksums::compare(&archive, proof, expected, None)).unwrap()
+}
+
+#[test]
+fn of_very_many_changed_keys_a_share_is_compared() {
+    let (target, mut records) = (Rc::default(), Records::new());
+    let mut writer = writer(&target, "", 1, "").unwrap();
+    for n in 0..900_000_u32 {
+        let (key, value) = (
+            keys::record_key(0, &(n % 800_000).to_be_bytes()),
+            n.to_be_bytes(),
+        );
+        let is_kept = n < 1_000 || n % 1_000 == 0;
+        writer.write(&key, is_kept.then_some(&value));
+        records.extend((n % 1_000 == 0).then(|| (key, value.to_vec().into())));
+    }
+    writer.point(77, 1, 10, Catalog::default());
+    block_on(writer.store(None)).unwrap();
+    let proof = prove(&target, 77, &checksums_of(&records));
+    assert!(
+        !proof.has_failed && (70..=75).contains(&proof.percent),
+        "{proof:?}"
     );
-    assert_eq!(restored(&target, "", 50), Ok(5));
+}
+
+#[test]
+fn a_restore_and_a_deep_check_compare_the_checksums_themselves() {
+    let target = eight_objects("");
+    let mut writer = writer(&target, "", 1, "").unwrap();
+    let (point, _) = block_on(archive(&target, "").checked_point(None)).unwrap();
+    let proof = Proof {
+        full_backup: 5,
+        end: Some(point.end),
+        ..Proof::default()
+    };
+    writer.proof(proof, checksums_of(&Records::new()));
+    block_on(writer.store(None)).unwrap();
+    let (archive, scratch) = (archive(&target, ""), MemEngine::new());
+    let contents = block_on(archive.contents()).unwrap();
+    let deep = block_on(verify::verify_deep(
+        &archive,
+        &contents,
+        (&scratch, &|_| unreachable!()),
+        &|_, _| {},
+    ));
+    for error in [deep.err(), block_on(archive.checked_point(None)).err()] {
+        assert!(error
+            .unwrap()
+            .to_string()
+            .contains("differs from the cluster's checksums"));
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -214,6 +304,8 @@ proptest! {
         for (n, point @ (time_ms, state)) in points.iter().enumerate() {
             let last_ms = points.get(n + 1).map_or(u64::MAX, |(next_ms, _)| next_ms - 1);
             prop_assert_eq!(&replay(&archive, Some(last_ms), &Mapping::Cluster).unwrap(), point);
+            prop_assert!(!prove(&target, *time_ms, &checksums_of(state)).has_failed);
+            prop_assert_eq!(prove(&target, *time_ms, &checksums_of(&points[0].1)).has_failed, *state != points[0].1);
             let moved = state.iter().filter_map(|(key, value)| {
                 let (_, db, name) = keys::decode(key)?;
                 (db == 1).then(|| (keys::record_key(15, &name), value.clone()))

@@ -19,7 +19,7 @@ fn format_1() {
     target.objects.borrow_mut().extend(named);
     let archive = archive(&target, "the key of the archives in the tests");
     let (_, records) = replay(&archive, None, &Mapping::Cluster).unwrap();
-    assert_eq!(check_all(&records), Ok(6));
+    assert_eq!(check_all(&records, 0), Ok(6));
     let point = block_on(async { archive.point(&archive.list(0).await?, None).await }).unwrap();
     assert_eq!(
         (point.cluster_version, &point.catalog.tables[0].name[..]),

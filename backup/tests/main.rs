@@ -1,6 +1,7 @@
 //! Archives and loads without a cluster. The simulation tests the tailer, and tests/backup restores real clusters.
 
 mod archive;
+mod deletions;
 mod formats;
 mod load;
 mod memory;

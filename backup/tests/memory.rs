@@ -23,6 +23,8 @@ pub struct Memory {
     /// It has no conditional writes.
     pub overwrites: Cell<bool>,
     pub refuses_deletes: Cell<bool>,
+    /// It takes no object until one is removed.
+    pub is_full: Cell<bool>,
 }
 
 impl Target for Memory {
@@ -31,6 +33,9 @@ impl Target for Memory {
     }
 
     fn create(&self, name: &str, bytes: Bytes) -> Call<bool> {
+        if self.is_full.get() {
+            return Box::pin(ready(Err("no space left".into())));
+        }
         let is_free = self.overwrites.get() || !self.objects.borrow().contains_key(name);
         self.objects
             .borrow_mut()
@@ -54,6 +59,7 @@ impl Target for Memory {
         if self.refuses_deletes.get() {
             return Box::pin(ready(Err("access denied".into())));
         }
+        self.is_full.set(false);
         self.objects.borrow_mut().remove(name);
         Box::pin(ready(Ok(())))
     }

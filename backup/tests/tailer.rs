@@ -2,16 +2,19 @@
 
 use super::memory::{archive, Counting, Memory};
 use futures::executor::block_on;
-use futures::future::ready;
+use futures::future::{ready, FutureExt};
+use rangekv_backup::archive::Archive;
 use rangekv_backup::outside::{Call, Source, World};
 use rangekv_backup::tailer::{Settings, Tailer};
+use rangekv_backup::{checksums, verify, Error};
 use rangekv_proto::backup::entries::{Entry, OfRange};
 use rangekv_proto::backup::{
-    answer, question, Description, Entries, Held, Led, LogPosition, Page, ReplicaTerm,
+    answer, question, Description, Entries, Held, Led, LogPosition, Page, ReplicaTerm, Sums,
 };
 use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::{ClusterVersion, RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId};
-use std::cell::RefCell;
+use rangekv_store::payload::history_after;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 /// One store with one range, which has no records.
@@ -19,6 +22,8 @@ use std::rc::Rc;
 struct Store {
     world: Rc<Counting>,
     log: RefCell<Vec<Entry>>,
+    /// Its checksums show a record that neither pages nor entries have.
+    has_secret: Cell<bool>,
 }
 
 impl Source for Store {
@@ -51,7 +56,14 @@ impl Source for Store {
                     })
                         .into(),
                 );
-                let applied = Some(LogPosition { index, term });
+                let history = log
+                    .iter()
+                    .fold(1, |hash, it| history_after(hash, it.term, &it.payload));
+                let applied = Some(LogPosition {
+                    index,
+                    term,
+                    history,
+                });
                 answer::Kind::Held(Held {
                     replicas: vec![ReplicaTerm { replica: 1, term }],
                     led: vec![Led {
@@ -63,6 +75,12 @@ impl Source for Store {
                     time_ms: 1_000_000 + self.world.now_us() / 1_000,
                     cluster_version: ClusterVersion::CURRENT.0,
                 })
+            }
+            question::Kind::Deletions(_) => answer::Kind::Deletions(Default::default()),
+            question::Kind::Sums(wanted) => {
+                let (mut sums, end) = (checksums::empty(Vec::new()).sums, wanted.span.unwrap().end);
+                sums[7] = self.has_secret.get().into();
+                answer::Kind::Sums(Sums { sums, end })
             }
             question::Kind::Release(_) => answer::Kind::Released(true),
             question::Kind::Page(wanted) => answer::Kind::Page(Page {
@@ -121,10 +139,117 @@ fn a_target_that_removes_nothing_still_gets_points() {
     for refuses in [true, false] {
         target.refuses_deletes.set(refuses);
         assert!((0..60).all(|_| block_on(tailer.step(false)).unwrap()));
-        assert_eq!(tailer.tidy_error().is_some(), refuses);
+        assert_eq!(tailer.trouble().is_some(), refuses);
         assert_eq!(
             target.objects.borrow().contains_key("000000000001"),
             refuses
         );
     }
+}
+
+/// Makes steps until `is_done`.
+fn step_until(tailer: &mut Tailer, mut is_done: impl FnMut(&mut Tailer) -> bool) {
+    assert!((0..200).any(|_| block_on(tailer.step(true)).is_ok() && is_done(tailer)));
+}
+
+fn reopen(store: &Rc<Store>, archive: Archive, keep_ms: u64) -> Result<Tailer, Error> {
+    let settings = Settings::continuous("another tailer".into(), keep_ms);
+    block_on(Tailer::open(
+        store.clone(),
+        Rc::new(archive),
+        store.world.clone(),
+        settings,
+    ))
+}
+
+#[test]
+fn an_error_that_only_the_checksums_show_is_neither_listed_nor_restored() {
+    let (store, target, mut tailer) = tailing();
+    step_until(&mut tailer, |it| it.points().proof.is_some());
+    let proven_ms = tailer.points().proof.unwrap().time_ms;
+    store.has_secret.set(true);
+    let mut tailer = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
+    step_until(&mut tailer, |it| it.trouble().is_some());
+    assert!(tailer
+        .take_incident()
+        .unwrap()
+        .contains("differs from the cluster's checksums"));
+    let wrong_ms = tailer.stored()[0].last_ms;
+    store.has_secret.set(false);
+    store.world.sleep(60_000_000).now_or_never();
+    step_until(&mut tailer, |it| it.trouble().is_none());
+    let restore =
+        |at_ms, force| block_on(archive(&target, "").forced(force).checked_point(at_ms)).map(drop);
+    assert!(restore(Some(wrong_ms), false)
+        .unwrap_err()
+        .to_string()
+        .contains("--force"));
+    for (at_ms, force) in [
+        (Some(wrong_ms), true),
+        (Some(proven_ms), false),
+        (None, false),
+    ] {
+        assert_eq!(restore(at_ms, force), Ok(()));
+    }
+    assert_eq!(
+        block_on(archive(&target, "").contents()).unwrap().windows[0].last_ms,
+        proven_ms
+    );
+}
+
+#[test]
+fn a_full_target_is_freed_by_a_shorter_time_or_by_a_person() {
+    for prunes in [false, true] {
+        let (store, target, _) = tailing();
+        let mut tailer = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
+        tailer.want_full_backup(2);
+        step_until(&mut tailer, |it| {
+            it.points().proof.is_some_and(|it| it.full_backup > 1)
+        });
+        let second = *tailer.stored().last().unwrap();
+        step_until(&mut tailer, |it| it.newest_ms() > second.first_ms + 3_000);
+        target.is_full.set(true);
+        assert!(block_on(tailer.step(true)).is_err());
+        if prunes {
+            let prune = |from_ms| {
+                block_on(verify::prune(
+                    &archive(&target, ""),
+                    (from_ms, u64::MAX),
+                    &|_, _| {},
+                ))
+                .unwrap()
+                .0
+            };
+            assert_eq!(
+                [second.first_ms - 1, second.first_ms, u64::MAX].map(prune),
+                [0, second.full_backup as usize - 1, 0]
+            );
+        } else {
+            tailer = reopen(&store, archive(&target, ""), 1_000).unwrap();
+        }
+        step_until(&mut tailer, |it| it.stored()[0].full_backup > 1);
+        assert_eq!(tailer.take_incident(), None);
+        block_on(verify::verify(&archive(&target, ""), &|_, _| {})).unwrap();
+    }
+}
+
+#[test]
+fn a_lost_end_gets_a_new_full_backup_and_a_lost_archive_nothing() {
+    let (store, target, mut tailer) = tailing();
+    step_until(&mut tailer, |it| it.end().unwrap().1 > 3);
+    let (id, last) = tailer.end().unwrap();
+    let reopen = |target| reopen(&store, archive(target, "").expecting(id, last), 3_600_000);
+    let (empty, other) = (Rc::default(), tailing().1);
+    for target in [&empty, &other] {
+        assert!(reopen(target)
+            .err()
+            .unwrap()
+            .to_string()
+            .contains("has lost the archive"));
+    }
+    assert!(empty.objects.borrow().is_empty());
+    target.objects.borrow_mut().remove(&format!("{last:012}"));
+    let mut tailer = reopen(&target).unwrap();
+    step_until(&mut tailer, |it| it.trouble().is_none());
+    assert_eq!(tailer.stored().last().unwrap().full_backup, last + 1);
 }

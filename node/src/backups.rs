@@ -10,7 +10,6 @@
 //! status/requested    UInt64Value: counts the requests for a restore point
 //! table/ID            TableBackup: a backup of one table
 //! transfer/ID         TableTransfer: an import or export of a table
-//! restore/catalog     Catalog: that of the point which a restore of the whole cluster has loaded
 //! consistency         no part of backups: see `consistency/record.rs`
 //! ```
 
@@ -26,7 +25,7 @@ use crate::Node;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_backup::closed::Closed;
-use rangekv_proto::backup::{Catalog, ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
+use rangekv_proto::backup::{ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_proto::internal::PlacementReply;
 use rangekv_proto::ClusterVersion;
@@ -44,7 +43,6 @@ const SINGLE: &str = "status/single";
 const REQUESTED: &str = "status/requested";
 const TABLES: &str = "table/";
 const TRANSFERS: &str = "transfer/";
-const CATALOG: &str = "restore/catalog";
 
 /// A restore point is at most so far ahead of this node's time, ms.
 const AHEAD_MAX_MS: u64 = 60_000;
@@ -77,7 +75,7 @@ pub struct Backups {
 /// The records `status/…`.
 #[derive(Clone, Debug, Default)]
 pub struct BackupStatus {
-    /// `None` = no node has `--backup-to`.
+    /// `None` = no node has had `--backup-to` since the last `rangekv backup reset`.
     pub continuous: Option<ContinuousBackup>,
     pub single: Option<StoredPoints>,
     pub requested: u64,
@@ -96,7 +94,8 @@ impl BackupStatus {
     pub fn age_ms(&self, now_ms: u64) -> Option<u64> {
         let newest_ms = self.newest().map(|it| it.newest_ms);
         let since_ms = newest_ms.or(self.continuous.as_ref().map(|it| it.since_ms))?;
-        Some(now_ms.saturating_sub(since_ms))
+        // A point from wrong clocks must not pass for a new one.
+        Some(now_ms.abs_diff(since_ms))
     }
 }
 
@@ -134,6 +133,7 @@ pub async fn run(node: Arc<Node>) {
         if let Err(error) = read_status(&node).await {
             tracing::debug!(%error, "range 1 does not tell the status of backups");
         }
+        barriers::expire_pins(&node);
         node.world.sleep(READ_EVERY).await;
     }
 }
@@ -189,6 +189,20 @@ pub async fn read_status(node: &Node) -> Result<BackupStatus, DoorError> {
     Ok(status)
 }
 
+/// Changes or removes the record of the continuous backup, if there is one. Returns it as it is afterwards.
+pub(crate) async fn change_continuous(
+    node: &Node,
+    change: impl Fn(ContinuousBackup) -> Option<ContinuousBackup>,
+) -> Result<Option<ContinuousBackup>, DoorError> {
+    loop {
+        let old = read_status(node).await?.continuous;
+        let new = old.clone().and_then(&change);
+        if new == old || replace(&node.client, CONTINUOUS, old.as_ref(), new.as_ref()).await? {
+            return Ok(new);
+        }
+    }
+}
+
 /// Notes the restore point of a single backup, unless a later one is noted.
 async fn note_single(node: &Node, points: &StoredPoints) -> Result<(), DoorError> {
     if points.newest_ms > node.time_ms() + AHEAD_MAX_MS || points.target.len() > TARGET_BYTES_MAX {
@@ -200,7 +214,8 @@ async fn note_single(node: &Node, points: &StoredPoints) -> Result<(), DoorError
     }
     loop {
         let old = read_status(node).await?.single;
-        if old.iter().any(|old| old.newest_ms >= points.newest_ms) {
+        let later = points.newest_ms..=points.newest_ms.max(node.time_ms() + AHEAD_MAX_MS);
+        if old.iter().any(|old| later.contains(&old.newest_ms)) {
             return Ok(());
         }
         replace(&node.client, SINGLE, old.as_ref(), Some(points)).await?;
@@ -265,20 +280,4 @@ pub async fn replace_transfer(
 ) -> Result<bool, DoorError> {
     let id = old.or(new).map_or("", |transfer| &transfer.id);
     replace(client, &format!("{TRANSFERS}{id}"), old, new).await
-}
-
-/// The catalog that a restore keeps here; `None` = there is none.
-pub async fn kept_catalog(node: &Node) -> Result<Option<Catalog>, DoorError> {
-    let mut records = read(node, CATALOG).await?;
-    records.remove(CATALOG).map(decode).transpose()
-}
-
-/// Replaces that catalog.
-pub async fn keep_catalog(node: &Node, catalog: &Catalog) -> Result<(), DoorError> {
-    loop {
-        let old = kept_catalog(node).await?;
-        if replace(&node.client, CATALOG, old.as_ref(), Some(catalog)).await? {
-            return Ok(());
-        }
-    }
 }

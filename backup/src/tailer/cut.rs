@@ -23,6 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// See the module's documentation. The default has no range.
 #[derive(Default)]
 pub(super) struct Cut {
+    /// The id of its barriers.
+    pub id: u64,
     /// In key order.
     pub ranges: Vec<Led>,
     /// The stores whose reports count.
@@ -53,10 +55,14 @@ pub(super) async fn take(
     world: &dyn World,
     stores: &[StoreId],
     limit_us: u64,
+    pins: bool,
 ) -> Result<Cut, String> {
     let id = world.random() as u64;
     let barrier = |store: &StoreId| {
-        let (store, barrier) = (*store, question::Kind::Barrier(Barrier { id, limit_us }));
+        let (store, barrier) = (
+            *store,
+            question::Kind::Barrier(Barrier { id, limit_us, pins }),
+        );
         let asked = source.ask(store, barrier);
         async move { (store, asked.await) }
     };
@@ -94,7 +100,7 @@ pub(super) async fn take(
             silent.insert(store, "its hold ended too early".into());
         }
     }
-    prove(&reports).map_err(|why| {
+    prove(&reports).map(|cut| Cut { id, ..cut }).map_err(|why| {
         let silent = silent
             .iter()
             .map(|(store, why)| format!("; store {store}: {why}"));
@@ -144,6 +150,7 @@ fn prove(reports: &BTreeMap<StoreId, Held>) -> Result<Cut, String> {
     }
     let latest = |of: fn(&Held) -> u64| reports.values().map(of).max().unwrap_or(0);
     Ok(Cut {
+        id: 0,
         ranges: ranges.into_iter().map(|(led, _)| led.clone()).collect(),
         stores: reports.keys().copied().collect(),
         time_ms: latest(|held| held.time_ms),
@@ -170,7 +177,11 @@ mod tests {
         };
         let led = Led {
             range: Some((&range).into()),
-            applied: Some(LogPosition { index: 9, term: 6 }),
+            applied: Some(LogPosition {
+                index: 9,
+                term: 6,
+                history: 1,
+            }),
             ..Led::default()
         };
         let report = |(replica, term): (u64, &u64)| {

@@ -6,6 +6,8 @@
 //!   its right half, behind the parent's entries.
 //! - break-makes-a-gap: the keys of a range that can't be followed are a gap. So are those of an absorbed range, whose log is
 //!   gone, and those of a range that `ctl recover` has revived: the archive may have writes that the survivor lacks.
+//! - one-history: a range's entries must lead, by their [hashes](payload::history_after), from the last cut to the new one, through each state
+//!   of which the archive has seen something. Otherwise the cluster has gone back in time, and its history has *forked*.
 
 use super::cut::{descriptor, Cut};
 use super::sink::Sink;
@@ -19,7 +21,10 @@ use bytes::Bytes;
 use rangekv_proto::{RangeDescriptor, StoreId, INITIAL_INDEX, INITIAL_TERM};
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::payload::{self, Payload};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// States of ranges: the range, the index and the history hash of each.
+pub(super) type Seen = BTreeSet<(u64, u64, u64)>;
 
 /// See the module's documentation.
 pub(super) struct Logs<'a> {
@@ -29,6 +34,9 @@ pub(super) struct Logs<'a> {
     /// The ranges that are being followed, by id.
     cursors: BTreeMap<u64, Cursor<'a>>,
     gaps: Spans,
+    seen: &'a Seen,
+    /// A range whose history has forked.
+    pub forked: Option<u64>,
 }
 
 /// A place in the log of one range.
@@ -48,7 +56,7 @@ struct Cursor<'a> {
 
 impl<'a> Logs<'a> {
     /// Begins at the ranges of `last`.
-    pub fn new(last: &Cut, cut: &'a Cut) -> Logs<'a> {
+    pub fn new(last: &Cut, cut: &'a Cut, seen: &'a Seen) -> Logs<'a> {
         let mut logs = Logs {
             cut,
             unreached: cut
@@ -58,6 +66,8 @@ impl<'a> Logs<'a> {
                 .collect(),
             cursors: BTreeMap::new(),
             gaps: Spans::default(),
+            seen,
+            forked: None,
         };
         for led in &last.ranges {
             let RangeDescriptor { id, end, .. } = descriptor(led);
@@ -74,7 +84,17 @@ impl<'a> Logs<'a> {
 
     /// Follows a range from the entry behind `at` on, unless it is absorbed before the new cut.
     fn take_up(&mut self, range: u64, at: LogPosition, end: Bytes) {
+        // Nothing shows that a log without a hash continues the archive.
+        if at.history == 0 {
+            return;
+        }
         if let Some(goal) = self.unreached.remove(&range) {
+            let behind =
+                (range, goal.applied.unwrap_or_default().index + 1, 0)..=(range, u64::MAX, 0);
+            if self.seen.range(behind).next().is_some() {
+                self.forked = Some(range);
+            }
+            self.check_history(range, at);
             let cursor = Cursor {
                 goal,
                 at,
@@ -87,13 +107,25 @@ impl<'a> Logs<'a> {
         }
     }
 
+    /// one-history
+    fn check_history(&mut self, range: u64, at: LogPosition) {
+        let mut seen = self
+            .seen
+            .range((range, at.index, 0)..=(range, at.index, u64::MAX));
+        if seen.any(|(_, _, history)| *history != at.history) {
+            self.forked = Some(range);
+        }
+    }
+
     /// Keeps a cursor, unless it has arrived or never will.
     fn go_on(&mut self, range: u64, cursor: Cursor<'a>) {
         let goal = cursor.goal.applied.unwrap_or_default();
         let bounds = descriptor(cursor.goal);
         if cursor.at.index < goal.index && !cursor.holders.is_empty() {
             self.cursors.insert(range, cursor);
-        } else if cursor.at != goal || cursor.end != bounds.end {
+        } else if (cursor.at.index, cursor.at.term) != (goal.index, goal.term)
+            || cursor.end != bounds.end
+        {
             self.gaps.extend(spans_of(&bounds));
         }
     }
@@ -139,6 +171,7 @@ impl<'a> Logs<'a> {
                                 cursor.at.index
                             ))
                         })?;
+                        self.check_history(*range, cursor.at);
                     }
                 }
                 found => {
@@ -172,6 +205,7 @@ impl<'a> Logs<'a> {
         cursor.at = LogPosition {
             index: cursor.at.index + 1,
             term: entry.term,
+            history: payload::history_after(cursor.at.history, entry.term, &entry.payload),
         };
         if entry.payload.is_empty() {
             return Ok(());
@@ -197,6 +231,7 @@ impl<'a> Logs<'a> {
                 let born = LogPosition {
                     index: INITIAL_INDEX,
                     term: INITIAL_TERM,
+                    ..cursor.at
                 };
                 let end = std::mem::replace(&mut cursor.end, split.key);
                 self.take_up(split.new_range, born, end);

@@ -10,29 +10,33 @@
 //!   under way during a barrier.
 //! - A step that fails is made again from the same cut, by this tailer or by another one. The checkpoint of each object allows
 //!   that.
-//! - backup-pins-nothing: the tailer holds one object, and the answers to its questions. It takes no cut while the target fails.
+//! - backup-pins-no-log: the tailer holds one object, and the answers to its questions. It takes no cut while the target fails.
 
 mod cut;
+mod deletions;
 mod entries;
 mod sink;
+mod upkeep;
 
 use self::cut::{descriptor, Cut};
-use self::entries::Logs;
+use self::entries::{Logs, Seen};
 use self::sink::Sink;
-use crate::archive::writer::{Tidied, Writer};
+use self::upkeep::Upkeep;
+use crate::archive::writer::{Writer, GAP_MS};
 use crate::archive::Archive;
 use crate::outside::{Source, World};
 use crate::pb::{
-    answer, question, Checkpoint, Description, Led, Page, ReadEntries, ReadPage, Span, Window,
+    answer, checkpoint, question, Checkpoint, Description, Led, Page, ReadEntries, ReadPage, Span,
+    StoredPoints, Window,
 };
 use crate::spans::{span, Spans};
 use crate::Error;
-use futures::future::{join_all, maybe_done, poll_fn, FutureExt, LocalBoxFuture, MaybeDone};
+use futures::future::{join_all, poll_fn, FutureExt};
 use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::meta;
 use std::collections::BTreeSet;
-use std::pin::{pin, Pin};
+use std::pin::pin;
 use std::rc::Rc;
 
 /// A store stands still for this long at most, µs. After a failed cut the limit doubles, and after a quick one it falls again.
@@ -50,8 +54,11 @@ const PAGES_MAX: usize = 4;
 /// The list of stores is read again after this time, and after a failed cut, µs.
 const DESCRIBE_EVERY_US: u64 = 10_000_000;
 
-/// After a failure, old objects are looked for again after this time, µs.
-const TIDY_AGAIN_US: u64 = 30_000_000;
+/// No more pages are read while so many states wait for the next cut to confirm them. With eight times as many, all is read again.
+const SEEN_MAX: usize = 4_096;
+
+/// The status has so many of the latest gaps.
+const GAPS_MAX: usize = 32;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -68,8 +75,10 @@ pub struct Settings {
     pub cut_every_us: u64,
     /// Time between two objects, unless they are full sooner.
     pub store_every_us: u64,
-    /// Time between two looks at the list of objects, for old and for missing ones.
+    /// The least time between two looks at the list of objects, for old and for bad ones.
     pub tidy_every_us: u64,
+    /// The least and the greatest time between two proofs of one full backup; `None` = there are no proofs.
+    pub prove_every_us: Option<(u64, u64)>,
     /// An object is full with so many bytes, before compression.
     pub object_bytes: usize,
     /// Bytes of a page.
@@ -89,7 +98,8 @@ impl Settings {
             keep_ms: None,
             cut_every_us: 1_000_000,
             store_every_us: 7_500_000,
-            tidy_every_us: 300_000_000,
+            tidy_every_us: 10_000_000,
+            prove_every_us: Some((30_000_000, DAY_MS * 1_000)),
             object_bytes: 8 << 20,
             page_bytes: 1 << 20,
             entries_bytes: 2 << 20,
@@ -127,7 +137,6 @@ struct Due {
     /// The earliest time of the next cut.
     hurried_cut_us: u64,
     store_us: u64,
-    tidy_us: u64,
     describe_us: u64,
 }
 
@@ -135,6 +144,7 @@ struct Due {
 pub struct Tailer {
     source: Rc<dyn Source>,
     world: Rc<dyn World>,
+    archive: Rc<Archive>,
     settings: Settings,
     sink: Sink,
     stores: Vec<StoreId>,
@@ -150,9 +160,12 @@ pub struct Tailer {
     /// Tries in a row that gave no cut.
     failures: u32,
     metrics: TailerMetrics,
-    /// The look at the list of objects that is under way, or whose result is not taken yet.
-    tidying: MaybeDone<LocalBoxFuture<'static, Tidied>>,
-    tidy_error: Option<Error>,
+    /// The states behind the last cut of which the archive has something.
+    seen: Seen,
+    /// Pages come from followers, since leaders have more to do. After a fork or a failed proof, a follower may be the cause.
+    trusts_followers: bool,
+    upkeep: Upkeep,
+    reports: deletions::Reports,
 }
 
 /// The keys of a range's locks and data.
@@ -160,6 +173,18 @@ fn spans_of(range: &RangeDescriptor) -> [Span; 2] {
     meta::spans(range)
         .all()
         .map(|(start, end)| span(start, end))
+}
+
+/// Sorts stretches of time, and joins those that have no gap between them.
+fn runs(times: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
+    let mut runs: Vec<(u64, u64)> = Vec::new();
+    for (first_ms, last_ms) in BTreeSet::from_iter(times) {
+        match runs.last_mut() {
+            Some((_, end_ms)) if first_ms <= *end_ms + GAP_MS => *end_ms = last_ms.max(*end_ms),
+            _ => runs.push((first_ms, last_ms)),
+        }
+    }
+    runs
 }
 
 /// What is wrong with an answer that is not the expected one.
@@ -191,11 +216,14 @@ impl Tailer {
         settings: Settings,
     ) -> Result<Tailer, Error> {
         let (cluster, name) = (describe(&*source).await?.cluster, settings.name.clone());
-        let (writer, checkpoint) = Writer::open(archive, world.clone(), cluster, name).await?;
+        let (writer, checkpoint) =
+            Writer::open(archive.clone(), world.clone(), cluster, name).await?;
+        let has_lost_end = settings.resumes && checkpoint.is_none() && writer.number() > 1;
         let mut full_backups = checkpoint.filter(|_| settings.resumes).unwrap_or_default();
         let mut tailer = Tailer {
             source,
             world,
+            archive,
             settings,
             sink: Sink::new(writer),
             stores: Vec::new(),
@@ -205,18 +233,29 @@ impl Tailer {
             },
             gaps: full_backups.gaps.drain(..).collect(),
             unread: full_backups.unread.drain(..).collect(),
+            seen: full_backups
+                .seen
+                .drain(..)
+                .map(|it| (it.range, it.index, it.history))
+                .collect(),
             full_backups,
             due: Due::default(),
             barrier_us: *BARRIER_US.start(),
             failures: 0,
             metrics: TailerMetrics::default(),
-            tidying: MaybeDone::Gone,
-            tidy_error: None,
+            trusts_followers: true,
+            upkeep: Upkeep::default(),
+            reports: Default::default(),
         };
         if !bugs::active(Bug::LocksNotReadAgain) {
             tailer.gaps.add(sink::in_memory());
         }
-        if tailer.cut.ranges.is_empty() {
+        if has_lost_end {
+            let (number, name) = (tailer.sink.writer.number() - 1, tailer.archive.name());
+            tailer.begin_anew(format!(
+                "object {number:012} of {name} is missing or damaged"
+            ));
+        } else if tailer.cut.ranges.is_empty() {
             tailer.begin_full_backup();
         }
         Ok(tailer)
@@ -232,9 +271,74 @@ impl Tailer {
         self.sink.writer.newest_ms()
     }
 
-    /// Why old objects are not removed, if that has failed last. Restore points are made all the same.
-    pub fn tidy_error(&self) -> Option<&Error> {
-        self.tidy_error.as_ref()
+    /// The stored points that have no known fault, for the status.
+    pub fn points(&self) -> StoredPoints {
+        let is_sound = |full_backup| !self.upkeep.unsound.contains(&full_backup);
+        let sound = Vec::from_iter(self.stored().iter().filter(|it| is_sound(it.full_backup)));
+        let newest_ms = sound.last().map_or(0, |it| it.last_ms);
+        // Older points are kept only for the jobs that have begun.
+        let promised_ms = newest_ms.saturating_sub(self.settings.keep_ms.unwrap_or(u64::MAX));
+        let runs = runs(
+            sound
+                .iter()
+                .filter(|it| it.first_ms <= newest_ms)
+                .map(|it| (it.first_ms, it.last_ms)),
+        );
+        let mut proofs = self.sink.writer.index().proofs.iter();
+        StoredPoints {
+            target: self.archive.name().to_owned(),
+            oldest_ms: runs.first().map_or(0, |it| it.0.max(promised_ms)),
+            newest_ms,
+            proof: proofs
+                .rfind(|it| !it.has_failed && is_sound(it.full_backup))
+                .copied(),
+            gaps: runs
+                .windows(2)
+                .rev()
+                .take(GAPS_MAX)
+                .map(|it| (it[0].1, it[1].0))
+                .collect(),
+        }
+    }
+
+    /// The archive's random number, and its newest stored object; `None` = it has none yet.
+    pub fn end(&self) -> Option<(u64, u64)> {
+        let index = self.sink.writer.index();
+        (index.number > 1).then(|| (index.archive, index.number - 1))
+    }
+
+    /// Returns the archive's uptime, which is at least that of an earlier tailer, `least_ms`.
+    pub fn raise_uptime(&mut self, least_ms: u64) -> u64 {
+        self.sink.writer.raise_uptime(least_ms);
+        self.sink.writer.uptime_ms()
+    }
+
+    /// Why a full backup was given up, until the next one is proven. Or why old objects are not removed.
+    pub fn trouble(&self) -> Option<String> {
+        let Upkeep {
+            given_up,
+            tidy_error,
+            ..
+        } = &self.upkeep;
+        given_up
+            .clone()
+            .or(tidy_error.as_ref().map(Error::to_string))
+    }
+
+    /// Why restore points were lost, or the history has forked, since the last call.
+    pub fn take_incident(&mut self) -> Option<String> {
+        self.upkeep.incident.take()
+    }
+
+    /// Begins a full backup, unless one has begun at this object or later.
+    pub fn want_full_backup(&mut self, first: u64) {
+        let newest = self
+            .full_backups
+            .full_backup
+            .max(self.full_backups.next_full_backup);
+        if newest < first && first <= self.sink.writer.number() {
+            self.begin_full_backup();
+        }
     }
 
     /// Counts since the tailer began.
@@ -247,24 +351,23 @@ impl Tailer {
     ///
     /// After an error that [passes](Error::is_passing), the next step may follow. After any other, the tailer must end.
     pub async fn step(&mut self, hurry: bool) -> Result<bool, Error> {
-        self.sink.writer.retry().await?;
-        self.tidy();
-        let mut tidying = std::mem::replace(&mut self.tidying, MaybeDone::Gone);
-        let stepped = {
-            let mut step = pin!(self.read_and_cut(hurry));
-            let both = poll_fn(|context| {
-                if matches!(tidying, MaybeDone::Future(_)) {
-                    let _ = tidying.poll_unpin(context);
-                }
-                step.poll_unpin(context)
-            });
-            both.await
-        };
-        self.tidying = tidying;
-        stepped
+        let tasks = self.upkeep.tasks.clone();
+        let mut step = pin!(self.read_and_cut(hurry));
+        let both = poll_fn(|context| {
+            let stepped = step.poll_unpin(context);
+            tasks.borrow_mut().poll(context);
+            stepped
+        });
+        both.await
     }
 
     async fn read_and_cut(&mut self, hurry: bool) -> Result<bool, Error> {
+        let stored = self.sink.writer.retry().await;
+        self.keep_up(stored.is_err());
+        if stored.is_err() {
+            self.await_tidied().await;
+        }
+        stored?;
         if self.world.now_us() >= self.due.describe_us {
             let stores = describe(&*self.source).await?.stores;
             self.stores = stores.iter().map(|it| StoreId(it.store)).collect();
@@ -280,14 +383,20 @@ impl Tailer {
         self.world
             .sleep(due_us.saturating_sub(self.world.now_us()))
             .await;
-        let cut = self.take_cut().await?;
+        let pins = self.wants_proof();
+        let cut = self.take_cut(pins).await?;
         self.read_entries(cut).await?;
         if bugs::active(Bug::PageAfterCut) {
             self.read_pages(true).await?;
         }
-        let is_point = self.end_step()?;
+        let is_point = self.end_step(pins)?;
+        if is_point && self.settings.resumes {
+            self.collect_deletions().await;
+        }
         let is_first = is_point && self.metrics.points == 1;
-        if is_first || is_point && hurry || self.world.now_us() >= self.due.store_us {
+        if is_point && pins {
+            self.begin_proof().await?;
+        } else if is_first || is_point && hurry || self.world.now_us() >= self.due.store_us {
             self.store().await?;
         }
         Ok(is_point)
@@ -304,11 +413,13 @@ impl Tailer {
                 let mut spans = spans_of(&descriptor(led)).into_iter();
                 Some((at, spans.find_map(|span| wanted.first_in(&span))?))
             };
+            // Without a history hash, the range will be a gap again.
+            let has_history = |led: &Led| led.replayed_from.is_some_and(|it| it.history != 0);
             let parts = ranges
-                .filter(|(at, _)| !failed.contains(at))
+                .filter(|(at, led)| !failed.contains(at) && has_history(led))
                 .filter_map(part);
             let parts: Vec<(usize, Span)> = parts.take(PAGES_MAX).collect();
-            let Some((at, _)) = parts.first() else {
+            let Some((at, _)) = parts.first().filter(|_| self.seen.len() < SEEN_MAX) else {
                 return Ok(());
             };
             first = *at;
@@ -322,6 +433,9 @@ impl Tailer {
                     failed.insert(at);
                     continue;
                 };
+                let range = descriptor(&self.cut.ranges[at]).id.0;
+                self.seen
+                    .extend(page.applied.map(|it| (range, it.index, it.history)));
                 let read = span(asked.start, page.end.clone());
                 self.gaps.remove(&read);
                 self.unread.remove(&read);
@@ -344,7 +458,7 @@ impl Tailer {
         }
     }
 
-    /// Asks the followers first, since leaders have more to do. `None` if no replica serves the page.
+    /// `None` if no replica serves the page.
     async fn read_page(&self, led: &Led, span: Span, is_urgent: bool) -> Option<Page> {
         let is_inside = |page: &Page| span.start < page.end && page.end <= span.end;
         let wanted = ReadPage {
@@ -354,7 +468,7 @@ impl Tailer {
             bytes_max: self.settings.page_bytes,
             is_urgent,
         };
-        for store in self.cut.holders(led, false) {
+        for store in self.cut.holders(led, !self.trusts_followers) {
             match self
                 .source
                 .ask(store, question::Kind::Page(wanted.clone()))
@@ -367,9 +481,18 @@ impl Tailer {
         None
     }
 
-    async fn take_cut(&mut self) -> Result<Cut, Error> {
+    async fn take_cut(&mut self, pins: bool) -> Result<Cut, Error> {
         let began_us = self.world.now_us();
-        let cut = cut::take(&*self.source, &*self.world, &self.stores, self.barrier_us).await;
+        self.upkeep.tasks.borrow_mut().is_paused = true;
+        let cut = cut::take(
+            &*self.source,
+            &*self.world,
+            &self.stores,
+            self.barrier_us,
+            pins,
+        )
+        .await;
+        self.upkeep.tasks.borrow_mut().is_paused = false;
         let now_us = self.world.now_us();
         if cut.is_ok() {
             if now_us - began_us < self.barrier_us / 4 {
@@ -396,7 +519,19 @@ impl Tailer {
 
     /// Reads all entries up to `cut`, which then becomes the last cut.
     async fn read_entries(&mut self, cut: Cut) -> Result<(), Error> {
-        let mut logs = Logs::new(&self.cut, &cut);
+        let state = |led: &Led| {
+            led.applied
+                .map(|it| (descriptor(led).id.0, it.index, it.history))
+        };
+        if self.seen.len() > 8 * SEEN_MAX {
+            self.gaps
+                .extend(sink::archived().into_iter().chain([sink::in_memory()]));
+            self.seen.clear();
+        }
+        self.seen.extend(cut.ranges.iter().filter_map(state));
+        let mut seen = self.seen.clone();
+        seen.extend(self.cut.ranges.iter().filter_map(state));
+        let mut logs = Logs::new(&self.cut, &cut, &seen);
         loop {
             let questions = logs.questions();
             if questions.is_empty() {
@@ -415,6 +550,14 @@ impl Tailer {
             }
             self.store_if_full().await?;
         }
+        if let Some(range) = logs.forked.filter(|_| !bugs::active(Bug::ForkIgnored)) {
+            self.sink.writer.fork();
+            self.trusts_followers = false;
+            self.begin_anew(format!(
+                "the cluster has another history than the archive: range {range} does not continue it, as after a rollback of disks"
+            ));
+        }
+        self.seen.clear();
         let gaps = logs.into_gaps();
         self.metrics.breaks += u64::from(!gaps.is_empty() && !self.cut.ranges.is_empty());
         self.gaps.extend(gaps.iter());
@@ -424,8 +567,9 @@ impl Tailer {
     }
 
     /// Makes the last cut a restore point, if it is one. Ends and begins full backups.
-    fn end_step(&mut self) -> Result<bool, Error> {
-        let (full_backups, time_ms) = (&mut self.full_backups, self.cut.time_ms);
+    fn end_step(&mut self, pins: bool) -> Result<bool, Error> {
+        let (is_proving, time_ms) = (pins || self.is_proving(), self.sink.writer.uptime_ms());
+        let full_backups = &mut self.full_backups;
         full_backups.other_bytes += std::mem::take(&mut self.sink.bytes);
         if full_backups.next_full_backup != 0 && self.unread.is_empty() {
             (
@@ -442,12 +586,7 @@ impl Tailer {
         }
         self.sink.point(&self.cut, full_backups.full_backup)?;
         self.metrics.points += 1;
-        if let Some(keep_ms) = self.settings.keep_ms {
-            // A restore that runs may still need what was promised when it began.
-            let kept_ms = keep_ms.saturating_add(keep_ms.min(DAY_MS));
-            self.sink
-                .writer
-                .forget_before(time_ms.saturating_sub(kept_ms));
+        if let Some(keep_ms) = self.settings.keep_ms.filter(|_| !is_proving) {
             let is_old = time_ms >= full_backups.full_backup_ms + keep_ms.min(7 * DAY_MS);
             let is_outweighed = full_backups.other_bytes
                 > full_backups
@@ -469,38 +608,6 @@ impl Tailer {
         ) = (0, 0);
     }
 
-    /// Has old objects removed, beside the steps. Begins anew if somebody has removed one that new points would need.
-    fn tidy(&mut self) {
-        if let Some(Tidied {
-            last_missing,
-            lost_full_backups,
-            error,
-        }) = Pin::new(&mut self.tidying).take_output()
-        {
-            self.sink.writer.forget(&lost_full_backups);
-            let mut full_backups = [
-                self.full_backups.full_backup,
-                self.full_backups.next_full_backup,
-            ]
-            .into_iter();
-            if full_backups.any(|full_backup| (1..=last_missing).contains(&full_backup)) {
-                self.full_backups.full_backup = 0;
-                self.begin_full_backup();
-                self.gaps.extend(sink::archived());
-            }
-            let pause_us = if error.is_some() {
-                TIDY_AGAIN_US
-            } else {
-                u64::MAX
-            };
-            self.due.tidy_us = self.world.now_us() + pause_us.min(self.settings.tidy_every_us);
-            self.tidy_error = error;
-        }
-        if matches!(self.tidying, MaybeDone::Gone) && self.world.now_us() >= self.due.tidy_us {
-            self.tidying = maybe_done(self.sink.writer.tidy(self.settings.keep_ms.is_some()));
-        }
-    }
-
     async fn store_if_full(&mut self) -> Result<(), Error> {
         if self.sink.writer.bytes() >= self.settings.object_bytes {
             self.store().await?;
@@ -510,7 +617,13 @@ impl Tailer {
 
     async fn store(&mut self) -> Result<(), Error> {
         self.due.store_us = self.world.now_us() + self.settings.store_every_us;
+        let seen = |&(range, index, history)| checkpoint::Seen {
+            range,
+            index,
+            history,
+        };
         let checkpoint = Checkpoint {
+            seen: self.seen.iter().map(seen).collect(),
             cut: self.cut.ranges.clone(),
             gaps: self.gaps.iter().collect(),
             unread: self.unread.iter().collect(),

@@ -148,7 +148,7 @@ impl Sink {
 
     /// The new values in the locks of committed transactions. A transaction is committed if its head's record is there, and each
     /// participant that this lists has a lock or a mark at its anchor (committed-means-all, mark-until-resolved).
-    fn committed(&self) -> Result<Vec<Write>, Error> {
+    pub fn committed(&self) -> Result<Vec<Write>, Error> {
         let mut attempts: BTreeMap<Attempt, Vec<LockRecord>> = BTreeMap::new();
         for (key, record) in self
             .memory

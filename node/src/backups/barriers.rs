@@ -4,22 +4,39 @@
 //!
 //! Invariant (barrier-is-bounded): a store takes one barrier at a time, for [`BARRIER_MAX_US`] at most, and stands still for a twentieth of its
 //! time at most, whatever it is asked.
+//!
+//! A barrier may *pin* the state of the ranges that the store leads, for their checksums. It stays pinned while those are being asked for.
 
 use crate::Node;
 use futures::channel::oneshot::{channel, Sender};
 use parking_lot::{Condvar, Mutex};
 use rangekv_backup::tailer::BARRIER_MAX_US;
 use rangekv_proto::backup::{Barrier, Held};
+use rangekv_proto::internal::admin_command::{Checksum, Kind};
+use rangekv_proto::{RangeDescriptor, RangeId};
+use rangekv_store::engine::AppliedState;
 use rangekv_store::metrics::{Histogram, DURATIONS_NS};
 use rangekv_store::worker::Worker;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// After a barrier, the next one is refused for so many times its length.
 const REST_FACTOR: u32 = 19;
 
+/// A pinned state that nobody has asked for is released after this time, or for the sake of so many others.
+const PIN_IDLE_MAX: Duration = Duration::from_secs(30);
+const PINS_MAX: usize = 4;
+
+/// When it was last used, as an uptime, and the states by their ranges.
+type Pinned = (Duration, BTreeMap<u64, AppliedState>);
+
 /// See the module's documentation.
 pub struct Barriers {
+    /// By the ids of barriers. The worker holds the lock while it pins, so only threads that may block wait for it.
+    pins: Mutex<BTreeMap<u64, Pinned>>,
+    /// Held while ranges get their history hashes.
+    seeding: futures::lock::Mutex<()>,
     state: Mutex<State>,
     released: Condvar,
     /// How long the worker has stood still, ns.
@@ -37,6 +54,8 @@ struct State {
 impl Default for Barriers {
     fn default() -> Self {
         Barriers {
+            pins: Mutex::default(),
+            seeding: Default::default(),
             state: Mutex::default(),
             released: Condvar::new(),
             lengths: Histogram::new(DURATIONS_NS),
@@ -58,6 +77,37 @@ impl Barriers {
     }
 }
 
+/// The state of a range at a barrier, if it is pinned. May block.
+pub(super) fn pinned(node: &Node, barrier: u64, range: u64) -> Option<AppliedState> {
+    let mut pins = node.backups.barriers.pins.lock();
+    let (used, states) = pins.get_mut(&barrier)?;
+    *used = node.world.uptime();
+    states.get(&range).cloned()
+}
+
+/// Releases idle states. A damaged file can't be removed while any is pinned.
+pub(super) fn expire_pins(node: &Node) {
+    if let Some(mut pins) = node.backups.barriers.pins.try_lock() {
+        pins.retain(|_, (used, _)| {
+            node.world.since(*used) < PIN_IDLE_MAX && node.engine.damage().is_none()
+        });
+    }
+}
+
+/// Gives ranges their [history hashes](rangekv_store::payload::history_after), by a checksum entry with a random key.
+async fn seed_histories(node: Arc<Node>, ranges: Vec<RangeId>) {
+    let Some(_alone) = node.backups.barriers.seeding.try_lock() else {
+        return;
+    };
+    for range in ranges {
+        let from = node.world.random().to_be_bytes().to_vec().into();
+        let entry = Kind::Checksum(Checksum { from, bytes_max: 1 });
+        if let Err(error) = node.client.admin(range, entry, super::CALL_TIME_MAX).await {
+            tracing::debug!(%error, %range, "no history hash; the next barrier tries again");
+        }
+    }
+}
+
 /// Answers when the worker stands still. The error says why it does not.
 pub(super) async fn enter(node: &Arc<Node>, barrier: Barrier) -> Result<Held, &'static str> {
     {
@@ -71,18 +121,33 @@ pub(super) async fn enter(node: &Arc<Node>, barrier: Barrier) -> Result<Held, &'
     node.machine.stand_still(Standstill {
         node: node.clone(),
         id: barrier.id,
+        pins: barrier.pins,
         limit: Duration::from_micros(barrier.limit_us.min(BARRIER_MAX_US)),
         report: Some(report),
         began: None,
     });
-    held.await
-        .map_err(|_| "the release came before the hold began")
+    let held = held
+        .await
+        .map_err(|_| "the release came before the hold began")?;
+    let new = held
+        .led
+        .iter()
+        .filter(|led| led.applied.is_some_and(|it| it.history == 0));
+    let new = Vec::from_iter(
+        new.flat_map(|led| &led.range)
+            .map(|it| RangeDescriptor::from(it).id),
+    );
+    if !new.is_empty() {
+        node.world.spawn(seed_histories(node.clone(), new));
+    }
+    Ok(held)
 }
 
 /// The worker's end of a barrier. A release counts only until this is dropped.
 pub struct Standstill {
     node: Arc<Node>,
     id: u64,
+    pins: bool,
     /// The worker waits no longer for the release.
     pub limit: Duration,
     report: Option<Sender<Held>>,
@@ -97,9 +162,22 @@ impl Standstill {
             return false;
         }
         (state.current, self.began) = (Some((self.id, true)), Some(self.node.world.uptime()));
+        drop(state);
         let mut held = worker.held();
         held.time_ms = self.node.time_ms();
-        self.report.take().is_some_and(|it| it.send(held).is_ok())
+        let mut pins = self.node.backups.barriers.pins.lock();
+        let is_sent = self.report.take().is_some_and(|it| it.send(held).is_ok());
+        // After the report, because this empties the write buffer.
+        if is_sent && self.pins {
+            let oldest = pins
+                .values()
+                .map(|(used, _)| *used)
+                .min()
+                .filter(|_| pins.len() >= PINS_MAX);
+            pins.retain(|_, (used, _)| Some(*used) != oldest);
+            pins.insert(self.id, (self.node.world.uptime(), worker.led_states()));
+        }
+        is_sent
     }
 
     /// Blocks until the release, for `time` at most.

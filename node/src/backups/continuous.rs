@@ -3,9 +3,11 @@
 //! The lease is the record `status/continuous` of range 1. Its holder writes it every two seconds. Another node takes it over when
 //! it has not changed for a while by that node's own clock. The lease only saves work: of two tailers, one loses the race for an
 //! object, and stops (created-once).
+//!
+//! The record outlasts the flag, and names the archive. So the cluster notices when either is gone. Only `rangekv backup reset` removes it.
 
 use super::storage::{BackupWorld, ExternalStorage};
-use super::{read_status, replace, CONTINUOUS};
+use super::{change_continuous, read_status, replace, CONTINUOUS};
 use crate::bugs::is_planted;
 use crate::Node;
 use futures::channel::oneshot::channel;
@@ -80,7 +82,9 @@ impl Continuous {
             }
             node.backups.has_lease.store(false, Ordering::Relaxed);
             tracing::info!("this node leaves the continuous backup to others");
-            node.world.sleep(LEASE + RENEW_EVERY).await;
+            if node.backups.status().continuous.is_some() {
+                node.world.sleep(LEASE + RENEW_EVERY).await;
+            }
         }
     }
 
@@ -109,6 +113,18 @@ impl Continuous {
                 .is_none_or(|points| points.target != target)
             {
                 new.since_ms = node.time_ms();
+                // Another name for a target that is in trouble need not be a new place.
+                if old
+                    .as_ref()
+                    .is_none_or(|it| it.store == me || it.trouble.is_empty())
+                {
+                    (
+                        new.archive,
+                        new.last_object,
+                        new.full_backup_wanted,
+                        new.uptime_ms,
+                    ) = (0, 0, 0, 0);
+                }
                 new.points = Some(StoredPoints {
                     target: target.clone(),
                     ..StoredPoints::default()
@@ -138,6 +154,7 @@ impl Continuous {
                 return;
             };
             requested.set(status.requested);
+            next.borrow_mut().full_backup_wanted = old.full_backup_wanted;
             let mut new = next.borrow().clone();
             new.beat = written.beat;
             if new != written || node.world.since(renewed) >= RENEW_EVERY {
@@ -158,7 +175,7 @@ impl Continuous {
         let source = self.storage.connect();
         loop {
             let Err(error) = self.tail(node, source.clone(), next, requested).await;
-            note_trouble(next, Some(&error));
+            note_trouble(next, Some(error.to_string()));
             node.world
                 .sleep(if error.is_passing() {
                     TARGET_PAUSE
@@ -177,8 +194,8 @@ impl Continuous {
         next: &RefCell<ContinuousBackup>,
         requested: &Cell<u64>,
     ) -> Result<Infallible, Error> {
-        let hint = next.borrow().last_object.saturating_sub(1);
-        let archive = Rc::new(self.storage.archive("")?.after(hint));
+        let (id, last_object) = (next.borrow().archive, next.borrow().last_object);
+        let archive = Rc::new(self.storage.archive("")?.expecting(id, last_object));
         let world = Rc::new(BackupWorld(node.world.clone()));
         let mut tailer = Tailer::open(source, archive, world, self.settings.clone()).await?;
         let mut worked = node.world.uptime();
@@ -186,35 +203,40 @@ impl Continuous {
             // Before the cut, so that its point has all that was written before these requests.
             let serving = requested.get();
             let hurry = serving > next.borrow().served;
+            tailer.want_full_backup(next.borrow().full_backup_wanted);
             let stepped = tailer
                 .step(hurry && !is_planted("requested_point_not_stored"))
                 .await;
-            let [oldest, newest] = [tailer.stored().first(), tailer.stored().last()]
-                .map(|it| it.copied().unwrap_or_default());
             {
-                let mut next = next.borrow_mut();
-                next.last_object = newest.last_object;
-                let points = next.points.get_or_insert_default();
-                // Older points are kept only for the jobs that have begun.
-                let keep_ms = self.settings.keep_ms.unwrap_or(u64::MAX);
-                points.oldest_ms = oldest.first_ms.max(newest.last_ms.saturating_sub(keep_ms));
-                points.newest_ms = newest.last_ms;
+                let next = &mut *next.borrow_mut();
+                (next.archive, next.last_object) = tailer.end().unwrap_or((id, last_object));
+                // Rounded, because each change of the record is a write.
+                next.uptime_ms = tailer.raise_uptime(next.uptime_ms) / 5_000 * 5_000;
+                let target = self.target.clone();
+                next.points = Some(StoredPoints {
+                    target,
+                    ..tailer.points()
+                });
+                if let Some(incident) = tailer.take_incident() {
+                    tracing::warn!("{incident}");
+                    (next.incident, next.incident_ms) = (incident, node.time_ms());
+                }
             }
             match stepped {
                 Ok(is_point) => {
                     worked = node.world.uptime();
-                    note_trouble(next, tailer.tidy_error());
+                    note_trouble(next, tailer.trouble());
                     if is_point && hurry {
                         next.borrow_mut().served = serving;
                     }
                 }
                 Err(Error::Cluster(_)) if node.world.since(worked) < TROUBLE_AFTER => {}
                 Err(error @ Error::Cluster(_)) => {
-                    note_trouble(next, Some(&error));
+                    note_trouble(next, Some(error.to_string()));
                     node.world.sleep(LOOK_EVERY).await;
                 }
                 Err(error @ Error::Target(_)) => {
-                    note_trouble(next, Some(&error));
+                    note_trouble(next, Some(error.to_string()));
                     node.world.sleep(TARGET_PAUSE).await;
                 }
                 Err(error) => return Err(error),
@@ -223,21 +245,21 @@ impl Continuous {
     }
 }
 
-/// Ends when the backup has been in trouble, and has stored no point, for [`STALLED_AFTER`].
+/// Ends when the backup has been in trouble, and has stored no object, for [`STALLED_AFTER`].
 async fn stalled(node: &Node, record: &RefCell<ContinuousBackup>) {
-    let (mut seen, mut since) = (None, node.world.uptime());
+    let (mut seen, mut since) = (0, node.world.uptime());
     while node.world.since(since) < STALLED_AFTER {
         node.world.sleep(RENEW_EVERY).await;
         let record = record.borrow();
-        if record.trouble.is_empty() || record.points != seen {
-            (seen, since) = (record.points.clone(), node.world.uptime());
+        if record.trouble.is_empty() || record.last_object != seen {
+            (seen, since) = (record.last_object, node.world.uptime());
         }
     }
 }
 
 /// Logs when trouble begins and ends.
-fn note_trouble(record: &RefCell<ContinuousBackup>, error: Option<&Error>) {
-    let trouble = error.map(Error::to_string).unwrap_or_default();
+fn note_trouble(record: &RefCell<ContinuousBackup>, error: Option<String>) {
+    let trouble = error.clone().unwrap_or_default();
     let before = std::mem::replace(&mut record.borrow_mut().trouble, trouble);
     match (before.is_empty(), error) {
         (true, Some(error)) => tracing::warn!(%error, "the backup is in trouble"),
@@ -246,23 +268,19 @@ fn note_trouble(record: &RefCell<ContinuousBackup>, error: Option<&Error>) {
     }
 }
 
-/// For a node without `--backup-to`: says that the continuous backup has ended, if this node ran it last. If another node has the
-/// flag, that one begins again.
+/// For a node without `--backup-to`: says why the continuous backup has stopped, if this node ran it last. If another node has the
+/// flag, that one takes over.
 pub(crate) async fn resign(node: Arc<Node>) {
-    loop {
-        let ended = async {
-            let own = read_status(&node)
-                .await?
-                .continuous
-                .filter(|it| it.store == node.identity.store);
-            match own {
-                Some(own) => replace(&node.client, CONTINUOUS, Some(&own), None).await,
-                None => Ok(true),
-            }
-        };
-        if ended.await.is_ok() {
-            return;
+    let explain = |mut record: ContinuousBackup| {
+        if record.store == node.identity.store {
+            record.trouble = format!(
+                "{} was started without --backup-to. Give a node that flag, or end the backup with `rangekv backup reset`",
+                node.identity.name
+            );
         }
+        Some(record)
+    };
+    while change_continuous(&node, explain).await.is_err() {
         node.world.sleep(RENEW_EVERY).await;
     }
 }

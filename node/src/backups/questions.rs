@@ -5,8 +5,10 @@ use crate::identity::book::store_address;
 use crate::operator::failure::Failure;
 use crate::Node;
 use futures::channel::oneshot::{channel, Canceled};
-use rangekv_backup::{closed, page};
-use rangekv_proto::backup::{answer, question, Description, Page, ReadPage};
+use rangekv_backup::{checksums, closed, page};
+use rangekv_proto::backup::{
+    answer, question, Deletions, Description, Page, ReadPage, ReadSums, Sums,
+};
 use rangekv_store::event::Event;
 use rangekv_store::meta::spans;
 use std::sync::Arc;
@@ -14,7 +16,10 @@ use std::sync::Arc;
 /// The most bytes of entries that a caller may ask for at once.
 const ENTRIES_BYTES_MAX: u64 = 8 << 20;
 
-/// Only a `Note` changes anything.
+/// One answer has the checksums of so many bytes.
+const SUMS_BYTES: u64 = 2 << 20;
+
+/// No question changes data.
 pub async fn answer(node: Arc<Node>, question: question::Kind) -> Result<answer::Kind, Failure> {
     let stops = |Canceled| Failure::Unavailable("this store is shutting down".into());
     let world = node.world.clone();
@@ -42,11 +47,41 @@ pub async fn answer(node: Arc<Node>, question: question::Kind) -> Result<answer:
             let page = world.blocking(move || page(&node, &wanted)).await;
             answer::Kind::Page(page.map_err(stops)?.map_err(Failure::Unavailable)?)
         }
+        question::Kind::Deletions(point) => answer::Kind::Deletions(Deletions {
+            all: node.deletions(Some(point)),
+        }),
+        question::Kind::Sums(wanted) => {
+            let sums = world.blocking(move || sums(&node, wanted)).await;
+            answer::Kind::Sums(sums.map_err(stops)?.map_err(Failure::Unavailable)?)
+        }
+        question::Kind::FullBackup(is_wanted) => {
+            let record = super::change_continuous(&node, |mut record| {
+                if is_wanted {
+                    record.full_backup_wanted = record.last_object + 1;
+                }
+                Some(record)
+            });
+            answer::Kind::Continuous(Box::new(record.await?.unwrap_or_default()))
+        }
         question::Kind::Note(points) => {
             super::note_single(&node, &points).await?;
             answer::Kind::Noted(true)
         }
     })
+}
+
+fn sums(node: &Node, wanted: ReadSums) -> Result<Sums, String> {
+    let state = barriers::pinned(node, wanted.barrier, wanted.range);
+    let state = state.ok_or("the state of that cut is no longer pinned")?;
+    let (mut found, span) = (
+        checksums::empty(wanted.left_out),
+        wanted.span.unwrap_or_default(),
+    );
+    let mut read = Ok(Default::default());
+    state(&mut |view| read = checksums::add_span(&mut found, view, &span, SUMS_BYTES));
+    let ((end, bytes), sums) = (read?, found.sums);
+    node.machine.throttle_backup(bytes, wanted.is_urgent);
+    Ok(Sums { sums, end })
 }
 
 fn page(node: &Node, wanted: &ReadPage) -> Result<Page, String> {

@@ -7,7 +7,7 @@ use rangekv_backup::archive::Archive;
 use rangekv_backup::outside::{self, Destination};
 use rangekv_backup::restore::{Loader, Site};
 use rangekv_backup::Error;
-use rangekv_proto::backup::TableTransfer;
+use rangekv_proto::backup::{Standby, TableTransfer};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::transfers::Input;
 use std::rc::Rc;
@@ -24,6 +24,9 @@ pub trait ExternalStorage: Send + Sync {
 
     /// The archive of the table's backup with this id; empty = that of the cluster. Fails without `--backup-to`.
     fn archive(&self, id: &str) -> Result<Archive, Error>;
+
+    /// The archive that a standby follows, with this node's own credentials.
+    fn followed(&self, standby: &Standby) -> Result<Archive, Error>;
 
     /// Removes what a crash has left of half-written objects of a table's backup. Its archive does not list them.
     fn remove_partial_objects(&self, id: &str) -> std::io::Result<()>;

@@ -1,0 +1,409 @@
+//! What a tailer does for its archive beside its steps: it looks for damage, removes old objects, and proves points.
+//!
+//! A *proof* compares a new point with [checksums] that the leaders compute from their state at its cut. It reads every object that the
+//! point needs, and some older ones. Each full backup and each tailer begins with one.
+//!
+//! Invariant (nothing-builds-on-damage): once a bad object, a failed proof or a fork is known, the next point has a new full backup.
+
+use super::cut::descriptor;
+use super::{failure, sink, Tailer, DAY_MS};
+use crate::archive::contents::{is_sound, unpruned};
+use crate::archive::{Archive, DAMAGED};
+use crate::outside::{persist, Source, World};
+use crate::pb::{answer, question, Checksums, Led, Object, Proof, ReadSums};
+use crate::spans::span;
+use crate::{checksums, time_text, Error};
+use futures::future::{maybe_done, poll_fn, try_join_all, FutureExt, LocalBoxFuture, MaybeDone};
+use rangekv_proto::StoreId;
+use rangekv_store::bugs::{self, Bug};
+use rangekv_store::meta;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+/// The pause between two listings grows by this for each object, up to five minutes, µs.
+const LISTING_US: (u64, u64) = (5_000, 300_000_000);
+
+/// A proof in the background reads the archive at this rate at most, bytes a second.
+const READ_RATE: u64 = 32 << 20;
+/// The pause between two proofs lasts 1 µs for each byte, and this for each object.
+const OBJECT_US: u64 = 500_000;
+
+/// A cut with more keys in the locks of committed transactions gets no proof.
+const LEFT_OUT_MAX: usize = 100_000;
+
+type Task<T> = MaybeDone<LocalBoxFuture<'static, Result<T, Error>>>;
+
+/// A bad object, and its fault.
+type Fault = (u64, String);
+
+/// The work that is under way, or whose result is not taken yet.
+pub(super) struct Tasks {
+    tidying: Task<Tidied>,
+    /// Also yields an older object that can't be read.
+    proving: Task<(Proof, Checksums, Option<Fault>)>,
+    /// Stores stand still for the tailer, so its thread must decode no object.
+    pub is_paused: bool,
+}
+
+/// See the module's documentation. Times are monotonic.
+#[derive(Default)]
+pub(super) struct Upkeep {
+    pub tasks: Rc<RefCell<Tasks>>,
+    tidy_us: u64,
+    prove_us: u64,
+    /// The first object of the last listing.
+    oldest: u64,
+    /// When the last proof began, and its full backup.
+    began: (u64, u64),
+    /// Proofs in a row that have found a fault.
+    failures: u32,
+    /// The full backups that have lost points.
+    pub unsound: BTreeSet<u64>,
+    /// Why old objects are still there.
+    pub tidy_error: Option<Error>,
+    /// Why the last full backup was given up, until a later one is proven.
+    pub given_up: Option<String>,
+    /// As [`Tailer::take_incident`].
+    pub incident: Option<String>,
+}
+
+/// What a listing has shown.
+struct Tidied {
+    objects: u64,
+    oldest: u64,
+    /// By full backups.
+    faults: BTreeMap<u64, Fault>,
+    /// The oldest full backup that is still wanted.
+    kept: u64,
+    removed: Result<(), Error>,
+}
+
+impl Default for Tasks {
+    fn default() -> Tasks {
+        Tasks {
+            tidying: MaybeDone::Gone,
+            proving: MaybeDone::Gone,
+            is_paused: false,
+        }
+    }
+}
+
+fn poll<T>(task: &mut Task<T>, context: &mut Context<'_>) -> Poll<()> {
+    match task {
+        MaybeDone::Future(_) => task.poll_unpin(context),
+        _ => Poll::Ready(()),
+    }
+}
+
+impl Tasks {
+    pub fn poll(&mut self, context: &mut Context<'_>) {
+        if !self.is_paused {
+            let _ = (
+                poll(&mut self.tidying, context),
+                poll(&mut self.proving, context),
+            );
+        }
+    }
+}
+
+impl Tailer {
+    /// Waits for the proof that the last step has begun, and stores it. For a tailer that ends at its first point.
+    pub async fn await_proof(&mut self) -> Result<(), Error> {
+        poll_fn(|context| poll(&mut self.upkeep.tasks.borrow_mut().proving, context)).await;
+        let taken = self.take_proof();
+        self.upkeep.prove_us = 0;
+        taken.ok_or_else(|| Error::Cluster("a large transaction is being committed".into()))??;
+        self.store().await?;
+        self.upkeep
+            .given_up
+            .clone()
+            .map(Error::Refused)
+            .map_or(Ok(()), Err)
+    }
+
+    /// Waits until old objects are removed.
+    pub(super) async fn await_tidied(&self) {
+        poll_fn(|context| poll(&mut self.upkeep.tasks.borrow_mut().tidying, context)).await
+    }
+
+    pub(super) fn is_proving(&self) -> bool {
+        !matches!(self.upkeep.tasks.borrow().proving, MaybeDone::Gone)
+    }
+
+    /// Takes the results of the tasks, and begins a listing if one is due. The target `may_be_full` if it has refused an object.
+    pub(super) fn keep_up(&mut self, may_be_full: bool) {
+        // A proof that could not be made is tried again, and the status shows the age of the last one.
+        drop(self.take_proof());
+        let (tasks, now_us) = (self.upkeep.tasks.clone(), self.world.now_us());
+        let tidying = &mut tasks.borrow_mut().tidying;
+        if let Some(tidied) = Pin::new(&mut *tidying).take_output() {
+            let pause_us = tidied
+                .as_ref()
+                .map_or(0, |it| LISTING_US.1.min(it.objects * LISTING_US.0));
+            self.upkeep.tidy_us = now_us + pause_us.max(self.settings.tidy_every_us);
+            self.upkeep.tidy_error = tidied.and_then(|it| self.take_tidied(it)).err();
+        }
+        let is_due = matches!(tidying, MaybeDone::Gone) && now_us >= self.upkeep.tidy_us;
+        if let Some(keep_ms) = self.settings.keep_ms.filter(|_| is_due) {
+            // A restore that runs may still need what was promised when it began.
+            let from_ms = self
+                .sink
+                .writer
+                .uptime_ms()
+                .checked_sub(keep_ms.saturating_add(keep_ms.min(DAY_MS)));
+            let work = tidy(
+                self.archive.clone(),
+                self.sink.writer.index().clone(),
+                self.oldest_needed(),
+                (from_ms, may_be_full),
+            );
+            *tidying = maybe_done(work.boxed_local());
+        }
+    }
+
+    /// The first object that the next point needs.
+    fn oldest_needed(&self) -> u64 {
+        match self.full_backups.full_backup {
+            0 => self.full_backups.next_full_backup,
+            first => first,
+        }
+    }
+
+    fn take_tidied(&mut self, tidied: Tidied) -> Result<(), Error> {
+        self.upkeep.unsound = tidied.faults.keys().copied().collect();
+        // While the oldest objects are going, `backup prune` may be at work.
+        let is_pruning = std::mem::replace(&mut self.upkeep.oldest, tidied.oldest) != tidied.oldest;
+        for fault in tidied.faults.into_values() {
+            if !is_pruning || fault.0 >= tidied.oldest.min(self.oldest_needed()) {
+                self.heed(fault);
+            }
+        }
+        self.sink.writer.forget_before(tidied.kept);
+        tidied.removed
+    }
+
+    /// nothing-builds-on-damage
+    fn heed(&mut self, (number, fault): Fault) {
+        let why = format!("object {number:012} of {} {fault}", self.archive.name());
+        if self.sink.writer.note_damage(number) {
+            self.upkeep.incident = Some(format!("{why}. The restore points that need it are lost"));
+            self.due.store_us = 0;
+        }
+        if number >= self.oldest_needed() && !bugs::active(Bug::DamageIgnored) {
+            self.upkeep.unsound.insert(self.oldest_needed());
+            self.begin_anew(why);
+        }
+    }
+
+    /// Makes no point until a new full backup is complete.
+    pub(super) fn begin_anew(&mut self, why: String) {
+        let why = Some(format!("{why}. A new full backup was begun"));
+        (self.upkeep.given_up, self.upkeep.incident) = (why.clone(), why);
+        (self.full_backups.full_backup, self.due.store_us) = (0, 0);
+        self.begin_full_backup();
+        self.gaps.extend(sink::archived());
+        self.gaps.add(sink::in_memory());
+    }
+
+    /// Whether the next cut, if it is a point, is to be proven.
+    pub(super) fn wants_proof(&self) -> bool {
+        let (full_backups, upkeep) = (&self.full_backups, &self.upkeep);
+        let is_complete = full_backups.next_full_backup != 0 && self.unread.is_empty();
+        // A fault that lasts must not have the cluster read all its data without a pause.
+        let is_new =
+            (is_complete || full_backups.full_backup != upkeep.began.1) && upkeep.failures < 2;
+        let is_free = self.settings.prove_every_us.is_some() && !self.is_proving();
+        let may_be_point = self.gaps.is_empty() && !self.cut.ranges.is_empty();
+        is_free && may_be_point && (is_new || self.world.now_us() >= upkeep.prove_us)
+    }
+
+    /// Stores the point that was just made, whose cut has pinned the leaders' states, and begins its proof.
+    pub(super) async fn begin_proof(&mut self) -> Result<(), Error> {
+        let proof = Proof {
+            full_backup: self.full_backups.full_backup,
+            end: Some(self.sink.writer.position()),
+            time_ms: self.newest_ms(),
+            ..Proof::default()
+        };
+        let locked = self.sink.committed()?;
+        self.store().await?;
+        if locked.len() > LEFT_OUT_MAX {
+            return Ok(());
+        }
+        let mut sums = checksums::without(locked.iter().map(|(key, _)| key));
+        let (source, world, archive) = (
+            self.source.clone(),
+            self.world.clone(),
+            self.archive.clone(),
+        );
+        let (ranges, oldest) = (self.cut.ranges.clone(), self.stored()[0].full_backup);
+        let is_urgent = !self.settings.resumes;
+        let wanted = ReadSums {
+            barrier: self.cut.id,
+            left_out: sums.left_out.clone(),
+            is_urgent,
+            ..ReadSums::default()
+        };
+        let work = async move {
+            let stores = BTreeSet::from_iter(ranges.iter().map(|led| led.store));
+            let of_store = |store| sum_store(&*source, &*world, store, &ranges, &wanted);
+            for part in try_join_all(stores.into_iter().map(of_store)).await? {
+                add(&mut sums.sums, &part);
+            }
+            let pace = (!is_urgent).then_some((&*world, READ_RATE));
+            let proof = checksums::compare(&archive, proof, &sums, pace).await?;
+            let older = if is_urgent || proof.has_failed {
+                None
+            } else {
+                scrub(&archive, &*world, oldest, proof).await
+            };
+            Ok((proof, sums, older))
+        };
+        self.upkeep.began = (self.world.now_us(), proof.full_backup);
+        self.upkeep.tasks.borrow_mut().proving = maybe_done(work.boxed_local());
+        Ok(())
+    }
+
+    /// Takes the result of a proof, if one has ended. The error says why it could not be made.
+    fn take_proof(&mut self) -> Option<Result<(), Error>> {
+        let result = Pin::new(&mut self.upkeep.tasks.borrow_mut().proving).take_output()?;
+        let (now_us, (least_us, most_us)) = (self.world.now_us(), self.settings.prove_every_us?);
+        let objects = self.sink.writer.number() - self.oldest_needed();
+        let pause_us = self.full_backups.full_backup_bytes
+            + self.full_backups.other_bytes
+            + objects * OBJECT_US;
+        self.upkeep.prove_us = now_us + pause_us.clamp(least_us, most_us);
+        match result {
+            Ok((proof, sums, older)) => {
+                self.sink.writer.proof(proof, sums);
+                self.due.store_us = 0;
+                older.into_iter().for_each(|fault| self.heed(fault));
+                match (proof.full_backup == self.oldest_needed(), proof.has_failed) {
+                    (true, false) => (self.upkeep.failures, self.upkeep.given_up) = (0, None),
+                    (true, true) => {
+                        (self.upkeep.failures, self.trusts_followers) =
+                            (self.upkeep.failures + 1, false);
+                        self.upkeep.unsound.insert(proof.full_backup);
+                        self.begin_anew(format!(
+                            "the point of {} differs from the cluster's checksums",
+                            time_text(proof.time_ms)
+                        ));
+                    }
+                    // The next listing finds what that means for an older full backup.
+                    (false, _) => {}
+                }
+            }
+            Err(Error::Object { number, fault, .. }) => {
+                self.upkeep.failures += 1;
+                self.heed((number, fault));
+            }
+            Err(error) => {
+                self.upkeep.prove_us = now_us + (now_us - self.upkeep.began.0).max(least_us / 6);
+                return Some(Err(error));
+            }
+        }
+        Some(Ok(()))
+    }
+}
+
+/// Looks for faults, also in the objects from `needed` on. Removes what no restore to an uptime from `from_ms` on needs.
+async fn tidy(
+    archive: Rc<Archive>,
+    index: Object,
+    needed: u64,
+    (from_ms, may_be_full): (Option<u64>, bool),
+) -> Result<Tidied, Error> {
+    let listing = archive.list(0).await?;
+    let mut faults = archive.faults(&index, &listing).await?;
+    let latest = archive
+        .first_fault(&index, &listing, needed..=index.number - 1)
+        .await?;
+    faults.extend(latest.map(|fault| (needed, fault)));
+    let old = unpruned(&index, &listing).filter(|it| Some(it.uptime_ms) <= from_ms);
+    let is_sound = |first: &u64| is_sound(&index, &faults, *first);
+    let kept = old.map(|it| it.full_backup).filter(is_sound).last();
+    let kept = kept
+        .or(unpruned(&index, &listing).next().map(|it| it.full_backup))
+        .unwrap_or(0);
+    // If it can, an object first tells readers that these points are given up.
+    let unlisted = index.windows.first().map_or(0, |it| it.full_backup);
+    let before =
+        if may_be_full { kept } else { unlisted } + u64::from(bugs::active(Bug::BaseRemovedEarly));
+    Ok(Tidied {
+        objects: listing.len() as u64,
+        oldest: listing.keys().next().copied().unwrap_or(0),
+        faults: faults.split_off(&kept),
+        kept,
+        removed: archive.remove_before(&listing, before).await,
+    })
+}
+
+/// Reads about as many objects of older full backups as `proof` has read, from a random one on. Returns one that is bad.
+async fn scrub(archive: &Archive, world: &dyn World, oldest: u64, proof: Proof) -> Option<Fault> {
+    let first = oldest + (world.random() as u64).checked_rem(proof.full_backup - oldest)?;
+    let count = proof.end?.object - proof.full_backup + 16;
+    for number in (first..proof.full_backup)
+        .chain(oldest..first)
+        .take(count as usize)
+    {
+        // The steps report a target that fails, and the listings an object that is missing.
+        match archive.try_read(number).await.ok()? {
+            Ok(stored) => world.sleep(stored.bytes * 1_000_000 / READ_RATE).await,
+            Err(fault) if fault.starts_with(DAMAGED) => return Some((number, fault)),
+            Err(_) => {}
+        }
+    }
+    None
+}
+
+/// The checksums of the ranges that `store` has led at the barrier of `wanted`.
+async fn sum_store(
+    source: &dyn Source,
+    world: &dyn World,
+    store: u64,
+    ranges: &[Led],
+    wanted: &ReadSums,
+) -> Result<Vec<u64>, Error> {
+    let mut sums = checksums::empty(Vec::new()).sums;
+    for range in ranges
+        .iter()
+        .filter(|led| led.store == store)
+        .map(descriptor)
+    {
+        let (start, end) = meta::spans(&range).data;
+        let mut rest = span(start, end);
+        while rest.start < rest.end {
+            let wanted = ReadSums {
+                range: range.id.0,
+                span: Some(rest.clone()),
+                ..wanted.clone()
+            };
+            let ask = || async {
+                match source
+                    .ask(StoreId(store), question::Kind::Sums(wanted.clone()))
+                    .await
+                {
+                    Ok(answer::Kind::Sums(part)) if part.end > rest.start => Ok(part),
+                    other => Err(Error::Cluster(format!(
+                        "no checksums of range {}: {}",
+                        range.id,
+                        failure(other)
+                    ))),
+                }
+            };
+            let part = persist(world, 6, ask).await?;
+            add(&mut sums, &part.sums);
+            rest.start = part.end;
+        }
+    }
+    Ok(sums)
+}
+
+fn add(sums: &mut [u64], more: &[u64]) {
+    for (sum, more) in sums.iter_mut().zip(more) {
+        *sum = sum.wrapping_add(*more);
+    }
+}

@@ -3,6 +3,10 @@
 //! Each restore has a record among the cluster metadata, of which every node keeps a copy on its disk. A store's leaders
 //! heed that copy: they refuse clients' commands inside a closed scope (closed-while-loading), and loads outside it
 //! (load-stays-inside). So a door that has not heard of a restore does no harm.
+//!
+//! Invariant (fenced-gets-no-data): before the first load, each store has the closing on its disk, or all other stores know it as
+//! *fenced*. Ranges of data send no Raft message to a fenced store, so it can neither hold loaded records nor lead. It ends its own
+//! fence when it has the closing on its disk.
 
 use crate::pb::{Cutover, Restore, Scope, SetRestore};
 use bytes::Bytes;
@@ -14,6 +18,7 @@ use rangekv_model_dynamo::keys as items;
 use rangekv_model_redis::closed::{self as redis, ALL_DATABASES};
 use rangekv_model_redis::layout::keys::{self, DATABASES, FUNCTIONS, SLOTS};
 use rangekv_model_redis::RedisModel;
+use rangekv_proto::StoreId;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
@@ -26,6 +31,12 @@ const PREFIX: &str = "restore/";
 
 /// The name of the record that counts the restores and imports which have ended.
 const ENDED: &str = "restores-ended";
+
+/// The name of the record that fences a store begins with this.
+const FENCED: &str = "restores-fenced/";
+
+/// The restore of a cluster keeps its catalog and its staged changes under this id, which no table reaches.
+pub(crate) const STAGING_TABLE: u32 = u32::MAX;
 
 /// The names of the records of Redis's users and of access keys begin with these.
 const USER_PREFIXES: [&str; 2] = ["redis/", "dynamo/"];
@@ -53,6 +64,22 @@ pub fn ended(records: &Records) -> u64 {
     records.get(ENDED).and_then(count).unwrap_or(0)
 }
 
+/// The stores that are fenced.
+pub fn fenced(records: &Records) -> Vec<StoreId> {
+    let store = |name: &String| name.strip_prefix(FENCED)?.parse().ok().map(StoreId);
+    records.keys().filter_map(store).collect()
+}
+
+/// Fences a store while there is a restore, or ends its fence.
+pub fn set_fenced(records: &mut Records, store: StoreId, is_fenced: bool) {
+    let name = format!("{FENCED}{}", store.0);
+    if is_fenced && !restores(records).is_empty() {
+        records.insert(name, Bytes::new());
+    } else {
+        records.remove(&name);
+    }
+}
+
 /// Begins, changes or ends a restore. The error says why not, and nothing is changed then. It begins none if the sender's count of
 /// [`ended`] ones is out of date.
 pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String> {
@@ -70,6 +97,7 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
         if records.remove(&name).is_some() {
             records.insert(ENDED.into(), (ended(records) + 1).encode_to_vec().into());
         }
+        records.retain(|name, _| !(all.is_empty() && name.starts_with(FENCED)));
         return Ok(());
     };
     // ended-stays-ended: this may be a late copy of the write that has begun a restore.
@@ -106,9 +134,10 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
     Ok(())
 }
 
-/// Tells the process that loads a standby to finish. Returns false if the cluster is no standby.
+/// Tells the job that loads a standby to finish. Returns false if the cluster is no standby.
 pub fn promote(records: &mut Records) -> bool {
-    let standby = restores(records).remove(CLUSTER).filter(|it| it.follows);
+    let standby = restores(records).remove(CLUSTER);
+    let standby = standby.filter(|it| it.standby.is_some() && it.is_checked);
     standby.is_some_and(|mut standby| {
         standby.is_promoted = true;
         records.insert(format!("{PREFIX}{CLUSTER}"), standby.encode_to_vec().into());
@@ -223,8 +252,14 @@ impl Closed {
     /// What this owner may load.
     pub(crate) fn scope_of(&self, owner: u64) -> Option<Scope> {
         let restores = self.restores.read();
-        let mut loading = restores.values().filter(|it| !it.is_loaded);
-        loading.find(|it| it.owner == owner)?.scope.clone()
+        let restore = restores.values().find(|it| it.owner == owner)?;
+        match restore.scope.clone()? {
+            scope if !restore.is_loaded => Some(scope),
+            scope => scope.is_cluster.then(|| Scope {
+                tables: vec![STAGING_TABLE],
+                ..Scope::default()
+            }),
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use rangekv_model_redis::closed::ALL_DATABASES;
 use rangekv_model_redis::layout::keys;
 
 /// Changes end with the object that exceeds so many bytes of batches.
-const BYTES_MAX: usize = 6 << 20;
+pub(crate) const BYTES_MAX: usize = 6 << 20;
 
 /// Objects that are fetched ahead.
 const AHEAD: usize = 4;
@@ -125,12 +125,14 @@ pub struct Changes {
     pub writes: Vec<Write>,
     /// The place behind the last batch.
     pub end: ArchivePosition,
+    /// The checksum of the object there.
+    pub checksum: Bytes,
     /// The size of the objects that were read for them.
     pub stored_bytes: u64,
 }
 
 impl Changes {
-    fn add(&mut self, batch: &Batch, mapping: &Mapping) -> Option<()> {
+    pub(crate) fn add(&mut self, batch: &Batch, mapping: &Mapping) -> Option<()> {
         let mut cleared = Spans::default();
         batch
             .cleared
@@ -146,7 +148,7 @@ impl Changes {
     }
 
     /// Keeps the last write of each key.
-    fn sort(&mut self) {
+    pub(crate) fn sort(&mut self) {
         self.writes.sort_by(|(a, _), (b, _)| a.cmp(b));
         self.writes.dedup_by(|later, kept| {
             let is_same = later.0 == kept.0;
@@ -174,6 +176,8 @@ pub struct Replay<'a> {
     to: ArchivePosition,
     /// The checksum of the last object.
     previous: Option<Bytes>,
+    /// The checksums that the objects with these numbers must have.
+    pub(crate) expected: Vec<(u64, Bytes)>,
     /// The pages of later full backups than this are left out.
     full_backup_max: u64,
 }
@@ -197,13 +201,13 @@ impl<'a> Replay<'a> {
             from,
             to,
             previous: None,
+            expected: Vec::new(),
             full_backup_max: u64::MAX,
         }
     }
 
-    /// Leaves out the pages of all full backups but the first. The result must be the same.
-    pub fn of_one_full_backup(self) -> Self {
-        let full_backup_max = self.from.object;
+    /// Leaves out the pages of all full backups after this one. The result must be the same.
+    pub fn of_one_full_backup(self, full_backup_max: u64) -> Self {
         Replay {
             full_backup_max,
             ..self
@@ -237,6 +241,11 @@ impl<'a> Replay<'a> {
                 "does not follow the object before it: it comes from another archive".into(),
             );
         }
+        let mut expected = self.expected.iter();
+        if expected.any(|(number, sum)| *number == object.number && *sum != stored.checksum) {
+            return Err("was replaced while it was read".into());
+        }
+        changes.checksum = stored.checksum.clone();
         let within =
             |at: ArchivePosition| (at.object == object.number).then_some(at.batches as usize);
         let (first, end) = (within(self.from).unwrap_or(0), within(self.to));

@@ -4,13 +4,15 @@
 //! published. An index that was being filled begins again, and a stream begins anew under a new ARN.
 
 use super::loader::{Loader, Site};
-use crate::closed::whole_cluster;
+use crate::archive::points::RestorePoint;
+use crate::closed::{whole_cluster, STAGING_TABLE};
 use crate::pb::{order, Catalog, Scope};
 use crate::replay::table_span;
 use crate::spans::{span, Spans};
-use crate::Error;
+use crate::{time_text, Error};
 use rangekv_model_dynamo::keys::{self, table_end};
 use rangekv_model_dynamo::restored::is_loading;
+use rangekv_model_redis::closed::ALL_DATABASES;
 use rangekv_proto::internal::placement_command::{Kind, ReadTables, RestoreTable};
 use rangekv_proto::internal::{Backfill, Generation, PlacementCommand, StreamRecord, TableRecord};
 
@@ -30,6 +32,31 @@ pub async fn tables(site: Site<'_>) -> Result<Vec<TableRecord>, Error> {
 /// Whether clients had the table with all its items.
 pub(crate) fn is_whole(table: &TableRecord) -> bool {
     !table.deleting && !is_loading(table)
+}
+
+/// Names the databases and tables of `scope` that an import or a restore was loading at the point of `catalog`; `None` = there are none.
+pub fn left_out(catalog: &Catalog, scope: &Scope) -> Option<String> {
+    let closed = catalog.closed_databases & scope.databases;
+    let databases = (0..u32::BITS).filter(|db| closed & 1 << db != 0);
+    let mut names: Vec<_> = databases.map(|db| format!("database {db}")).collect();
+    if closed == ALL_DATABASES {
+        names = vec!["all Redis databases".into()];
+    }
+    let is_meant = |it: &&TableRecord| scope.is_cluster || scope.tables.contains(&it.id);
+    let tables = catalog.tables.iter().filter(is_meant);
+    let tables = tables.filter(|it| is_loading(it) && !it.deleting);
+    names.extend(tables.map(|it| format!("the table {}", it.name)));
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+/// Refuses a point that has only a part of the data of `scope`.
+pub fn check_whole(point: &RestorePoint, scope: &Scope) -> Result<(), Error> {
+    left_out(&point.catalog, scope).map_or(Ok(()), |names| {
+        let time = time_text(point.time_ms);
+        Err(Error::Refused(format!(
+            "at {time}, an import or a restore was still loading {names}: choose another time"
+        )))
+    })
 }
 
 /// The ids of a table and of its indexes.
@@ -108,7 +135,8 @@ pub(super) async fn restore(
         // A later point may need what goes now. So whoever takes the restore up from here must load it all again.
         loader.record.loaded = None;
         loader.note().await?;
-        let mut unused = Spans::from_iter([span(table_end(keys::TOKENS), &keys::END[..])]);
+        let all = span(table_end(keys::TOKENS), keys::table_start(STAGING_TABLE));
+        let mut unused = Spans::from_iter([all]);
         kept.iter().for_each(|id| unused.remove(&table_span(*id)));
         loader.clear(&whole_cluster(), unused.iter()).await?;
         if catalog.closed_databases != 0 {

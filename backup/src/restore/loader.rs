@@ -3,18 +3,24 @@
 //! The restore's record in the destination says how far the load is, so another process can take it up. The record's *owner* is
 //! a fencing token: leaders take loads only from the present one. After a load whose outcome is unknown, the owner changes
 //! before any later changes are sent. So a late copy never overwrites newer records.
+//!
+//! Invariants:
+//! - loaded-is-in-the-chain: the record has the checksums of the objects up to which it has loaded, and may have loaded. A load goes on
+//!   only if these objects lie on the chain to its point. Otherwise it begins at the point's full backup.
+//! - whole-stays-whole: a cluster that has a whole point *stages* all changes up to the next one in its own keyspace, as in a redo log.
+//!   One write of the record commits them, and any owner can then apply them without the archive.
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{bytes_of, Archive, Listing};
-use crate::closed::CLUSTER;
+use crate::closed::{whole_cluster, STAGING_TABLE};
 use crate::load::{BYTES_MAX, RECORDS_MAX};
 use crate::outside::{Destination, Progress, World};
 use crate::pb::load::Kind;
 use crate::pb::{
-    answer, order, question, Catalog, Describe, Load, Loaded, Outcome, Restore, Scope, SetRestore,
-    Span,
+    answer, order, question, Batch, Catalog, Describe, Load, Loaded, Outcome, Restore, Scope,
+    SetRestore, Span,
 };
-use crate::replay::{self, Changes, Mapping, Replay};
+use crate::replay::{self, table_span, Changes, Mapping, Replay};
 use crate::spans::{span, successor};
 use crate::writes::{self, Write};
 use crate::{tailer, Error};
@@ -24,11 +30,9 @@ use futures::{stream, StreamExt, TryStreamExt};
 use prost::Message;
 use rangekv_model_redis::layout::keys;
 use rangekv_pd::keys::PLACEMENT_END;
-use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::StoreId;
 use rangekv_router::client::{each_range, RangeIterator};
 use rangekv_store::meta::USER_END;
-use ring::digest::{digest, SHA256};
 use std::collections::BTreeMap;
 use std::future::Future;
 
@@ -43,16 +47,50 @@ pub(super) const PAUSE_US: u64 = 250_000;
 /// and for this long.
 const TRY_FOR_US: u64 = 60_000_000;
 
-/// All stores have this long to confirm the closing, µs.
-const CONFIRM_FOR_US: u64 = 10_000_000;
+/// A store that has not confirmed a closing after this time is fenced, µs.
+const CONFIRM_FOR_US: u64 = 2_000_000;
+
+/// The stores that answer have this long to hear of an opening, µs.
+const OPEN_FOR_US: u64 = 10_000_000;
 
 /// The keys of all data.
 pub fn everything() -> Span {
     span(PLACEMENT_END, USER_END)
 }
 
-fn checksum(catalog: &Catalog) -> Bytes {
-    Bytes::copy_from_slice(digest(&SHA256, &catalog.encode_to_vec()).as_ref())
+/// Record 0 of the staging table holds the catalog, and the others a `Batch` each. The last byte keeps the key from being a plan's.
+fn staging_key(number: u64) -> Bytes {
+    let table = table_span(STAGING_TABLE).start;
+    [&table[..], &number.to_be_bytes(), &[0xff]].concat().into()
+}
+
+fn staged_span() -> Span {
+    span(staging_key(1), table_span(STAGING_TABLE).end)
+}
+
+/// The records that stage `changes` behind the `count` that there are.
+fn staged(mut changes: Changes, count: &mut u64) -> Changes {
+    // The source may have been a standby itself.
+    let (own, mut records) = (staged_span(), Changes::default());
+    changes.cleared.remove(&own);
+    changes.writes.retain(|(key, _)| *key < own.start);
+    let mut cleared: Vec<Span> = changes.cleared.iter().collect();
+    let first = (!cleared.is_empty()).then(Bytes::new);
+    for writes in first
+        .into_iter()
+        .chain(pieces(&changes.writes).map(|it| it.1))
+    {
+        let mut batch = Batch::default();
+        (batch.cleared, batch.writes) = (std::mem::take(&mut cleared), writes);
+        *count += 1;
+        let record = Some(batch.encode_to_vec().into());
+        records.writes.push((staging_key(*count), record));
+    }
+    records
+}
+
+fn undecodable() -> Error {
+    Error::Refused("a record that this restore has staged does not decode".into())
 }
 
 /// The place where a restore goes.
@@ -104,25 +142,31 @@ impl Site<'_> {
         Ok(self.order(order::Kind::ReadRestores(true)).await?.restores)
     }
 
-    /// The point that the restore of a cluster has loaded completely, if it has.
-    pub(super) async fn loaded_point(
-        self,
-        record: &Restore,
-    ) -> Result<Option<RestorePoint>, Error> {
-        let outcome = self.order(order::Kind::ReadCatalog(true)).await?;
-        let catalog = outcome.catalog.unwrap_or_default();
-        let position = record.loaded.unwrap_or_default();
-        Ok(
-            (checksum(&catalog) == record.catalog_checksum).then_some(RestorePoint {
-                archive: record.archive,
-                cluster: 0,
-                cluster_version: 0,
-                time_ms: record.point_ms,
-                start: position,
-                end: position,
-                catalog,
-            }),
-        )
+    /// The catalog of the point that a cluster has loaded. It is empty once its tables and users are added.
+    pub(super) async fn kept_catalog(self) -> Result<Catalog, Error> {
+        let record = self.get(&[(staging_key(0), None)]).await?.pop();
+        Catalog::decode(record.and_then(|it| it.1).unwrap_or_default()).map_err(|_| undecodable())
+    }
+
+    /// Waits until the stores that answer have heard of the end of the record `name`.
+    pub(super) async fn wait_for_stores(self, name: &str) -> Result<(), Error> {
+        let Site { destination, world } = self;
+        let until_us = world.now_us() + OPEN_FOR_US;
+        let described = self.persist(|| tailer::describe(destination)).await?;
+        let mut stores = described.stores;
+        loop {
+            let ask =
+                |store| destination.ask(StoreId(store), question::Kind::Describe(Describe {}));
+            let answers = join_all(stores.iter().map(|it| ask(it.store))).await;
+            let mut is_closed = answers.iter().map(|answer| {
+                matches!(answer, Ok(answer::Kind::Description(it)) if it.restores.contains_key(name))
+            });
+            stores.retain(|_| is_closed.next() == Some(true));
+            if stores.is_empty() || world.now_us() >= until_us {
+                return Ok(());
+            }
+            world.sleep(PAUSE_US).await;
+        }
     }
 
     /// Sends a load to the next of `ranges`.
@@ -220,8 +264,6 @@ pub struct Loader<'a> {
     next_owner: u64,
     /// How many restores and imports have ended in the destination, as far as this process has heard.
     ended: u64,
-    /// The time of the restore point whose state the scope has, if it has that of one.
-    pub reached_ms: Option<u64>,
     noted_us: u64,
     /// The time of the destination, less that of [`World::now_us`], ms.
     clock_ms: u64,
@@ -244,7 +286,6 @@ impl<'a> Loader<'a> {
             record,
             next_owner: 0,
             ended: 0,
-            reached_ms: None,
             noted_us: 0,
             clock_ms: time_ms.wrapping_sub(site.world.now_us() / 1_000),
         };
@@ -313,45 +354,49 @@ impl<'a> Loader<'a> {
             ..SetRestore::default()
         };
         self.site.order(order::Kind::SetRestore(set)).await?;
-        if self.name == CLUSTER {
-            self.site
-                .order(order::Kind::KeepCatalog(Catalog::default()))
-                .await?;
-        }
-        self.wait_for_stores(false).await.map(drop)
+        self.site.wait_for_stores(&self.name).await
     }
 
-    /// Waits until all stores heed the closing (closed-while-loading).
+    /// Waits until each store heeds the closing (closed-while-loading), or is fenced (fenced-gets-no-data).
     pub async fn confirm(&self) -> Result<(), Error> {
-        match self.wait_for_stores(true).await? {
-            None => Ok(()),
-            Some(store) => Err(Error::Refused(format!(
-                "{0} at {1} has not confirmed that the {2} is closed, so it might serve half of the data. \
-                 Start it, or remove it with `rangekv ctl store remove {0}`",
-                store.name, store.grpc_address, self.name
-            ))),
-        }
+        let (site, until_us) = (self.site, self.site.world.now_us() + CONFIRM_FOR_US);
+        let confirm = || site.order_once(order::Kind::Confirm(site.world.now_us() > until_us));
+        site.persist(confirm).await.map(drop)
     }
 
-    /// Waits until all stores take the scope for closed, or for open. Returns one that does not in time.
-    async fn wait_for_stores(&self, closed: bool) -> Result<Option<StoreAddress>, Error> {
-        let Site { destination, world } = self.site;
-        let until_us = world.now_us() + CONFIRM_FOR_US;
-        let described = self.site.persist(|| tailer::describe(destination)).await?;
-        let mut stores = described.stores;
-        loop {
-            let ask =
-                |store| destination.ask(StoreId(store), question::Kind::Describe(Describe {}));
-            let answers = join_all(stores.iter().map(|it| ask(it.store))).await;
-            let mut is_closed = answers.iter().map(|answer| {
-                matches!(answer, Ok(answer::Kind::Description(it)) if it.restores.contains_key(&self.name))
-            });
-            stores.retain(|_| is_closed.next() != Some(closed));
-            if stores.is_empty() || world.now_us() >= until_us {
-                return Ok(stores.pop());
-            }
-            world.sleep(PAUSE_US).await;
+    /// The replay that leads from what is loaded to `point`, and the record for it (loaded-is-in-the-chain).
+    async fn plan<'r>(
+        &self,
+        archive: &'r Archive,
+        point: &RestorePoint,
+        mapping: &'r Mapping,
+    ) -> Result<(Replay<'r>, Restore), Error> {
+        let mut record = self.record.clone();
+        let [loaded, end] = [record.loaded, record.end].map(Option::unwrap_or_default);
+        let mut expected = vec![
+            (loaded.object, record.loaded_checksum.clone()),
+            (end.object, record.end_checksum.clone()),
+        ];
+        let mut goes_on = replay::order(point.start) < replay::order(loaded)
+            && replay::order(end) <= replay::order(point.end);
+        for (number, checksum) in &expected {
+            goes_on = goes_on && archive.read(*number).await?.checksum == *checksum;
         }
+        if !goes_on {
+            expected.clear();
+            record.loaded_checksum.clear();
+        }
+        let from = if goes_on { loaded } else { point.start };
+        let Some((holder, _)) = super::point_at(archive, point.end, point.time_ms).await? else {
+            let why = format!("{} has changed while it was read", archive.name());
+            return Err(Error::Target(why));
+        };
+        expected.push((point.end.object, holder.checksum.clone()));
+        (record.loaded, record.point_ms) = (Some(from), point.time_ms);
+        (record.end, record.end_checksum) = (Some(point.end), holder.checksum.clone());
+        let mut replay = Replay::new(archive, point.archive, mapping, from, point.end);
+        replay.expected = expected;
+        Ok((replay, record))
     }
 
     /// Brings the scope to the state at `point`. It goes on from the record's place if that lies on the way.
@@ -362,48 +407,80 @@ impl<'a> Loader<'a> {
         mapping: &Mapping,
         progress: Progress<'_>,
     ) -> Result<(), Error> {
-        // Changes behind the record's place may be loaded too, up to the record's point.
-        let noted = self
-            .record
-            .loaded
-            .filter(|_| self.record.point_ms <= point.time_ms);
-        let from = std::cmp::max_by_key(noted.unwrap_or_default(), point.start, |it| {
-            replay::order(*it)
-        });
-        // First, so that an archive which is gone leaves the last point whole.
-        let mut replay = Replay::new(archive, point.archive, mapping, from, point.end);
-        let mut next = replay.next().await?;
-        (self.record.loaded, self.record.point_ms) = (Some(from), point.time_ms);
-        let kept = std::mem::take(&mut self.record.catalog_checksum);
-        self.note().await?;
-
+        self.apply_staged().await?;
+        let (mut replay, planned) = self.plan(archive, point, mapping).await?;
+        // Any other restore that is interrupted must go on to its own point, and not open at the one before.
+        let stages = self.record.is_whole && self.record.standby.is_some();
+        let (scope, mut count) = (mapping.scope(), 0);
         let total = bytes_of(listing, point.start.object..=point.end.object);
-        let mut done = total - bytes_of(listing, from.object..=point.end.object);
+        let first = planned.loaded.unwrap_or_default().object;
+        let mut done = total - bytes_of(listing, first..=point.end.object);
         progress(done, total);
-        while let Some(changes) = next {
-            let (applied, read) = join(self.apply(&changes, &mapping.scope()), replay.next()).await;
+        if !stages {
+            self.record = planned.clone();
+            self.record.is_whole = false;
+            self.note().await?;
+        } else if planned == self.record {
+            return Ok(());
+        } else {
+            self.clear(&scope, [staged_span()]).await?;
+        }
+        let mut catalog = scope.is_cluster.then(|| Changes {
+            writes: vec![(staging_key(0), Some(point.catalog.encode_to_vec().into()))],
+            end: point.end,
+            checksum: planned.end_checksum.clone(),
+            ..Changes::default()
+        });
+        let mut next = replay.next().await?;
+        while let Some(mut changes) = next.or_else(|| catalog.take()) {
+            done += changes.stored_bytes;
+            if stages {
+                changes = staged(changes, &mut count);
+            }
+            let (applied, read) = join(self.apply(&changes, &scope), replay.next()).await;
             applied?;
-            self.record.loaded = Some(changes.end);
+            if !stages {
+                self.record.loaded = Some(changes.end);
+                self.record.loaded_checksum = changes.checksum;
+            }
             if read.is_err() || self.site.world.now_us() >= self.noted_us + NOTE_EVERY_US {
                 self.note().await?;
             }
-            done += changes.stored_bytes;
             progress(done, total);
             next = read?;
         }
-        self.reached_ms = Some(point.time_ms);
-        if mapping.scope().is_cluster {
-            let checksum = checksum(&point.catalog);
-            let keep = || {
-                self.site
-                    .order(order::Kind::KeepCatalog(point.catalog.clone()))
-            };
-            // A catalog of thousands of tables is refused. Only this process can open the cluster without the archive then.
-            if checksum == kept || keep().await.is_ok() {
-                self.record.catalog_checksum = checksum;
-            }
+        let record = &mut self.record;
+        (record.loaded, record.end, record.point_ms) = (planned.end, planned.end, point.time_ms);
+        record.loaded_checksum = planned.end_checksum.clone();
+        record.end_checksum = planned.end_checksum;
+        (record.is_staged, record.is_whole) = (stages, scope.is_cluster && !stages);
+        self.note().await?;
+        self.apply_staged().await
+    }
+
+    /// Applies the staged changes if they are committed (whole-stays-whole). It may be repeated.
+    pub(super) async fn apply_staged(&mut self) -> Result<(), Error> {
+        if !self.record.is_staged {
+            return Ok(());
         }
-        self.note().await
+        let (Span { start, end }, scope) = (staged_span(), whole_cluster());
+        let (mut ranges, read) = (each_range(start..end), Kind::Read(scope.clone()));
+        while !ranges.is_done() {
+            let (mut changes, mut bytes) = (Changes::default(), 0);
+            while !ranges.is_done() && bytes < replay::BYTES_MAX {
+                for (_, record) in self.site.read(&mut ranges, &read).await? {
+                    let batch = record.and_then(|it| Batch::decode(it).ok());
+                    bytes += batch.as_ref().map_or(0, Batch::encoded_len);
+                    let added = batch.and_then(|it| changes.add(&it, &Mapping::Cluster));
+                    added.ok_or_else(undecodable)?;
+                }
+            }
+            changes.sort();
+            self.apply(&changes, &scope).await?;
+            (self.record.is_whole, self.record.is_staged) = (ranges.is_done(), !ranges.is_done());
+            self.note().await?;
+        }
+        self.clear(&scope, [staged_span()]).await
     }
 
     /// Removes the records of `scope` in these spans.
@@ -422,7 +499,6 @@ impl<'a> Loader<'a> {
     /// Clears the records of `scope` in the spans of `changes`, and then writes. After an error it may be called again.
     pub async fn apply(&mut self, changes: &Changes, scope: &Scope) -> Result<(), Error> {
         let mut until_us = None;
-        self.reached_ms = None;
         loop {
             let error = match self.try_to_apply(changes, scope).await {
                 Err(error) if error.is_passing() => error,

@@ -1,8 +1,8 @@
 //! Restores a whole cluster, or one Redis database; [`table`] restores one table. Imports use the same records ([`closing`]).
 //!
 //! 1. Find the restore point, and check that its objects are there.
-//! 2. Check that the destination is empty, close it, wait for all stores to confirm that, and check again.
-//! 3. Load it (`loader`). A standby goes on to each new point until it is promoted.
+//! 2. Check that the destination is empty, close it, have each store confirm that or fence it, and check again.
+//! 3. Load it (`loader`). A [`standby`] goes on to each new point until it is promoted.
 //! 4. For a whole cluster: add its tables (`catalog`), and its users if they are wanted.
 //! 5. Open the destination. So half a restore never serves.
 //!
@@ -10,24 +10,22 @@
 
 mod catalog;
 pub mod closing;
+pub mod keys;
 mod loader;
+pub mod standby;
 pub mod table;
 
 pub(crate) use catalog::is_whole;
-pub use catalog::{new_stream, tables};
+pub use catalog::{check_whole, left_out, new_stream, tables};
 pub use loader::{everything, Loader, Site};
 
-use self::loader::PAUSE_US;
 use crate::archive::points::RestorePoint;
-use crate::archive::{Archive, Listing};
-use crate::closed::CLUSTER;
-use crate::outside::Progress;
-use crate::pb::{order, Catalog, Restore, Scope};
-use crate::replay::Mapping;
+use crate::archive::{Archive, Listing, Stored};
+use crate::closed::{CLUSTER, STAGING_TABLE};
+use crate::pb::{order, ArchivePosition, Catalog, Point, Restore, Scope, Standby};
+use crate::replay::{self, table_span, Mapping};
 use crate::{tailer, time_text, Error};
-
-/// A standby looks for a new restore point this often, µs.
-const FOLLOW_EVERY_US: u64 = 4 * PAUSE_US;
+use std::rc::Rc;
 
 /// What is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,18 +51,16 @@ pub enum When {
     Newest,
     /// The last one that is not after this time, ms since the Unix epoch.
     At(u64),
-    /// The newest one when the cluster is promoted.
-    Promoted,
 }
 
 /// Hears how a restore goes.
 pub trait Observer {
     /// The restore has chosen this point, ms since the Unix epoch. `resumes`: an earlier run has loaded a part of it.
     fn chosen(&self, time_ms: u64, resumes: bool);
-    /// As [`Progress`].
+    /// As [`Progress`](crate::outside::Progress).
     fn progress(&self, _done_bytes: u64, _total_bytes: u64) {}
-    /// A standby has loaded the point of this time, or has met an error. It goes on in both cases.
-    fn followed(&self, _result: Result<u64, &Error>) {}
+    /// Something is amiss, and the restore goes on.
+    fn warning(&self, _text: &str) {}
 }
 
 /// What a restore has done.
@@ -109,19 +105,42 @@ impl Part {
     }
 }
 
-/// The last point that is not after `at_ms`, if all its objects are there and the destination can read its records.
+/// The last point that is not after `at_ms`, if it passes its [checks](Archive::checked_point) and the destination can read its records.
 pub async fn find(
     site: Site<'_>,
     archive: &Archive,
     at_ms: Option<u64>,
 ) -> Result<(RestorePoint, Listing), Error> {
-    let listing = archive.list(0).await?;
-    let point = archive.point(&listing, at_ms).await?;
-    archive
-        .check_listed(&listing, point.start.object, point.end.object)
-        .await?;
+    let (point, listing) = archive.checked_point(at_ms).await?;
     check_version(site, &point).await?;
     Ok((point, listing))
+}
+
+/// The point of this time and place, with its object; `None` if another object has that number by now.
+async fn point_at(
+    archive: &Archive,
+    end: ArchivePosition,
+    time_ms: u64,
+) -> Result<Option<(Rc<Stored>, Point)>, Error> {
+    let holder = archive.read(end.object).await?;
+    let mut points = holder.object.points.iter().copied();
+    let point = points.find(|it| (it.batches, it.time_ms) == (end.batches, time_ms));
+    Ok(point.map(|point| (holder, point)))
+}
+
+/// The point of an interrupted restore. Its time alone may name another one, because clocks can go back.
+async fn find_again(
+    site: Site<'_>,
+    archive: &Archive,
+    record: &Restore,
+) -> Result<(RestorePoint, Listing), Error> {
+    let (listing, end) = (archive.list(0).await?, record.end.unwrap_or_default());
+    if listing.contains_key(&end.object) {
+        if let Some((holder, point)) = point_at(archive, end, record.point_ms).await? {
+            return Ok((archive.complete(&holder, point).await?, listing));
+        }
+    }
+    find(site, archive, Some(record.point_ms)).await
 }
 
 /// old-archives-restore
@@ -145,76 +164,75 @@ pub async fn restore(
 ) -> Result<Restored, Error> {
     tailer::describe(site.destination).await?;
     let earlier = site.record(&part.name()).await?;
-    let at_ms = match (when, &earlier) {
-        (When::At(at_ms), _) => Some(at_ms),
-        (When::Newest, Some(earlier)) if !earlier.follows => Some(earlier.point_ms),
-        (_, Some(earlier)) if earlier.is_loaded => Some(earlier.point_ms),
-        _ => None,
-    };
-    // A point that is loaded needs no archive: that may be lost with its site.
-    let loaded_point = match earlier
-        .as_ref()
-        .filter(|it| at_ms.is_none_or(|ms| ms == it.point_ms))
-    {
-        Some(earlier) => site.loaded_point(earlier).await?,
-        None => None,
-    };
-    let (mut point, listing) = match (find(site, archive, at_ms).await, loaded_point) {
-        (Ok((point, listing)), _) => (point, Some(listing)),
-        (Err(error), Some(point)) => {
-            observer.followed(Err(&error));
-            (point, None)
+    let found = match (when, &earlier) {
+        (When::At(at_ms), _) => find(site, archive, Some(at_ms)).await,
+        (_, Some(it)) if it.standby.is_none() || it.is_loaded => {
+            find_again(site, archive, it).await
         }
-        (Err(error), None) => return Err(error),
+        _ => find(site, archive, None).await,
     };
-    if matches!(part, Part::Database { from, .. } if point.catalog.closed_databases & 1 << from != 0)
-    {
-        let (what, time) = (part.what(), time_text(point.time_ms));
-        return Err(Error::Refused(format!(
-            "{what} was itself being restored at {time}: choose another time"
-        )));
+    let (point, listing) = match (found, earlier.clone()) {
+        // A point that is loaded needs no archive: that may be lost with its site.
+        (Err(error), Some(mut it))
+            if (it.is_whole || it.is_staged)
+                && (it.standby.is_none() || it.is_promoted)
+                && [When::Newest, When::At(it.point_ms)].contains(&when) =>
+        {
+            observer.warning(&error.to_string());
+            it.standby = None;
+            return finish(site, Loader::take_over(site, CLUSTER, it).await?, part).await;
+        }
+        (found, _) => found?,
+    };
+    let source = match part {
+        Part::Database { from, .. } => Part::Database { from, to: from },
+        cluster => cluster,
+    };
+    let (mapping, source) = (part.mapping(), source.mapping().scope());
+    if !archive.is_forced() {
+        let hint = |why| Error::Refused(format!("{why}, or leave that out with --force"));
+        check_whole(&point, &source).map_err(hint)?;
+    }
+    let lacking = left_out(&point.catalog, &source);
+    if let Some(names) = &lacking {
+        observer.warning(&format!("left out, because it was being loaded: {names}"));
     }
     let resumes = earlier.as_ref().is_some_and(|it| it.loaded.is_some());
-    let mut loader = close(site, part, earlier, &point, when).await?;
+    let mut loader = close(site, part, earlier, &point, None).await?;
     observer.chosen(point.time_ms, resumes);
-
-    let (mapping, progress): (_, Progress<'_>) =
-        (part.mapping(), &|done, all| observer.progress(done, all));
-    if !loader.record.is_loaded {
-        let loaded = match &listing {
-            Some(listing) => {
-                loader
-                    .load(archive, (&point, listing), &mapping, progress)
-                    .await
-            }
-            None => {
-                loader.reached_ms = Some(point.time_ms);
-                Ok(())
-            }
-        };
-        if when == When::Promoted {
-            point = follow(site, archive, &mut loader, (point, loaded), observer).await?;
-        } else {
-            loaded?;
-        }
+    if lacking.is_some() && !source.is_cluster {
+        (loader.record.loaded, loader.record.point_ms) = (None, point.time_ms);
+        loader.note().await?;
+        loader.clear(&mapping.scope(), [everything()]).await?;
+    } else if !loader.record.is_loaded {
+        let progress = |done, all| observer.progress(done, all);
+        loader
+            .load(archive, (&point, &listing), &mapping, &progress)
+            .await?;
     }
-    let mut restored = Restored {
-        time_ms: point.time_ms,
-        ..Restored::default()
-    };
+    finish(site, loader, part).await
+}
+
+/// Opens a destination whose point is loaded. It needs no archive, and may be repeated.
+async fn finish(site: Site<'_>, mut loader: Loader<'_>, part: Part) -> Result<Restored, Error> {
+    loader.apply_staged().await?;
+    let (scope, mut restored) = (part.mapping().scope(), Restored::default());
+    restored.time_ms = loader.record.point_ms;
     match part {
         Part::Cluster { users } => {
-            restored.tables = catalog::restore(site, &mut loader, &point.catalog).await?;
+            let catalog = site.kept_catalog().await?;
+            restored.tables = catalog::restore(site, &mut loader, &catalog).await?;
             if users {
                 let users = Catalog {
-                    users: point.catalog.users,
+                    users: catalog.users,
                     ..Catalog::default()
                 };
                 site.order(order::Kind::AddUsers(users)).await?;
             }
+            loader.clear(&scope, [table_span(STAGING_TABLE)]).await?;
         }
         Part::Database { .. } => {
-            let counted = site.count(&mapping.scope(), true).await?;
+            let counted = site.count(&scope, true).await?;
             restored.keys = Some((counted.keys, counted.expired));
             // Fails if the restore was aborted meanwhile, which `open` would take for its own earlier try.
             loader.note().await?;
@@ -230,9 +248,12 @@ async fn close<'a>(
     part: Part,
     earlier: Option<Restore>,
     point: &RestorePoint,
-    when: When,
+    standby: Option<Standby>,
 ) -> Result<Loader<'a>, Error> {
     let (name, scope) = (part.name(), part.mapping().scope());
+    let is_earlier = |it: &Restore| {
+        (it.end.map(replay::order), it.point_ms) < (Some(replay::order(point.end)), point.time_ms)
+    };
     let mut record = match earlier {
         Some(it) if (it.archive, &it.what) != (point.archive, &part.what()) => {
             return Err(Error::Refused(format!(
@@ -249,7 +270,7 @@ async fn close<'a>(
             )));
         }
         // `--at '10m ago'` means a later time by now, which may lie after the accident.
-        Some(it) if !it.follows && when != When::Promoted && it.point_ms < point.time_ms => {
+        Some(it) if it.standby.is_none() && standby.is_none() && is_earlier(&it) => {
             return Err(Error::Refused(format!(
                 "the {name} is being restored to {}, an earlier time. Go on without --at, or give that up with {}",
                 time_text(it.point_ms),
@@ -265,11 +286,12 @@ async fn close<'a>(
                 archive: point.archive,
                 what: part.what(),
                 point_ms: point.time_ms,
+                end: Some(point.end),
                 ..Restore::default()
             }
         }
     };
-    record.follows = when == When::Promoted;
+    record.standby = standby;
     let mut loader = Loader::take_over(site, &name, record).await?;
     if !loader.record.is_checked {
         let checked = async {
@@ -303,65 +325,6 @@ async fn check_empty(site: Site<'_>, part: Part, scope: &Scope) -> Result<(), Er
     }))
 }
 
-/// Loads each new restore point until the cluster is promoted, and returns the last one. `loaded` says how the load of `point` has
-/// ended. A promotion does not need the archive, unless a point is loaded only in part.
-async fn follow(
-    site: Site<'_>,
-    archive: &Archive,
-    loader: &mut Loader<'_>,
-    (mut point, mut loaded): (RestorePoint, Result<(), Error>),
-    observer: &dyn Observer,
-) -> Result<RestorePoint, Error> {
-    let (mut reported, mut is_last_look) = (None, false);
-    loop {
-        // The archive may have a newer point, which only a fault of this cluster has kept from being loaded.
-        is_last_look &= !matches!(loaded, Err(Error::Cluster(_)));
-        let news = loaded.map(|()| point.time_ms);
-        if reported.as_ref() != Some(&news) {
-            observer.followed(news.as_ref().copied());
-        }
-        reported = Some(news);
-        if is_last_look && loader.reached_ms == Some(point.time_ms) {
-            loader.record.point_ms = point.time_ms;
-            return Ok(point);
-        }
-        site.world.sleep(FOLLOW_EVERY_US).await;
-        loaded = match loader.note().await {
-            Ok(()) => {
-                is_last_look = loader.record.is_promoted;
-                load_newest(site, archive, loader, &mut point).await
-            }
-            Err(error) if error.is_passing() => Err(error),
-            Err(taken_over) => return Err(taken_over),
-        };
-    }
-}
-
-/// Goes on from `point`, which need not be loaded completely, to the newest one.
-async fn load_newest(
-    site: Site<'_>,
-    archive: &Archive,
-    loader: &mut Loader<'_>,
-    point: &mut RestorePoint,
-) -> Result<(), Error> {
-    let listing = archive.list(point.end.object.saturating_sub(1)).await?;
-    let newest = archive.point(&listing, None).await?;
-    if newest.archive != point.archive {
-        return Err(Error::Refused(format!(
-            "{} holds another archive by now",
-            archive.name()
-        )));
-    }
-    if loader.reached_ms != Some(newest.time_ms) {
-        check_version(site, &newest).await?;
-        loader
-            .load(archive, (&newest, &listing), &Mapping::Cluster, &|_, _| {})
-            .await?;
-    }
-    *point = newest;
-    Ok(())
-}
-
 /// Removes what a restore into the cluster, or into this database, has loaded. Then opens it.
 pub async fn abort(site: Site<'_>, database: Option<u8>) -> Result<(), Error> {
     tailer::describe(site.destination).await?;
@@ -382,7 +345,9 @@ pub async fn abort(site: Site<'_>, database: Option<u8>) -> Result<(), Error> {
         // Whoever takes it up again must begin anew.
         let record = Restore {
             loaded: None,
-            catalog_checksum: Default::default(),
+            is_whole: false,
+            is_staged: false,
+            standby: None,
             ..record
         };
         Loader::take_over(site, &name, record).await

@@ -30,6 +30,9 @@ pub fn source<'a>(
     name: &str,
     is_meant: impl Fn(&TableRecord) -> bool,
 ) -> Result<&'a TableRecord, Error> {
+    let meant = point.catalog.tables.iter().filter(|table| is_meant(table));
+    let meant = Mapping::Tables(meant.map(|it| (it.id, it.id)).collect());
+    catalog::check_whole(point, &meant.scope())?;
     let tables = || point.catalog.tables.iter().filter(|table| is_whole(table));
     tables().find(|table| is_meant(table)).ok_or_else(|| {
         let names: Vec<&str> = tables().take(20).map(|table| &table.name[..]).collect();
@@ -263,7 +266,7 @@ pub async fn copy(
     to: Rc<Archive>,
     world: Rc<dyn World>,
 ) -> Result<(), Error> {
-    let point = from.point(&from.list(0).await?, Some(at_ms)).await?;
+    let (point, _) = from.checked_point(Some(at_ms)).await?;
     let table = source(&point, &table.name, |it| it.id == table.id)?;
     let (mut writer, _) = Writer::open(to, world, point.cluster, "a table's backup".into()).await?;
     if !writer.stored().is_empty() {

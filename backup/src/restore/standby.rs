@@ -1,0 +1,201 @@
+//! A standby: the restore of a whole cluster that goes on to each new restore point until it is promoted.
+//!
+//! A command [begins](begin) it, and a job of the cluster [follows](follow) the archive. A promotion needs no archive, because a cluster
+//! that has one point can always reach a whole point by itself (whole-stays-whole, in `loader.rs`).
+
+use super::loader::{Loader, Site, PAUSE_US};
+use super::{check_version, close, find, finish, left_out, Observer, Part};
+use crate::archive::points::RestorePoint;
+use crate::archive::{Archive, Listing};
+use crate::closed::{whole_cluster, CLUSTER};
+use crate::pb::{Restore, Standby};
+use crate::replay::Mapping;
+use crate::{time_text, Error};
+
+/// A standby looks for a new restore point this often, µs.
+const FOLLOW_EVERY_US: u64 = 4 * PAUSE_US;
+
+/// After errors of the archive for so long, a promotion does without it, or else another node tries, µs.
+const TRY_FOR_US: u64 = 5_000_000;
+
+/// The command gives up when it has seen the job in trouble for so long, µs.
+const TROUBLE_MAX_US: u64 = 20_000_000;
+
+/// Makes an empty cluster a standby, or gives a standby new settings. Waits until its job has loaded a point, and returns the time of that.
+pub async fn begin(
+    site: Site<'_>,
+    archive: &Archive,
+    standby: Standby,
+    observer: &dyn Observer,
+) -> Result<u64, Error> {
+    let (point, _) = find(site, archive, None).await?;
+    let users = standby.users;
+    // The first try may only stop a job that runs (record-never-goes-back).
+    let hand_over = || async {
+        let (earlier, standby) = (site.record(CLUSTER).await?, Some(standby.clone()));
+        let mut loader = close(site, Part::Cluster { users }, earlier, &point, standby).await?;
+        observer.chosen(point.time_ms, loader.record.loaded.is_some());
+        loader.note().await
+    };
+    site.persist(hand_over).await?;
+    let mut troubled_us = 0;
+    loop {
+        site.world.sleep(PAUSE_US).await;
+        let record = site.record(CLUSTER).await?.unwrap_or_default();
+        let ended = || Error::Refused("the standby was promoted or given up meanwhile".into());
+        let standby = record.standby.ok_or_else(ended)?;
+        if standby.reached_ms != 0 {
+            return Ok(record.point_ms);
+        }
+        troubled_us += PAUSE_US * u64::from(!standby.trouble.is_empty());
+        if troubled_us > TROUBLE_MAX_US {
+            return Err(Error::Refused(format!(
+                "the nodes can't follow the archive: {}. They keep trying, with their own mounts, credentials and key file. \
+                 `rangekv restore --abort` ends the standby",
+                standby.trouble
+            )));
+        }
+    }
+}
+
+/// One attempt of the job. Returns the time of the point at which it has opened the cluster; `None` = the cluster is no standby.
+pub async fn follow(
+    site: Site<'_>,
+    open: impl FnOnce(&Standby) -> Result<Archive, Error>,
+    observer: &dyn Observer,
+) -> Result<Option<u64>, Error> {
+    let record = site.record(CLUSTER).await?.unwrap_or_default();
+    let Some(standby) = record.standby.clone().filter(|_| record.is_checked) else {
+        return Ok(None);
+    };
+    let mut loader = Loader::take_over(site, CLUSTER, record).await?;
+    let (archive, mut seen, mut failed_us) = (open(&standby), None, None);
+    // A promotion that was interrupted has given up its place in the archive, but has its point.
+    let is_opening =
+        |it: &Restore| it.is_loaded || it.is_promoted && it.is_whole && it.loaded.is_none();
+    while !is_opening(&loader.record) {
+        loader.apply_staged().await?;
+        let is_last_look = loader.record.is_promoted;
+        seen.take_if(|_| is_last_look);
+        let looked = match &archive {
+            Ok(archive) => catch_up(site, archive, &mut loader, &mut seen, observer).await,
+            Err(error) => Err(error.clone()),
+        };
+        if let Err(error) = &looked {
+            loader.record.standby.get_or_insert_default().trouble = error.to_string();
+        }
+        loader.note().await?;
+        let (now_us, can_open) = (
+            site.world.now_us(),
+            loader.record.is_whole && loader.record.is_promoted,
+        );
+        failed_us = looked.is_err().then(|| failed_us.unwrap_or(now_us));
+        match looked {
+            // A fault of this cluster is no reason to open without the newest point.
+            Err(error @ Error::Cluster(_)) => return Err(error),
+            _ if failed_us.is_some_and(|us| now_us < us + TRY_FOR_US) => {}
+            _ if can_open && is_last_look => break,
+            Err(error) if !can_open => return Err(error),
+            _ => {}
+        }
+        site.world.sleep(FOLLOW_EVERY_US).await;
+    }
+    let troubles = loader.record.standby.iter().map(|it| &it.trouble);
+    troubles
+        .filter(|why| !why.is_empty())
+        .for_each(|why| observer.warning(why));
+    let users = standby.users;
+    let restored = finish(site, loader, Part::Cluster { users }).await?;
+    Ok(Some(restored.time_ms))
+}
+
+/// Loads the newest point that can be read. `seen` has the newest objects, if all their points are loaded.
+async fn catch_up(
+    site: Site<'_>,
+    archive: &Archive,
+    loader: &mut Loader<'_>,
+    seen: &mut Option<Listing>,
+    observer: &dyn Observer,
+) -> Result<(), Error> {
+    let (before, end) = (seen.take(), loader.record.end.unwrap_or_default());
+    let mut listing = archive.list(end.object.saturating_sub(1)).await?;
+    if before.as_ref() != Some(&listing) {
+        archive.forget();
+        let newest = async {
+            let mut next = None;
+            if let Some(last) = listing
+                .keys()
+                .next_back()
+                .filter(|_| loader.record.is_whole)
+            {
+                let is_in_doubt = archive
+                    .read(*last)
+                    .await?
+                    .object
+                    .proofs
+                    .last()
+                    .is_some_and(|it| it.has_failed);
+                next = Some(archive.point(&listing, None).await?).filter(|_| !is_in_doubt);
+            }
+            // A load from the start of a full backup, or after a failed proof, is checked as any restore is.
+            let found = match next.filter(|it| it.start.object <= end.object) {
+                Some(point) => (point, listing.clone()),
+                None => find(site, archive, None).await?,
+            };
+            advance(site, archive, loader, found, observer).await
+        };
+        let loaded = newest.await;
+        if let Err(Error::Object { last_point_ms, .. }) = loaded {
+            if last_point_ms.is_some_and(|ms| !is_at(loader, ms)) {
+                let found = find(site, archive, last_point_ms).await?;
+                advance(site, archive, loader, found, observer).await?;
+            }
+        }
+        loaded?;
+    }
+    *seen = Some(listing.split_off(&loader.record.end.unwrap_or_default().object));
+    Ok(())
+}
+
+/// Whether the standby has the point of this time, or a later one. It only decides whether a point is worth loading.
+fn is_at(loader: &Loader<'_>, time_ms: u64) -> bool {
+    loader.record.is_whole && loader.record.point_ms >= time_ms
+}
+
+async fn advance(
+    site: Site<'_>,
+    archive: &Archive,
+    loader: &mut Loader<'_>,
+    (point, listing): (RestorePoint, Listing),
+    observer: &dyn Observer,
+) -> Result<(), Error> {
+    let refused = |why: &str| Err(Error::Refused(format!("{} {why}", archive.name())));
+    if point.archive != loader.record.archive {
+        return refused("holds another archive by now");
+    }
+    let end = loader.record.end.unwrap_or_default();
+    if point.end.object < end.object && is_at(loader, point.time_ms) {
+        let time = time_text(point.time_ms);
+        return refused(&format!("has lost its restore points after {time}"));
+    }
+    check_version(site, &point).await?;
+    let lacking = |it| format!("it lacks what its source is still importing or restoring: {it}");
+    let lacking = left_out(&point.catalog, &whole_cluster()).map(lacking);
+    loader
+        .record
+        .standby
+        .get_or_insert_default()
+        .trouble
+        .clear();
+    let progress = |done, all| observer.progress(done, all);
+    loader
+        .load(archive, (&point, &listing), &Mapping::Cluster, &progress)
+        .await?;
+    let now_ms = loader.time_ms();
+    let standby = loader.record.standby.get_or_insert_default();
+    if point.end != end || standby.reached_ms == 0 || point.time_ms < now_ms {
+        standby.reached_ms = point.time_ms.min(now_ms);
+    }
+    standby.trouble = lacking.unwrap_or_default();
+    Ok(())
+}

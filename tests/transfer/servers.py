@@ -125,9 +125,11 @@ class Import:
         assert self.process.returncode == status, f"{self.process.returncode}: {self.log.read_text()}"
         return json.loads(out) if out else self.log.read_text().splitlines()[-1]
 
-    def cut_over(self, flags="--pause 0"):
+    def cut_over(self, flags="--pause 0", then=lambda: None):
+        """`then` runs as soon as the command has said that RangeKV is open."""
         # A busy machine may be too slow for a cut-over, which is then refused.
         until("the cut-over", lambda: self.process.poll() is not None or self.cluster.ask(f"import cutover --wait {flags}"))
+        then()
         return self.end()
 
 

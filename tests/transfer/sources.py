@@ -1,11 +1,16 @@
 """Sentinel, Redis Cluster, TLS with a user, a server that refuses PSYNC, and files. And all that must stop an import."""
 
+import contextlib
 import json
+import os
 import signal
+import socket
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
+import redis
 from commands import Writer
 from servers import BINARY, PROGRAMS, Clients, Cluster, Import, Raw, Server, check_same, empty, rangekv, refused, run, until
 
@@ -24,6 +29,34 @@ def status(cluster):
 
 def metric(cluster, name):
     return [it["value"] for it in json.loads(cluster.nodes[1].http("status", "GET /metrics")[1]).get(name, {}).get("samples", [])]
+
+
+class Relay:
+    """Passes connections on to a port of a server. `answer(from, to)` passes on what the server sends."""
+
+    def __init__(self, host, port, answer):
+        self.listener = socket.create_server((host, 0))
+        self.address = "%s:%d" % self.listener.getsockname()
+        threading.Thread(target=self.accept, args=((host, port), answer), daemon=True).start()
+
+    def accept(self, target, answer):
+        while True:
+            client, server = self.listener.accept()[0], socket.socket()
+            server.connect_ex(target)
+            for args in (self.copy, client, server), (answer, server, client):
+                threading.Thread(target=self.run, args=args, daemon=True).start()
+
+    @staticmethod
+    def copy(one, other):
+        while data := one.recv(1 << 16):
+            other.sendall(data)
+
+    @staticmethod
+    def run(copy, one, other):
+        with contextlib.suppress(OSError):
+            copy(one, other)
+        with contextlib.suppress(OSError):
+            other.shutdown(socket.SHUT_WR)
 
 
 def files(cluster):
@@ -106,7 +139,7 @@ def files(cluster):
     source.ask("RENAME", "vectors", "renamed")
     source.ask("SWAPDB", 10, 11)
     assert "SWAPDB" in importer.end(1) and len(importer.events("unsupported")) == 6, importer.log.read_text()
-    assert "SWAPDB" in cluster.ask("import cutover --wait", 1)
+    assert "it has stopped" in cluster.ask("import cutover --wait", 1)
     cluster.ask("import abort")
     assert cluster.redis().dbsize() == 0 and "no import" in cluster.ask("import abort", 1)
 
@@ -154,6 +187,56 @@ def failures(cluster):
     impatient = source.connect()
     impatient.connection_pool.connection_kwargs["socket_timeout"] = 2
     refused("TimeoutError", impatient, "SET", "a", 4)
+    source.kill()
+    empty(cluster)
+
+
+def transactions(cluster):
+    """No copy opens with half a script."""
+    source, is_cut = Server(), threading.Event()
+
+    def cut(server, client):
+        sent = 0
+        while sent < 7_000_000 and (data := server.recv(1 << 16)):
+            client.sendall(data)
+            sent += len(data)
+        if data:
+            source.kill()
+            is_cut.set()
+
+    importer = Import(cluster, f"redis://{Relay(source.host, source.port, cut).address} --follow").wait_until_ready()
+    # The first script is larger than a batch.
+    script = "for n = 1, 500 do redis.call('set', ARGV[1] .. n, string.rep('x', 10000)) end"
+    source.ask("EVAL", script, 0, "whole")
+    with contextlib.suppress(redis.ConnectionError):
+        source.ask("EVAL", script, 0, "half")
+    until("the source dies", is_cut.is_set)
+    source.start()
+    assert "restarted or failed over" in importer.end(1)
+    cluster.ask("import cutover --source-lost")
+    assert [len(cluster.redis().keys(it)) for it in ("whole*", "half*")] == [500, 0]
+    empty(cluster)
+
+    importer = Import(cluster, f"{source.url} --follow").wait_until_ready()
+    source.ask("EVAL", "redis.call('set', 'a', 1) redis.call('swapdb', 1, 2) redis.call('set', 'b', 1)", 0)
+    assert "Nothing was imported" in importer.end(1) and cluster.redis().dbsize() == 0
+    source.kill()
+
+
+def changed_keys(cluster):
+    """A command has another result than at the source, after the comparison."""
+    source = Server()
+    source.ask("SADD", "tied", *(f"member {n}" for n in range(1000)))
+    importer = Import(cluster, f"{source.url} --follow").wait_until_ready()
+    for line in "SORT tied BY no:* ALPHA LIMIT 5 20 STORE sorted", "COPY sorted copied DB 2", "RENAME sorted renamed", "SET same 1 EX 1000":
+        source.ask(*line.split())
+    with Clients(lambda: (source.ask("INCR", "busy"), source.ask("WAIT", 1, 1000))):
+        until("the cut-over finds them", lambda: "2 keys differ" in cluster.ask("import cutover --pause 0", 1))
+    assert {it["differs"] for it in importer.events("differs")} == {'the key "renamed" of database 0', 'the key "copied" of database 2'}
+    source.ask("SORT", "tied", "ALPHA", "STORE", "renamed")
+    source.connect(db=2)("FLUSHDB")
+    importer.cut_over(then=lambda: [cluster.redis(n).mget(*range(16)) for n in range(3)])
+    check_same(cluster, source)
     source.kill()
     empty(cluster)
 
@@ -253,6 +336,17 @@ def managed(cluster):
     check_same(cluster, source)
     empty(cluster)
 
+    def end_at_once(server, client):
+        """Redis 8 ends a snapshot with a TLS record that nobody can decrypt. Here it arrives together with the last data."""
+        sent = 0
+        while data := server.recv(1 << 16):
+            sent += len(data)
+            client.sendall(data + (server.makefile("rb").read() if sent > 500_000 else b""))
+
+    source.ask("SET", "noise", os.urandom(1_000_000))
+    relay = Relay(source.host, source.other_port, end_at_once)
+    assert Import(cluster, f"rediss://mover@{relay.address} {own} --source-ca certs/ca.crt", RANGEKV_SOURCE_PASSWORD="hush").end()["differences"] == 0
+    empty(cluster)
 
     # Redis's own instructions make certificates of version 1.
     for words in ["req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.crt -subj /CN=authority", "req -newkey rsa:2048 -nodes -keyout old.key -out old.csr -subj /CN=old",
@@ -267,7 +361,7 @@ def managed(cluster):
 
 def main():
     cluster = Cluster("n", 3)
-    for part in files, failures, sentinel, redis_cluster, managed:
+    for part in files, failures, transactions, changed_keys, sentinel, redis_cluster, managed:
         if part.__name__ in (sys.argv[2:] or [part.__name__]):
             print(part.__name__)
             part(cluster)

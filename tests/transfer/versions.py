@@ -80,6 +80,7 @@ def follow(cluster, version, n):
     source.ask("CLIENT", "KILL", "TYPE", "normal")
     source.ask("CLIENT", "UNPAUSE")
     assert len(importer.events("ready")) == 1 and source.ask.lines("stats")["sync_partial_ok"] >= "3", importer.log.read_text()
+    assert not importer.events("differs"), importer.log.read_text()
     accepted = set().union(*(it.accepted for it in writers))
     assert len(accepted) > 70 and result["commands"] > 2000 and result["skipped"] == 0, (result, accepted)
     print(version, len(accepted), "kinds of commands:", result)

@@ -7,9 +7,9 @@ use crate::Observer;
 use bytes::Bytes;
 use rangekv_backup::spans::successor;
 use rangekv_backup::time_text;
+use rangekv_model::eval::continue_if;
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use std::cmp::Ordering;
-use std::ops::ControlFlow;
 
 /// Summaries that are written or read at once.
 const BATCH: usize = 4_096;
@@ -63,7 +63,7 @@ impl<'a> Summaries<'a> {
     /// Forgets the earlier summaries of `side`.
     pub fn new(engine: &'a dyn StateEngine, side: Side) -> Self {
         let mut batch = WriteBatch::default();
-        if !page(engine, side, &[]).is_empty() {
+        if !page(engine, side as u8, &[]).is_empty() {
             batch
                 .delete_ranges
                 .push((vec![side as u8].into(), vec![side as u8 + 1].into()));
@@ -102,35 +102,30 @@ pub fn excuse(engine: &dyn StateEngine, id: &[u8]) {
     engine.write(&batch);
 }
 
-fn page(engine: &dyn StateEngine, side: Side, from: &[u8]) -> Vec<(Bytes, Summary)> {
+fn page(engine: &dyn StateEngine, tag: u8, from: &[u8]) -> Vec<(Bytes, Bytes)> {
     let (mut found, mut bytes) = (Vec::new(), 0);
-    engine.scan(
-        &[&[side as u8], from].concat(),
-        &[side as u8 + 1],
-        &mut |key, record| {
-            found.push((
-                Bytes::copy_from_slice(&key[1..]),
-                Summary::decode(record).expect("we have written it"),
-            ));
-            bytes += key.len();
-            if found.len() < BATCH && bytes < BATCH << 8 {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        },
-    );
+    engine.scan(&[&[tag], from].concat(), &[tag + 1], &mut |key, record| {
+        found.push([&key[1..], record].map(Bytes::copy_from_slice).into());
+        bytes += key.len();
+        continue_if(found.len() < BATCH && bytes < BATCH << 8)
+    });
     found
 }
 
-fn all(engine: &dyn StateEngine, side: Side) -> impl Iterator<Item = (Bytes, Summary)> + '_ {
+/// The records whose keys begin with `tag`, without that byte.
+pub fn records(engine: &dyn StateEngine, tag: u8) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
     let mut from = Bytes::new();
     let pages = std::iter::from_fn(move || {
-        let page = page(engine, side, &from);
+        let page = page(engine, tag, &from);
         from = successor(&page.last()?.0);
         Some(page)
     });
     pages.flatten()
+}
+
+fn all(engine: &dyn StateEngine, side: Side) -> impl Iterator<Item = (Bytes, Summary)> + '_ {
+    records(engine, side as u8)
+        .map(|(id, it)| (id, Summary::decode(&it).expect("we have written it")))
 }
 
 /// A value as both sides have it.
@@ -214,6 +209,16 @@ pub struct Compared {
     pub differences: u64,
 }
 
+impl Compared {
+    pub(crate) fn add_difference(&mut self, name: &str, how: &str, observer: &dyn Observer) {
+        self.differences += 1;
+        if self.differences <= LISTED_MAX {
+            let json = serde_json::json!({ "differs": name, "how": how });
+            observer.event(&format!("{name} {how}"), json);
+        }
+    }
+}
+
 /// Tells the `observer` what differs. `name` says for people which value an id stands for.
 pub fn list(
     engine: &dyn StateEngine,
@@ -224,16 +229,8 @@ pub fn list(
     let mut compared = Compared::default();
     for pair in pairs(engine) {
         compared.values += 1;
-        let Some(how) = pair.difference(tolerance) else {
-            continue;
-        };
-        compared.differences += 1;
-        if compared.differences <= LISTED_MAX {
-            let name = name(&pair.id);
-            observer.event(
-                &format!("{name} {how}"),
-                serde_json::json!({ "differs": name, "how": how }),
-            );
+        if let Some(how) = pair.difference(tolerance) {
+            compared.add_difference(&name(&pair.id), &how, observer);
         }
     }
     compared

@@ -89,10 +89,9 @@ pub fn cut_over(
         id: (site.world.random() as u64).max(1),
         ..wanted.clone()
     };
-    let names = Vec::from_iter(waiting.keys().cloned());
-    await_all(cluster, waiting, &request).inspect_err(|_| {
+    let done = await_all(cluster, waiting.clone(), &request).inspect_err(|_| {
         // If this fails, too, the requests lapse.
-        for name in names {
+        for name in waiting.keys().cloned() {
             let withdrawn = Cutover {
                 name,
                 ..request.clone()
@@ -104,7 +103,13 @@ pub fn cut_over(
                     .block_on(async { site.destination.order(order).await }),
             );
         }
-    })
+    })?;
+    for (name, record) in &waiting {
+        let late = |why| format!("the cut-over is done, but clients may have to wait: {why}");
+        let served = cluster.wait(closing::wait_until_served(site, name, record));
+        served.map_err(|error| error.reworded(late))?;
+    }
+    Ok(done)
 }
 
 /// Renews `request` for the imports that are `waiting`, until each has opened its destination or has refused.

@@ -364,7 +364,11 @@ pub fn give_up(cluster: Cluster<'_>, mut loader: Loader<'_>, error: Error) -> Er
     let may_open = closing::may_open_alone(&loader.record);
     let status = loader.record.import.get_or_insert_default();
     let after = if status.phase() == Phase::Following {
-        status.trouble = format!("it has stopped: {error}");
+        status.trouble = match &error {
+            // Its text may quote a value, and every reader sees the status.
+            Error::Refused(_) => "it has stopped: the output of `rangekv import` says why".into(),
+            _ => format!("it has stopped: {error}"),
+        };
         let advice = if may_open { closing::MAY_OPEN } else { STAYS };
         cluster.process.wait(loader.note()).map(|()| advice)
     } else {

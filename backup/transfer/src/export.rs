@@ -102,9 +102,7 @@ impl<'a> Export<'a> {
         scratch: Scratch<'a>,
         process: &'a Process<'a>,
     ) -> Result<Self> {
-        let listing = process.wait(archive.list(0))?;
-        let point = process.wait(archive.point(&listing, at_ms))?;
-        process.wait(archive.check_listed(&listing, point.start.object, point.end.object))?;
+        let (point, listing) = process.wait(archive.checked_point(at_ms))?;
         if point.cluster_version > ClusterVersion::CURRENT.0 {
             return Err(Error::Refused(format!(
                 "the data is of cluster version {}: export it with a newer rangekv",
@@ -146,13 +144,7 @@ impl<'a> Export<'a> {
             Part::Database(db) => Mapping::Database { from: db, to: db },
             Part::All | Part::Functions => Mapping::Redis,
         };
-        let closed = self.point.catalog.closed_databases & mapping.scope().databases;
-        if closed != 0 {
-            let (db, time) = (closed.trailing_zeros(), time_text(self.point.time_ms));
-            return Err(Error::Refused(format!(
-                "database {db} was being restored or imported at {time}"
-            )));
-        }
+        rangekv_backup::restore::check_whole(&self.point, &mapping.scope())?;
         self.replay(&mapping)?;
         // Keys are spread evenly over the slots.
         let progress = |keys: u64, slot: u16| {

@@ -5,6 +5,7 @@
 //! The files have no names, and each is closed when it has been read. They hold *frames*: when it arrived, 8 bytes | length, 4 | bytes.
 
 use crate::{wall_ms, Error, Result, Stop};
+use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::fs::File;
@@ -141,9 +142,11 @@ impl Spool {
 /// The reading end of a spool. A read waits for bytes.
 pub struct Reader {
     pub spool: Arc<Spool>,
-    /// The place of the next frame in the oldest file.
+    /// The file that a [peek](Self::peek) has reached. Other reads are in the oldest one.
+    peeked: Option<usize>,
+    /// The place of the next frame in its file.
     at: u64,
-    frame: io::Cursor<Vec<u8>>,
+    frame: io::Cursor<Bytes>,
     mark: Mark,
     /// Is set when this is dropped.
     writer: Stop,
@@ -159,6 +162,7 @@ impl Reader {
         };
         Reader {
             spool: Arc::new(spool),
+            peeked: None,
             at: 0,
             frame: io::Cursor::default(),
             mark: Mark::default(),
@@ -183,6 +187,19 @@ impl Reader {
         !is_empty(&mut state)
     }
 
+    /// Lets `read` look ahead, however far. The same bytes come again afterwards.
+    pub fn peek<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        let before = (
+            self.peeked.replace(0),
+            self.at,
+            self.frame.clone(),
+            self.mark,
+        );
+        let found = read(self);
+        (self.peeked, self.at, self.frame, self.mark) = before;
+        found
+    }
+
     /// Returns false at the end.
     fn next_frame(&mut self) -> io::Result<bool> {
         let mut state = self.spool.state.lock();
@@ -192,20 +209,22 @@ impl Reader {
                 None => self.spool.changed.wait(&mut state),
             }
         }
-        if state.files[0].1 == self.at {
-            state.files.pop_front();
+        if state.files[self.peeked.unwrap_or(0)].1 == self.at {
+            match &mut self.peeked {
+                Some(file) => *file += 1,
+                None => drop(state.files.pop_front()),
+            }
             self.at = 0;
         }
-        let file = state.files[0].0.clone();
+        let file = state.files[self.peeked.unwrap_or(0)].0.clone();
         drop(state);
         let mut header = [0; HEADER_BYTES];
         file.read_exact_at(&mut header, self.at)?;
         let [time @ .., a, b, c, d] = header;
-        self.frame.set_position(0);
-        let frame = self.frame.get_mut();
-        frame.resize(u32::from_le_bytes([a, b, c, d]) as usize, 0);
-        file.read_exact_at(frame, self.at + HEADER_BYTES as u64)?;
+        let mut frame = vec![0; u32::from_le_bytes([a, b, c, d]) as usize];
+        file.read_exact_at(&mut frame, self.at + HEADER_BYTES as u64)?;
         self.at += (HEADER_BYTES + frame.len()) as u64;
+        self.frame = io::Cursor::new(frame.into());
         self.mark.arrived_ms = u64::from_le_bytes(time);
         Ok(true)
     }
@@ -257,7 +276,10 @@ mod tests {
             }
             spool.end(Err(Error::Gap("no more".into())));
         });
-        let mut all = Vec::new();
+        let mut all = vec![0; 3];
+        reader.read_exact(&mut all).unwrap();
+        let ahead = reader.peek(|it| io::copy(&mut it.take(total - 3), &mut io::sink()));
+        assert_eq!(ahead.unwrap(), total - 3);
         let error = reader.read_to_end(&mut all).unwrap_err();
         writer.join().unwrap();
         assert_eq!(Error::from(error), Error::Gap("no more".into()));

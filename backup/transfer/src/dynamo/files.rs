@@ -232,10 +232,9 @@ impl Files<'_> {
         };
         job.bad_items += 1;
         if job.bad_items <= LOGGED_MAX {
-            self.destination
-                .process
-                .observer
-                .warn(&format!("an item is not imported: {why}"));
+            // Without the reason, which may quote a value.
+            let warning = format!("an item is not imported: {file}, line {line}");
+            self.destination.process.observer.warn(&warning);
         }
         if job.bad_items == 1 {
             job.failure = why;

@@ -3,9 +3,10 @@
 //! Invariant (nothing-skipped): what RangeKV can't hold or do stops the import, and the error names the key. Skipping takes a flag, and is
 //! counted.
 
+use super::changed::Changed;
 use super::replica::{Evaluated, Replica};
 use super::topology::{moved, Shard};
-use super::{Options, Tally};
+use super::{resp, Options, Tally};
 use crate::{Error, Observer, Result};
 use bytes::Bytes;
 use rangekv_model_redis::import::{self, Meaning};
@@ -30,6 +31,8 @@ pub enum Policy {
 pub struct Copier<'a> {
     pub replica: Replica<'a>,
     pub tally: Tally,
+    /// `None` = changed keys are not compared, or not yet.
+    pub changed: Option<Changed<'a>>,
     /// Of a snapshot. They are all that a comparison may miss: no summary is made of other things that are skipped.
     pub skipped_libraries: u64,
     /// The one database that is wanted.
@@ -69,6 +72,7 @@ impl<'a> Copier<'a> {
         Copier {
             replica,
             tally: Tally::default(),
+            changed: None,
             skipped_libraries: 0,
             only,
             follows,
@@ -268,6 +272,16 @@ impl<'a> Copier<'a> {
 
     fn run_on_keys(&mut self, args: &[Bytes], db: u8, keys: &[Bytes], now_ms: u64) -> Result<()> {
         let other = import::other_database(args);
+        // All named keys count: the source may have written one that stays as it is here. A deletion has the same result everywhere.
+        let mark = (!resp::is(args, "del") && !resp::is(args, "unlink")).then(Bytes::new);
+        for db in other.into_iter().chain([db.into()]) {
+            let counts = db < DATABASES.into() && self.is_wanted(db);
+            if let Some(changed) = self.changed.as_mut().filter(|_| counts) {
+                for key in keys {
+                    changed.mark(&keys::record_key(db as u8, key), mark.clone());
+                }
+            }
+        }
         if let Some(Ok(lost @ ..DATABASES)) =
             other.filter(|it| self.lost.contains(it)).map(u8::try_from)
         {

@@ -1,17 +1,24 @@
 //! Follows a Redis as its replica: applies the streams of all shards, compares, and cuts over.
 //!
 //! The comparison is exact although the source is written. It takes a second snapshot, and holds the destination at that snapshot's offset.
+//! The cut-over compares the keys that have [changed](super::changed) since.
+//!
+//! Invariant (whole-transactions): a copy that can be opened has all of a transaction or script, or nothing of it.
 
+use super::changed::Changed;
 use super::copy::Copier;
 use super::link::{other_history, Link};
 use super::pause::{Halt, Masters, Terms};
+use super::scan::Scanner;
 use super::source::{read_snapshot, Live};
 use super::summaries::{self, Summarizer};
+use super::topology::{master_of, Topology};
 use super::{resp, RedisTransfer};
 use crate::compare::{Compared, Side, Tolerance};
 use crate::destination::{or_refuse, Destination};
 use crate::spool::Mark;
-use crate::{Error, Result};
+use crate::{wall_ms, Error, Result};
+use bytes::Bytes;
 use rangekv_model_redis::types::stream::replicated;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::Cutover;
@@ -33,6 +40,13 @@ const LAST_CHANGES_MAX: Duration = Duration::from_secs(1);
 
 /// An expiry time of Redis 6.2 is off by the time that its command was on its way, and by no more than this besides, ms.
 const RELATIVE_EXPIRY_MS: u64 = 1_000;
+
+/// A `DUMP` blocks the source. So the cut-over compares only values of up to so many bytes: before the pause, and during it.
+const DUMP_BYTES_MAX: usize = 64 << 20;
+const PAUSED_DUMP_BYTES_MAX: usize = 1 << 20;
+
+/// A key or field that expires so soon may be gone before its `DUMP`, and is not compared, ms.
+const EXPIRES_SOON_MS: u64 = 5_000;
 
 /// See the module's documentation.
 pub(super) struct Follower<'a> {
@@ -87,6 +101,7 @@ impl<'a> Follower<'a> {
             .compares
             .then(|| self.compare())
             .transpose()?;
+        self.copier.changed = compared.map(|_| Changed::new(self.run.scratch.engine));
         let (destination, process) = (self.destination, &self.destination.process);
         destination.announce(
             self.copier.tally.keys,
@@ -135,33 +150,52 @@ impl<'a> Follower<'a> {
     }
 
     fn run_arrived(&mut self, limits: &[u64]) -> Result<bool> {
-        let (topology, began) = (&self.live.topology, Instant::now());
-        let (is_old, mut has_run, mut has_more) = (topology.is_before_7(), false, true);
+        let (began, mut has_run, mut has_more) = (Instant::now(), false, true);
         // Commands that write nothing never fill a batch.
         while std::mem::take(&mut has_more)
             && !self.copier.replica.is_full()
             && began.elapsed() < NEAR
         {
-            for (((link, db), shard), limit) in
-                self.links.iter_mut().zip(&topology.shards).zip(limits)
-            {
+            for (shard, limit) in limits.iter().enumerate() {
+                let link = &self.links[shard].0;
                 if link.offset() < *limit && link.stream.is_ready(Duration::ZERO) {
-                    let mut args = resp::command(&mut link.stream)?;
-                    if is_old {
-                        replicated::as_of_6_2(&mut args);
+                    if resp::is(&self.run_next(shard)?, "multi") {
+                        self.run_transaction(shard)?;
                     }
-                    let now_ms = link
-                        .stream
-                        .mark()
-                        .arrived_ms
-                        .saturating_add_signed(link.clock_ms);
-                    self.copier
-                        .run(&args, (shard, topology.is_cluster), db, now_ms)?;
                     (has_run, has_more) = (true, true);
                 }
             }
         }
         Ok(has_run)
+    }
+
+    /// Runs the next command of a shard, and returns it.
+    fn run_next(&mut self, shard: usize) -> Result<Vec<Bytes>> {
+        let ((link, db), topology) = (&mut self.links[shard], &self.live.topology);
+        let mut args = resp::command(&mut link.stream)?;
+        if topology.is_before_7() {
+            replicated::as_of_6_2(&mut args);
+        }
+        let arrived_ms = link.stream.mark().arrived_ms;
+        let now_ms = arrived_ms.saturating_add_signed(link.clock_ms);
+        let place = (&topology.shards[shard], topology.is_cluster);
+        self.copier.run(&args, place, db, now_ms).map(|()| args)
+    }
+
+    /// Runs the commands behind a `MULTI`, when its `EXEC` has arrived (whole-transactions).
+    fn run_transaction(&mut self, shard: usize) -> Result<()> {
+        self.links[shard].0.stream.peek(|ahead| -> Result<()> {
+            while !resp::is(&resp::command(ahead)?, "exec") {}
+            Ok(())
+        })?;
+        let mut run = || {
+            while !resp::is(&self.run_next(shard)?, "exec") {
+                self.copier.replica.send_if_full()?;
+            }
+            Ok(())
+        };
+        // With half a transaction, the copy is no longer complete.
+        run().inspect_err(|_| self.destination.report(|it| it.set_phase(Phase::Copying)))
     }
 
     /// Sends a batch, and confirms the one before it.
@@ -256,43 +290,41 @@ impl<'a> Follower<'a> {
         }
         summarizer.finish();
         summaries::of_destination(destination, scratch.engine, 0, self.copier.tally.keys)?;
-        let delay = self
-            .links
-            .iter()
-            .map(|it| it.0.known.lock().delay)
-            .max()
-            .unwrap_or_default();
-        let expiry_ms = if live.topology.is_before_7() {
-            delay.as_millis() as u64 + RELATIVE_EXPIRY_MS
-        } else {
-            0
-        };
         let tolerance = Tolerance {
-            expiry_ms,
+            expiry_ms: self.expiry_error_ms(),
             now_ms: 0,
         };
         Ok(self.run.list_differences(tolerance, &destination.process))
+    }
+
+    /// By how much an expiry time may differ from the source's.
+    fn expiry_error_ms(&self) -> u64 {
+        let delay = self.links.iter().map(|it| it.0.known.lock().delay).max();
+        let delay = delay.filter(|_| self.live.topology.is_before_7());
+        delay.map_or(0, |it| it.as_millis() as u64 + RELATIVE_EXPIRY_MS)
     }
 
     /// The inner error says why the import goes on instead.
     fn cut_over(&mut self, request: &Cutover) -> Result<std::result::Result<Halt, String>> {
         let (server, topology) = (self.live.server, &self.live.topology);
         let stop = &self.destination.process.stop;
-        let now = or_refuse!(topology.again(server, stop));
-        let mut masters = or_refuse!(Masters::connect(server, &now, stop));
-        let to_halt = or_refuse!(Masters::connect(server, &now, stop));
-        let give_up = Instant::now() + APPROACH_FOR;
-        loop {
-            let (began, offsets) = (Instant::now(), or_refuse!(self.offsets(&mut masters)));
-            if !self.reach(&offsets, Some(give_up), false)? {
-                return Ok(Err(format!(
-                    "the import has not caught up with the source within {APPROACH_FOR:?}"
-                )));
-            }
-            if began.elapsed() <= NEAR {
-                break;
-            }
+        let mut now = or_refuse!(topology.again(server, stop));
+        for shard in &mut now.shards {
+            shard.host = or_refuse!(master_of(server, &shard.host, stop)).host;
         }
+        // Each round compares what has changed during the one before. They go on while that makes them much shorter.
+        let mut last = Duration::MAX;
+        or_refuse!(self.approach(&now, APPROACH_FOR)?);
+        let mut masters = loop {
+            let began = Instant::now();
+            or_refuse!(self.compare_changed(&now, request, false));
+            let took = began.elapsed();
+            let masters = or_refuse!(self.approach(&now, APPROACH_FOR + took)?);
+            if took <= NEAR || took > std::mem::replace(&mut last, took) / 2 {
+                break masters;
+            }
+        };
+        let to_halt = or_refuse!(Masters::connect(server, &now, stop));
         or_refuse!(self.destination.check_wanted(request));
         let began = Instant::now();
         // `reach` may wait for the cluster, or for the rest of a command, beyond its deadline.
@@ -310,8 +342,64 @@ impl<'a> Follower<'a> {
         if topology.is_cluster {
             or_refuse!(topology.again(server, stop));
         }
+        or_refuse!(self.compare_changed(&now, request, true));
         or_refuse!(halt.prolong());
         Ok(Ok(halt))
+    }
+
+    /// Catches up until that takes no longer than [`NEAR`]. The inner error says why it has not.
+    fn approach(
+        &mut self,
+        now: &Topology,
+        time_max: Duration,
+    ) -> Result<std::result::Result<Masters, String>> {
+        let (stop, give_up) = (&self.destination.process.stop, Instant::now() + time_max);
+        let mut masters = or_refuse!(Masters::connect(self.live.server, now, stop));
+        loop {
+            let (began, offsets) = (Instant::now(), or_refuse!(self.offsets(&mut masters)));
+            if !self.reach(&offsets, Some(give_up), false)? {
+                return Ok(Err(format!(
+                    "the import has not caught up with the source within {time_max:.0?}"
+                )));
+            }
+            if began.elapsed() <= NEAR {
+                return Ok(Ok(masters));
+            }
+        }
+    }
+
+    /// Compares the changed keys once. The last round, in which the source takes no writes, fails if any of them differs.
+    fn compare_changed(
+        &mut self,
+        masters: &Topology,
+        request: &Cutover,
+        is_last: bool,
+    ) -> Result<()> {
+        // Redis 6.2's `PTTL` is inexact, too.
+        let (expiry_ms, process) = (2 * self.expiry_error_ms(), &self.destination.process);
+        let Some(changed) = self.copier.changed.as_mut().filter(|_| !request.force) else {
+            return Ok(());
+        };
+        let clock_ms = self.links.iter().map(|it| it.0.clock_ms).max().unwrap_or(0);
+        let (began, is_paused) = (Instant::now(), is_last && !request.writes_stopped);
+        let tolerance = || {
+            self.destination.check_wanted(request)?;
+            let now_ms = wall_ms().saturating_add_signed(clock_ms) + expiry_ms + EXPIRES_SOON_MS;
+            Ok((!is_paused || began.elapsed() < NEAR).then_some(Tolerance { expiry_ms, now_ms }))
+        };
+        let bytes_max = match (request.writes_stopped && is_last, is_paused) {
+            (true, _) => usize::MAX,
+            (_, true) => PAUSED_DUMP_BYTES_MAX,
+            _ => DUMP_BYTES_MAX,
+        };
+        let scanner = Scanner::connect(self.live.server, masters, process)?;
+        let advise = |why| format!("can't compare the changed keys: {why}. See --force");
+        let compared = changed.compare(scanner, bytes_max, tolerance);
+        compared.map_err(|error| error.reworded(advise))?;
+        if is_last {
+            changed.check(process.observer)?;
+        }
+        Ok(())
     }
 
     /// The present offsets of the masters, if they count in the histories that are followed.

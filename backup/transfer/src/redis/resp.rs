@@ -130,6 +130,11 @@ pub fn command(from: &mut impl BufRead) -> io::Result<Vec<Bytes>> {
     }
 }
 
+/// Whether a [`command`] has this name.
+pub fn is(args: &[Bytes], name: &str) -> bool {
+    args[0].eq_ignore_ascii_case(name.as_bytes())
+}
+
 /// Adds a command to `out`.
 pub fn encode(out: &mut Vec<u8>, args: &[&[u8]]) {
     out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());

@@ -113,7 +113,6 @@ pub fn of_destination(
     now_ms: u64,
     total: u64,
 ) -> Result<()> {
-    let (mut reader, writer) = std::io::pipe()?;
     let view = Remote {
         destination,
         pages: RefCell::default(),
@@ -127,9 +126,21 @@ pub fn of_destination(
                 .progress("comparing", Unit::Keys, keys, total);
         }
     };
+    let summarizer = Summarizer::new(engine, Side::Destination, Mapping::Redis, now_ms);
+    let made = of_view(&view, None, summarizer, &progress);
+    view.error.take().map_or(made, Err)
+}
+
+/// Makes the summaries of all values of `view`, or of those whose own records are `only`.
+pub fn of_view(
+    view: &dyn View,
+    only: Option<&[Bytes]>,
+    mut summarizer: Summarizer<'_>,
+    progress: &dyn Fn(u64, u16),
+) -> Result<()> {
+    let (mut reader, writer) = std::io::pipe()?;
     std::thread::scope(|threads| {
         let read = threads.spawn(move || {
-            let mut summarizer = Summarizer::new(engine, Side::Destination, Mapping::Redis, now_ms);
             file::read(&mut reader, &mut |entry| {
                 summarizer.add(&entry);
                 Ok::<_, Error>(())
@@ -137,13 +148,13 @@ pub fn of_destination(
             .map(|()| summarizer.finish())
         });
         let selection = Selection {
-            view: &view,
+            view,
             dialect: Dialect::Redis8_8,
             now_ms: 0,
-            progress: &progress,
+            progress,
         };
-        let (written, read) = (file::write(&selection, Box::new(writer)), join(read));
-        view.error.take().map_or(Ok(()), Err)?;
+        let written = file::write_keys(&selection, only, Box::new(writer));
+        let read = join(read);
         match written {
             // The reader has given up, and knows why.
             Err(file::Fault::Io(_)) => read,

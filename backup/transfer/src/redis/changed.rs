@@ -1,0 +1,150 @@
+//! Compares the keys that the stream has changed since the comparison of the snapshots. A command may have another result here than at the
+//! source, such as a `SORT` with ties.
+//!
+//! Each such key has a *mark* in the scratch engine. A *round* compares the marked keys with their `DUMP`s. It removes the marks of equal
+//! keys, and writes into the others what differs. The source is ahead, so a difference may be a change that is still on its way. That change
+//! will empty the mark again. So the differences that are left when the stream has ended are real.
+
+use super::scan::Scanner;
+use super::summaries::{self, Summarizer};
+use crate::compare::{self, Compared, Side, Tolerance};
+use crate::destination::{BATCH_BYTES, RECORD_BYTES};
+use crate::{Error, Observer, Result};
+use bytes::Bytes;
+use rangekv_backup::replay::Mapping;
+use rangekv_model::eval::continue_if;
+use rangekv_model_redis::layout::keys;
+use rangekv_store::engine::mem::MemEngine;
+use rangekv_store::engine::{StateEngine, WriteBatch};
+
+/// Marks begin with this byte or with the next one, in turns, so that a round removes its marks by one range deletion.
+const TAG: u8 = 0xF4;
+
+/// Keys that are compared at once.
+const KEYS_AT_ONCE: usize = 500;
+
+/// The marks of all changed keys.
+pub struct Changed<'a> {
+    /// It has the importer's records, too.
+    engine: &'a dyn StateEngine,
+    tag: u8,
+    batch: WriteBatch,
+    batch_bytes: usize,
+}
+
+impl<'a> Changed<'a> {
+    /// Forgets the marks of an earlier try.
+    pub fn new(engine: &'a dyn StateEngine) -> Self {
+        Self::empty(engine, TAG)
+    }
+
+    fn empty(engine: &'a dyn StateEngine, tag: u8) -> Self {
+        let mut batch = WriteBatch::default();
+        batch.clear(vec![tag].into(), vec![tag + 1].into());
+        Changed {
+            engine,
+            tag,
+            batch,
+            batch_bytes: 0,
+        }
+    }
+
+    /// Sets or removes the mark of the key whose own record is `id`. An empty mark means that it is yet to be compared.
+    pub fn mark(&mut self, id: &[u8], mark: Option<Bytes>) {
+        self.batch
+            .puts
+            .push(([&[self.tag], id].concat().into(), mark));
+        self.batch_bytes += id.len() + RECORD_BYTES;
+        if self.batch_bytes >= BATCH_BYTES {
+            self.flush();
+        }
+    }
+
+    fn flush(&mut self) {
+        self.engine.write(&std::mem::take(&mut self.batch));
+        self.batch_bytes = 0;
+    }
+
+    /// All marked keys with their marks, in order.
+    fn marks(&mut self) -> impl Iterator<Item = (Bytes, Bytes)> + 'a {
+        self.flush();
+        compare::records(self.engine, self.tag)
+    }
+
+    /// A round over the values of up to `bytes_max`. It ends early when `tolerance` gives none for the next keys.
+    ///
+    /// The engine must have all writes, and `masters` must not be behind it. After an error, the marks are as they were.
+    pub fn compare(
+        &mut self,
+        mut masters: Scanner<'_>,
+        bytes_max: usize,
+        tolerance: impl Fn() -> Result<Option<Tolerance>>,
+    ) -> Result<()> {
+        let (mut marks, mut left) = (
+            self.marks().peekable(),
+            Self::empty(self.engine, self.tag ^ 1),
+        );
+        while marks.peek().is_some() {
+            let Some(tolerance) = tolerance()? else {
+                break;
+            };
+            let (mut ids, mut bytes) = (Vec::new(), 0);
+            while let Some((id, mark)) =
+                marks.next_if(|_| ids.len() < KEYS_AT_ONCE && bytes < bytes_max.min(BATCH_BYTES))
+            {
+                let mut size = 0;
+                self.engine
+                    .scan(&id, &keys::after_user_key(&id), &mut |key, record| {
+                        size += key.len() + record.len();
+                        continue_if(size <= bytes_max)
+                    });
+                bytes += size;
+                if size > bytes_max {
+                    left.mark(&id, Some(mark));
+                } else {
+                    ids.push(id);
+                }
+            }
+            let both = MemEngine::default();
+            let side = |side| Summarizer::new(&both, side, Mapping::Redis, tolerance.now_ms);
+            let (mut source, names) = (
+                side(Side::Source),
+                ids.iter().filter_map(|id| summaries::key_of(id)),
+            );
+            masters.read(&Vec::from_iter(names), &mut |_, entry| {
+                source.add(&entry);
+                Ok(())
+            })?;
+            source.finish();
+            summaries::of_view(self.engine, Some(&ids), side(Side::Destination), &|_, _| ())?;
+            for pair in compare::pairs(&both) {
+                if let Some(how) = pair.difference(tolerance) {
+                    left.mark(&pair.id, Some(how.into()));
+                }
+            }
+        }
+        marks.for_each(|(id, mark)| left.mark(&id, Some(mark)));
+        *self = left;
+        Ok(())
+    }
+
+    /// At the end of the stream: lists the keys that differ, and fails if there are any. Warns of those that no round has compared.
+    pub fn check(&mut self, observer: &dyn Observer) -> Result<()> {
+        let (mut left, mut first) = (Compared::default(), None);
+        for (id, how) in self.marks() {
+            left.values += 1;
+            first.get_or_insert_with(|| summaries::name_of(&id));
+            if !how.is_empty() {
+                let how = String::from_utf8_lossy(&how);
+                left.add_difference(&summaries::name_of(&id), &how, observer);
+            }
+        }
+        if let n @ 1.. = left.differences {
+            return Err(Error::Refused(format!("{n} keys differ from the source, and the import has listed them. Replace or delete them there, or see --force")));
+        }
+        if let (Some(first), n) = (first, left.values) {
+            observer.warn(&format!("{n} keys, such as {first}, are too large or have changed too late to be compared again. See --compare"));
+        }
+        Ok(())
+    }
+}

@@ -10,7 +10,9 @@ pub(crate) mod pre_auth;
 use crate::audit::{self, Entry, Outcome};
 use crate::stream::Stream;
 use crate::tls::{Principal, Protocol, Role, Tls};
+use parking_lot::Mutex;
 use pre_auth::{PreAuthLimit, Ticket, Watched};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -73,6 +75,8 @@ pub struct Visitor {
     rules: Arc<Rules>,
     pub(crate) ticket: Ticket,
     trusted: AtomicBool,
+    /// For actions that repeat on this connection: the hour in which the audit log has last had each.
+    pub audited: Mutex<BTreeMap<String, u64>>,
 }
 
 impl From<TcpListener> for Gate {
@@ -127,6 +131,7 @@ impl Gate {
                 rules,
                 ticket,
                 trusted: AtomicBool::new(false),
+                audited: Mutex::default(),
             };
             match self.rules.tls.clone() {
                 Some(tls) => drop(self.handshakes.spawn(visitor.welcome(tcp, tls))),

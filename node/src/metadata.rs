@@ -13,6 +13,7 @@
 
 use super::identity::durable::{self, DurableError};
 use crate::bugs::is_planted;
+use crate::operator::Cluster;
 use crate::world::{Files, World};
 use crate::Node;
 use bytes::Bytes;
@@ -22,7 +23,7 @@ use prost::Message;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::placement_command::{Kind, ReadMetadata, WriteMetadata};
 use rangekv_proto::internal::{MetadataCopy, MetadataSet};
-use rangekv_proto::{PeerCall, RequestError, Response};
+use rangekv_proto::{PeerCall, RequestError, Response, StoreId};
 use rangekv_router::retry::DoorError;
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,6 +130,8 @@ impl Metadata {
                     this.adopt_in_background(&node, MetadataSet::default(), true)
                         .await;
                 }
+            } else if let Err(error) = Cluster::of(&node).end_own_fence().await {
+                tracing::warn!(%error, "this store stays fenced for a restore");
             }
             node.world
                 .sleep(PERIOD.saturating_sub(node.world.since(began)))
@@ -180,6 +183,11 @@ impl Metadata {
     /// Compares copies with all nodes that answer; the newer one wins. Returns whether a majority of the stores has
     /// this copy, or a newer one, on disk.
     pub async fn spread(self: &Arc<Self>, node: &Node) -> bool {
+        self.spread_to_majority(node).await.is_some()
+    }
+
+    /// As [`spread`](Self::spread). With a majority, it returns the stores that lack the copy.
+    pub async fn spread_to_majority(self: &Arc<Self>, node: &Node) -> Option<Vec<StoreId>> {
         let message = Bytes::from(self.copy_above(0));
         let ask = |store| {
             let asked = node.client.ask(store, PeerCall::Metadata(message.clone()));
@@ -204,9 +212,10 @@ impl Metadata {
         );
         // Placement nodes have no address for clients. They don't count: stores are to serve without them.
         let mut stores = node.book.all();
+        let lacking = Vec::from_iter(stores.keys().copied().filter(|it| !holders.contains(it)));
         stores.retain(|_, entry| !entry.redis.is_empty());
         holders.retain(|store| stores.contains_key(store));
-        2 * holders.len() > stores.len()
+        (2 * holders.len() > stores.len()).then_some(lacking)
     }
 
     /// Answers another node's [`spread`](Self::spread). May wait for the disk.

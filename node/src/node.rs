@@ -21,7 +21,7 @@ use crate::world::{Machine, World};
 use anyhow::Context;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use rangekv_backup::closed::Closed;
+use rangekv_backup::closed::{self, Closed};
 use rangekv_pd::bootstrap::preferred_leader;
 use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, RangeId, Route, PLACEMENT_RANGE};
 use rangekv_router::cache::SharedCache;
@@ -132,6 +132,12 @@ impl Node {
             ..client.clone()
         };
         let metadata = Metadata::open(membership.files.clone())?;
+        let fenced = parts.shared.fenced.clone();
+        if !crate::bugs::is_planted("fenced_store_gets_data") {
+            metadata.watch(Box::new(move |set, _| {
+                *fenced.write() = closed::fenced(&set.records)
+            }));
+        }
         Ok(Arc::new(Node {
             heartbeats: Heartbeats::new(&identity, reports, parts.heartbeat_trigger),
             backups: Backups::new(parts.buckets, parts.closed, &metadata),

@@ -4,6 +4,7 @@
 
 use rangekv_model::keyspace::TABLE_TAG;
 use rangekv_model::slots;
+use rangekv_proto::backup::Deletion;
 use rangekv_proto::hex::hex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ pub const COLUMN_MS: u64 = rangekv_router::last_minute::PERIOD_MS;
 /// Columns that are older than an hour are joined to this length, and dropped after twelve hours.
 const HOUR_MS: u64 = 3_600_000;
 const COARSE_MS: u64 = 300_000;
-const KEPT_MS: u64 = 12 * HOUR_MS;
+pub(super) const KEPT_MS: u64 = 12 * HOUR_MS;
 
 /// A column keeps so many of its busiest bands, and so many ranges for each kind of event. So a history fits into one message.
 const BANDS_MAX: usize = 128;
@@ -93,6 +94,9 @@ pub struct Column {
     pub heat: BTreeMap<String, Heat>,
     /// The ids of ranges.
     pub events: BTreeMap<RangeEvent, BTreeSet<u64>>,
+    /// On their way from a store into [`History::deletions`].
+    #[serde(default)]
+    pub deletions: Vec<Deletion>,
 }
 
 impl Column {
@@ -132,6 +136,9 @@ pub struct History {
     pub columns: BTreeMap<u64, Column>,
     /// The start of each store's last column that was added.
     pub added_ms: BTreeMap<u64, u64>,
+    /// Of all stores, oldest first.
+    #[serde(default)]
+    pub deletions: Vec<Deletion>,
 }
 
 impl History {
@@ -142,6 +149,10 @@ impl History {
             return;
         }
         *added_ms = now_ms;
+        self.deletions.retain(|it| it.ended_ms + KEPT_MS > now_ms);
+        for deletion in &column.deletions {
+            rangekv_backup::deletions::add(&mut self.deletions, deletion.clone());
+        }
         self.join(column, COLUMN_MS);
         let recent = self
             .columns

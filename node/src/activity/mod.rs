@@ -2,6 +2,7 @@
 //!
 //! It all comes from the [notes](rangekv_store::measure::activity) of the leaders, and lies in memory. [`largest`] finds the largest keys.
 
+pub mod deletions;
 pub mod history;
 pub mod key_load;
 pub mod largest;
@@ -31,6 +32,7 @@ pub struct Activity {
     /// It knows its clients and their slow commands. Set when it opens; a placement node has none.
     pub redis_door: OnceLock<Weak<Door>>,
     largest: largest::Largest,
+    deletions: Mutex<deletions::Recorder>,
     /// The elections that this store has won since its start. Transfers don't count.
     pub(crate) elections: Counter,
 }
@@ -126,6 +128,10 @@ impl Activity {
         recent.present.start_ms = start_ms;
         let answered = answered();
         ended.length_ms = COLUMN_MS;
+        ended.deletions = node.deletions(None);
+        ended
+            .deletions
+            .retain(|it| it.ended_ms + COLUMN_MS >= ended.start_ms);
         ended.answered = answered.since(&recent.answered);
         recent.answered = answered;
         recent.columns.push_back(ended);

@@ -134,9 +134,13 @@ checks! {
         "wrong answers, if it leads",
         "give it what it waits for. `rangekv ctl range check RANGE` checks again";
     RESTORE_ABANDONED = "restore-abandoned", Urgent,
-        "the process of a restore, a standby or an import has not been heard for a minute",
+        "the process of a restore or an import has not been heard for a minute",
         "its data stays closed",
         "run the same `rangekv restore` or `rangekv import` again";
+    STANDBY_BEHIND = "standby-behind", Urgent,
+        "the restore point of a standby is older than two minutes, or it can't load all data of its source",
+        "nothing, but a promotion would lack these writes",
+        "mend the source's backup, or the cause that the error names. `rangekv ctl jobs` shows the node that loads";
     BACKUP_OLD = "backup-old", Urgent,
         "the newest restore point is older than two minutes; than 26 hours if there are only single backups",
         "nothing, but a restore would lose all writes since then",
@@ -161,6 +165,14 @@ checks! {
         "the continuous backup, or a job for a table's backup or restore, fails",
         "nothing",
         "mend the cause that the error names";
+    BACKUP_INCIDENT = "backup-incident", Warning,
+        "in the last day the archive was found damaged or wrong, or the cluster's history has forked",
+        "nothing. The cluster begins a new full backup if it needs one",
+        "find the cause. `rangekv backup list` shows which points are left";
+    BACKUP_UNPROVEN = "backup-unproven", Warning,
+        "no point of the continuous backup was compared with the cluster's checksums for three days",
+        "nothing, but old objects are not removed",
+        "see to it that stores keep running and that the target can be read, then `rangekv backup create`";
     REPLICA_REPLACED = "replica-replaced", Warning,
         "a replica that differed or had a damaged file was replaced in the last day",
         "nothing any more",

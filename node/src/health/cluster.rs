@@ -1,9 +1,10 @@
 //! Judges the cluster as a whole: a pure function from [`Facts`] to findings.
 
 use super::checks::{
-    BACKUP_FAILING, BACKUP_OLD, CLOCK, CLOSED, IMPORT_FAILING, NO_BACKUP, NO_LEADER, NO_MAJORITY,
-    NO_PLACEMENT_DRIVER, ONE_FAILURE_LEFT, REPLICA_REPLACED, REPLICA_WRONG, RESTORE_ABANDONED,
-    STORE_DOWN, UNDER_REPLICATED, WORKER_STUCK, ZONE_AT_RISK,
+    BACKUP_FAILING, BACKUP_INCIDENT, BACKUP_OLD, BACKUP_UNPROVEN, CLOCK, CLOSED, IMPORT_FAILING,
+    NO_BACKUP, NO_LEADER, NO_MAJORITY, NO_PLACEMENT_DRIVER, ONE_FAILURE_LEFT, REPLICA_REPLACED,
+    REPLICA_WRONG, RESTORE_ABANDONED, STANDBY_BEHIND, STORE_DOWN, UNDER_REPLICATED, WORKER_STUCK,
+    ZONE_AT_RISK,
 };
 use super::Finding;
 use crate::consistency::record::FindingState;
@@ -17,6 +18,8 @@ use std::collections::BTreeSet;
 const CONTINUOUS_AGE_MAX_MS: u64 = 120_000;
 /// and of single backups, which are taken to be daily.
 const SINGLE_AGE_MAX_MS: u64 = 26 * 3_600_000;
+/// Proofs are a day apart at most, and may take hours.
+const PROOF_AGE_MAX_MS: u64 = 72 * 3_600_000;
 
 /// The process of a restore notes its progress far more often.
 const ABANDONED_AFTER_MS: u64 = 60_000;
@@ -225,6 +228,19 @@ fn of_backups(status: &Status) -> Vec<Finding> {
         }
         let failing = |why| BACKUP_FAILING.of_cluster(format!("the backup fails: {why}"));
         found.extend(backup.trouble.as_ref().map(failing));
+        found.extend(
+            backup
+                .incident
+                .as_ref()
+                .map(|it| BACKUP_INCIDENT.of_cluster(it)),
+        );
+        if backup.store.is_some() && backup.proof_age_ms > PROOF_AGE_MAX_MS {
+            let text = format!(
+                "no restore point was proven for {}",
+                duration(backup.proof_age_ms)
+            );
+            found.push(BACKUP_UNPROVEN.of_cluster(text));
+        }
     } else if status.placement_leader.is_some() {
         // Only range 1 knows for sure.
         found.push(NO_BACKUP.of_cluster("the cluster has no backup"));
@@ -234,7 +250,12 @@ fn of_backups(status: &Status) -> Vec<Finding> {
         // A table is still `CREATING`, and the cluster looks after its job.
         let is_missed = !into.starts_with("table");
         found.extend(is_missed.then(|| CLOSED.of_cluster(format!("{into} is closed to clients"))));
-        if is_missed && silent_ms > ABANDONED_AFTER_MS {
+        if let Some(lag_ms) = restore.lag_ms {
+            let why = String::from_iter(restore.trouble.iter().map(|why| format!(": {why}")));
+            let text = format!("the standby is {} behind{why}", duration(lag_ms));
+            let fails = lag_ms > CONTINUOUS_AGE_MAX_MS || !why.is_empty();
+            found.extend(fails.then(|| STANDBY_BEHIND.of_cluster(text)));
+        } else if is_missed && silent_ms > ABANDONED_AFTER_MS {
             let text = format!(
                 "the process that loads {into} was last heard {} ago",
                 duration(silent_ms)

@@ -189,6 +189,23 @@ fn a_closed_database_is_named_and_so_is_its_dead_restore() {
 }
 
 #[test]
+fn a_standby_that_lags_is_named() {
+    let of = |lag_ms| {
+        let standby = RestoreInfo {
+            into: "cluster".into(),
+            lag_ms: Some(lag_ms),
+            ..RestoreInfo::default()
+        };
+        shown(3, |status, _| status.restores.push(standby))
+    };
+    assert_eq!(of(9_000), ["closed: cluster is closed to clients"]);
+    assert_eq!(
+        of(180_000)[0],
+        "standby-behind: the standby is 3 min behind"
+    );
+}
+
+#[test]
 fn the_forecast_sees_a_nightly_job() {
     let hourly = monitored(4 * 24, HOUR_MS, |hour, sample| {
         sample.readings.disk_free_bytes = (60 - (hour + 5) / 24 * 5) * GIB;
@@ -218,6 +235,12 @@ fn backups_that_are_missing_old_or_failing() {
         "backup-failing: the backup fails: access denied",
     ];
     assert_eq!(aged(Some(1), 180_000, Some("access denied")), expected);
+    let unproven = BackupInfo {
+        store: Some(1),
+        proof_age_ms: 73 * HOUR_MS,
+        ..BackupInfo::default()
+    };
+    assert!(shown(3, |status, _| status.backup = Some(unproven))[0].starts_with("backup-unproven"));
 }
 
 /// The findings after each of `count` samples, as `NAME: TEXT; …`. `change` makes a sample from its number and the one before.

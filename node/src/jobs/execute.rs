@@ -9,7 +9,7 @@ use crate::Node;
 use anyhow::Result;
 use futures::channel::oneshot::{channel, Sender};
 use futures::{select_biased, FutureExt};
-use rangekv_backup::restore::{everything, find, table, Loader, Observer, Site};
+use rangekv_backup::restore::{everything, find, standby, table, Loader, Observer, Site};
 use rangekv_backup::time_text;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
@@ -28,6 +28,7 @@ pub(super) fn can_run(node: &Node, job: &ExternalJob) -> bool {
         ExternalJob::Import(job) => {
             transfers::input(job).is_ok_and(|it| backups.buckets.contains_key(&it.bucket))
         }
+        ExternalJob::Standby => true,
         // Only the node that writes the archive is known to reach it.
         _ => backups.has_lease.load(Ordering::Relaxed),
     }
@@ -74,9 +75,21 @@ impl JobAttempt {
                 Ok(())
             }
             ExternalJob::Restore(table) => self.restore(site, table, reply).await,
+            ExternalJob::Standby => self.follow(site, reply).await,
             ExternalJob::Import(job) => self.import(site, job).await,
             ExternalJob::Export(job) => self.export(job, &|| !reply.is_canceled()).await,
         }
+    }
+
+    async fn follow(&self, site: Site<'_>, reply: &mut Reply) -> Result<()> {
+        let opened = select_biased! {
+            () = reply.cancellation().fuse() => None,
+            opened = standby::follow(site, |it| self.storage.followed(it), self).fuse() => opened?,
+        };
+        if let Some(point) = opened.map(time_text) {
+            tracing::info!(point, "the standby is promoted");
+        }
+        Ok(())
     }
 
     async fn copy(&self, record: &TableBackup, reply: &mut Reply) -> Result<()> {
@@ -129,6 +142,10 @@ impl Observer for JobAttempt {
     fn chosen(&self, time_ms: u64, resumes: bool) {
         let point = time_text(time_ms);
         tracing::info!(point, resumes, "a table is being restored");
+    }
+
+    fn warning(&self, text: &str) {
+        tracing::warn!(trouble = text, "a restore goes on in spite of trouble");
     }
 
     fn progress(&self, done_bytes: u64, total_bytes: u64) {

@@ -42,6 +42,8 @@ pub enum ExternalJob {
     Restore(TableRecord),
     Import(TableTransfer),
     Export(TableTransfer),
+    /// Follows the archive of another cluster, until this one is promoted.
+    Standby,
 }
 
 /// Where an execution notes how far it is.

@@ -20,6 +20,9 @@ use std::fmt::Display;
 /// A command that has not written its record for so long is shown as interrupted, ms.
 const SILENT_MS: u64 = 30_000;
 
+/// The id of the job of a standby.
+pub(super) const STANDBY: &str = "standby-cluster";
+
 /// Work that the records ask for.
 pub struct Job {
     /// Its kind and its subject, such as `backfill-7`. All nodes derive the same id.
@@ -189,6 +192,11 @@ impl JobList {
     fn of_restore(&mut self, name: String, restore: Restore, tables: &[TableRecord], now_ms: u64) {
         let scope = restore.scope.clone().unwrap_or_default();
         let id = name.to_lowercase().replace(' ', "-");
+        if restore.standby.is_some() && restore.is_checked {
+            let what = "following an archive as a standby".into();
+            self.add("standby", id, what, Work::External(ExternalJob::Standby));
+            return;
+        }
         let mut loading = tables.iter().filter(|it| is_loading(it) && !it.deleting);
         let table = loading.find(|it| scope.tables.contains(&it.id));
         if table.is_none() && !scope.tables.is_empty() {

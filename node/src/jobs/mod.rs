@@ -1,4 +1,4 @@
-//! The registry of background jobs: backfills, removals, expiry, and the backups, restores, imports and exports of tables.
+//! The registry of background jobs: backfills, removals, expiry, a standby, and the backups, restores, imports and exports of tables.
 //!
 //! **The leader of range 1 owns all jobs.** It finds them ([`find`]), starts them, tries them again and reports on them. It carries out
 //! the [`upkeep`] of tables itself. An [`external`] job needs an archive or a bucket, so the owner has a suitable store execute it.
@@ -140,6 +140,10 @@ impl Jobs {
 
     fn report(&self, id: &str, store: StoreId, progress: Option<JobProgress>) {
         if let Some(owned) = self.owned.lock().get_mut(id) {
+            // A standby never ends, so its progress must show that it has recovered.
+            owned
+                .error
+                .take_if(|_| id == find::STANDBY && progress.is_some());
             (owned.store, owned.progress) = (Some(store), progress);
         }
     }

@@ -123,7 +123,8 @@ impl JobAttempt {
                 table = job.table_name,
                 id = job.id,
                 items = done.items,
-                failure = done.failure,
+                // The message may quote an item.
+                failure = done.failure_code,
                 "an import or export has ended"
             );
         }

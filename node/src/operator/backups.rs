@@ -1,6 +1,7 @@
 //! Backups and restores, as operators see them, and the orders of a restore.
 
 use super::failure::Failure;
+use super::stores::store_name;
 use super::wire::{BackupInfo, ImportInfo, Promotion, RestoreInfo};
 use super::{Cluster, CALL_TIME_MAX, LOOK};
 use crate::backups;
@@ -10,6 +11,11 @@ use crate::Node;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_backup::closed::{self, CLUSTER};
+use rangekv_backup::time_text;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys::{record_key, DATABASES};
+use rangekv_model_redis::{answer::Answer, internal::Internal, reply};
+use rangekv_proto::backup::restore_keys::Key;
 use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::{Body, ClusterVersion, EvaluatorId, RequestError};
@@ -21,8 +27,8 @@ use std::time::Duration;
 /// A load has this long. It may wait for a split, or for a new leader.
 const LOAD_TIME_MAX: Duration = Duration::from_secs(15);
 
-/// A process that follows an archive writes its record more often than this, ms.
-const FOLLOWER_SILENT_MS: u64 = 10_000;
+/// The status shows an incident of the backup for a day.
+const INCIDENT_SHOWN_MS: u64 = 86_400_000;
 
 impl Cluster<'_> {
     /// Has a standby load the newest restore point, and open.
@@ -34,13 +40,22 @@ impl Cluster<'_> {
         let waits_for = match self.change_metadata(promote).await? {
             (_, None) => String::new(),
             (false, Some(_)) => {
-                let why = "the cluster is being restored without --follow: it opens by itself";
+                let why = "the cluster is no standby yet, or is being restored without --follow";
                 return Err(Failure::Refused(why.into()));
             }
-            (true, Some(standby)) if self.node.time_ms() > standby.noted_ms + FOLLOWER_SILENT_MS => {
-                "`rangekv restore --follow` does not run; start it again, and it finishes the promotion".into()
+            (true, Some(it)) => {
+                let doing = if it.is_whole || it.is_staged {
+                    format!(
+                        "is at {}, and loads the last changes",
+                        time_text(it.point_ms)
+                    )
+                } else {
+                    "has no whole restore point yet".into()
+                };
+                let trouble = it.standby.unwrap_or_default().trouble;
+                let colon = if trouble.is_empty() { "" } else { ": " };
+                format!("the standby {doing}{colon}{trouble}")
             }
-            (true, Some(_)) => "`rangekv restore --follow` loads the last changes".into(),
         };
         Ok(Promotion {
             done: waits_for.is_empty(),
@@ -69,6 +84,10 @@ impl Cluster<'_> {
         }
         match order {
             order::Kind::Load(load) => outcome.loaded = Some(self.load(load).await?),
+            order::Kind::Keys(it) => {
+                let replies = it.keys.into_iter().map(|key| self.key(it.database, key));
+                outcome.replies = futures::future::try_join_all(replies).await?;
+            }
             order::Kind::ReadRestores(_) => {
                 let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
                 outcome.restores = closed::restores(&metadata.records);
@@ -87,6 +106,7 @@ impl Cluster<'_> {
                 };
                 outcome.restores = self.change_metadata(change).await?;
             }
+            order::Kind::ResetBackup(_) => drop(backups::change_continuous(node, |_| None).await?),
             order::Kind::AddUsers(mut added) => {
                 added.users.retain(|name, _| closed::is_user(name));
                 let add = |records: &mut closed::Records| {
@@ -95,8 +115,7 @@ impl Cluster<'_> {
                 };
                 self.change_metadata(add).await?;
             }
-            order::Kind::KeepCatalog(catalog) => backups::keep_catalog(node, &catalog).await?,
-            order::Kind::ReadCatalog(_) => outcome.catalog = backups::kept_catalog(node).await?,
+            order::Kind::Confirm(fences) => self.confirm(fences).await?,
             order::Kind::Catalog(command) => {
                 let Some(
                     kind @ (Kind::ReadTables(_)
@@ -114,15 +133,68 @@ impl Cluster<'_> {
         Ok(outcome)
     }
 
+    /// Reads the digest of a key, or replaces the key, at most once. The failure of a write is its reply: other keys go on.
+    async fn key(self, database: u32, key: Key) -> Result<Bytes, Failure> {
+        let db = u8::try_from(database).ok().filter(|db| *db < DATABASES);
+        let db = db.ok_or_else(|| Failure::Invalid(format!("there is no database {database}")))?;
+        let (at, reads) = (record_key(db, &key.name), key.value.is_empty());
+        let args = if reads {
+            vec![Internal::Digest.arg(), key.name]
+        } else {
+            vec![Internal::PutIf.arg(), key.name, key.value, key.expected]
+        };
+        let command = encode_command(Protocol::Resp2, db, &args);
+        let command = RangeCommand::at(at, EvaluatorId::REDIS, reads, command);
+        let client = self.node.client.within(LOAD_TIME_MAX);
+        match client.command(command).await {
+            Err(error) if !reads => Ok(reply::error(&error.to_string())),
+            answer => Ok(Answer::decode(answer?).into_reply().1),
+        }
+    }
+
+    /// fenced-gets-no-data: succeeds if each store has one revision of the metadata on its disk, or is fenced in that revision.
+    async fn confirm(self, fences: bool) -> Result<(), Failure> {
+        let (node, metadata) = (self.node, &self.node.metadata);
+        let fenced = closed::fenced(&metadata.read(node, CALL_TIME_MAX).await?.records);
+        let silent = |who| Failure::Unavailable(format!("{who} has not confirmed the closing"));
+        let lacking = metadata.spread_to_majority(node).await;
+        let mut lacking = lacking.ok_or_else(|| silent("a majority of the stores".into()))?;
+        lacking.retain(|store| !fenced.contains(store));
+        if fences && !lacking.is_empty() {
+            let fence = |records: &mut _| {
+                for store in &lacking {
+                    closed::set_fenced(records, *store, true);
+                }
+                Ok(())
+            };
+            self.change_metadata(fence).await?;
+        }
+        let first = lacking.first().map(|it| store_name(node, *it));
+        first.map_or(Ok(()), |name| Err(silent(name)))
+    }
+
+    /// Ends the fence of this store, if it has one, and has all closings on its disk.
+    pub(crate) async fn end_own_fence(self) -> Result<(), Failure> {
+        let (me, metadata) = (self.node.identity.store_id(), &self.node.metadata);
+        if !closed::fenced(&metadata.latest().records).contains(&me) {
+            return Ok(());
+        }
+        let end = |records: &mut _| {
+            if metadata.durable().records == *records {
+                closed::set_fenced(records, me, false);
+            }
+            Ok(())
+        };
+        self.change_metadata(end).await
+    }
+
     async fn load(self, mut load: Load) -> Result<Loaded, Failure> {
         if is_planted("stale_load_taken") {
             let first = self.node.backups.closed.restores().pop_first();
             load.owner = first.map_or(0, |it| it.1.owner);
         }
         let reply = match load.kind {
-            Some(load::Kind::Count(_) | load::Kind::Read(_) | load::Kind::Get(_)) => {
-                self.read(&load).await?
-            }
+            Some(load::Kind::Read(_) | load::Kind::Get(_)) => self.read(&load).await?,
             _ => {
                 let written = self.node.world.timeout(LOAD_TIME_MAX, self.write(&load));
                 let late = || format!("a load has no answer after {LOAD_TIME_MAX:?}");
@@ -158,10 +230,13 @@ impl Cluster<'_> {
                     term: hint.term,
                 })
             });
-            if let Some(asked) = leader {
-                let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
+            let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
+            // A fenced leader must not even count: it may take a client's write after it has found the scope empty.
+            let fenced = closed::fenced(&metadata.records);
+            if let Some(asked) = leader.filter(|it| !fenced.contains(&it.store)) {
                 let restores = closed::restores(&metadata.records);
-                if !restores.values().any(|it| it.owner == load.owner) {
+                let counts = matches!(load.kind, Some(load::Kind::Count(_)));
+                if !counts && !restores.values().any(|it| it.owner == load.owner) {
                     return Err(Failure::Unavailable(
                         "the owner of this load has been replaced".into(),
                     ));
@@ -202,12 +277,22 @@ pub fn backup_info(node: &Node) -> Option<BackupInfo> {
     let points = status
         .newest()
         .or(continuous.and_then(|it| it.points.as_ref()))?;
+    let proven_ms = points
+        .proof
+        .map(|it| it.time_ms)
+        .or(continuous.map(|it| it.since_ms));
     Some(BackupInfo {
         target: points.target.clone(),
         store: continuous.map(|it| it.store),
         oldest_ms: Some(points.oldest_ms).filter(|ms| *ms != 0),
         newest_ms: Some(points.newest_ms).filter(|ms| *ms != 0),
         age_ms,
+        proven_ms: points.proof.map(|it| it.time_ms),
+        proven_percent: points.proof.map_or(0, |it| it.percent),
+        proof_age_ms: proven_ms.map_or(age_ms, |ms| node.time_ms().abs_diff(ms)),
+        incident: continuous
+            .filter(|it| node.time_ms().abs_diff(it.incident_ms) < INCIDENT_SHOWN_MS)
+            .map(|it| it.incident.clone()),
         trouble: continuous
             .map(|it| it.trouble.clone())
             .filter(|why| !why.is_empty())
@@ -229,7 +314,15 @@ pub fn restore_infos(node: &Node) -> Vec<RestoreInfo> {
         }),
         what: restore.what,
         point_ms: restore.point_ms,
-        is_standby: restore.follows,
+        is_standby: restore.standby.is_some(),
+        lag_ms: restore.standby.as_ref().map(|it| match it.reached_ms {
+            0 => node.time_ms().saturating_sub(restore.point_ms),
+            reached_ms => node.time_ms().saturating_sub(reached_ms),
+        }),
+        trouble: restore
+            .standby
+            .map(|it| it.trouble)
+            .filter(|why| !why.is_empty()),
         heard_ms_ago: node.time_ms().saturating_sub(restore.noted_ms),
     };
     let restores = node.backups.closed.restores();

@@ -6,6 +6,7 @@ use super::Cluster;
 use crate::activity::history::{Answered, Column, Heat, History, RangeEvent};
 use crate::Node;
 use futures::future::join_all;
+use rangekv_backup::{deletions, time_text};
 use rangekv_proto::StoreId;
 use rangekv_router_redis::metrics::LATENCY_BOUNDS_US;
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,9 @@ pub struct Period {
     pub heat: BTreeMap<String, Heat>,
     /// The ids of ranges, 32 at most of each kind.
     pub events: BTreeMap<RangeEvent, BTreeSet<u64>>,
+    /// The flushes, dropped tables and bursts of deletions that began in it, for people.
+    #[serde(default)]
+    pub deletions: Vec<String>,
 }
 
 /// The upper bound of the bucket that has the answer at `percent`. The last bucket has none, and gets that of the one before it.
@@ -75,6 +79,7 @@ impl From<Column> for Period {
             p99_us: percentile_us(&answered.latencies, 99),
             heat: column.heat,
             events: column.events,
+            deletions: Vec::new(),
         }
     }
 }
@@ -88,10 +93,16 @@ impl Cluster<'_> {
         let names = Names::read(self.node).await;
         let bands = BTreeSet::from_iter(columns.iter().flat_map(|it| it.heat.keys()));
         let named = |band: &String| (band.clone(), names.band(band));
-        Timeline {
-            bands: bands.into_iter().map(named).collect(),
-            periods: columns.into_iter().map(Period::from).collect(),
+        let bands = bands.into_iter().map(named).collect();
+        let mut periods = Vec::from_iter(columns.into_iter().map(Period::from));
+        for it in &history.lock().deletions {
+            if let Some(period) = periods.iter_mut().rfind(|p| p.start_ms <= it.began_ms) {
+                let (what, time) = (deletions::text(it), time_text(it.began_ms));
+                let line = format!("{what} at {time} (event {:08x})", it.id);
+                period.deletions.push(line);
+            }
         }
+        Timeline { bands, periods }
     }
 }
 

@@ -422,6 +422,14 @@ pub struct BackupInfo {
     pub newest_ms: Option<u64>,
     /// Since that point, or since the first backup began.
     pub age_ms: u64,
+    /// The last point that was read back, and has matched the cluster's checksums.
+    pub proven_ms: Option<u64>,
+    /// The share of its keys that was compared.
+    pub proven_percent: u32,
+    /// Since that point, or since the first backup began.
+    pub proof_age_ms: u64,
+    /// Why restore points were lost in the last day, or the history has forked.
+    pub incident: Option<String>,
     /// Why the continuous backup does not do all of its work.
     pub trouble: Option<String>,
 }
@@ -437,6 +445,10 @@ pub struct RestoreInfo {
     pub point_ms: u64,
     /// It follows its archive until it is promoted.
     pub is_standby: bool,
+    /// Of a standby: the age of the point that it has loaded.
+    pub lag_ms: Option<u64>,
+    /// Of a standby: why it does not have all data of its source.
+    pub trouble: Option<String>,
     /// Since its process last noted its progress.
     pub heard_ms_ago: u64,
     /// Present for an import. `what` is its source.

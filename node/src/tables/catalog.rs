@@ -1,6 +1,6 @@
 //! The tables, as last read from the placement driver.
 //!
-//! A catalog older than [`FRESH`] is read again before it is used, and so is one that lacks the name asked
+//! A catalog older than [`FRESH`] is read again before it is used, and so is one that has no usable table of the name asked
 //! for. While the placement driver has no leader, known tables are served for another [`STALE_MAX`]. A
 //! deleted table keeps its name until no node that hears the placement driver can take the table for alive
 //! (`jobs/upkeep.rs`).
@@ -41,6 +41,7 @@ impl Catalog {
         client: &Client,
         name: &str,
     ) -> Result<Option<Arc<TableRecord>>, DynamoError> {
+        let is_usable = |table: &Arc<TableRecord>| !table.creating && !table.deleting;
         let known = self.known.lock().clone();
         if let Some((at, tables)) = &known {
             // While the placement driver is away, one request at a time waits for it.
@@ -48,7 +49,7 @@ impl Catalog {
             let age = client.world.since(*at);
             let serves = age < FRESH || age < STALE_MAX && is_away();
             match tables.get(name) {
-                Some(table) if serves && !table.creating => return Ok(Some(table.clone())),
+                Some(table) if serves && is_usable(table) => return Ok(Some(table.clone())),
                 _ => {}
             }
         }
@@ -56,7 +57,8 @@ impl Catalog {
             Ok(tables) => Ok(tables.get(name).cloned()),
             Err(error) => match known {
                 Some((at, tables))
-                    if client.world.since(at) < STALE_MAX && tables.contains_key(name) =>
+                    if client.world.since(at) < STALE_MAX
+                        && tables.get(name).is_some_and(is_usable) =>
                 {
                     Ok(tables.get(name).cloned())
                 }

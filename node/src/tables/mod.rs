@@ -90,6 +90,13 @@ impl Backend for Ranges {
     }
 
     async fn change(&self, kind: Kind) -> Result<Result<TableRecord, String>, DynamoError> {
+        // closed-while-loading: a door that has missed the closing would give a new table the id of a half-loaded one.
+        if let (Kind::CreateTable(_), node) = (&kind, &self.node) {
+            node.metadata.read(node, node.client.time_budget).await?;
+            if node.backups.closed.has_cluster() {
+                return Err(DoorError::Unavailable("the cluster is being restored".into()).into());
+            }
+        }
         self.catalog.change(&self.node.client, kind).await
     }
 

@@ -22,6 +22,7 @@
 mod acl;
 mod browser;
 pub(crate) mod commands;
+mod deletions;
 mod door;
 mod drive;
 mod ending;
@@ -114,6 +115,8 @@ struct Telemetry {
     sampler: Sampler,
     /// Unanswered commands for the audit log, in order.
     audited: VecDeque<Audited>,
+    /// Unanswered commands that delete, in order.
+    deleting: VecDeque<deletions::Deleting>,
     /// For the slow log: when the last command was answered, if it was answered at once and in this turn.
     lap_us: Option<u64>,
 }
@@ -154,6 +157,7 @@ impl Session {
                 tally: Tally::new(client.id),
                 sampler,
                 audited: VecDeque::new(),
+                deleting: VecDeque::new(),
                 lap_us: None,
             },
             door,
@@ -257,6 +261,7 @@ impl Session {
             self.show(spec, args, context.db, stores);
         }
         self.audit(spec, args, None);
+        self.expect_deletion(spec, args, context.db, None);
         if spec.group == spec::Group::Scripting {
             self.attach_rights(args);
             scripting::resolve(&self.door.pubsub, args);

@@ -507,6 +507,20 @@ pub(super) async fn recoverable_time<B: Backend>(
         let why = format!("{parameter} {wanted} is not between {earliest} and now, {now}");
         return Err(DynamoError::new(invalid, why));
     }
+    let gap = wanted_ms.and_then(|ms| {
+        stored
+            .gaps
+            .range(..ms)
+            .next_back()
+            .filter(|(_, end)| ms < **end)
+    });
+    if let Some((before, after)) = gap {
+        let [before, after] = [*before, *after].map(seconds);
+        let why = format!(
+            "{parameter} lies in a gap of the backup: it has no point between {before} and {after}"
+        );
+        return Err(DynamoError::new(invalid, why));
+    }
     // Once a later point is stored, the last one up to that time is known.
     let mut newest_ms = wanted_ms.map(|_| stored.newest_ms);
     while newest_ms.is_none() || newest_ms < wanted_ms {

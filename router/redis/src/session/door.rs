@@ -21,6 +21,7 @@ use crate::users::Users;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::reply;
+use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink};
 use rangekv_router::cache::SharedCache;
 use rangekv_router::retry::Policy;
@@ -171,6 +172,10 @@ pub trait Node: Send + Sync {
     fn snapshot(&self, _is_only_functions: bool) -> Option<Receiver<Bytes>> {
         None
     }
+
+    /// Hears that a user has flushed a database, or deleted so many of its keys. The command was read at `began_us`, by the clock of
+    /// [`begin_turn`](super::Session::begin_turn).
+    fn note_deletion(&self, _what: (Kind, u8), _user: &[u8], _count: u64, _began_us: u64) {}
 
     /// Whether a restore or an import has closed all databases.
     fn is_loading(&self) -> bool {

@@ -93,6 +93,9 @@ impl Session {
         if !self.telemetry.audited.is_empty() {
             self.audit_reply(number, &reply);
         }
+        if !self.telemetry.deleting.is_empty() {
+            self.report_deletions(number, &reply);
+        }
         if context.muted {
             return;
         }

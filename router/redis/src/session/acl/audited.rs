@@ -1,4 +1,4 @@
-//! The Redis door's entries in the [audit log](audit): refusals, and commands that change users, settings or the cluster.
+//! The Redis door's entries in the [audit log](audit): refusals, changes of users, settings or the cluster, and exports of data.
 //!
 //! Invariant: each such command gets one entry, also if its client hangs up before the reply. No entry holds a password.
 
@@ -6,6 +6,7 @@ use super::secrets;
 use crate::reply as parse;
 use crate::session::Session;
 use bytes::Bytes;
+use rangekv_model_redis::table::action::{Action, NodeCommand};
 use rangekv_model_redis::table::spec::{Flags, Group, Spec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_net::audit::{self, Entry, Outcome};
@@ -46,7 +47,8 @@ impl Session {
     /// Notes the command that is being taken in, if it is audited.
     #[inline]
     pub(crate) fn audit(&mut self, spec: &Spec, args: &[Bytes], place: Option<usize>) {
-        if spec.group != Group::Server && !spec.flags.contains(Flags::CONTAINER) {
+        let migrates = matches!(spec.action, Action::Node(NodeCommand::Migrate));
+        if spec.group != Group::Server && !spec.flags.contains(Flags::CONTAINER) && !migrates {
             return;
         }
         if let Some((action, words)) = action(spec, args) {
@@ -87,13 +89,17 @@ impl Session {
     }
 
     pub(crate) fn audit_refusal(&self, who: &[u8], action: &str, object: &[u8], why: &str) {
+        self.audit_now(who, action, object, Outcome::Refused(why));
+    }
+
+    pub(crate) fn audit_now(&self, who: &[u8], action: &str, object: &[u8], outcome: Outcome<'_>) {
         audit::record(&Entry {
             door: DOOR,
             who: &String::from_utf8_lossy(who),
             from: &self.client.address,
             action,
             object: &String::from_utf8_lossy(object),
-            outcome: Outcome::Refused(why),
+            outcome,
         });
     }
 }
@@ -119,8 +125,13 @@ fn action(spec: &Spec, args: &[Bytes]) -> Option<(&'static str, Vec<Bytes>)> {
         "acl|deluser" | "client|kill" | "client|pause" | "client|unpause" | "cluster|failover"
         | "cluster|forget" | "cluster|meet" | "config|resetstat" | "config|set"
         | "function|delete" => secrets::without(args).split_off(2),
+        // The target is one word, so that it stays after an error: some keys may have moved.
+        "migrate" => {
+            let target = [Bytes::from(args[1..3].join(&b':'))];
+            [&target[..], &secrets::without(args)[3..]].concat()
+        }
         "flushall" | "flushdb" | "function|flush" | "function|load" | "function|restore"
-        | "monitor" | "shutdown" => Vec::new(),
+        | "function|dump" | "monitor" | "psync" | "shutdown" => Vec::new(),
         _ => return None,
     };
     Some((name, words))

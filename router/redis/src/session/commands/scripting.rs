@@ -184,6 +184,7 @@ impl Session {
         for message in messages {
             match message {
                 Message::Read(keys) => self.script_has_read(keys.as_deref()),
+                Message::Deleted(kind, db, count) => self.script_has_deleted((kind, db), count),
                 message => self.pubsub.unsent.push_back(message),
             }
         }
@@ -247,7 +248,7 @@ impl Session {
                     self.show_called(&command, stores);
                     continue;
                 }
-                Message::Read(_) => unreachable!("the keys were taken off with the reply"),
+                Message::Read(_) | Message::Deleted(..) => unreachable!("taken off with the reply"),
                 Message::Turn => return self.pubsub.unsent.push_front(message),
             };
             self.door.pubsub.publish(shard, &channel, &payload);

@@ -354,6 +354,7 @@ impl Session {
                 continue;
             }
             self.audit(spec, queued, Some(place));
+            self.expect_deletion(spec, queued, db, Some(place));
             if spec.group == Group::Scripting {
                 self.attach_rights(queued);
                 scripting::resolve(&self.door.pubsub, queued);

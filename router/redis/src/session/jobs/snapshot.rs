@@ -8,6 +8,7 @@ use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply;
+use rangekv_net::audit::Outcome;
 use std::sync::mpsc::{Receiver, TryRecvError};
 
 /// The job fills the buffer of replies up to so many bytes,
@@ -59,11 +60,16 @@ impl SnapshotJob {
     pub(crate) fn start(session: &mut Session, command: &Pending) -> Stage {
         let wanted = session.state.snapshot;
         if !wanted.is_only_file {
+            let failed = Outcome::Failed("ERR");
+            session.audit_now(&session.login.user.name, "sync", b"", failed);
             return Stage::Done(reply::error(&format!("ERR SYNC {NO_STREAM}")));
         }
         if !session.may_start(command, WaitsFor::AllCalls) {
             return Stage::Waiting;
         }
+        // Before the first byte leaves: a client can put off the end for as long as it likes.
+        let object = ["all keys", "functions"][usize::from(wanted.is_only_functions)].as_bytes();
+        session.audit_now(&session.login.user.name, "sync", object, Outcome::Done);
         match session.door.node.snapshot(wanted.is_only_functions) {
             Some(chunks) => Stage::running(SnapshotJob { chunks, due_ms: 0 }),
             None => Stage::Done(reply::error("ERR this process is no part of a cluster")),

@@ -53,9 +53,10 @@ pub enum BackupCommand {
     /// Back up the whole running cluster, as it is at one moment at the end of the backup
     #[command(after_long_help = AFTER_HELP)]
     Create {
-        /// A directory, or s3://BUCKET/PREFIX. It may hold earlier backups of this cluster
+        /// A directory, or s3://BUCKET/PREFIX. It may hold earlier backups of this cluster. Without it, or with the nodes' --backup-to,
+        /// the continuous backup makes a new full backup
         #[arg(long, value_name = "TARGET")]
-        to: Location,
+        to: Option<Location>,
 
         /// Allow a backup without --backup-key under --secure. It holds the secrets of access keys
         #[arg(long, conflicts_with = "backup_key")]
@@ -76,7 +77,7 @@ pub enum BackupCommand {
         #[arg(long, value_name = "TARGET")]
         from: Location,
 
-        /// Also restore the newest point on this machine, and check its keys, items and indexes
+        /// Also restore the newest point on this machine, and check its keys, items, indexes and the cluster's checksums
         #[arg(long)]
         deep: bool,
 
@@ -84,14 +85,32 @@ pub enum BackupCommand {
         #[arg(long, value_name = "DIR", requires = "deep")]
         scratch: Option<PathBuf>,
     },
+    /// Remove old objects, also from a target that is full. The newest sound full backup always stays. Needs no cluster
+    Prune {
+        /// A directory, or s3://BUCKET/PREFIX
+        #[arg(long, value_name = "TARGET")]
+        from: Location,
+
+        /// How far back restores must still reach, such as 36h or 7d
+        #[arg(long, value_name = "DURATION", value_parser = keep)]
+        keep: Duration,
+    },
+    /// Have the cluster forget its continuous backup, after the archive is lost or --backup-to is taken away. Removes no object
+    ///
+    /// Nodes with --backup-to go on with the archive that they find, or begin a new one.
+    Reset {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+    },
 }
 
-/// Restores a whole cluster, one Redis database, or one table.
+/// Restores a whole cluster, one Redis database, some keys, or one table.
 ///
-/// The destination must be empty. It is closed to clients while it is loaded, and opens by itself. Other databases and tables
+/// Except with --keys, the destination must be empty. It is closed to clients while it is loaded, and opens by itself. Other databases and tables
 /// serve meanwhile. If the command is interrupted, run it again without --at: it goes on where it was.
 #[derive(Args, Debug)]
 #[command(after_long_help = AFTER_HELP)]
+#[command(group(clap::ArgGroup::new("renamable").args(["database", "table", "keys"]).multiple(true)))]
 pub struct RestoreArgs {
     /// A directory, or s3://BUCKET/PREFIX
     #[arg(long, value_name = "TARGET", required_unless_present = "abort")]
@@ -102,6 +121,10 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "TIME", value_parser = |typed: &str| super::times::parse(typed, &chrono::Local::now()))]
     pub at: Option<u64>,
 
+    /// Take the last restore point before a flush, a dropped table or a burst of deletions. `rangekv backup list` shows these events
+    #[arg(long, value_name = "EVENT", value_parser = super::events::id, conflicts_with_all = ["at", "follow", "abort"])]
+    pub before: Option<u32>,
+
     /// Restore only this Redis database
     #[arg(long, value_name = "N", group = "part", value_parser = database)]
     pub database: Option<u8>,
@@ -110,17 +133,39 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "NAME", group = "part")]
     pub table: Option<String>,
 
+    /// Restore only the keys that match this pattern, as in KEYS, while their database serves. That is database 0, or --database.
+    /// Asks before it overwrites a key. May be repeated
+    #[arg(long, value_name = "PATTERN", conflicts_with_all = ["table", "users", "follow", "abort"])]
+    pub keys: Vec<String>,
+
+    /// Don't ask: overwrite the keys that have another value now
+    #[arg(long, requires = "keys")]
+    pub overwrite: bool,
+
+    /// Don't ask: restore only the keys that are missing
+    #[arg(long, requires = "keys", conflicts_with = "overwrite")]
+    pub only_missing: bool,
+
+    /// Where --keys keeps the matching keys meanwhile [default: the directory for temporary files]
+    #[arg(long, value_name = "DIR", requires = "keys")]
+    pub scratch: Option<PathBuf>,
+
     /// The number of the database, or the name of the table, in the destination [default: the same]
-    #[arg(long = "as", value_name = "N|NAME", requires = "part")]
+    #[arg(long = "as", value_name = "N|NAME", requires = "renamable")]
     pub renamed: Option<String>,
 
     /// Also restore Redis's users and DynamoDB's access keys. They replace those of the same names
     #[arg(long, conflicts_with = "part")]
     pub users: bool,
 
-    /// Make the cluster a standby: load each new restore point, until `rangekv ctl promote` opens the cluster
+    /// Make the cluster a standby: its nodes load each new restore point, until `rangekv ctl promote` opens it. They read --from and
+    /// --backup-key themselves, with their own credentials. The command ends when the first point is loaded
     #[arg(long, conflicts_with_all = ["part", "at"])]
     pub follow: bool,
+
+    /// Restore a point that is in doubt, and don't compare the backup with the cluster's checksums first
+    #[arg(long)]
+    pub force: bool,
 
     /// Give up an interrupted restore of the cluster or of --database: remove what it has loaded, and open the destination.
     /// To give up that of a table, delete the table

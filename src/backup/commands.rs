@@ -10,7 +10,7 @@ use crate::ctl::args::{ClusterArgs, CTL_EXIT};
 use crate::ctl::table::{bytes, duration, table};
 use crate::terminal::{output, with_causes, Invalid};
 use futures::future::join_all;
-use rangekv_backup::archive::points::Contents;
+use rangekv_backup::archive::contents::{proofs_of, Contents};
 use rangekv_backup::archive::writer::GAP_MS;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::outside::{Progress, Source};
@@ -18,13 +18,16 @@ use rangekv_backup::restore::{self, Part, Restored, Site, When};
 use rangekv_backup::tailer::{self, Settings, Tailer};
 use rangekv_backup::verify;
 use rangekv_backup::{time_text, Error};
-use rangekv_proto::backup::{answer, question, Describe, Description, StoredPoints};
+use rangekv_proto::backup::{
+    answer, order, question, ContinuousBackup, Describe, Description, Window,
+};
 use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::StoreId;
 use rangekv_router_dynamo::request::check_table_name;
 use rangekv_router_dynamo::table::layout;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use serde_json::{json, Value as Json};
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::Path;
 use std::process::ExitCode;
@@ -50,13 +53,18 @@ pub fn backup(args: &BackupArgs) -> ExitCode {
             cluster,
         } => {
             let is_secure = cluster.credentials().secure.is_some();
-            match args::check_encrypted(is_secure, common.backup_key.is_some(), *backup_unencrypted)
-            {
-                Ok(()) => run(common, create(common, to, cluster)),
+            match args::check_encrypted(
+                is_secure,
+                common.backup_key.is_some() || to.is_none(),
+                *backup_unencrypted,
+            ) {
+                Ok(()) => run(common, create(common, to.as_ref(), cluster)),
                 Err(invalid) => invalid.exit(),
             }
         }
         BackupCommand::List { from } => run(common, list(common, from)),
+        BackupCommand::Prune { from, keep } => run(common, prune(common, from, *keep)),
+        BackupCommand::Reset { cluster } => run(common, reset(cluster)),
         BackupCommand::Verify {
             from,
             deep,
@@ -72,7 +80,8 @@ pub fn backup(args: &BackupArgs) -> ExitCode {
 pub fn restore(args: &RestoreArgs) -> ExitCode {
     let renamed = args.renamed.as_deref();
     let invalid = |why| Invalid(format!("--as '{}': {why}", renamed.unwrap_or_default())).exit();
-    let part = match (args.database, renamed) {
+    let database = args.database.or(args.keys.first().map(|_| 0));
+    let part = match (database, renamed) {
         (None, _) => Part::Cluster { users: args.users },
         (Some(from), None) => Part::Database { from, to: from },
         (Some(from), Some(to)) => match args::database(to) {
@@ -122,16 +131,11 @@ fn run(common: &CommonArgs, command: impl Future<Output = Result<Report, Error>>
     }
 }
 
-pub(super) fn open(
-    common: &CommonArgs,
-    location: &Location,
-    create: bool,
-) -> Result<Archive, Error> {
+pub(super) fn open(common: &CommonArgs, location: &Location) -> Result<Archive, Error> {
     let keys = target::keys(common.backup_key.as_deref()).map_err(Error::Refused)?;
-    Ok(Archive::new(
-        Rc::new(location.open(create).map_err(Error::Refused)?),
-        keys,
-    ))
+    let (target, json) = (location.open().map_err(Error::Refused)?, common.json);
+    let warn = move |warning| Display::new("", json).warn(&warning);
+    Ok(Archive::new(Rc::new(target), keys).with_warnings(warn))
 }
 
 pub(super) fn connect(cluster: &ClusterArgs) -> Result<Remote, Error> {
@@ -151,10 +155,12 @@ async fn ask_all(
     join_all(description.stores.iter().map(ask)).await
 }
 
-/// Reads the whole cluster into `archive`, up to a restore point. `progress` hears the bytes that are read, and about how many there are.
+/// Reads the whole cluster into `archive`, up to a restore point, which it `proves` if asked. `progress` hears the bytes that are read,
+/// and about how many there are.
 pub(super) async fn back_up(
     remote: Rc<Remote>,
     archive: Rc<Archive>,
+    proves: bool,
     progress: Progress<'_>,
 ) -> Result<Tailer, Error> {
     let description = tailer::describe(&*remote).await?;
@@ -164,14 +170,23 @@ pub(super) async fn back_up(
     };
     let answers = ask_all(&remote, &description, question::Kind::Describe(Describe {})).await;
     let total = answers.into_iter().map(led_bytes).sum();
-    let settings = Settings::single(format!(
+    let mut settings = Settings::single(format!(
         "`rangekv backup create` (process {})",
         std::process::id()
     ));
+    settings.prove_every_us.take_if(|_| !proves);
     let mut tailer = Tailer::open(remote, archive, Rc::new(Process), settings).await?;
-    let mut worked = Instant::now();
+    let (mut worked, mut has_point) = (Instant::now(), false);
     loop {
-        match tailer.step(true).await {
+        let mut stepped = tailer.step(true).await;
+        if proves && stepped == Ok(true) {
+            stepped = tailer.await_proof().await.map(|()| true);
+            // One long proof that is cut off leaves time for another.
+            if !std::mem::replace(&mut has_point, true) {
+                worked = Instant::now();
+            }
+        }
+        match stepped {
             Ok(true) => return Ok(tailer),
             Ok(false) => worked = Instant::now(),
             Err(error) if error.is_passing() && worked.elapsed() < TRY_FOR => {
@@ -183,30 +198,84 @@ pub(super) async fn back_up(
     }
 }
 
+/// The record of the continuous backup, which has no store if there is none. With `is_wanted`, it is asked for a new full backup.
+async fn continuous(remote: &Remote, is_wanted: bool) -> Result<ContinuousBackup, Error> {
+    let site = Site {
+        destination: remote,
+        world: &Process,
+    };
+    let ask = || async {
+        let mut why = String::new();
+        for store in tailer::describe(remote).await?.stores {
+            match remote
+                .ask(StoreId(store.store), question::Kind::FullBackup(is_wanted))
+                .await
+            {
+                Ok(answer::Kind::Continuous(record)) => return Ok(*record),
+                other => why = other.err().unwrap_or_default(),
+            }
+        }
+        Err(Error::Cluster(why))
+    };
+    site.persist(ask).await
+}
+
+/// Has the continuous backup make a full backup, and waits until that is proven.
+async fn renew(remote: &Remote, display: &Display) -> Result<Report, Error> {
+    let mut record = continuous(remote, true).await?;
+    let (wanted, mut stored) = (
+        record.full_backup_wanted,
+        (record.last_object, Instant::now()),
+    );
+    loop {
+        let points = record.points.ok_or_else(|| {
+            Error::Refused("the cluster has no continuous backup: name a target with --to".into())
+        })?;
+        if let Some(proof) = points.proof.filter(|it| it.full_backup >= wanted) {
+            let (target, time) = (points.target, time_text(proof.time_ms));
+            return Ok((
+                format!(
+                    "the continuous backup to {target} has a new full backup\nrestore point {time}"
+                ),
+                json!({ "target": target, "point": time, "point_ms": proof.time_ms }),
+            ));
+        }
+        if record.last_object != stored.0 {
+            stored = (record.last_object, Instant::now());
+            Some(&record.trouble)
+                .filter(|why| !why.is_empty())
+                .inspect(|why| display.warn(why));
+        } else if stored.1.elapsed() > TRY_FOR {
+            return Err(Error::Cluster(format!(
+                "the continuous backup stores nothing. {}",
+                record.trouble
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        record = continuous(remote, false).await?;
+    }
+}
+
 async fn create(
     common: &CommonArgs,
-    to: &Location,
+    to: Option<&Location>,
     cluster: &ClusterArgs,
 ) -> Result<Report, Error> {
     let (remote, began) = (Rc::new(connect(cluster)?), Instant::now());
     let description = tailer::describe(&*remote).await?;
-    let archive = Rc::new(open(common, to, true)?);
     let display = Display::new("backing up", common.json);
-    let tailer = back_up(remote.clone(), archive.clone(), &|done, total| {
-        display.set(done, total)
-    })
-    .await?;
-
-    let (windows, time) = (tailer.stored(), time_text(tailer.newest_ms()));
-    let (oldest, newest) = windows
-        .first()
-        .zip(windows.last())
-        .expect("a point is stored");
-    let note = question::Kind::Note(StoredPoints {
-        target: to.to_string(),
-        oldest_ms: oldest.first_ms,
-        newest_ms: newest.last_ms,
-    });
+    let running = continuous(&remote, false).await?.points.map(|it| it.target);
+    let Some(to) = to.filter(|to| Some(to.to_string()) != running) else {
+        return renew(&remote, &display).await;
+    };
+    let archive = Rc::new(open(common, to)?);
+    let progress = |done, total| display.set(done, total);
+    let tailer = back_up(remote.clone(), archive.clone(), true, &progress).await?;
+    let newest = tailer.stored().last().expect("a point is stored");
+    let (time, note) = (
+        time_text(newest.last_ms),
+        question::Kind::Note(tailer.points()),
+    );
     if let Some(Err(why)) = ask_all(&remote, &description, note)
         .await
         .into_iter()
@@ -232,72 +301,157 @@ async fn create(
     ))
 }
 
-/// The times that can be restored, and the size of the archive.
+/// The times that can be restored, what they need, and what is lost.
 fn contents_report(from: &Location, contents: &Contents) -> Report {
-    let mut spans: Vec<(u64, u64)> = Vec::new();
+    let (index, now_ms) = (&contents.newest.object, clock::wall_ms());
+    let mut runs: Vec<Window> = Vec::new();
     for window in &contents.windows {
         // A full backup that lies between two points is no gap for those who restore. Two single backups are.
-        match spans.last_mut() {
-            Some((first, last)) if first != last && window.first_ms <= *last + GAP_MS => {
-                *last = window.last_ms
-            }
-            _ => spans.push((window.first_ms, window.last_ms)),
+        let is_continued = |run: &&mut Window| {
+            let is_near = (run.last_ms..=run.last_ms + GAP_MS).contains(&window.first_ms);
+            let is_whole = contents
+                .faults
+                .range(run.full_backup..)
+                .all(|(first, _)| *first >= window.full_backup);
+            is_near && is_whole && run.first_ms != run.last_ms && run.history == window.history
+        };
+        match runs.last_mut().filter(is_continued) {
+            Some(run) => (run.last_ms, run.last_object) = (window.last_ms, window.last_object),
+            None => runs.push(*window),
         }
     }
-    let cluster = format!("{:016x}", contents.cluster);
-    let size = contents.listing.values().sum();
-    let objects = contents.listing.len();
-    let row = |(first, last): &(u64, u64)| {
-        let points = if first == last {
-            "one"
-        } else {
-            "about one a second"
+    let keys = |run: &Window| {
+        let first = index.keys.range(..=run.full_backup).next_back();
+        let later = index
+            .keys
+            .range(run.full_backup..)
+            .take_while(|it| *it.0 <= run.last_object);
+        let ids = first.into_iter().chain(later).filter(|it| *it.1 != 0);
+        Vec::from_iter(BTreeSet::from_iter(ids.map(|(_, id)| format!("{id:016x}"))))
+    };
+    let row = |run: &Window| {
+        let points = match run.first_ms {
+            ms if ms > now_ms + GAP_MS => "dated by a wrong clock",
+            ms if ms == run.last_ms => "one",
+            _ => "about one a second",
         };
-        [time_text(*first), time_text(*last), points.to_owned()]
+        let keys = Some(keys(run).join(" "))
+            .filter(|it| !it.is_empty())
+            .unwrap_or("none".into());
+        [
+            time_text(run.first_ms),
+            time_text(run.last_ms),
+            points.to_owned(),
+            (u64::from(run.history) + 1).to_string(),
+            keys,
+        ]
     };
-    let rows = match spans.last() {
-        None => "There is no restore point yet: the first backup is not complete.".into(),
-        Some((_, newest)) => format!(
+    let (cluster, objects) = (format!("{:016x}", index.cluster), contents.listing.len());
+    let size = contents.listing.values().sum();
+    let mut text = format!(
+        "{from}: cluster {cluster}, {objects} objects, {}\n",
+        bytes(size)
+    );
+    text += &match runs.last() {
+        None if contents.faults.is_empty() => {
+            "There is no restore point yet: the first backup is not complete.".into()
+        }
+        None => "No point can be restored.".into(),
+        Some(newest) => format!(
             "{}\nThe newest restore point is {} old.",
-            table(["FROM", "TO", "RESTORE POINTS"], &[], spans.iter().map(row)),
-            duration(clock::wall_ms().saturating_sub(*newest))
+            table(
+                ["FROM", "TO", "RESTORE POINTS", "HISTORY", "KEYS NEEDED"],
+                &[],
+                runs.iter().map(row)
+            ),
+            duration(now_ms.saturating_sub(newest.last_ms))
         ),
     };
-    let window = |&(first, last): &(u64, u64)| json!({ "first": time_text(first), "last": time_text(last), "first_ms": first, "last_ms": last });
-    (
+    let mut sound = contents
+        .windows
+        .iter()
+        .rev()
+        .filter(|it| !contents.faults.contains_key(&it.full_backup));
+    let proven = sound.find_map(|it| proofs_of(index, it.full_backup).last());
+    text.extend(proven.map(|it| {
         format!(
-            "{from}: cluster {cluster}, {objects} objects, {}\n{rows}",
-            bytes(size)
-        ),
+            " That of {} has matched the cluster's checksums, in {} % of its keys.",
+            time_text(it.time_ms),
+            it.percent
+        )
+    }));
+    let lost = BTreeSet::from_iter(
+        contents
+            .faults
+            .values()
+            .map(|(number, fault)| format!("object {number:012} {fault}")),
+    );
+    text.extend(
+        lost.iter()
+            .map(|why| format!("\nPoints are left out, because {why}.")),
+    );
+    let window = |run: &Window| {
         json!({
-            "target": from.to_string(), "cluster": cluster, "objects": objects, "bytes": size,
-            "windows": spans.iter().map(window).collect::<Json>(),
-        }),
-    )
+            "first": time_text(run.first_ms), "last": time_text(run.last_ms), "first_ms": run.first_ms, "last_ms": run.last_ms,
+            "history": u64::from(run.history) + 1, "keys": keys(run),
+        })
+    };
+    let json = json!({
+        "target": from.to_string(), "cluster": cluster, "objects": objects, "bytes": size,
+        "windows": runs.iter().map(window).collect::<Json>(), "proven": proven.map(|it| time_text(it.time_ms)), "faults": lost,
+    });
+    (text, json)
 }
 
 async fn list(common: &CommonArgs, from: &Location) -> Result<Report, Error> {
-    let archive = open(common, from, false)?;
-    let (mut contents, mut fault) = (archive.contents().await?, None);
-    for window in std::mem::take(&mut contents.windows) {
-        match archive
-            .check_listed(&contents.listing, window.full_backup, window.last_object)
-            .await
-        {
-            Ok(()) => contents.windows.push(window),
-            Err(error) => fault = Some(error),
-        }
+    let contents = open(common, from)?.contents().await?;
+    let deletions = &contents.newest.object.deletions;
+    let (text, json) = super::events::append(contents_report(from, &contents), deletions);
+    let newest = contents.newest.object.windows.last();
+    if contents
+        .faults
+        .contains_key(&newest.map_or(0, |it| it.full_backup))
+    {
+        return Err(Error::Refused(format!(
+            "the newest point can't be restored\n{text}"
+        )));
     }
-    let (text, json) = contents_report(from, &contents);
-    match fault {
-        None => Ok((text, json)),
-        Some(fault) if contents.windows.is_empty() => Err(fault),
-        Some(fault) => Err(Error::Refused(format!(
-            "{fault}
-These points have all their objects:
-{text}"
-        ))),
-    }
+    Ok((text, json))
+}
+
+async fn prune(common: &CommonArgs, from: &Location, keep: Duration) -> Result<Report, Error> {
+    let (archive, display) = (
+        open(common, from)?,
+        Display::new("checking what stays", common.json),
+    );
+    let now_ms = clock::wall_ms();
+    let from_ms = now_ms.saturating_sub(keep.as_millis().try_into().unwrap_or(u64::MAX));
+    let (objects, size) = verify::prune(&archive, (from_ms, now_ms + GAP_MS), &|done, total| {
+        display.set(done, total)
+    })
+    .await?;
+    let (left, mut json) = contents_report(from, &archive.contents().await?);
+    json["removed"] = json!({ "objects": objects, "bytes": size });
+    let text = match objects {
+        0 => format!(
+            "removed nothing: the points from {} on need the oldest proven full backup",
+            time_text(from_ms)
+        ),
+        _ => format!("removed {objects} objects, {}", bytes(size)),
+    };
+    Ok((format!("{text}\n{left}"), json))
+}
+
+async fn reset(cluster: &ClusterArgs) -> Result<Report, Error> {
+    let site = Site {
+        destination: &connect(cluster)?,
+        world: &Process,
+    };
+    tailer::describe(site.destination).await?;
+    site.order(order::Kind::ResetBackup(true)).await?;
+    let text =
+        "the cluster has forgotten its continuous backup. A node with --backup-to begins it again";
+    Ok((text.into(), json!({ "reset": true })))
 }
 
 /// With a directory for the `scratch` engine, the check is deep.
@@ -306,12 +460,16 @@ async fn verify(
     from: &Location,
     scratch: Option<&Path>,
 ) -> Result<Report, Error> {
-    let archive = open(common, from, false)?;
+    let archive = open(common, from)?;
     let display = Display::new("reading", common.json);
     let contents = verify::verify(&archive, &|done, total| display.set(done, total)).await?;
     drop(display);
     let (mut text, mut json) = contents_report(from, &contents);
-    text += "\nAll objects are sound.";
+    text += if contents.faults.is_empty() {
+        "\nAll objects are sound."
+    } else {
+        "\nThe objects of the listed points are sound."
+    };
     if let Some(scratch) = scratch {
         let failed = |error: &dyn std::fmt::Display| {
             Error::Refused(format!("--scratch '{}': {error}", scratch.display()))
@@ -329,11 +487,22 @@ async fn verify(
         let time = time_text(checked.time_ms);
         let (keys, items, entries) = (checked.keys, checked.items, checked.entries);
         text += &format!("\nThe point of {time} has {keys} keys, {items} items and {entries} entries of indexes, all sound.");
+        if let Some(names) = &checked.left_out {
+            text +=
+                &format!(" Not checked, because an import or a restore was loading it: {names}.");
+        }
+        let checksums = checked.checksums_ms.map(time_text);
+        text += &match &checksums {
+            Some(time) => format!(" The replay matches the cluster's checksums of {time}."),
+            None => " The archive has no checksums of the cluster for it.".into(),
+        };
         if checked.is_compared {
             text += " A replay from the previous full backup gives the same records.";
         }
         json["deep"] = json!({
             "point": time, "keys": keys, "items": items, "index_entries": entries, "compared": checked.is_compared,
+            "checksums": checksums,
+            "left_out": checked.left_out,
         });
     }
     Ok((text, json))
@@ -391,10 +560,37 @@ async fn restore_part(args: &RestoreArgs, part: Part) -> Result<Report, Error> {
             json!({ "aborted": true }),
         ));
     };
-    let archive = open(&args.common, from, false)?;
+    let mut archive = open(&args.common, from)?.forced(args.force);
     let display = Display::new("restoring", args.common.json);
+    if args.follow {
+        let key_file = args
+            .common
+            .backup_key
+            .as_ref()
+            .map(std::path::absolute)
+            .transpose();
+        let key_file = key_file.map_err(|why| Error::Refused(format!("--backup-key: {why}")))?;
+        let standby = rangekv_proto::backup::Standby {
+            target: from.with_settings(),
+            key_file: key_file.unwrap_or_default().display().to_string(),
+            users: args.users,
+            ..Default::default()
+        };
+        let time = time_text(restore::standby::begin(site, &archive, standby, &display).await?);
+        let text = format!(
+            "the standby is at {time}. Its nodes follow {from} until `rangekv ctl promote`"
+        );
+        return Ok((text, json!({ "standby": time })));
+    }
+    let at = match args.before {
+        Some(event) => Some(archive.choose_before(event).await?),
+        None => args.at,
+    };
     if let Some(at_ms) = args.at {
         await_point(&archive, at_ms, &display).await;
+    }
+    if let (Part::Database { from, to }, false) = (part, args.keys.is_empty()) {
+        return super::keys::restore(args, site, (&archive, at), (from, to));
     }
     let restored = if let Some(name) = &args.table {
         let new_name = args.renamed.as_ref().unwrap_or(name);
@@ -402,13 +598,9 @@ async fn restore_part(args: &RestoreArgs, part: Part) -> Result<Report, Error> {
         let uuid = uuid::Builder::from_random_bytes(rand::random())
             .into_uuid()
             .to_string();
-        restore::table::restore(site, &archive, (name, new_name, uuid), args.at, &display).await
+        restore::table::restore(site, &archive, (name, new_name, uuid), at, &display).await
     } else {
-        let when = if args.follow {
-            When::Promoted
-        } else {
-            args.at.map_or(When::Newest, When::At)
-        };
+        let when = at.map_or(When::Newest, When::At);
         restore::restore(site, &archive, (part, when), &display).await
     };
     Ok(restored_report(&what, restored?, began.elapsed()))

@@ -11,6 +11,8 @@ mod world;
 
 pub mod args;
 mod commands;
+mod events;
+mod keys;
 mod progress;
 mod times;
 

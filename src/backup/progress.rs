@@ -3,7 +3,7 @@
 use crate::ctl::table::{bytes, duration};
 use indicatif::{ProgressBar, ProgressStyle};
 use rangekv_backup::restore::Observer;
-use rangekv_backup::{time_text, Error};
+use rangekv_backup::time_text;
 use rangekv_transfer::Unit;
 use serde_json::{json, Value as Json};
 use std::cell::Cell;
@@ -121,14 +121,7 @@ impl Observer for Display {
         self.set(done_bytes, total_bytes);
     }
 
-    fn followed(&self, result: Result<u64, &Error>) {
-        self.bar.finish_and_clear();
-        match result.map(time_text) {
-            Ok(time) => self.say(
-                &format!("the standby is at {time}"),
-                &json!({ "standby": time }),
-            ),
-            Err(error) => self.warn(error),
-        }
+    fn warning(&self, text: &str) {
+        self.warn(&text);
     }
 }

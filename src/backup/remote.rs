@@ -195,10 +195,9 @@ impl Source for Remote {
         let within = match question {
             question::Kind::Describe(_)
             | question::Kind::Barrier(_)
+            | question::Kind::Deletions(_)
             | question::Kind::Release(_) => QUICK_MAX,
-            question::Kind::Entries(_) | question::Kind::Page(_) | question::Kind::Note(_) => {
-                CALL_MAX
-            }
+            _ => CALL_MAX,
         };
         let late = move || format!("store {store} has not answered within {within:?}");
         begin(within, late, async move {

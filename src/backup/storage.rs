@@ -18,7 +18,7 @@ use rangekv_node::backups::continuous::Continuous;
 use rangekv_node::backups::storage::{ExternalStorage, Transferred};
 use rangekv_node::jobs::external::ProgressCell;
 use rangekv_node::Task;
-use rangekv_proto::backup::TableTransfer;
+use rangekv_proto::backup::{Standby, TableTransfer};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::transfers::Input;
 use rangekv_transfer::dynamo::files;
@@ -87,11 +87,18 @@ impl ExternalStorage for RealStorage {
             return Err(Error::Refused(NO_TARGET.into()));
         };
         let opened = match id {
-            "" => location.open(true),
-            id => location.of_table_backup(id).open(true),
+            "" => location.open(),
+            id => location.of_table_backup(id).open(),
         };
         let target = Rc::new(opened.map_err(Error::Target)?);
         Ok(Archive::new(target, keys.clone()))
+    }
+
+    fn followed(&self, standby: &Standby) -> Result<Archive, Error> {
+        let file = (!standby.key_file.is_empty()).then(|| Path::new(&standby.key_file));
+        let keys = target::keys(file).map_err(Error::Refused)?;
+        let target = standby.target.parse().and_then(|it: Location| it.open());
+        Ok(Archive::new(Rc::new(target.map_err(Error::Target)?), keys))
     }
 
     fn remove_partial_objects(&self, id: &str) -> std::io::Result<()> {

@@ -80,6 +80,18 @@ impl std::fmt::Display for Location {
 }
 
 impl Location {
+    /// The text from which another process parses the same place.
+    pub fn with_settings(&self) -> String {
+        let Location::S3 { settings, .. } = self else {
+            return self.to_string();
+        };
+        let pairs = settings.iter().map(|(key, value)| match key {
+            AmazonS3ConfigKey::Region => format!("region={value}&"),
+            _ => format!("endpoint={value}&"),
+        });
+        format!("{self}?{}", String::from_iter(pairs))
+    }
+
     /// The place of a table's backup, within this one.
     pub fn of_table_backup(&self, id: &str) -> Location {
         let mut inner = self.clone();
@@ -90,17 +102,18 @@ impl Location {
         inner
     }
 
-    /// Opens the target. With `create`, a missing directory is made. The error names the place.
-    pub fn open(&self, create: bool) -> Result<Objects, String> {
-        let Bucket { store, root } = self.bucket(create)?;
+    /// Opens the target. A missing directory is made with the first object, since a share may only be unmounted. The error names the place.
+    pub fn open(&self) -> Result<Objects, String> {
+        let is_s3 = matches!(self, Location::S3 { .. });
+        let s3 = is_s3.then(|| self.bucket(false)).transpose()?;
         Ok(Objects {
-            store,
-            prefix: root,
+            s3: s3.map(|it| (it.store, it.root)),
             name: self.to_string(),
+            location: self.clone(),
         })
     }
 
-    /// As [`open`](Self::open), for the files of tables.
+    /// As [`open`](Self::open), for the files of tables. With `create`, a missing directory is made at once.
     pub fn bucket(&self, create: bool) -> Result<Bucket, String> {
         let opened = match self {
             Location::Directory(path) => directory(path, create),
@@ -176,27 +189,36 @@ pub fn keys(file: Option<&Path>) -> Result<Keys, String> {
 
 /// A [`Target`] by `object_store`.
 pub struct Objects {
-    store: Arc<dyn ObjectStore>,
-    prefix: Name,
+    /// A directory is opened for each call instead, within its time: a share may hang, or come and go.
+    s3: Option<(Arc<dyn ObjectStore>, Name)>,
     name: String,
+    location: Location,
 }
 
 impl Objects {
-    /// Begins a call about the object `name`. `doing` is for the error.
+    /// Begins a call about the object `name`. `doing` is for the error. If it `writes`, a missing directory is made.
     fn call<T: Send + 'static, F>(
         &self,
         doing: &str,
-        name: &str,
-        call: impl FnOnce(Arc<dyn ObjectStore>, Name) -> F,
+        (name, writes): (&str, bool),
+        call: impl FnOnce(Arc<dyn ObjectStore>, Name) -> F + Send + 'static,
     ) -> Call<T>
     where
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
         let doing = format!("{doing} {}", self.name);
         let late = format!("{doing}: no answer within {CALL_MAX:?}");
-        let call = call(self.store.clone(), self.prefix.clone().join(name));
-        let failed =
-            move |error: object_store::Error| format!("{doing}: {}", with_causes(&error.into()));
+        let (s3, location, name) = (self.s3.clone(), self.location.clone(), name.to_owned());
+        let call = async move {
+            let (store, prefix) = match location {
+                Location::Directory(path) => {
+                    tokio::task::spawn_blocking(move || directory(&path, writes)).await??
+                }
+                Location::S3 { .. } => s3.expect("`open` has made it"),
+            };
+            Ok(call(store, prefix.join(name)).await?)
+        };
+        let failed = move |error: anyhow::Error| format!("{doing}: {}", with_causes(&error));
         begin(CALL_MAX, || late, async { call.await.map_err(failed) })
     }
 }
@@ -208,7 +230,7 @@ impl Target for Objects {
 
     fn create(&self, name: &str, bytes: Bytes) -> Call<bool> {
         let doing = format!("writing object {name} to");
-        self.call(&doing, name, |store, name| async move {
+        self.call(&doing, (name, true), |store, name| async move {
             match store
                 .put_opts(&name, bytes.into(), PutMode::Create.into())
                 .await
@@ -221,7 +243,7 @@ impl Target for Objects {
 
     fn get(&self, name: &str) -> Call<Option<Bytes>> {
         let doing = format!("reading object {name} of");
-        self.call(&doing, name, |store, name| async move {
+        self.call(&doing, (name, false), |store, name| async move {
             match store.get(&name).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(None),
                 result => result?.bytes().await.map(Some),
@@ -230,8 +252,8 @@ impl Target for Objects {
     }
 
     fn list(&self, after: &str) -> Call<Vec<(String, u64)>> {
-        let prefix = self.prefix.clone();
-        self.call("listing", after, |store, after| async move {
+        self.call("listing", (after, false), |store, after| async move {
+            let prefix = Name::from_iter(after.parts().take(after.parts().count() - 1));
             let all: Vec<_> = store
                 .list_with_offset(Some(&prefix), &after)
                 .try_collect()
@@ -246,7 +268,7 @@ impl Target for Objects {
 
     fn delete(&self, name: &str) -> Call<()> {
         let doing = format!("removing object {name} of");
-        self.call(&doing, name, |store, name| async move {
+        self.call(&doing, (name, false), |store, name| async move {
             match store.delete(&name).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(()),
                 result => result,

@@ -147,7 +147,7 @@ pub fn timeline(timeline: &Timeline) -> String {
             latency(it.p50_us),
             latency(it.p99_us),
             hottest.cloned().unwrap_or_default(),
-            Vec::from_iter(events).join(", "),
+            Vec::from_iter(events.chain(it.deletions.clone())).join(", "),
         ]
     };
     let header = [

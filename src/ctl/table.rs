@@ -200,6 +200,14 @@ fn backups(status: &Status, names: &Names) -> String {
             ),
             None => format!("no restore point after {age}\n"),
         };
+        text += &match backup.proven_ms {
+            Some(_) => format!(
+                "the newest point was last proven {} ago: all its objects were read, and {} % of its keys compared with the cluster\n",
+                duration(backup.proof_age_ms),
+                backup.proven_percent
+            ),
+            None => "no restore point is proven yet\n".into(),
+        };
     }
     for restore in &status.restores {
         let (into, source, heard) = (&restore.into, &restore.what, duration(restore.heard_ms_ago));

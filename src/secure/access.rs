@@ -183,6 +183,16 @@ impl Caller {
         Refusal::Denied(why)
     }
 
+    /// Audits a call that is one of many in a bulk transfer: the first on its connection, and then one in each hour.
+    pub fn audit_bulk(&self, action: &'static str, object: &'static str) {
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let (who, hour) = (self.principal.as_ref(), now.as_secs() / 3_600);
+        let kind = format!("{who:?} {action} {object}");
+        if self.visitor.audited.lock().insert(kind, hour) != Some(hour) {
+            self.visitor.audit(who, action, object, Outcome::Done);
+        }
+    }
+
     /// Begins a change of the cluster. `object` says what is changed, and holds no secret.
     pub fn begin(&self, action: &str, object: String) -> Change {
         Change {

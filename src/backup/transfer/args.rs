@@ -59,7 +59,7 @@ pub struct ImportArgs {
     #[arg(long, conflicts_with_all = ["follow", "no_compare", "skip_unsupported"])]
     pub compare: bool,
 
-    /// Don't compare after the copy. With --follow, that spares the source a second snapshot or scan
+    /// Don't compare after the copy, or at the cut-over. With --follow, that spares the source a second snapshot or scan
     #[arg(long)]
     pub no_compare: bool,
 
@@ -154,7 +154,7 @@ pub enum ImportCommand {
         #[arg(long)]
         wait: bool,
 
-        /// Cut over although the comparison has found differences, or although clients write after --writes-stopped
+        /// Cut over without comparing the changed keys, although keys differ, or although clients write after --writes-stopped
         #[arg(long)]
         force: bool,
 

@@ -89,7 +89,7 @@ fn beside(path: &Path) -> Result<NamedTempFile> {
 /// The backup that is named, or else a new one of the cluster in the scratch directory. Its key is forgotten with this process.
 fn archive(args: &ExportArgs, scratch: Scratch<'_>, process: &Process<'_>) -> Result<Rc<Archive>> {
     if let Some(from) = &args.from {
-        let archive = open(&args.common, from, false)?;
+        let archive = open(&args.common, from)?;
         if let Some(at_ms) = args.at {
             process.runtime.block_on(await_point(
                 &archive,
@@ -100,7 +100,7 @@ fn archive(args: &ExportArgs, scratch: Scratch<'_>, process: &Process<'_>) -> Re
         return Ok(Rc::new(archive));
     }
     let target = Location::Directory(std::path::absolute(scratch.directory.join("archive"))?)
-        .open(true)
+        .open()
         .map_err(Error::Refused)?;
     let keys = Keys::parse(
         BASE64_STANDARD
@@ -117,7 +117,7 @@ fn archive(args: &ExportArgs, scratch: Scratch<'_>, process: &Process<'_>) -> Re
     };
     process.runtime.block_on(async {
         tokio::select! {
-            done = back_up(remote, archive.clone(), &progress) => done.map(drop).map_err(Error::from),
+            done = back_up(remote, archive.clone(), false, &progress) => done.map(drop).map_err(Error::from),
             interrupted = process.stop.wait() => Err(interrupted),
         }
     })?;

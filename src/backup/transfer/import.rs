@@ -198,7 +198,7 @@ fn end(cluster: Cluster<'_>, command: &ImportCommand) -> Result<Report> {
             let opened = cutover::open_without_source(cluster, &chosen(which))?;
             let sources = Vec::from_iter(opened.into_iter().map(|it| it.source));
             let text = format!(
-                "RangeKV is open with its copy of {}. The source's last writes may be missing, also a part of its last transaction.",
+                "RangeKV is open with its copy of {}. The source's last writes may be missing.",
                 sources.join(" and ")
             );
             Ok((text, json!({ "opened": sources, "paused_ms": 0 })))

@@ -6,7 +6,7 @@
 pub mod args;
 mod export;
 mod import;
-mod terminal;
+pub(super) mod terminal;
 
 pub use export::export;
 pub use import::import;

@@ -21,6 +21,17 @@ const CHANGES: [&str; 13] = [
     "UpdateTable",
     "UpdateTimeToLive",
 ];
+/// The parameters that say where a table's items come from or go to, as JSON pointers.
+const PLACES: [&str; 8] = [
+    "/BackupArn",
+    "/BackupName",
+    "/S3Bucket",
+    "/S3Prefix",
+    "/S3BucketSource/S3Bucket",
+    "/S3BucketSource/S3KeyPrefix",
+    "/SourceTableArn",
+    "/SourceTableName",
+];
 const REFUSALS: [Exception; 4] = [
     Exception::MissingAuthenticationToken,
     Exception::IncompleteSignature,
@@ -43,7 +54,14 @@ pub fn record(
 ) {
     let table = || {
         let json = serde_json::from_slice(json).ok()?;
-        table_of(operation, &Parameters::of(&json).ok()?).ok()?
+        let mut object = table_of(operation, &Parameters::of(&json).ok()?).ok()??;
+        for pointer in PLACES {
+            if let Some(place) = json.pointer(pointer).and_then(|it| it.as_str()) {
+                // Cut, so that a long parameter can't push another one out of the line.
+                object += &format!(" {}={place:.400}", &pointer[1..]);
+            }
+        }
+        Some(object)
     };
     let (object, outcome) = match (access.and_then(Access::denied), error) {
         (Some(denied), _) => (

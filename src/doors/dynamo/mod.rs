@@ -8,6 +8,7 @@
 mod audit;
 mod body;
 mod compression;
+mod deletions;
 mod memory_budget;
 mod server;
 mod signature;

@@ -6,7 +6,7 @@
 use super::compression::{self, Coding};
 use super::memory_budget::ParseBudget;
 use super::verifier::Verifier;
-use super::{audit, signature};
+use super::{audit, deletions, signature};
 use crate::doors::http::door::{Counted, DoorCounters};
 use crate::node::memory::Budget;
 use crate::node::running::{why_waiting, Here, Running};
@@ -260,6 +260,17 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
         caller.access.as_ref(),
         answered.as_ref().err(),
     );
+    let may_have_effect = answered
+        .as_ref()
+        .err()
+        .is_none_or(|it| it.kind == Exception::Internal);
+    if let Some(node) = door.node.get().filter(|_| may_have_effect) {
+        deletions::each(name, &json, |kind, table| {
+            let user = caller.access.as_ref().map_or("", |it| it.name());
+            let series = (kind, table.into(), user.into());
+            node.note_deletion(series, 1, began - node.process.started);
+        });
+    }
     let took_us = began.elapsed().as_micros() as u64;
     stripe.answered(index.unwrap_or(usize::MAX), took_us, 1);
     if let Err(error) = &answered {

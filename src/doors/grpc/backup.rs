@@ -6,7 +6,7 @@ use rangekv_node::backups::questions;
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::Cluster;
 use rangekv_proto::backup::backup_server::Backup;
-use rangekv_proto::backup::{order, question, Answer, Order, Outcome, Question};
+use rangekv_proto::backup::{load, order, question, Answer, Order, Outcome, Question};
 use rangekv_proto::internal::placement_command::Kind;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
@@ -36,8 +36,16 @@ impl Backup for BackupService {
         let (caller, question) = (caller(&request)?, request.into_inner());
         let node = self.node(question.cluster, question.store)?.node.clone();
         let question = question.kind.ok_or_else(unknown)?;
+        if let question::Kind::Page(_) | question::Kind::Entries(_) | question::Kind::Sums(_) =
+            &question
+        {
+            caller.audit_bulk("backup or export", "read all data");
+        }
         let change = match &question {
             question::Kind::Note(it) => Some(caller.begin("backup create", it.target.clone())),
+            question::Kind::FullBackup(true) => {
+                Some(caller.begin("backup create", "the continuous backup".to_owned()))
+            }
             _ => None,
         };
         let answer = questions::answer(node, question).await;
@@ -52,6 +60,9 @@ impl Backup for BackupService {
         let (caller, order) = (caller(&request)?, request.into_inner());
         let node = self.node(order.cluster, 0)?;
         let order = order.kind.ok_or_else(unknown)?;
+        if let Some(object) = bulk_access(&order) {
+            caller.audit_bulk("restore or import", object);
+        }
         let change = audited(&order).map(|object| caller.begin("restore", object));
         let outcome = Cluster::of(node).answer_restore(order).await;
         if let Some(change) = change {
@@ -68,15 +79,42 @@ fn unknown() -> Status {
     Status::unimplemented("a call of a newer version of rangekv")
 }
 
+/// What an order does with the data of clients, if a transfer has many such orders.
+fn bulk_access(order: &order::Kind) -> Option<&'static str> {
+    Some(match order {
+        order::Kind::Load(load) => match load.kind {
+            Some(load::Kind::Put(_) | load::Kind::Clear(_)) => "write records",
+            _ => "read records",
+        },
+        order::Kind::Keys(_) => "read records",
+        _ => return None,
+    })
+}
+
 /// What the audit log says of an order; `None` for reads, loads, and notes of progress.
 fn audited(order: &order::Kind) -> Option<String> {
     match order {
         order::Kind::SetRestore(set) => match &set.restore {
             None => Some(format!("open {}", set.name)),
             Some(it) => {
-                (it.owner != set.expected).then(|| format!("close {} for {}", set.name, it.what))
+                // The URL of its endpoint may have a password.
+                let target = |it: &str| match (it.split_once('?'), it.rsplit_once('@')) {
+                    (Some((bucket, _)), Some((_, host))) => {
+                        format!(" as a standby of {bucket} at {host}")
+                    }
+                    _ => format!(" as a standby of {it}"),
+                };
+                let from = String::from_iter(it.standby.iter().map(|it| target(&it.target)));
+                (it.owner != set.expected)
+                    .then(|| format!("close {} for {}{from}", set.name, it.what))
             }
         },
+        order::Kind::Keys(it) => {
+            let count = it.keys.iter().filter(|key| !key.value.is_empty()).count();
+            let (database, what) = (it.database, &it.what);
+            (count > 0).then(|| format!("up to {count} keys into database {database}: {what}"))
+        }
+        order::Kind::ResetBackup(_) => Some("forget the continuous backup".into()),
         order::Kind::CutOver(request) => Some(format!("cut over {}", request.name)),
         order::Kind::AddUsers(added) => Some(format!("add {} users and keys", added.users.len())),
         order::Kind::Catalog(command) => {
@@ -88,9 +126,6 @@ fn audited(order: &order::Kind) -> Option<String> {
             };
             record.as_ref().map(|table| format!("table {}", table.name))
         }
-        order::Kind::Load(_)
-        | order::Kind::ReadRestores(_)
-        | order::Kind::KeepCatalog(_)
-        | order::Kind::ReadCatalog(_) => None,
+        order::Kind::Load(_) | order::Kind::ReadRestores(_) | order::Kind::Confirm(_) => None,
     }
 }

@@ -19,6 +19,7 @@ use rangekv_net::gate::Gate;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::redis::strings;
 use rangekv_node::request_memory::{self as memory, tree_bytes, FREE_BYTES, NO_MEMORY};
+use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::reservation::copies;
 use rangekv_proto::reservation::Reservation;
 use rangekv_router_redis::metrics::DoorMetrics;
@@ -140,7 +141,12 @@ async fn answer(door: &Door, request: Request) -> Result<Value, Failure> {
         }
         "/kv/delete" => {
             let key = key(&query)?;
-            let deleted = strings::delete(door.node()?, &key).await?;
+            let node = door.node()?;
+            let began = node.world.uptime();
+            let deleted = strings::delete(node, &key).await?;
+            let user = caller.and_then(|it| Some(it.principal.as_ref()?.name.to_string()));
+            let series = (Kind::Keys, "0".into(), user.unwrap_or_default());
+            node.note_deletion(series, deleted.into(), began);
             Ok(success(&key, |answer| {
                 answer.insert("deleted".into(), deleted.into());
             }))

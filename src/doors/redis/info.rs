@@ -7,11 +7,13 @@ use bytes::Bytes;
 use rand::Rng;
 use rangekv_node::backups;
 use rangekv_node::sentinel::{self, cluster_view};
+use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink};
 use rangekv_router_redis::session::{
     human_bytes, ClusterView, Lookups, Node, NodeRequest, SentinelView,
 };
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// See the module's documentation.
@@ -29,6 +31,12 @@ impl NodeInfo {
 }
 
 impl Node for NodeInfo {
+    fn note_deletion(&self, (kind, db): (Kind, u8), user: &[u8], count: u64, began_us: u64) {
+        let series = (kind, db.to_string(), String::from_utf8_lossy(user).into());
+        self.node
+            .note_deletion(series, count, Duration::from_micros(began_us));
+    }
+
     fn cluster(&self) -> ClusterView {
         cluster_view(&self.node)
     }

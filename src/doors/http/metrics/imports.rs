@@ -1,4 +1,4 @@
-//! Metrics of imports. Every node has them, so that an importer that has died shows.
+//! Metrics of imports and of a standby. Every node has them, so that an importer that has died shows.
 
 use super::{gauge, Family, Value};
 use rangekv_node::operator::wire::{ImportInfo, RestoreInfo};
@@ -6,8 +6,8 @@ use rangekv_node::operator::wire::{ImportInfo, RestoreInfo};
 /// A process writes its record more often than this, ms.
 const SILENT_MS: u64 = 5_000;
 
-/// Each import among `loads` has a value in each family.
-pub(super) fn of(loads: &[RestoreInfo]) -> [Family; 4] {
+/// Each import among `loads` has a value in each family of imports.
+pub(super) fn of(loads: &[RestoreInfo]) -> [Family; 5] {
     let family = |name, help, value: fn(&ImportInfo, u64) -> Value| {
         let imports = loads
             .iter()
@@ -22,7 +22,12 @@ pub(super) fn of(loads: &[RestoreInfo]) -> [Family; 4] {
             )
         })
     };
+    let lags = loads.iter().filter_map(|it| it.lag_ms);
     [
+        lags.fold(
+            gauge("rangekv_standby_lag_seconds", "Age of the restore point that a standby has loaded. Absent on other clusters."),
+            |family, ms| family.with(Value::Number(ms as f64 / 1e3)),
+        ),
         family("rangekv_import_keys", "Keys or items that an import has copied.", |it, _| Value::Whole(it.keys)),
         family(
             "rangekv_import_lag_seconds",

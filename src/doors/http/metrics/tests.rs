@@ -61,6 +61,7 @@ fn all() -> Vec<Family> {
     ));
     families.extend(imports::of(&[rangekv_node::operator::wire::RestoreInfo {
         import: Some(Default::default()),
+        lag_ms: Some(0),
         ..Default::default()
     }]));
     families.push(health::of(&[]));

@@ -41,7 +41,7 @@ const CHARTS = [
   { key: "errors", label: "Errors/s", format: rate, lines: { area: (column) => perSecond(column, column.errors) } },
 ];
 
-const EVENTS = { election: "Elections", transfer: "Transfers", split: "Splits", merge: "Merges", move: "Moves", mismatch: "Mismatches" };
+const EVENTS = { election: "Elections", transfer: "Transfers", split: "Splits", merge: "Merges", move: "Moves", mismatch: "Mismatches", deletion: "Deletions" };
 
 const at = (id) => document.getElementById(id);
 const chosen = (name) => Number(document.querySelector(`input[name=${name}]:checked`).value);
@@ -115,6 +115,7 @@ function join(shown, step_ms) {
     for (const bound of ["p50_us", "p99_us"]) column[bound] = Math.max(column[bound], period[bound]) || null;
     for (const [band, heat] of Object.entries(period.heat)) column.heat[band] = column.heat[band]?.map((sum, i) => sum + heat[i]) ?? heat;
     for (const [kind, ranges] of Object.entries(period.events)) column.events[kind] = [...new Set([...(column.events[kind] ?? []), ...ranges])];
+    for (const line of period.deletions) (column.events.deletion ??= []).push(line);
   }
   return [...columns.values()];
 }
@@ -244,7 +245,7 @@ function steps(line, height, isArea) {
   return path + finish();
 }
 
-const happened = (kind, ranges) => `${EVENTS[kind] ?? kind}: ${ranges.length === 1 ? "range" : "ranges"} ${ranges.join(", ")}`;
+const happened = (kind, ranges) => kind === "deletion" ? ranges.join("; ") : `${EVENTS[kind] ?? kind}: ${ranges.length === 1 ? "range" : "ranges"} ${ranges.join(", ")}`;
 
 function drawEvents() {
   sync(at("events"), Object.keys(EVENTS), (kind) => kind,

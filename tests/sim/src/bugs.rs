@@ -14,7 +14,7 @@ use rangekv_store::bugs::Bug as StoreBug;
 use std::ops::ControlFlow;
 
 /// The bugs that the node and the simulation itself ask for by name, and the clients that find them.
-const NAMED: [(&str, Clients); 12] = [
+const NAMED: [(&str, Clients); 13] = [
     ("deposed_placement_leader", Clients::Plain),
     ("wiped_founder_founds_again", Clients::Plain),
     ("cut_off_founder_founds", Clients::Plain),
@@ -25,6 +25,7 @@ const NAMED: [(&str, Clients); 12] = [
     (EVICTION, Clients::Cache),
     ("revoked_user_returns", Clients::Cache),
     ("stale_load_taken", Clients::Restore),
+    ("fenced_store_gets_data", Clients::Restore),
     ("restore_opens_early", Clients::Restore),
     ("requested_point_not_stored", Clients::TableJobs),
 ];
@@ -68,6 +69,13 @@ pub fn all() -> Vec<(&'static str, RunParameters)> {
     others
         .map(|(name, clients)| (name, clients.run(0)))
         .chain(of_backups)
+        .chain([(
+            "flush_takes_newest_point",
+            RunParameters {
+                backup: true,
+                ..Clients::Plain.run(0)
+            },
+        )])
         .collect()
 }
 

@@ -101,6 +101,8 @@ pub struct Connection {
     keyspace_scans: KeyspaceScans,
     /// Removals of all keys whose outcome is unknown.
     lost_flushes: usize,
+    /// When the door has last read a removal of all keys.
+    pub(crate) flush_read_at: Time,
     /// A compare-and-set in progress.
     pub(crate) swap: Option<Swap>,
     /// The random stream for choosing commands.
@@ -125,6 +127,7 @@ impl Connection {
             depth: rng.random_range(1..=6),
             keyspace_scans: KeyspaceScans::default(),
             lost_flushes: 0,
+            flush_read_at: 0,
             swap: None,
             rng,
         }
@@ -563,10 +566,15 @@ impl Cluster {
             .parser
             .take()
             .unwrap_or_else(|| Parser::new(limits));
+        let flushes = |bytes: &[u8]| bytes.windows(5).filter(|it| it == b"FLUSH").count();
+        let unread = flushes(&received);
         let driven = self.drive(c, |session, now_ms, stores| {
             let mut args = Vec::new();
             session.take_in(&mut parser, &mut received, &mut args, now_ms, stores);
         });
+        if flushes(&received) < unread {
+            self.connections[c].flush_read_at = now;
+        }
         let connection = &mut self.connections[c];
         (connection.received, connection.parser) = (received, Some(parser));
         driven
@@ -648,8 +656,7 @@ impl Cluster {
             ))
         };
         let settle = |history: &mut crate::history::History, id: &OpId, reply| {
-            let outcome = Outcome::Replied { at, reply };
-            history.end(id, outcome, now);
+            history.end(id, Outcome::Replied { at, reply }, now);
         };
         match (&owed.what, ended, parsed) {
             (Expected::KeyspaceScan(keyspace_scan), _, _) => {
@@ -708,6 +715,7 @@ impl Cluster {
             (Expected::One(id), None, Some(reply)) => settle(&mut self.history, id, reply),
             (Expected::Flush(ids), None, Some(Reply::Ok)) => {
                 self.counts.flushes += 1;
+                self.note_flush(c)?;
                 let all = ids.iter();
                 all.for_each(|id| settle(&mut self.history, id, Reply::Any));
             }

@@ -15,6 +15,7 @@ use rand::Rng;
 use rangekv_node::sentinel;
 use rangekv_node::sequencer::{SequencerDriver, SequencerMailbox};
 use rangekv_node::tables::Ranges;
+use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink, RequestError, Response, StoreId};
 use rangekv_router::ambiguous_result::WriteNames;
 use rangekv_router::client::ClusterClient;
@@ -26,7 +27,6 @@ use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
 use rangekv_router_redis::session::{Config, Door, HangUp, Node, Session};
 use rangekv_store::event::Now;
-use rangekv_store::shared::StoreShared;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,15 +51,21 @@ pub enum DoorRequest {
 }
 
 /// What the front door knows of its process. The rest is left out, as no checked reply depends on it.
-struct Process(Arc<StoreShared>);
+struct Process(Arc<rangekv_node::Node>);
 
 impl Node for Process {
+    fn note_deletion(&self, (kind, db): (Kind, u8), user: &[u8], count: u64, began_us: u64) {
+        let series = (kind, db.to_string(), String::from_utf8_lossy(user).into());
+        self.0
+            .note_deletion(series, count, Duration::from_micros(began_us));
+    }
+
     fn unix_micros(&self) -> u64 {
         0
     }
     fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
     fn cluster_version(&self) -> ClusterVersion {
-        self.0.cluster_version()
+        self.0.shared.cluster_version()
     }
 }
 
@@ -106,7 +112,7 @@ pub struct Front {
 
 impl Front {
     pub(crate) fn new(node: &Arc<rangekv_node::Node>, world: &SimWorld, config: Config) -> Self {
-        let process = Arc::new(Process(node.shared.clone()));
+        let process = Arc::new(Process(node.clone()));
         let door = Arc::new(Door::new(
             config,
             node.cache.clone(),
@@ -181,6 +187,7 @@ impl Cluster {
         let clock = self.nodes[node].now(now);
         let (machine, now_ms) = (&*self.nodes[node].process().machine, clock.mono_ns / MS);
         machine.world.set_clock(clock);
+        session.begin_turn(clock.mono_ns / 1_000);
         input(session, now_ms, machine);
         session.pump(now_ms, machine);
         let replies = session.replies().split().freeze();

@@ -1,14 +1,17 @@
 //! Replays each restore point that was ever stored. What it shows goes into the history, as reads that lasted from the first barrier
 //! of its cut to the first release. So the checkers of all workloads judge it.
 
-use super::outside::{Frozen, Shared};
+use super::mischief::{self, Mischief, JUMP_MS};
+use super::outside::{Frozen, Shared, EPOCH_MS};
 use super::Cut;
 use crate::cluster::Cluster;
 use crate::history::{Op, Outcome, Reply};
 use crate::workloads::workload::KeyKind;
 use bytes::Bytes;
 use futures::executor::block_on;
-use rangekv_backup::archive::{Archive, Keys};
+use futures::FutureExt;
+use rangekv_backup::archive::contents::proofs_of;
+use rangekv_backup::archive::Archive;
 use rangekv_backup::replay::{Mapping, Replay};
 use rangekv_backup::{verify, Error};
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
@@ -25,17 +28,60 @@ use std::rc::Rc;
 /// The numbers of the clients that stand for restore points begin here.
 const FIRST_CLIENT: u32 = 10_000;
 
-fn archive(objects: &BTreeMap<String, Bytes>) -> Archive {
-    Archive::new(Rc::new(Frozen(objects.clone())), Keys::default())
+fn archive(objects: &BTreeMap<String, Bytes>, keys: &str) -> Archive {
+    Archive::new(Rc::new(Frozen(objects.clone())), mischief::keys(keys))
 }
 
-/// The time of the newest point in the target; 0 = there is none.
-pub(super) fn newest_ms(shared: &Shared) -> u64 {
-    let contents = block_on(archive(&shared.borrow().objects).contents());
-    contents
-        .ok()
-        .and_then(|it| it.windows.last().map(|it| it.last_ms))
-        .unwrap_or(0)
+/// The keys of a new tailer. The old one is dropped as soon as the newest object has the new one.
+pub(super) fn next_keys(shared: &Shared) -> &'static str {
+    let shared = &mut *shared.borrow_mut();
+    let newest = shared
+        .objects
+        .keys()
+        .rev()
+        .find_map(|name| name.parse().ok());
+    let is_new = |number| {
+        matches!(
+            archive(&shared.objects, "b").read(number).now_or_never(),
+            Some(Ok(_))
+        )
+    };
+    shared.used_keys = if shared.keys == "ba" && newest.is_some_and(is_new) {
+        "b"
+    } else {
+        shared.keys
+    };
+    shared.used_keys
+}
+
+/// Checks that the newest point has a true date from `from_ms` on, is found by that, and is proven. All listed points must be restorable.
+pub(super) fn has_point_after(shared: &Shared, from_ms: u64) -> Result<(), Error> {
+    let (shared, fail) = (shared.borrow(), |why: String| Err(Error::Refused(why)));
+    // A rival may have been the last to start, with fewer keys than the tailer.
+    let archive = archive(
+        &shared.objects,
+        if shared.has_rival {
+            "ab"
+        } else {
+            shared.used_keys
+        },
+    );
+    let contents = block_on(archive.contents())?;
+    let newest = contents.windows.last().copied().unwrap_or_default();
+    let is_proven = proofs_of(&contents.newest.object, newest.full_backup)
+        .next()
+        .is_some();
+    if !is_proven || !(from_ms..EPOCH_MS + JUMP_MS).contains(&newest.last_ms) {
+        return fail(format!("the last is {newest:?}, and proven: {is_proven}"));
+    }
+    block_on(verify::verify(&archive, &|_, _| {}))?;
+    let (found, _) = block_on(archive.checked_point(Some(newest.last_ms + 1)))?;
+    if found.time_ms != newest.last_ms {
+        return fail(format!(
+            "{found:?} is chosen instead of the end of {newest:?}"
+        ));
+    }
+    Ok(())
 }
 
 /// The reply to a command on a restored state, before any key has expired.
@@ -60,12 +106,16 @@ impl Cluster {
         let shared = backups.shared.borrow();
         (self.counts.gaps, self.counts.lost_races) = (shared.breaks, shared.lost_races);
         self.counts.removed_objects = (shared.ever.len() - shared.objects.len()) as u64;
-        let judged = block_on(async {
-            // All that the newest object promises is there.
-            verify::verify(&archive(&shared.objects), &|_, _| {}).await?;
-            self.judge_points(&archive(&shared.ever), &backups.cuts)
-                .await
-        });
+        let is_short = super::draw_settings(self.seed).keep_ms < Some(60_000);
+        if self.counts.removed_objects > 0
+            && !is_short
+            && shared.mischief.is_none_or(|it| it == Mischief::ClockJump)
+        {
+            return Err("objects are removed before their time".into());
+        }
+        let judged = block_on(self.judge_points(&archive(&shared.ever, "ab"), &backups.cuts));
+        let flushes = super::deletions::judge(archive(&shared.ever, "ab"), &backups.flushes);
+        let judged = judged.and_then(|()| block_on(flushes));
         judged.map_err(|error| error.to_string())
     }
 
@@ -93,7 +143,8 @@ impl Cluster {
                     verify::apply(changes, &state);
                 }
                 let earlier = cuts.values().filter(|cut| {
-                    *cut.tailer == stored.object.writer && cut.time_ms <= point.time_ms
+                    *cut.tailer == stored.object.writer
+                        && cut.time_ms <= EPOCH_MS + (point.time_ms - EPOCH_MS) % JUMP_MS
                 });
                 let cut = earlier
                     .max_by_key(|cut| cut.time_ms)
@@ -111,6 +162,9 @@ impl Cluster {
 
     fn judge_point(&mut self, state: &dyn View, cut: &Cut) -> Result<(), String> {
         self.counts.points += 1;
+        if state.get(&mischief::ghost()).is_some() {
+            return Err("it has a write of another history".into());
+        }
         let catalog = Catalog {
             tables: cut.table.iter().cloned().collect(),
             ..Catalog::default()

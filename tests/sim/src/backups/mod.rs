@@ -2,9 +2,11 @@
 //!
 //! The tailer is asynchronous. Its tasks run here, in the simulation's thread, whenever one of their calls is answered. This file
 //! carries the calls, and holds workers at their barriers. `outside.rs` has the tailer's end of them, and a target that fails.
-//! `judge.rs` replays the archive. `storage.rs` is for runs in which the nodes run the backup themselves.
+//! `mischief.rs` harms the archive, and `judge.rs` replays it. `storage.rs` is for runs in which the nodes run the backup themselves.
 
+mod deletions;
 mod judge;
+mod mischief;
 mod outside;
 pub(crate) mod storage;
 
@@ -18,10 +20,11 @@ use futures::channel::oneshot::Sender;
 use futures::executor::LocalPool;
 use futures::future::select;
 use futures::task::LocalSpawnExt;
+use mischief::Mischief;
 pub(crate) use outside::listing;
 use outside::{Call, Outside, Shared, EPOCH_MS};
 use rand::Rng;
-use rangekv_backup::archive::{Archive, Keys};
+use rangekv_backup::archive::Archive;
 use rangekv_backup::outside::World;
 use rangekv_backup::tailer::{Settings, Tailer};
 use rangekv_backup::Error;
@@ -41,7 +44,7 @@ use std::time::Duration;
 const ANSWER_TIME_MAX: Time = SEC;
 
 /// A healthy cluster has a new restore point in the target within this time.
-const POINT_WITHIN: Time = 30 * SEC;
+const POINT_WITHIN: Time = 60 * SEC;
 
 pub(crate) type Answer = Result<answer::Kind, String>;
 
@@ -99,6 +102,8 @@ pub(crate) struct Backups {
     pause: u64,
     /// How many elections were won so far.
     elections: u64,
+    /// When doors have read a `FLUSHALL` or `FLUSHDB`, at the latest, by the ids of their events.
+    flushes: BTreeMap<u32, Time>,
 }
 
 fn draw_settings(seed: u64) -> Settings {
@@ -116,6 +121,8 @@ fn draw_settings(seed: u64) -> Settings {
         page_bytes: log_uniform(rng, 30, 3_000),
         entries_bytes: log_uniform(rng, 300, 30_000),
         full_backup_after_bytes: log_uniform(rng, 500, 100_000),
+        tidy_every_us: 2_000_000,
+        prove_every_us: Some((1_000_000, 2_000_000)),
         ..Settings::continuous(String::new(), keep_ms)
     }
 }
@@ -132,7 +139,8 @@ async fn tail(shared: Shared, settings: Settings, life: Time, is_rival: bool) {
             return;
         }
         let work = async {
-            let archive = Rc::new(Archive::new(outside.clone(), Keys::default()));
+            let keys = judge::next_keys(&shared);
+            let archive = Rc::new(Archive::new(outside.clone(), mischief::keys(keys)));
             let settings = Settings {
                 name,
                 ..settings.clone()
@@ -144,6 +152,19 @@ async fn tail(shared: Shared, settings: Settings, life: Time, is_rival: bool) {
                 let stepped = tailer.step(hurry).await;
                 shared.borrow_mut().breaks += tailer.metrics().breaks - before.breaks;
                 let is_healed = shared.borrow().is_healed;
+                if let Some(incident) = tailer.take_incident() {
+                    let is_caused = match shared.borrow().mischief {
+                        // A rival may have removed it.
+                        _ if incident.contains(" is missing") && shared.borrow().has_rival => true,
+                        Some(Mischief::Damage) => {
+                            incident.contains("damaged") || incident.contains(" is missing")
+                        }
+                        Some(Mischief::DroppedKey) => incident.contains("is encrypted"),
+                        Some(Mischief::Rollback) => incident.contains("another history"),
+                        Some(Mischief::ClockJump) | None => false,
+                    };
+                    assert!(is_caused, "the tailer finds: {incident}");
+                }
                 match stepped {
                     Err(error) if error.is_passing() => outside.rest(100 * MS).await,
                     Err(error) => return Err::<(), _>(error),
@@ -159,6 +180,8 @@ async fn tail(shared: Shared, settings: Settings, life: Time, is_rival: bool) {
                 }
                 // A rival may have removed the object that was the newest one a moment ago.
                 Err(Error::Object { fault, .. }) if fault == "is missing" => {}
+                // Or have written another one with the old key.
+                Err(Error::Object { fault, .. }) if fault.starts_with("is encrypted") => {}
                 Err(error) => assert!(error.is_passing(), "the tailer fails: {error}"),
                 Ok(()) => unreachable!("it has no end"),
             }
@@ -181,8 +204,13 @@ impl Cluster {
         self.history.clocks.allowed_ms = (5_000, 5_000);
         let rng = &mut stream(self.seed, "rival");
         let (has_rival, life) = (rng.random_bool(0.3), log_uniform(rng, SEC / 2, 10 * SEC));
+        shared.borrow_mut().has_rival = has_rival;
         for is_rival in [false].into_iter().chain(has_rival.then_some(true)) {
             let task = tail(shared.clone(), draw_settings(self.seed), life, is_rival);
+            pool.spawner().spawn_local(task).expect("the pool is there");
+        }
+        if let Some(mischief) = Mischief::of(self.seed) {
+            let task = mischief::run(shared.clone(), mischief);
             pool.spawner().spawn_local(task).expect("the pool is there");
         }
         self.backups = Some(Backups {
@@ -192,19 +220,20 @@ impl Cluster {
             cuts: BTreeMap::new(),
             pause: 0,
             elections: 0,
+            flushes: BTreeMap::new(),
         });
         self.run_backups();
     }
 
-    /// Waits for a restore point of the healthy cluster, and stops the backup.
+    /// Waits for a restore point of the healthy cluster whose full backup is proven, and stops the backup.
     pub(crate) fn end_backups(&mut self) -> Result<(), String> {
         let Some(shared) = self.backups.as_ref().map(|it| it.shared.clone()) else {
             return Ok(());
         };
         let began = self.schedule.now();
-        while judge::newest_ms(&shared) < EPOCH_MS + began / MS {
+        while let Err(why) = judge::has_point_after(&shared, EPOCH_MS + began / MS) {
             if self.schedule.now() > began + POINT_WITHIN {
-                return Err("a healthy cluster gets no restore point".into());
+                return Err(format!("a healthy cluster gets no restore point: {why}"));
             }
             self.run_until(self.schedule.now() + 500 * MS)?;
         }
@@ -290,7 +319,11 @@ impl Cluster {
     pub(crate) fn answer_backup(&mut self, token: u64, mut answer: Answer) {
         if let Ok(answer::Kind::Held(held)) = &mut answer {
             // The judge finds the cut of a point by its time.
-            held.time_ms = EPOCH_MS + self.schedule.now() / MS;
+            let ahead_ms = self
+                .backups
+                .as_ref()
+                .map_or(0, |it| it.shared.borrow().ahead_ms);
+            held.time_ms = EPOCH_MS + ahead_ms + self.schedule.now() / MS;
         }
         self.send_for_backup(0, BackupEvent::Answer(token, answer));
     }

@@ -1,5 +1,6 @@
 //! What a tailer has around it in the simulation: a clock, the stores, and a target that fails and loses answers.
 
+use super::mischief::Mischief;
 use super::Answer;
 use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
@@ -46,11 +47,20 @@ pub(super) struct OutsideState {
     pub breaks: u64,
     /// Tailers that have stopped because another one was faster.
     pub lost_races: u64,
+    pub mischief: Option<Mischief>,
+    /// Those of the next tailer, as letters.
+    pub keys: &'static str,
+    /// Those of the last one.
+    pub used_keys: &'static str,
+    pub has_rival: bool,
+    /// How far all clocks are ahead.
+    pub ahead_ms: u64,
 }
 
 pub(super) type Shared = Rc<RefCell<OutsideState>>;
 
 pub(super) fn shared(seed: u64) -> Shared {
+    let mischief = Mischief::of(seed);
     Rc::new(RefCell::new(OutsideState {
         now: 0,
         is_healed: false,
@@ -62,6 +72,15 @@ pub(super) fn shared(seed: u64) -> Shared {
         down_until: 0,
         breaks: 0,
         lost_races: 0,
+        mischief,
+        keys: if mischief == Some(Mischief::DroppedKey) {
+            "ab"
+        } else {
+            "b"
+        },
+        used_keys: "ab",
+        has_rival: false,
+        ahead_ms: 0,
     }))
 }
 

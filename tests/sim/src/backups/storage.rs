@@ -23,7 +23,7 @@ use rangekv_node::identity::book::AddressBook;
 use rangekv_node::jobs::external::ProgressCell;
 use rangekv_node::world::World;
 use rangekv_proto::backup::{
-    answer, order, question, Answer, Describe, Description, Outcome, TableTransfer,
+    answer, order, question, Answer, Describe, Description, Outcome, Standby, TableTransfer,
 };
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::StoreId;
@@ -39,6 +39,9 @@ use std::time::Duration;
 pub(crate) const BUCKET: &str = "files";
 pub(crate) const FILE_ITEMS: u64 = 20;
 pub(crate) const DAMAGED: &str = "damaged";
+
+/// The id of the archive that a standby follows.
+pub(crate) const SOURCE: &str = "source";
 
 /// The item with this number.
 pub(crate) fn item(n: u64) -> Json {
@@ -94,7 +97,9 @@ impl Cluster {
         let Some(archives) = &self.archives else {
             return Ok(());
         };
-        archives.lock().is_ended = true;
+        if std::mem::replace(&mut archives.lock().is_ended, true) {
+            return Ok(());
+        }
         for node in 0..self.nodes.len() {
             if self.nodes[node].process.is_some() {
                 self.crash_node(node, false);
@@ -132,6 +137,10 @@ impl ExternalStorage for SimStorage {
     fn archive(&self, id: &str) -> Result<Archive, Error> {
         let target = Rc::new(SimTarget(self.clone(), id.into()));
         Ok(Archive::new(target, Keys::default()))
+    }
+
+    fn followed(&self, standby: &Standby) -> Result<Archive, Error> {
+        self.archive(&standby.target)
     }
 
     /// Objects are written at once here.
@@ -244,10 +253,12 @@ impl SimTarget {
         let (storage, id, name) = (self.0.clone(), self.1.clone(), name.to_owned());
         Box::pin(async move {
             storage.rest(40).await;
+            // A standby that is promoted does without a target that keeps failing.
+            let once_in = if id == SOURCE { 600 } else { 60 };
             let work = || work(storage.archives.lock().objects.entry(id).or_default(), name);
-            let done = (!storage.fails(60))
+            let done = (!storage.fails(once_in))
                 .then(work)
-                .filter(|_| !storage.fails(60));
+                .filter(|_| !storage.fails(once_in));
             done.ok_or("the target does not answer".into())
         })
     }

@@ -172,7 +172,7 @@ impl Cluster {
             // Each run makes sure that only changed records are found.
             "no-backup" | "replica-replaced" => true,
             // The backup has been stopped, so that it can be judged.
-            "backup-old" => self.backups.is_some(),
+            "backup-old" | "backup-failing" => self.archives.is_some(),
             "clock" => self.faults.wall_jump_ms > 0 || self.faults.wrong_clock.is_some(),
             "over-maxmemory" => self.tasks.is_some(),
             "store-down" => has_lost_store,

@@ -51,6 +51,7 @@ pub(super) struct World {
     pub led: Vec<Led>,
     pub is_healed: bool,
     pub loads_under_faults: u64,
+    pub archives: Arc<Mutex<crate::backups::storage::Archives>>,
     /// Lines for the trace; `None` = there is none.
     pub trace: Option<Vec<String>>,
     /// The catalog, as range 1 has last applied it.
@@ -76,6 +77,7 @@ impl Door {
             led: Vec::new(),
             is_healed: false,
             loads_under_faults: 0,
+            archives: Arc::default(),
             trace: None,
             tables: Vec::new(),
             rng: stream(seed, "tables"),
@@ -206,12 +208,17 @@ impl Door {
 
     /// Sends a Redis command on one key of database 0.
     pub async fn redis(&self, line: &str) -> Response {
+        self.redis_in(0, line).await
+    }
+
+    /// The same in any database.
+    pub async fn redis_in(&self, db: u8, line: &str) -> Response {
         let args = words(line);
         let command = RangeCommand {
-            to: Destination::At(keys::record_key(0, &args[1])),
+            to: Destination::At(keys::record_key(db, &args[1])),
             evaluator: EvaluatorId::REDIS,
             read_only: args[0] == "GET" || args[0] == "HKEYS",
-            command: encode_command(Protocol::Resp2, 0, &args),
+            command: encode_command(Protocol::Resp2, db, &args),
         };
         self.call(Call::Ask(DoorRequest::Command(command))).await
     }

@@ -10,6 +10,7 @@ mod consumer;
 mod door;
 mod metadata;
 mod restore;
+mod restore_keys;
 mod search;
 mod table_jobs;
 
@@ -105,7 +106,9 @@ impl Cluster {
         let all = run(clients, door.clone(), notes.clone());
         // The restore of a whole cluster would remove their items, and jobs need the run's time.
         self.clients_stopped = [Clients::Restore, Clients::TableJobs].contains(&clients);
-        self.archives = (clients == Clients::TableJobs).then(Default::default);
+        let archives = door.world().archives.clone();
+        archives.lock().is_ended = clients == Clients::Restore;
+        self.archives = self.clients_stopped.then_some(archives);
         (0..self.nodes.len()).for_each(|node| self.start_backup_task(node));
         pool.spawner().spawn_local(all).expect("the pool is there");
         self.tasks = Some(Tasks {

@@ -1,27 +1,34 @@
 //! Restores an archive into the cluster, by the product's own loader: one database, all of it, or as a standby that is promoted.
 //!
-//! The archive grows meanwhile. The restore is killed and run again, at times beside a rival, and some loads and copies of other orders arrive
+//! The archive grows meanwhile, its newest object is replaced, and a standby may lose it in the middle of a load. The restore often
+//! begins while a store is down. It is killed and run again, at times beside a rival, and some loads and copies of other orders arrive
 //! seconds late. Clients read all the time, and write once they have seen data. The checks:
 //! - half a restore never serves: all that a client reads is of the point at which the restore ends.
 //! - At the end the cluster has exactly the records of that point, and what clients have written. No late load has overwritten either.
-//! - A standby has each point that was stored before its promotion.
+//! - A standby has each point that was stored before its promotion. Without its archive, it still opens.
+//! - No store has a loaded record before it has the closing on its disk.
+//! - A point in the middle of an import is refused.
 
 use super::clients::Notes;
 use super::door::{Call, Door};
+use crate::backups::storage::SOURCE;
 use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
 use futures::future::{select, Either, LocalBoxFuture};
 use futures::{join, FutureExt};
 use rangekv_backup::archive::writer::Writer;
 use rangekv_backup::archive::{Archive, Keys};
+use rangekv_backup::closed::{self, CLUSTER};
 use rangekv_backup::outside::{self, Destination, Source, Target, World};
-use rangekv_backup::restore::{everything, restore, Observer, Part, Site, When};
+use rangekv_backup::restore::{everything, restore, standby, Loader, Observer, Part, Site, When};
 use rangekv_backup::Error;
 use rangekv_model_redis::layout::{keys, value};
 use rangekv_node::backups::questions::describe;
 use rangekv_node::operator::Cluster;
 use rangekv_node::tables::Ranges;
-use rangekv_proto::backup::{answer, load, order, question, Catalog, Description, Outcome};
+use rangekv_proto::backup::{
+    answer, load, order, question, Catalog, Description, Outcome, Standby,
+};
 use rangekv_proto::{ClusterVersion, StoreId};
 use rangekv_router_redis::reply;
 use std::cell::{Cell, RefCell};
@@ -53,8 +60,9 @@ fn record(number: u64) -> Bytes {
 struct Scenario<'a> {
     door: &'a Door,
     notes: &'a Notes,
-    wanted: (Part, When),
-    bucket: Rc<Bucket>,
+    part: Part,
+    is_standby: bool,
+    is_lost: Cell<bool>,
     /// By their numbers.
     points: RefCell<Vec<Contents>>,
     /// The newest point that is stored, and the oldest at which the restore may end.
@@ -63,47 +71,49 @@ struct Scenario<'a> {
     is_restored: Cell<bool>,
 }
 
+/// The source's side of the archive.
+struct History {
+    writer: Writer,
+    /// For each object: the number of its point, and its full backup.
+    objects: Vec<(usize, u64)>,
+}
+
 /// All tasks, up to their last checks.
 pub(super) async fn run(door: &Door, notes: &Notes) {
     let (cluster, database) = (
         Part::Cluster { users: false },
         Part::Database { from: 0, to: 0 },
     );
-    let wanted = [
-        (database, When::Newest),
-        (cluster, When::Newest),
-        (cluster, When::Promoted),
-    ][door.draw(4).min(2) as usize];
-    let bucket = Rc::new(Bucket(door.clone(), Rc::default()));
+    let kind = door.draw(4);
     let it = Scenario {
         door,
         notes,
-        wanted,
-        bucket,
+        part: if kind == 0 { database } else { cluster },
+        is_standby: kind >= 2,
+        is_lost: Cell::new(false),
         points: RefCell::default(),
         stored: Cell::new(0),
         least: Cell::new(0),
         is_restored: Cell::new(false),
     };
-    let open = Writer::open(
-        Rc::new(it.archive()),
-        Rc::new(door.clone()),
-        1,
-        "the source".into(),
-    );
-    let (mut writer, mut full_backup) = (open.await.expect("an empty bucket").0, 0);
-    for _ in 0..=door.draw(20) {
-        it.add_point(&mut writer, &mut full_backup).await;
+    let mut history = History {
+        writer: it.writer().await,
+        objects: Vec::new(),
+    };
+    for _ in 0..2 + door.draw(20) {
+        it.add_point(&mut history).await;
     }
     it.least.set(it.stored.get());
-    let source = async {
-        while !it.is_restored.get() {
-            door.rest(SEC).await;
-            it.add_point(&mut writer, &mut full_backup).await;
-        }
-    };
-    let (.., (seen, written)) = join!(source, it.keep_restoring(), it.promote(), it.use_data());
+    let (.., (seen, written)) = join!(
+        it.keep_storing(history),
+        it.restore_keys(),
+        it.keep_restoring(),
+        it.promote(),
+        it.watch_stores(),
+        it.use_data()
+    );
     door.wait_for_late_writes().await;
+    super::restore_keys::clean_up(door).await;
 
     let mut found = door.redis_records().await;
     let points = it.points.take();
@@ -146,13 +156,98 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
 
 impl Scenario<'_> {
     fn archive(&self) -> Archive {
-        Archive::new(self.bucket.clone(), Keys::default())
+        Archive::new(Rc::new(Bucket(self.door.clone())), Keys::default())
     }
 
-    /// Stores an object with some changes, or with a new full backup.
-    async fn add_point(&self, writer: &mut Writer, full_backup: &mut u64) {
+    fn site(&self) -> Site<'_> {
+        Site {
+            destination: self.door,
+            world: self.door,
+        }
+    }
+
+    async fn writer(&self) -> Writer {
+        let (archive, world) = (Rc::new(self.archive()), Rc::new(self.door.clone()));
+        let open = Writer::open(archive, world, 1, "the source".into());
+        open.await.expect("the bucket works").0
+    }
+
+    /// Adds points until the restore has ended, or the archive is lost.
+    async fn keep_storing(&self, mut history: History) {
+        let (door, bucket) = (self.door, Bucket(self.door.clone()));
+        let loses = self.is_standby && door.draw(2) == 0;
+        while !self.is_restored.get() {
+            door.rest(SEC).await;
+            if door.draw(4) == 0 && history.objects.len() > 2 && !self.notes.stop.get() {
+                // Another object takes the number and the time of the newest one.
+                history.objects.pop();
+                let (before, _) = history.objects[history.objects.len() - 1];
+                self.stored.set(before);
+                self.least.set(self.least.get().min(before));
+                let name = format!("{:012}", history.objects.len() + 1);
+                bucket.delete(&name).await.expect("the bucket works");
+                history.writer = self.writer().await;
+            }
+            self.add_point(&mut history).await;
+            if loses && self.stop_job_between_points().await {
+                self.is_lost.set(true);
+                self.least.set(1);
+                return door.world().archives.lock().objects.clear();
+            }
+        }
+    }
+
+    /// Takes the record from the standby's job while that applies changes, as the crash of its node would. Returns whether it has.
+    async fn stop_job_between_points(&self) -> bool {
+        for _ in 0..30 {
+            self.door.rest(20 * MS).await;
+            let record = self.site().record(CLUSTER).await.ok().flatten();
+            if let Some(record) = record.filter(|it| it.is_staged) {
+                return Loader::take_over(self.site(), CLUSTER, record)
+                    .await
+                    .is_ok();
+            }
+        }
+        false
+    }
+
+    /// fenced-gets-no-data
+    async fn watch_stores(&self) {
+        while !self.is_restored.get() {
+            self.door.rest(40 * MS).await;
+            let look = |Ranges { node, .. }| async move {
+                let records = &node.metadata.durable().records;
+                let is_unaware =
+                    closed::restores(records).is_empty() && closed::ended(records) == 0;
+                let has_data = || (0..KEYS).any(|key| node.engine.get(&record_key(key)).is_some());
+                (is_unaware && has_data()).then(|| node.identity.name.clone())
+            };
+            // A store that is down must not hold the next look up.
+            let (look, rest) = (
+                pin!(self.door.on_node(None, look)),
+                pin!(self.door.rest(40 * MS)),
+            );
+            let Either::Left((Some(Some(store)), _)) = select(look, rest).await else {
+                continue;
+            };
+            let records = self.site().records().await.unwrap_or_default();
+            assert!(
+                records.values().all(|it| !it.is_checked),
+                "{store} has loaded records, and knows of no closing"
+            );
+        }
+    }
+
+    /// Stores an object with some changes, or with a new full backup. The source imports at its first point.
+    async fn add_point(&self, History { writer, objects }: &mut History) {
         let (door, number) = (self.door, self.points.borrow().len() as u64);
-        let mut contents = self.points.borrow().last().cloned().unwrap_or_default();
+        let (before, mut full_backup) = objects.last().copied().unwrap_or_default();
+        let mut contents = self
+            .points
+            .borrow()
+            .get(before)
+            .cloned()
+            .unwrap_or_default();
         let mut changed = BTreeSet::from_iter((0..12).map(|_| door.draw(KEYS)).chain([0]));
         for key in &changed {
             match door.draw(4) {
@@ -161,7 +256,7 @@ impl Scenario<'_> {
             };
         }
         if number == 0 || door.draw(10) == 0 {
-            (*full_backup, changed) = (writer.number(), contents.keys().copied().collect());
+            (full_backup, changed) = (writer.number(), contents.keys().copied().collect());
             writer.clear(everything());
         }
         for key in changed {
@@ -170,11 +265,15 @@ impl Scenario<'_> {
                 contents.get(&key).map(|n| record(*n)).as_deref(),
             );
         }
+        objects.push((number as usize, full_backup));
         writer.point(
-            1_000 * (number + 1),
-            *full_backup,
+            1_000 * objects.len() as u64,
+            full_backup,
             ClusterVersion::CURRENT.0,
-            Catalog::default(),
+            Catalog {
+                closed_databases: (number == 0).into(),
+                ..Catalog::default()
+            },
         );
         self.points.borrow_mut().push(contents);
         writer.store(None).await.expect("the bucket works");
@@ -183,6 +282,25 @@ impl Scenario<'_> {
 
     /// Runs the command until it succeeds, as an operator does.
     async fn keep_restoring(&self) {
+        let during_import = (self.part, When::At(1_000));
+        match restore(self.site(), &self.archive(), during_import, self).await {
+            Err(Error::Refused(why)) if why.contains("still loading database 0") => {}
+            Err(error)
+                if !matches!(error, Error::Refused(_)) || error.to_string().contains("version") => {
+            }
+            other => panic!("the restore of half an import gives {other:?}"),
+        }
+        // Until a store does not answer.
+        for n in 0..self.door.draw(2) * 200 {
+            let (asked, late) = (
+                self.door.description(Some(StoreId(1 + n % 3))),
+                self.door.sleep(300_000),
+            );
+            if !matches!(select(asked, late).await, Either::Left((Ok(_), _))) {
+                break;
+            }
+            self.door.rest(100 * MS).await;
+        }
         let rival = async {
             while self.door.draw(3) == 0 && !self.notes.stop.get() {
                 self.door.rest(4 * SEC).await;
@@ -202,13 +320,27 @@ impl Scenario<'_> {
 
     /// Returns whether the data is restored and open.
     async fn try_restore(&self) -> bool {
-        let (site, archive) = (
-            Site {
-                destination: self.door,
-                world: self.door,
-            },
-            self.archive(),
-        );
+        let (site, archive) = (self.site(), self.archive());
+        let command = async {
+            if !self.is_standby {
+                return restore(site, &archive, (self.part, When::Newest), self)
+                    .await
+                    .map(drop);
+            }
+            // The job does the rest, so the command is run again only now and then.
+            let is_begun = site.record(CLUSTER).await?.is_some_and(|it| it.is_checked);
+            if !self.is_lost.get() && (!is_begun || self.door.draw(4) == 0) {
+                let standby = Standby {
+                    target: SOURCE.into(),
+                    ..Standby::default()
+                };
+                standby::begin(site, &archive, standby, self).await?;
+            }
+            while site.record(CLUSTER).await?.is_some() {
+                self.door.rest(SEC).await;
+            }
+            Ok(())
+        };
         let killed = async {
             self.door
                 .rest([SEC, 5 * SEC, 30 * SEC][self.door.draw(3) as usize])
@@ -217,31 +349,37 @@ impl Scenario<'_> {
                 std::future::pending::<()>().await;
             }
         };
-        let (restore, killed) = (
-            pin!(restore(site, &archive, self.wanted, self)),
-            pin!(killed),
-        );
+        let (restore, killed) = (pin!(command), pin!(killed));
         let Either::Left((ended, _)) = select(restore, killed).await else {
             return false;
         };
         self.door.trace(format_args!("the restore ends: {ended:?}"));
         match ended {
-            Ok(_) => true,
+            Ok(()) => true,
             // An earlier run has finished, and its operator has not heard so.
             Err(Error::Refused(why)) => why.contains("is not empty"),
-            Err(error) if !error.is_passing() => {
-                panic!("the restore fails: {error}")
-            }
+            // Objects are replaced under it.
             _ => false,
         }
     }
 
+    /// Other databases serve while one is restored.
+    async fn restore_keys(&self) {
+        if let Part::Database { .. } = self.part {
+            // The second object is never replaced.
+            let point = (2_000, self.points.borrow()[1].clone());
+            super::restore_keys::run(self.door, &self.archive(), &point).await;
+        }
+    }
+
     async fn promote(&self) {
-        if self.wanted.1 != When::Promoted {
+        if !self.is_standby {
             return;
         }
         self.door.rest(20 * SEC).await;
-        self.least.set(self.stored.get());
+        if !self.is_lost.get() {
+            self.least.set(self.stored.get());
+        }
         while !self.is_restored.get() {
             self.door
                 .insist(|ranges| async move { Cluster::of(&ranges.node).promote().await })
@@ -365,7 +503,7 @@ impl Destination for Door {
 }
 
 /// A slow bucket. Runs with a backup have one that fails.
-struct Bucket(Door, Rc<RefCell<BTreeMap<String, Bytes>>>);
+struct Bucket(Door);
 
 impl Bucket {
     fn later<T>(
@@ -373,11 +511,15 @@ impl Bucket {
         name: &str,
         work: impl FnOnce(&mut BTreeMap<String, Bytes>, String) -> T + 'static,
     ) -> outside::Call<T> {
-        let (door, objects, name) = (self.0.clone(), self.1.clone(), name.to_owned());
+        let (door, name) = (self.0.clone(), name.to_owned());
         Box::pin(async move {
             door.rest(10 * MS).await;
-            let mut objects = objects.borrow_mut();
-            Ok(work(&mut objects, name))
+            let archives = door.world().archives.clone();
+            let mut archives = archives.lock();
+            Ok(work(
+                archives.objects.entry(SOURCE.into()).or_default(),
+                name,
+            ))
         })
     }
 }

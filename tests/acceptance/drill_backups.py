@@ -49,10 +49,10 @@ class Drill(Base):
         standby = self.standby
         standby.start("rangekv start --address 10.0.0.22:50051")
         standby.insist("redis-cli -h standby1 DBSIZE")
-        following = standby.start(follow)
+        standby.type(follow)
         until("it is closed", lambda: "LOADING" in standby.try_("redis-cli -h standby1 GET kept").err)
         self.n1.insist("redis-cli -h 10.0.0.11 SET later yes", "redis-cli -h 10.0.0.11 SAVE")
-        standby.type(promote, f"wait {following}")
+        standby.type(promote)
         assert standby.type("redis-cli -h standby1 GET later") == "yes"
 
 

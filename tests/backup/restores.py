@@ -2,6 +2,7 @@
 
 import json
 import os
+import pty
 import shutil
 import subprocess
 import sys
@@ -9,6 +10,7 @@ import time
 from pathlib import Path
 
 from clusters import BINARY, PATIENCE, ROOT, Clients, Cluster, create_table, items, put, refused, run, until
+from events import events
 
 sys.path.append(str(ROOT / "tests/acceptance"))
 
@@ -39,16 +41,15 @@ def fill(client):
 
 
 def drill(cluster):
-    """Types the lines of the guides. Only the place and the time are others."""
-    typed, client, door = block("docs/OPERATIONS.md", "14:02:59"), cluster.redis(), cluster.nodes[0]
+    """Types the lines of the guides. Only the place and the event are others."""
+    typed, client, door = block("docs/OPERATIONS.md", "--before 5f0c21d7"), cluster.redis(), cluster.nodes[0]
     before = dump(client)
     cluster.wait_for_point()
-    time.sleep(1)
-    moment = time.strftime("%H:%M:%S")
-    time.sleep(0.2)
+    cluster.wait_for_point()
     client.flushall()
     client.set("written", "since")
-    script = "\n".join(typed).replace("/backups/kv", "archive").replace("14:02:59", moment)
+    [event] = until("the flush is listed", lambda: cluster.ask("backup list --from archive")["events"])
+    script = "\n".join(typed).replace("/backups/kv", "archive").replace("5f0c21d7", event["id"])
     script = script.replace("rangekv", BINARY).replace("-h 10.0.0.11", f"-h {door.host} -p {door.ports['Redis']}")
     said = subprocess.run(["bash", "-ec", script], env=os.environ | {"RANGEKV_ENDPOINTS": cluster.endpoints}, text=True,
                           stdout=subprocess.PIPE, timeout=PATIENCE, check=True).stdout
@@ -68,6 +69,27 @@ def status_tells_the_truth(cluster):
     assert metrics["rangekv_backup_age_seconds"]["samples"] and metrics["rangekv_backup_hold_seconds"]["samples"][0]["count"]
 
 
+def half_loaded_points_are_named(cluster):
+    """Databases 4 and 5 are closed."""
+    cluster.wait_for_point()
+    deep = cluster.ask("backup verify --deep --scratch . --from archive")["deep"]
+    assert deep["left_out"] == "database 4, database 5" and deep["keys"] > KEYS, deep
+    for command in "restore", "restore --database 4 --as 6", "export --rdb half.rdb":
+        assert "still loading database 4" in cluster.ask(f"{command} --from archive", 1)
+    assert cluster.ask("restore --from archive --database 4 --as 6 --force")["keys"] == 0
+
+
+def one_store_down(cluster):
+    down = cluster.nodes[2]
+    down.process.kill()
+    down.process.wait()
+    keys = cluster.ask("restore --from single --database 0 --as 6")["keys"]
+    cluster.ask("restore --from single --table orders --as orders-two")
+    cluster.start(down)
+    until("the store has the keys", lambda: cluster.redis(2, db=6).dbsize() == keys > KEYS)
+    cluster.redis(db=6).flushdb()
+
+
 def interrupted_beside_clients(cluster):
     """A damaged object stops the restore in the middle."""
     source, busy = cluster.redis(db=2), cluster.redis(2, db=3)
@@ -85,14 +107,16 @@ def interrupted_beside_clients(cluster):
         assert "It has orders" in cluster.ask("restore --from single --table absent", 1)
 
         objects = sorted(Path("single").glob("0*"))
-        damaged, whole = objects[-2], objects[-2].read_bytes()
+        damaged, whole = objects[-3], objects[-3].read_bytes()
         damaged.write_bytes(whole[:1000] + bytes([whole[1000] ^ 1]) + whole[1001:])
+        assert f"object {damaged.name}" in cluster.ask("restore --from single --database 2 --as 4", 1) and not cluster.ask("ctl status")["restores"]
         for number in 4, 5:
-            assert f"object {damaged.name}" in cluster.ask(f"restore --from single --database 2 --as {number}", 1)
+            assert f"object {damaged.name}" in cluster.ask(f"restore --from single --database 2 --as {number} --force", 1)
             refused("Loading", cluster.redis(1, db=number).get, 0)
         refused("Loading", cluster.redis().flushall)
         assert [it["into"] for it in cluster.ask("ctl status")["restores"]] == ["database 4", "database 5"]
         damaged.write_bytes(whole)
+        half_loaded_points_are_named(cluster)
         assert "`rangekv restore --abort --database 5`" in cluster.ask("ctl jobs cancel restore-database-5", 1)
         cluster.ask("restore --abort --database 5")
         assert cluster.ask("restore --from single --database 2 --as 4")["keys"] == 40
@@ -108,8 +132,63 @@ def interrupted_beside_clients(cluster):
         cluster.redis(db=db).flushdb()
 
 
+def some_keys(cluster):
+    client, other = cluster.redis(db=7), cluster.redis(1, db=8)
+    fill(client)
+    client.sadd("set", *range(KEYS))
+    client.mset({"large": os.urandom(3 << 20), b"\0\xff": "", "": "no name"})
+    client.setrange("edited", 20_000, "x")
+    client.execute_command("JSON.SET", "document", "$", '{"a":[1]}')
+    client.hset("user:42", "name", "ada")
+    client.rpush("user:42:jobs", "job")
+    cluster.wait_for_point()
+    at_ms = cluster.ask("backup list --from archive")["windows"][-1]["last_ms"]
+    restore = f"restore --from archive --at @{at_ms / 1000:.3f} --scratch . --database 7"
+    before = dump(client)
+    assert cluster.ask(f"{restore} --as 8 --keys *")["restored"] == len(before[0]) and dump(other) == before
+    assert cluster.ask(f"{restore} --as 8 --keys *")["same"] == len(before[0])
+    assert "no key" in cluster.ask(f"{restore} --keys absent*", 1)
+
+    def answer(typed, meanwhile=lambda: None):
+        keyboard, terminal = pty.openpty()
+        words = [BINARY, *restore.split(), "--keys", "*", "--json", "--endpoints", cluster.endpoints]
+        with open("question", "w") as screen:
+            process = subprocess.Popen(words, stdin=terminal if typed else subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=screen)
+        until("it asks", lambda: ("Overwrite these 3?" if typed else "give --overwrite") in Path("question").read_text())
+        meanwhile()
+        os.write(keyboard, typed)
+        return json.loads(process.communicate(timeout=PATIENCE)[0] or "null"), process.returncode
+
+    client.delete("list", "string-1")
+    client.hset("hash", 1, "wrong")
+    client.set("sorted", "of another type")
+    client.persist("lasting")
+    assert answer(b"") == answer(b"\n") == (None, 1) and not client.exists("list")
+    done, status = answer(b"y\n", lambda: (client.hset("hash", 1, "later"), client.set("string-1", "later")))
+    assert (done["restored"], done["changed"], status) == (3, 2, 0), done
+    assert cluster.ask(f"{restore} --keys * --only-missing")["restored"] == 0
+    assert client.hget("hash", 1) == client.get("string-1") == b"later"
+    assert cluster.ask(f"{restore} --keys h?sh --keys string-1* --overwrite")["restored"] == 2 and dump(client) == before
+
+    first, worker = cluster.redis(), cluster.redis(2).connection_pool.get_connection()
+    first.execute_command(*"FT.CREATE users PREFIX 1 user: SCHEMA name TAG".split())
+    assert first.ft("users").search("@name:{ada}").total == 0
+    worker.send_command("BLPOP", "user:42:jobs", 0)
+    until("the worker waits", lambda: cluster.redis(2).info("clients")["blocked_clients"])
+    assert cluster.ask(f"{restore} --as 0 --keys user:42*")["restored"] == 2
+    assert worker.read_response()[1] == b"job" and first.ft("users").search("@name:{ada}").total == 1
+    assert not list(Path().glob("rangekv-transfer-*"))
+    first.execute_command("FT.DROPINDEX", "users", "DD")
+    client.flushdb()
+    other.flushdb()
+
+
 def emptied_target(cluster):
     os.rename("archive", "removed")
+    until("the loss is trouble", lambda: "has lost the archive" in (cluster.backup()["trouble"] or ""))
+    assert not list(Path("archive").glob("*"))
+    cluster.ask("backup reset")
+    until("a new archive begins", lambda: list(Path("archive").glob("0*")))
     cluster.wait_for_point()
     assert cluster.ask("backup verify --deep --scratch . --from archive")["deep"]["keys"] > KEYS
 
@@ -122,32 +201,28 @@ def standby(cluster):
     shutil.rmtree("single")
     cluster.redis().function_load("#!lua name=library\nredis.register_function('one', function() return 1 end)")
     cluster.redis().execute_command("ACL", "SETUSER", "shop", "on", ">secret", "~*", "+@all")
-    follower = other.begin("restore --from archive --follow --users")
-    until("the standby is closed", lambda: other.ask("ctl status")["restores"])
+    other.ask("restore --from archive --follow --users")
     refused("Loading", other.redis().set, "a", "b")
     refused("ServiceUnavailable", other.dynamo(attempts=1).list_tables)
-    # Neither the follower nor the standby keeps anything in memory only.
-    for process in follower, other.nodes[0].process:
-        process.kill()
-        process.wait()
+    # The job keeps nothing in memory only.
+    other.nodes[0].process.kill()
+    other.nodes[0].process.wait()
     other.start(other.nodes[0])
     until("the standby runs", lambda: other.ask("ctl status")["placement_leader"])
     refused("Loading", other.redis().get, "a")
-    follower = other.begin("restore --from archive --follow --users")
     cluster.redis().set("last", "words")
     cluster.wait_for_point()
     expected = dump(cluster.redis())
-    # The site is lost with its archive, and the follower starts again.
+    # The site is lost with its archive.
     for node in cluster.nodes:
         node.process.kill()
     [window] = other.ask("backup list --from archive")["windows"][-1:]
-    last = f"the standby is at {window['last']}"
-    until("the standby has loaded all", lambda: last in Path("commands.log").read_text())
-    follower.kill()
+    until("the standby has loaded all", lambda: other.ask("ctl status")["restores"][0]["point_ms"] == window["last_ms"])
+    assert json.loads(other.nodes[0].http("status", "GET /metrics")[1])["rangekv_standby_lag_seconds"]["samples"]
+    assert "standby-cluster" in other.nodes[0].ctl("jobs")
     shutil.rmtree("archive")
-    follower = other.begin("restore --from archive --follow --users")
+    until("a check fails", lambda: "standby-behind" in other.nodes[0].ctl("status"))
     other.ask("ctl promote")
-    assert follower.wait(PATIENCE) == 0
     assert dump(other.redis()) == expected and other.redis().fcall("one", 0) == 1 and "shop" in other.redis().acl_users()
     assert len(items(other.dynamo(), "orders-old", IndexName="by-a")) == 51
 
@@ -155,7 +230,7 @@ def standby(cluster):
 def check():
     cluster = Cluster("a", 3, "--backup-to archive")
     fill(cluster.redis())
-    for step in drill, status_tells_the_truth, interrupted_beside_clients, emptied_target, standby:
+    for step in drill, status_tells_the_truth, events, some_keys, interrupted_beside_clients, one_store_down, emptied_target, standby:
         began = time.monotonic()
         step(cluster)
         print(f"{step.__name__}: {time.monotonic() - began:.1f} s")

@@ -21,6 +21,11 @@ fn an_operator_restores_beside_clients_and_promotes_a_standby() {
 }
 
 #[test]
+fn a_green_backup_can_be_restored() {
+    check("../backup/archives.py");
+}
+
+#[test]
 fn a_secure_cluster_backs_its_tables_up_to_s3() {
     if let Err(error) = Command::new("weed").arg("version").output() {
         skip!("needs seaweedfs from conda-forge: {error}");

@@ -5,16 +5,22 @@
   holds    two clusters take turns under SETs, one of them with a continuous backup: at full load, and at half of that rate
   age      the newest stored restore point, under load, and after the node that runs the backup is killed
   restore  MIB of values (default 256) are loaded by pipelined SETs, backed up, and restored into an equal cluster
+
+    ./x compare backup large [MB]
+
+Only backs up, verifies and restores MB of random values of 2,000 bytes (default 5000), on three stores. It needs ten times that much disk.
 """
 import concurrent.futures
 import json
 import os
+import shutil
 import statistics
 import subprocess
 import sys
 import time
 import urllib.request
 
+import resp
 from lab import RANGEKV, Failure, Lab
 from report import table
 
@@ -81,7 +87,7 @@ def continuous():
 def timed(cluster, *words):
     """Runs a command. Returns its seconds, and its peak memory in MiB."""
     began, endpoints = time.monotonic(), ",".join(store.grpc for store in cluster.running)
-    process = subprocess.Popen([RANGEKV, *map(str, words), "--endpoints", endpoints], stdout=sys.stderr)
+    process = subprocess.Popen([RANGEKV, *map(str, words)], stdout=sys.stderr, env=os.environ | {"RANGEKV_ENDPOINTS": endpoints})
     _, status, usage = os.wait4(process.pid, 0)
     if status:
         raise Failure(f"{words[0]} has failed")
@@ -104,7 +110,44 @@ def restore(total_bytes, value_bytes):
                 f"{loading / restoring:.1f}"]
 
 
-if __name__ == "__main__":
+def processor_seconds(cluster):
+    """The processor time so far of the stores, and of the commands that have ended."""
+    fields = [open(f"/proc/{process.pid}/stat").read().rsplit(")", 1)[1].split() for process in cluster.processes]
+    return sum(int(it[11]) + int(it[12]) for it in fields) / os.sysconf("SC_CLK_TCK"), sum(os.times()[2:4])
+
+
+def large(megabytes):
+    def load(megabyte):
+        with resp.Connection(source.doors[megabyte % 3]) as connection:
+            request = b"".join(resp.encode("SET", f"key:{megabyte}:{n}", os.urandom(2000)) for n in range(500))
+            for _ in range(30):
+                if not (errors := [it for it in connection.exchange(request, 500)[0] if isinstance(it, resp.Error)]):
+                    return
+                time.sleep(1)
+            raise Failure(f"the load has failed: {errors[0]}")
+
+    def row(cluster, words):
+        before = processor_seconds(cluster)
+        seconds, mib = timed(cluster, *words.split(), lab.work / "archive")
+        used = [f"{now - then:.0f} s" for now, then in zip(processor_seconds(cluster), before)]
+        return [words.rsplit(" ", 1)[0], f"{seconds:.0f} s", f"{megabytes / seconds:.0f}", f"{seconds / loading:.2f}", *used, f"{mib} MiB"]
+
+    with Lab() as lab, concurrent.futures.ThreadPoolExecutor(6) as pool:
+        source, began = lab.cluster("source", stores=3), time.monotonic()
+        list(pool.map(load, range(megabytes)))
+        loading = time.monotonic() - began
+        print(f"Pipelined SETs have loaded {megabytes} MB in {loading:.0f} s.", flush=True)
+        rows = [row(source, "backup create --to"), row(source, "backup verify --from")]
+        for store in source.running:
+            store.kill()
+            shutil.rmtree(store.dir)
+        rows.append(row(lab.cluster("destination", stores=3), "restore --from"))
+        print(table(["command", "time", "MB/s", "÷ the SETs' time", "processor time of the stores", "of the command", "its memory"], rows))
+
+
+if __name__ == "__main__" and sys.argv[1:2] == ["large"]:
+    large(int(sys.argv[2]) if len(sys.argv) > 2 else 5000)
+elif __name__ == "__main__":
     continuous()
     mib = int(sys.argv[1]) if len(sys.argv) > 1 else 256
     print(table(["values", "pipelined SETs", "backup create", "restore", "SETs ÷ restore"], [restore(mib << 20, size) for size in (128, 4096)]))

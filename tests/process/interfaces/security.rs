@@ -25,6 +25,11 @@ fn unauthenticated_clients_hold_neither_memory_nor_connections() {
 }
 
 #[test]
+fn data_in_bulk_is_audited_and_stays_out_of_logs() {
+    check("bulk.py");
+}
+
+#[test]
 fn the_demo_and_placement_nodes_start_with_tls() {
     check("starting.py");
 }

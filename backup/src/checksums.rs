@@ -10,7 +10,7 @@ use crate::archive::{Archive, REPLACED};
 use crate::closed;
 use crate::outside::{persist, World};
 use crate::pb::{Batch, Checksums, Proof, Span};
-use crate::spans::Spans;
+use crate::spans::{span, Spans};
 use crate::{writes, Error};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
@@ -112,7 +112,9 @@ impl Backwards {
                 self.written.split_off(&((self.buckets as u128) << 120));
             }
         }
-        self.cleared.extend(batch.cleared.iter().cloned());
+        // Copies, so that the object can go.
+        let copy = |it: &Span| span(it.start.to_vec(), it.end.to_vec());
+        self.cleared.extend(batch.cleared.iter().map(copy));
         Some(())
     }
 }

@@ -243,12 +243,15 @@ impl Target for Objects {
 
     fn get(&self, name: &str) -> Call<Option<Bytes>> {
         let doing = format!("reading object {name} of");
-        self.call(&doing, (name, false), |store, name| async move {
-            match store.get(&name).await {
-                Err(object_store::Error::NotFound { .. }) => Ok(None),
-                result => result?.bytes().await.map(Some),
-            }
-        })
+        let chunks: Call<Option<Vec<Bytes>>> =
+            self.call(&doing, (name, false), |store, name| async move {
+                match store.get(&name).await {
+                    Err(object_store::Error::NotFound { .. }) => Ok(None),
+                    result => result?.into_stream().try_collect().await.map(Some),
+                }
+            });
+        // The caller's thread joins them. mimalloc keeps up to a hundred large buffers that one thread allocates and another frees.
+        Box::pin(async { Ok(chunks.await?.map(|all| all.concat().into())) })
     }
 
     fn list(&self, after: &str) -> Call<Vec<(String, u64)>> {

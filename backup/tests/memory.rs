@@ -80,7 +80,7 @@ impl World for Counting {
     }
 
     fn random(&self) -> u128 {
-        thread_local!(static LAST: Cell<u128> = const { Cell::new(0) });
+        thread_local!(static LAST: Cell<u128> = const { Cell::new(1) });
         LAST.replace(LAST.get() + 1)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::memory::{archive, Counting, Memory};
 use futures::executor::block_on;
-use futures::future::{ready, FutureExt};
+use futures::future::ready;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::outside::{Call, Source, World};
 use rangekv_backup::tailer::{Settings, Tailer};
@@ -148,8 +148,11 @@ fn a_target_that_removes_nothing_still_gets_points() {
 }
 
 /// Makes steps until `is_done`.
-fn step_until(tailer: &mut Tailer, mut is_done: impl FnMut(&mut Tailer) -> bool) {
-    assert!((0..200).any(|_| block_on(tailer.step(true)).is_ok() && is_done(tailer)));
+fn step_until(store: &Store, tailer: &mut Tailer, mut is_done: impl FnMut(&mut Tailer) -> bool) {
+    assert!((0..200).any(|_| {
+        block_on(store.world.sleep(100_000));
+        block_on(tailer.step(false)).is_ok() && is_done(tailer)
+    }));
 }
 
 fn reopen(store: &Rc<Store>, archive: Archive, keep_ms: u64) -> Result<Tailer, Error> {
@@ -165,19 +168,18 @@ fn reopen(store: &Rc<Store>, archive: Archive, keep_ms: u64) -> Result<Tailer, E
 #[test]
 fn an_error_that_only_the_checksums_show_is_neither_listed_nor_restored() {
     let (store, target, mut tailer) = tailing();
-    step_until(&mut tailer, |it| it.points().proof.is_some());
+    step_until(&store, &mut tailer, |it| it.points().proof.is_some());
     let proven_ms = tailer.points().proof.unwrap().time_ms;
     store.has_secret.set(true);
     let mut tailer = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
-    step_until(&mut tailer, |it| it.trouble().is_some());
+    step_until(&store, &mut tailer, |it| it.trouble().is_some());
     assert!(tailer
         .take_incident()
         .unwrap()
         .contains("differs from the cluster's checksums"));
     let wrong_ms = tailer.stored()[0].last_ms;
     store.has_secret.set(false);
-    store.world.sleep(60_000_000).now_or_never();
-    step_until(&mut tailer, |it| it.trouble().is_none());
+    step_until(&store, &mut tailer, |it| it.trouble().is_none());
     let restore =
         |at_ms, force| block_on(archive(&target, "").forced(force).checked_point(at_ms)).map(drop);
     assert!(restore(Some(wrong_ms), false)
@@ -203,11 +205,13 @@ fn a_full_target_is_freed_by_a_shorter_time_or_by_a_person() {
         let (store, target, _) = tailing();
         let mut tailer = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
         tailer.want_full_backup(2);
-        step_until(&mut tailer, |it| {
+        step_until(&store, &mut tailer, |it| {
             it.points().proof.is_some_and(|it| it.full_backup > 1)
         });
         let second = *tailer.stored().last().unwrap();
-        step_until(&mut tailer, |it| it.newest_ms() > second.first_ms + 3_000);
+        step_until(&store, &mut tailer, |it| {
+            it.points().newest_ms > second.first_ms + 3_000
+        });
         target.is_full.set(true);
         assert!(block_on(tailer.step(true)).is_err());
         if prunes {
@@ -227,7 +231,7 @@ fn a_full_target_is_freed_by_a_shorter_time_or_by_a_person() {
         } else {
             tailer = reopen(&store, archive(&target, ""), 1_000).unwrap();
         }
-        step_until(&mut tailer, |it| it.stored()[0].full_backup > 1);
+        step_until(&store, &mut tailer, |it| it.stored()[0].full_backup > 1);
         assert_eq!(tailer.take_incident(), None);
         block_on(verify::verify(&archive(&target, ""), &|_, _| {})).unwrap();
     }
@@ -236,7 +240,7 @@ fn a_full_target_is_freed_by_a_shorter_time_or_by_a_person() {
 #[test]
 fn a_lost_end_gets_a_new_full_backup_and_a_lost_archive_nothing() {
     let (store, target, mut tailer) = tailing();
-    step_until(&mut tailer, |it| it.end().unwrap().1 > 3);
+    step_until(&store, &mut tailer, |it| it.end().unwrap().1 > 3);
     let (id, last) = tailer.end().unwrap();
     let reopen = |target| reopen(&store, archive(target, "").expecting(id, last), 3_600_000);
     let (empty, other) = (Rc::default(), tailing().1);
@@ -250,6 +254,6 @@ fn a_lost_end_gets_a_new_full_backup_and_a_lost_archive_nothing() {
     assert!(empty.objects.borrow().is_empty());
     target.objects.borrow_mut().remove(&format!("{last:012}"));
     let mut tailer = reopen(&target).unwrap();
-    step_until(&mut tailer, |it| it.trouble().is_none());
+    step_until(&store, &mut tailer, |it| it.trouble().is_none());
     assert_eq!(tailer.stored().last().unwrap().full_backup, last + 1);
 }

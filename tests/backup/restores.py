@@ -147,6 +147,10 @@ def some_keys(cluster):
     before = dump(client)
     assert cluster.ask(f"{restore} --as 8 --keys *")["restored"] == len(before[0]) and dump(other) == before
     assert cluster.ask(f"{restore} --as 8 --keys *")["same"] == len(before[0])
+    [typed] = block("docs/OPERATIONS.md", "--keys 'user:42*'")
+    typed = typed.replace("/backups/kv", "archive").replace("10m ago", f"@{at_ms / 1000:.3f}").replace("'", "").removeprefix("rangekv")
+    other.delete("user:42", "hash")
+    assert cluster.ask(f"{typed} --scratch . --database 7 --as 8")["restored"] == 1 and other.exists("user:42", "hash") == 1
     assert "no key" in cluster.ask(f"{restore} --keys absent*", 1)
 
     def answer(typed, meanwhile=lambda: None):

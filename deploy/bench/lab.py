@@ -16,9 +16,11 @@ import argparse
 import collections
 import concurrent.futures
 import contextlib
+import datetime
 import json
 import os
 import pathlib
+import platform
 import re
 import resource
 import socket
@@ -38,6 +40,9 @@ RANGEKV = os.environ.get("RANGEKV") or f"{TARGET}/release/rangekv"
 RELAY = os.environ.get("RANGEKV_RELAY") or f"{TARGET}/release/rangekv-relay"
 # The range of the placement driver. All other ranges hold data.
 PLACEMENT_RANGE = 1
+CGROUPS = pathlib.Path("/sys/fs/cgroup")
+# The period of a control group's processor quota, as in Docker and Kubernetes.
+QUOTA_PERIOD_MICROS = 100_000
 
 sys.path.append(str(ROOT / "tests/launcher"))
 
@@ -47,7 +52,7 @@ from launcher import Failure  # noqa: E402
 
 
 class Lab:
-    """Owns a work directory, the relay and all servers. The end of its `with` block removes them.
+    """Owns a work directory, the relay, all servers and their control groups. The end of its `with` block removes them.
 
     `rtt_ms` is the round trip between servers, and `sync_ms` delays their syncs. `title` names the diagnostics of a failure.
     """
@@ -61,6 +66,8 @@ class Lab:
         resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
         with contextlib.ExitStack() as owned:
             self.work = pathlib.Path(owned.enter_context(tempfile.TemporaryDirectory(prefix=f"rangekv-{self.title}-")))
+            # A control group can be removed only after its processes have ended.
+            self._groups = owned.enter_context(contextlib.ExitStack())
             owned.enter_context(launcher.supervised(self.title, self.work))
             self.relay = None if self.rtt_ms is None else Relay(self)
             self._owned = owned.pop_all()
@@ -69,11 +76,41 @@ class Lab:
     def __exit__(self, *exception):
         return self._owned.__exit__(*exception)
 
-    def cluster(self, name, stores=5, flags=(), binary=RANGEKV, divides_cores=True):
-        """Starts a cluster of RangeKV, and waits until it is healthy. Each store gets `flags`, and by default its share of the cores."""
+    def cluster(self, name, stores=5, flags=(), binary=RANGEKV, divides_cores=True, limits=None):
+        """Starts a cluster of RangeKV, and waits until it is healthy. Each store gets `flags`, and by default its share of the cores.
+
+        With `limits`, which are arguments of `control_group`, each store runs in a control group of its own.
+        """
         if divides_cores:
             flags = ["--redis-threads", max(len(os.sched_getaffinity(0)) // stores, 1), *flags]
-        return Cluster(self, name, stores, flags, binary)
+        return Cluster(self, name, stores, flags, binary, limits)
+
+    def control_group(self, name, memory_bytes=None, cores=None):
+        """Makes a control group of version 1 or 2. Returns a command that runs its arguments in the group."""
+        is_v2, controllers = (CGROUPS / "cgroup.controllers").exists(), {}
+        if memory_bytes:
+            controllers["memory"] = {"memory.max" if is_v2 else "memory.limit_in_bytes": memory_bytes}
+        if cores and is_v2:
+            controllers["cpu"] = {"cpu.max": f"{round(cores * QUOTA_PERIOD_MICROS)} {QUOTA_PERIOD_MICROS}"}
+        elif cores:
+            controllers["cpu"] = {"cpu.cfs_period_us": QUOTA_PERIOD_MICROS, "cpu.cfs_quota_us": round(cores * QUOTA_PERIOD_MICROS)}
+            controllers["cpuacct"] = {}
+        command = []
+        for controller, files in controllers.items():
+            group = (CGROUPS if is_v2 else CGROUPS / controller) / f"{self.work.name}-{name}"
+            try:
+                if is_v2:
+                    (CGROUPS / "cgroup.subtree_control").write_text(f"+{controller}")
+                # Controllers may share a hierarchy.
+                if not group.exists():
+                    group.mkdir()
+                    self._groups.callback(group.rmdir)
+                    command += ["sh", "-c", 'echo $$ > "$0" && exec "$@"', group / "cgroup.procs"]
+                for file, value in files.items():
+                    (group / file).write_text(str(value))
+            except OSError as error:
+                raise Failure(f"this benchmark needs root, and control groups with the controller '{controller}': {error}") from None
+        return command
 
     def redis(self, name="redis"):
         return Redis(self, name)
@@ -191,6 +228,23 @@ class Store(launcher.Node):
         super().__init__(f"n{number}", cluster.binary, self.lab.work / f"{cluster.name}-n{number}")
         self.grpc, self.redis, self.dynamo, self.http = map(self.address, ("gRPC", "Redis", "DynamoDB", "status"))
         self.advertised, self.wrapper = self.lab.advertise(self.grpc), self.lab.wrapper
+        if cluster.limits:
+            self.wrapper = [*self.lab.control_group(self.dir.name, **cluster.limits), *self.wrapper]
+
+    def io(self, counter):
+        """A counter of /proc/PID/io."""
+        text = pathlib.Path(f"/proc/{diagnostics.innermost(self.process.pid)}/io").read_text()
+        return int(dict(line.split(": ") for line in text.splitlines())[counter])
+
+    def disk_bytes(self, below=""):
+        """The space that the data directory or one of its folders takes: without the log's history, and with it."""
+        sizes = collections.Counter()
+        for folder, _, files in os.walk(self.dir / below):
+            for file in files:
+                # The store removes files meanwhile.
+                with contextlib.suppress(FileNotFoundError):
+                    sizes[file.endswith(".old")] += os.stat(f"{folder}/{file}").st_blocks * 512
+        return sizes[False], sizes.total()
 
     def cut(self):
         """Breaks the connections that other stores have opened to this one. Returns their number."""
@@ -206,10 +260,10 @@ class Store(launcher.Node):
 class Cluster(launcher.Cluster, System):
     """A cluster of RangeKV. Its stores are named n1, n2 and so on."""
 
-    def __init__(self, lab, name, stores, flags, binary):
+    def __init__(self, lab, name, stores, flags, binary, limits=None):
         if not os.access(binary, os.X_OK):
             raise Failure(f"no binary at {binary}: build it with './x cargo build --release', or set RANGEKV")
-        self.lab, self.name, self.binary = lab, name, binary
+        self.lab, self.name, self.binary, self.limits = lab, name, binary, limits
         super().__init__([Store(self, number + 1) for number in range(stores)], flags, os.environ)
         self.bootstrap()
         self.wait("the cluster is healthy", lambda: self.is_healthy() and self.serves())
@@ -352,6 +406,23 @@ def cpu_seconds(*processes):
 def describe_machine():
     model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
     return {"cpu": model[1] if model else "an unknown processor", "cores": len(os.sched_getaffinity(0))}
+
+
+def describe_run(**peers):
+    """The date, the commit, the machine, and the versions of the programs in `peers`, in words that name no host and no path."""
+    def output(*command):
+        return subprocess.run(command, cwd=ROOT, capture_output=True, text=True).stdout.strip()
+
+    def version(text):
+        return found[0] if (found := re.search(r"\d+(\.\d+)+", text)) else "of an unknown version"
+
+    commit = output("git", "rev-parse", "--short", "HEAD") or "unknown"
+    if output("git", "status", "--porcelain", "--untracked-files=no", "--", ".", ":!docs"):
+        commit += " with changes"
+    return ", ".join([
+        f"{datetime.date.today()}, commit {commit}, {len(os.sched_getaffinity(0))} cores, Linux {version(platform.release())}",
+        *(f"{name} {version(output(program, '--version'))}" for name, program in peers.items()),
+    ])
 
 
 def require_disk():

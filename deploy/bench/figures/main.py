@@ -5,14 +5,13 @@ file: charts into docs/figures/, and tables between the marker comments of docs/
 
 A whole run takes about 10 minutes on two cores. Keep other work off the machine meanwhile. The binaries are $RANGEKV
 and $RANGEKV_RELAY; by default those of the release profile in the target directory.
+
+The sections `large` and `machines` are long and need root, so only --only measures them. `./x compare large` and
+`./x compare machines` keep their results in files that --render takes.
 """
 import argparse
-import datetime
 import json
-import os
 import pathlib
-import platform
-import re
 import shlex
 import subprocess
 import sys
@@ -23,8 +22,9 @@ BENCH = pathlib.Path(__file__).resolve().parents[1]
 sys.path += [str(BENCH), str(BENCH / "distance")]
 
 import page
-from lab import ROOT, TARGET, Failure
-from sections import SECTIONS
+import parts
+from lab import ROOT, TARGET, Failure, describe_run
+from sections import SECTIONS, Long
 
 
 def main():
@@ -32,10 +32,10 @@ def main():
     path = flags.render or flags.results
     # --only adds to the results of earlier runs. A whole run replaces them.
     results = json.loads(path.read_text()) if flags.render or (flags.only and path.exists()) else {}
-    names = flags.only or list(results if flags.render else SECTIONS)
+    names = flags.only or list(results if flags.render else (name for name in SECTIONS if not isinstance(SECTIONS[name], Long)))
     if not flags.render:
         path.parent.mkdir(parents=True, exist_ok=True)
-        stamp = describe_run()
+        stamp = describe_run(etcd="etcd", Redis="redis-server")
         for name in names:
             results[name] = {"stamp": stamp, **measure(name, flags)}
             # A run that fails later keeps the sections that it has finished.
@@ -50,6 +50,10 @@ def main():
 def measure(name, flags):
     """Runs one section, and returns what compare.py has written."""
     section, began = SECTIONS[name], time.monotonic()
+    if isinstance(section, Long):
+        if status := subprocess.run([BENCH / "compare.py", name]).returncode:
+            raise Failure(f"{name}: compare.py has ended with status {status}. Repeat the failed part with './x compare {name} PART'")
+        return json.loads(parts.results_file(name).read_text())[name]
     words = [*section.flags, "--rounds", str(flags.rounds), "--seconds", f"{flags.seconds or section.seconds:g}"]
     if flags.keys and "--rtt" not in words:
         words += ["--keys", str(flags.keys)]
@@ -62,24 +66,6 @@ def measure(name, flags):
     raw.pop("binary", None)
     say(f"{name} took {time.monotonic() - began:.0f} s")
     return {"flags": words, "raw": raw}
-
-
-def describe_run():
-    """The date, the commit, the machine and the peers, in words that name no host and no path."""
-    def output(*command):
-        return subprocess.run(command, cwd=ROOT, capture_output=True, text=True).stdout.strip()
-
-    def version(text):
-        return found[0] if (found := re.search(r"\d+(\.\d+)+", text)) else "of an unknown version"
-
-    commit = output("git", "rev-parse", "--short", "HEAD") or "unknown"
-    if output("git", "status", "--porcelain", "--untracked-files=no", "--", ".", ":!docs"):
-        commit += " with changes"
-    return (
-        f"{datetime.date.today()}, commit {commit}, {len(os.sched_getaffinity(0))} cores, "
-        f"Linux {version(platform.release())}, etcd {version(output('etcd', '--version'))}, "
-        f"Redis {version(output('redis-server', '--version'))}"
-    )
 
 
 def say(text):

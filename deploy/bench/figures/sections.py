@@ -70,6 +70,13 @@ class RoundTrips:
         return table
 
 
+class Long:
+    """An optional section with the tables of the scenario of the same name (parts.py)."""
+
+    def render(self, raw, _):
+        return "\n\n".join(f"{table['caption']}\n\n{report.table(['figure', 'measured'], table['rows'])}" for table in raw.values())
+
+
 def read_loopback(raw):
     runs = [
         {**run, **run["latency_ms"], "rate": run["throughput"], "cpu": run["server_cpu_micros_per_request"],
@@ -142,4 +149,6 @@ SECTIONS = {
         ratios=[("one", "etcd")],
     ),
     "round-trips": RoundTrips(with_delay("trips", "--workloads", "")),
+    "large": Long(),
+    "machines": Long(),
 }

@@ -1,9 +1,10 @@
 //! How many clients the system's limit of open files allows.
 
+use rangekv_store::engine::rocks::open_files_max;
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 
-/// For tables of the state engine, segments of the log, links, and the other doors.
-const OTHERS: u64 = 1024;
+/// For segments of the log, links, and the other doors.
+const OTHERS: u64 = 512;
 
 /// Raises the limit as far as the system allows; how many Redis clients there can be then.
 pub fn clients_possible() -> usize {
@@ -24,7 +25,9 @@ pub fn clients_possible() -> usize {
 
 /// Where there are few files, clients have half of them.
 fn clients_of(files: u64) -> usize {
-    let clients = files.saturating_sub(OTHERS).max(files / 2);
+    let clients = files
+        .saturating_sub(OTHERS + open_files_max(files))
+        .max(files / 2);
     usize::try_from(clients).unwrap_or(usize::MAX)
 }
 
@@ -35,6 +38,6 @@ mod tests {
     #[test]
     fn clients_leave_files_for_others() {
         let clients = [256, 1024, 4096, 65_536].map(clients_of);
-        assert_eq!(clients, [128, 512, 3072, 64_512]);
+        assert_eq!(clients, [128, 512, 2560, 48_640]);
     }
 }

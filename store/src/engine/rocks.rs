@@ -16,10 +16,11 @@ mod reclaim;
 mod shrink;
 mod span_cache;
 pub mod threads;
+mod tuning;
 mod view;
 
 pub use metrics::{RocksStats, WritePressure};
-pub use open::{OpenError, RocksConfig};
+pub use open::{open_files_max, OpenError, RocksConfig};
 
 use super::tombstone_spans::TombstoneSpans;
 use super::{Damage, Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
@@ -29,10 +30,7 @@ use bytes::Bytes;
 use compaction_throttle::CompactionThrottle;
 use rangekv_model::eval::{continue_if, View, Visitor};
 use reclaim::Cleared;
-use rocksdb::{
-    properties, BottommostLevelCompaction, CompactOptions, FlushOptions, Range, ReadOptions,
-    ReadTier, WriteOptions, DB,
-};
+use rocksdb::{properties, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions, DB};
 use shrink::Shrinker;
 use span_cache::SpanCache;
 use std::io;
@@ -75,6 +73,8 @@ pub struct RocksEngine {
     /// Old versions of records that scans have stepped over since the last flush that was asked for.
     old_versions: Arc<AtomicU64>,
     cleared: Cleared,
+    /// Held while options are chosen and set.
+    tuning: parking_lot::Mutex<tuning::Tuning>,
     damaged: Arc<damage::Damaged>,
     /// With its capacity, bytes.
     block_cache: (rocksdb::Cache, usize),
@@ -90,7 +90,7 @@ impl RocksEngine {
         let compaction_throttle = Arc::new(CompactionThrottle::default());
         let cache = open::block_cache(config.block_cache_bytes);
         let (db, compactions, staging, damaged) =
-            open::open(dir, config, &cache, compaction_throttle.meter())?;
+            open::open(dir, config, &cache, compaction_throttle.clone().logger())?;
         let shrinker =
             Shrinker::start(db.path().to_owned()).map_err(|error| OpenError::io(dir, error))?;
         let mut write_options = WriteOptions::default();
@@ -110,6 +110,7 @@ impl RocksEngine {
             _shrinker: shrinker,
             old_versions: Arc::default(),
             cleared: Cleared::default(),
+            tuning: Default::default(),
             damaged: Arc::new(damaged),
             block_cache: (cache, config.block_cache_bytes),
             write_options,
@@ -126,13 +127,9 @@ impl RocksEngine {
         if self.damaged.is_known() {
             return;
         }
-        let mut options = CompactOptions::default();
-        // RocksDB would rewrite the last level once more for the sake of the filter, which changes nothing.
-        options.set_bottommost_level_compaction(BottommostLevelCompaction::Skip);
-        self.db.compact_range_opt(
+        self.db.compact_range(
             (!start.is_empty()).then_some(start),
             (!end.is_empty()).then_some(end),
-            &options,
         );
     }
 
@@ -148,6 +145,16 @@ impl RocksEngine {
         if let Err(error) = self.db.flush() {
             damage::fatal(&self.db, "flushing the state engine", &error);
         }
+    }
+
+    /// Bytes of `[start, end)` in table files, and the same share of the live blobs.
+    fn file_bytes(&self, start: &[u8], end: &[u8]) -> (u64, u64) {
+        let in_tables = self.db.get_approximate_sizes(&[Range::new(start, end)])[0];
+        let tables = self.property(properties::LIVE_SST_FILES_SIZE);
+        let share = in_tables as f64 / tables.max(in_tables).max(1) as f64;
+        let blobs = self.property(metrics::BLOB_BYTES);
+        let live = blobs.saturating_sub(self.property(metrics::BLOB_GARBAGE_BYTES));
+        (in_tables, (live as f64 * share) as u64)
     }
 
     /// Bytes of a range's records in the memtables. RocksDB counts only its files here, and the
@@ -199,6 +206,20 @@ impl RocksEngine {
                 .scan(&newest, freeze, bounds, reverse, visit)
         });
     }
+}
+
+impl Drop for RocksEngine {
+    fn drop(&mut self) {
+        let throttle = &self.compaction_throttle;
+        throttle.is_released.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The number behind the last `label` in a message of RocksDB.
+fn number_after(message: &str, label: &str) -> Option<u64> {
+    let (_, rest) = message.rsplit_once(label)?;
+    let digits = rest.split(|it: char| !it.is_ascii_digit()).next()?;
+    digits.parse().ok()
 }
 
 impl View for RocksEngine {
@@ -253,6 +274,13 @@ impl StateEngine for RocksEngine {
     /// RocksDB calls the read incomplete otherwise. After any other error, the real read ends the process.
     fn is_in_memory(&self, key: &[u8]) -> bool {
         self.db.get_pinned_opt(key, &self.memory_options).is_ok()
+    }
+
+    fn peek_in_memory(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) -> bool {
+        let found = self.db.get_pinned_opt(key, &self.memory_options);
+        found
+            .map(|it| it.iter().for_each(|value| look(value)))
+            .is_ok()
     }
 
     fn begins_in_memory(&self, bounds: (&[u8], &[u8]), reverse: bool) -> bool {
@@ -325,6 +353,7 @@ impl StateEngine for RocksEngine {
         self.compaction_throttle
             .level0_files
             .store(level0_files, Ordering::Relaxed);
+        self.tune_if_due();
     }
 
     fn write_stop(&self) -> Option<&'static str> {
@@ -389,7 +418,8 @@ impl StateEngine for RocksEngine {
         } else {
             end
         };
-        let in_files = self.db.get_approximate_sizes(&[Range::new(start, upper)])[0];
+        let (in_tables, in_blobs) = self.file_bytes(start, upper);
+        let in_files = in_tables + in_blobs;
         if in_files >= SIZE_BY_FILES_BYTES {
             return in_files;
         }

@@ -15,11 +15,11 @@ use std::time::Duration;
 
 type Written = BTreeMap<String, Vec<u8>>;
 
-/// Three stores, all of which have the keys in a table file.
-fn filled() -> (Cluster, Written) {
+/// Three stores, all of which have the keys in a table file. Values of 1 KiB or more lie in a blob file.
+fn filled(value_bytes: usize) -> (Cluster, Written) {
     let mut cluster = Cluster::serving(3);
     keep_leaders(&cluster);
-    let noise = || Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(5_000));
+    let noise = || Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(value_bytes));
     let written = Written::from_iter((0..100).map(|n| (format!("k{n}"), noise())));
     let mut door = cluster.nodes[0].door();
     for (key, value) in &written {
@@ -38,13 +38,13 @@ fn filled() -> (Cluster, Written) {
     (cluster, written)
 }
 
-/// Inverts some blocks in the middle of the node's largest table file.
-fn damage(node: &Node) -> PathBuf {
+/// Inverts some blocks in the middle of the node's largest file with this extension.
+fn damage(node: &Node, extension: &str) -> PathBuf {
     let paths = std::fs::read_dir(node.data_dir.join("state/db"))
         .unwrap()
         .map(|it| it.unwrap().path());
-    let tables = paths.filter(|path| path.extension().is_some_and(|it| it == "sst"));
-    let (length, path) = tables
+    let files = paths.filter(|path| path.extension().is_some_and(|it| it == extension));
+    let (length, path) = files
         .map(|path| (path.metadata().unwrap().len(), path))
         .max()
         .unwrap();
@@ -106,7 +106,7 @@ fn check(cluster: &Cluster) -> Vec<Value> {
 
 #[test]
 fn a_leader_that_differs_and_a_damaged_file_are_replaced_from_the_majority() {
-    let (mut cluster, written) = filled();
+    let (mut cluster, written) = filled(900);
     // The file's own checksums are right.
     let engine = RocksEngine::open(
         &cluster.nodes[1].data_dir.join("state"),
@@ -127,7 +127,7 @@ fn a_leader_that_differs_and_a_damaged_file_are_replaced_from_the_majority() {
 
     // After a restart it has no block in its cache, and leads nothing. Its process must go on.
     cluster.nodes[2].stop();
-    let file = damage(&cluster.nodes[2]);
+    let file = damage(&cluster.nodes[2], "sst");
     cluster.nodes[2].start();
     cluster.wait_until_serving();
     assert_eq!(check(&cluster), [json!([3, "damaged", "replaced"])]);
@@ -140,22 +140,25 @@ fn a_leader_that_differs_and_a_damaged_file_are_replaced_from_the_majority() {
 
 #[test]
 fn a_store_that_a_damaged_file_has_stopped_mends_itself() {
-    let (mut cluster, written) = filled();
-    let file = damage(&cluster.nodes[2]);
+    let (mut cluster, written) = filled(5_000);
+    let note = damage(&cluster.nodes[2], "blob").with_file_name("DAMAGED");
     cluster.start_all();
     let mut process = cluster.nodes[2].take_process();
-    // A leader reads all its keys, to remove the expired ones.
     let ended = until("the store stops", || {
         let led = try_to_lead_all(&cluster, 2);
+        let mut door = cluster.nodes[0].door();
+        let is_read = written
+            .keys()
+            .all(|key| door.call(&[b"GET", key.as_bytes()]).is_ok());
         process
             .wait(Duration::from_secs(1))
-            .ok_or(format!("{led:?}"))
+            .ok_or(format!("{led:?}; all keys were read: {is_read}"))
     });
     assert!(!ended.success(), "{ended:?}");
     cluster.nodes[2].start();
-    until("the file is gone, and the status says why", || {
+    until("the damage is gone, and the status says why", || {
         let found = findings(&ask(&cluster, &["status"])?);
-        let is_mended = !file.exists() && found == [json!([3, "damaged", "replaced"])];
+        let is_mended = !note.exists() && found == [json!([3, "damaged", "replaced"])];
         is_mended.then_some(()).ok_or(format!("{found:?}"))
     });
     assert_has_all(&cluster, 2, &written);

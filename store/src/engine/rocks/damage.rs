@@ -1,16 +1,19 @@
-//! Gets rid of a damaged table file, while the store runs (`docs/design/consistency.md`).
+//! Gets rid of a damaged file, while the store runs (`docs/design/consistency.md`).
 //!
 //! RocksDB can't drop one file, and each compaction that meets a bad block fails. So the replicas with keys in such blocks are replaced
 //! first. Then the blocks are overwritten with zeros, like PostgreSQL's `zero_damaged_pages`. RocksDB reads that as a block without
 //! records, and a compaction removes the file.
 //!
+//! A bad blob needs no zeros: nothing reads it once a compaction has dropped its key. RocksDB's errors don't name its file, so all blob
+//! files count as one, which has all keys.
+//!
 //! Invariants:
-//! - damage-is-noted: before a damaged file ends the process, the error is added to the file [`NOTE`]. While that exists nothing is
-//!   compacted, also after a restart.
+//! - damage-is-noted: before a damaged file ends the process, the error is added to the file [`NOTE`]. While that exists no compaction
+//!   reads such a file, also after a restart.
 //! - zeroed-when-dead: a block is zeroed only if each replica whose scan needs it was replaced after the damage was found, durably, and no
 //!   older snapshot is still read.
 
-use super::RocksEngine;
+use super::{number_after, RocksEngine};
 use crate::engine::Damage;
 use crate::meta;
 use bytes::Bytes;
@@ -27,6 +30,9 @@ use std::path::Path;
 /// Lies beside the table files, and has a line for each error.
 const NOTE: &str = "DAMAGED";
 
+/// The name of any blob file.
+const BLOBS: &str = "blob";
+
 /// `[start, end)`; `end` is never empty.
 type Span = (Bytes, Bytes);
 
@@ -38,7 +44,7 @@ pub(super) struct Damaged(Mutex<State>);
 struct State {
     /// `None` = no file is known to be damaged.
     damage: Option<Damage>,
-    /// As RocksDB names them, such as `/000012.sst`.
+    /// As RocksDB names them, such as `/000012.sst`, or [`BLOBS`].
     files: BTreeSet<String>,
     /// The spans that were cleared since the last of these files was found, and the sequence number after that.
     replaced: (Vec<Span>, u64),
@@ -48,16 +54,20 @@ fn covers(spans: &[Span], (start, end): &Span) -> bool {
     spans.iter().any(|it| it.0 <= *start && *end <= it.1)
 }
 
-/// The table file that an error names.
+/// The file that an error is about.
 fn file_of(error: &str) -> Option<&str> {
-    let end = error.find(".sst")? + ".sst".len();
-    Some(&error[error[..end].rfind('/')?..end])
+    let Some(dot) = error.find(".sst") else {
+        return error.to_lowercase().contains(BLOBS).then_some(BLOBS);
+    };
+    Some(&error[error[..dot].rfind('/')?..dot + ".sst".len()])
 }
 
-/// Adds `error` to the note, if it says that a table file is damaged. Returns whether it does.
+/// Adds `error` to the note, if it says that a file is damaged. Returns whether it does.
 fn write_note(db: &DB, error: &rocksdb::Error) -> bool {
     let text = error.as_ref();
-    let is_unreadable = error.kind() == ErrorKind::Corruption || text.contains("While pread");
+    let is_unreadable = error.kind() == ErrorKind::Corruption
+        || text.contains("While pread")
+        || text.contains(".blob: No such file");
     if !is_unreadable || file_of(text).is_none() {
         return false;
     }
@@ -110,7 +120,7 @@ impl Damaged {
         if is_new {
             tracing::error!(
                 error,
-                "a table file is damaged; compactions wait until it is replaced"
+                "a file is damaged; the replicas that need it must be replaced"
             );
             state.replaced = Default::default();
             state.damage = Some(Damage {
@@ -127,6 +137,11 @@ impl Damaged {
 
     pub fn is_known(&self) -> bool {
         self.0.lock().damage.is_some()
+    }
+
+    /// Whether a table file is damaged. Any compaction may read it. Only garbage collection reads blobs.
+    pub fn has_table(&self) -> bool {
+        self.0.lock().files.iter().any(|file| file != BLOBS)
     }
 
     /// All older records of `spans` are dead from the sequence number of `db` on.
@@ -163,7 +178,7 @@ impl Damaged {
             iterator.next();
         }
         iterator.status().map_err(|error| {
-            if write_note(db, &error) && self.add(error.as_ref()) {
+            if write_note(db, &error) && self.add(error.as_ref()) && self.has_table() {
                 set_compactions(db, false);
             }
             error.into_string()
@@ -203,10 +218,7 @@ impl RocksEngine {
         ) {
             (_, None) => {}
             (Err(error), Some(damage)) => {
-                tracing::error!(
-                    error,
-                    "a damaged table file can't be removed; replace this store"
-                );
+                tracing::error!(error, "a damaged file can't be removed; replace this store");
                 (damage.error, damage.is_permanent) = (error, true);
             }
             (Ok(mut spans), Some(damage)) if !spans.is_empty() => {
@@ -214,7 +226,7 @@ impl RocksEngine {
                 damage.spans = spans;
             }
             (Ok(_), Some(_)) => {
-                tracing::info!(?files, "no table file is damaged any more");
+                tracing::info!(?files, "no file is damaged any more");
                 *state = State::default();
                 if let Err(error) = fs::remove_file(self.db.path().join(NOTE)) {
                     tracing::warn!(%error, "the note of damaged files stays");
@@ -228,18 +240,23 @@ impl RocksEngine {
     /// records are among them, since no other store has these.
     fn survey(&self, files: &BTreeSet<String>) -> Result<(Vec<Span>, Vec<Span>), String> {
         let live = self.db.live_files()?;
-        let damaged = || live.iter().filter(|file| files.contains(&file.name));
+        let damaged = || {
+            live.iter()
+                .filter(|file| files.contains(&file.name) || files.contains(BLOBS))
+        };
         let first = damaged().filter_map(|file| file.start_key.clone()).min();
         let last = damaged().filter_map(|file| file.end_key.clone()).max();
         let Some((first, last)) = first.zip(last) else {
             return Ok(Default::default());
         };
         let (first, end) = (Bytes::from(first), Bytes::from([&last[..], &[0]].concat()));
-        let mut from = first.clone().max(meta::LOCKS_START.into());
+        let mut from = first.clone().max(meta::DERIVED.0.into());
         self.read_all(&mut (first, from.clone()))?;
 
         let ranges = meta::all_ranges(self)?.into_iter();
         let mut own = Vec::from_iter(ranges.flat_map(|(_, range, _)| meta::spans(&range).all()));
+        // The statistics replace their records as a replica does.
+        own.push((meta::DERIVED.0.into(), meta::DERIVED.1.into()));
         own.push((end.clone(), end.clone()));
         own.sort_unstable();
         let (mut of_replicas, mut of_nobody) = (Vec::new(), Vec::new());
@@ -265,11 +282,11 @@ impl RocksEngine {
             reason = "it is deprecated as an optimisation, and nothing replaces it"
         )]
         options.set_ignore_range_deletions(true);
-        let (mut last, mut meter) = (start.to_vec(), self.compaction_throttle.meter());
+        let (mut last, throttle) = (start.to_vec(), &self.compaction_throttle);
         let read = self
             .damaged
             .scan(&self.db, options, (start, end), &mut |key, value| {
-                meter.count(key.len() + value.len());
+                throttle.count((key.len() + value.len()) as u64);
                 key.clone_into(&mut last);
                 ControlFlow::Continue(())
             });
@@ -293,10 +310,17 @@ impl RocksEngine {
 
     /// Zeroes the bad blocks in `spans`, and compacts all files with such keys, those of the last level too.
     fn remove(&self, files: &BTreeSet<String>, spans: &[Span]) -> Result<(), String> {
+        // Garbage collection must be off by now.
+        if let Err(error) = self.tune(&mut self.tuning.lock()) {
+            tracing::warn!(%error, "tuning the state engine");
+        }
         self.flush_and_wait();
-        spans
-            .iter()
-            .try_for_each(|span| self.zero_blocks(span, files))?;
+        for span in spans.iter().filter(|_| self.damaged.has_table()) {
+            self.zero_blocks(span, files)?;
+        }
+        // No scan finds a bad blob whose key was overwritten, but garbage collection would.
+        let all = [(Bytes::new(), Bytes::from_static(&super::KEYSPACE_END))];
+        let spans = if files.contains(BLOBS) { &all } else { spans };
         let mut options = CompactOptions::default();
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         for (start, end) in spans
@@ -312,13 +336,7 @@ impl RocksEngine {
 /// Overwrites the block that `error` names with zeros. The next error then says which checksum RocksDB expects of it, and the next
 /// call writes that.
 fn zero_block(path: &Path, error: &str) -> io::Result<()> {
-    let number = |after: &str| {
-        let (_, rest) = error.rsplit_once(after)?;
-        rest.split(|it: char| !it.is_ascii_digit())
-            .next()?
-            .parse::<u64>()
-            .ok()
-    };
+    let number = |label| number_after(error, label);
     let stored = number("stored(context removed) = ").or(number("stored = "));
     let numbers = [
         stored,
@@ -506,6 +524,64 @@ mod tests {
             [2, 3, 4].map(|id| count(&engine, id)),
             [Ok(RECORDS), Ok(0), Ok(RECORDS)]
         );
+    }
+
+    /// Gives the ranges 3 and 4 one large value each, and damages that of range 3.
+    fn with_bad_blob(dir: &Path) -> RocksEngine {
+        damaged_file(dir, true, (0, 0));
+        let (engine, mut batch) = (open(dir), WriteBatch::default());
+        engine.keep_pace();
+        for id in [3, 4] {
+            batch.put(vec![id], Vec::from_iter(records(id).flat_map(|it| it.1)));
+        }
+        engine.write(&batch);
+        engine.compact_range(b"", b"");
+        let paths = super::super::shrink::files_by_age(engine.db.path(), &["blob"]).unwrap();
+        let file = OpenOptions::new().write(true).open(&paths[0]).unwrap();
+        file.write_all_at(&[7; 64], 1000).expect("the file");
+        engine
+    }
+
+    /// Copies all blobs that the last level refers to. Returns what a write gets afterwards.
+    fn collect_blobs(engine: &RocksEngine) -> Result<(), rocksdb::Error> {
+        engine.db.set_options(&[
+            ("enable_blob_garbage_collection", "true"),
+            ("blob_garbage_collection_age_cutoff", "1"),
+        ])?;
+        let mut options = CompactOptions::default();
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        engine.db.compact_range_opt(Some([4]), Some([5]), &options);
+        engine.db.put([9], "value")
+    }
+
+    #[test]
+    fn a_bad_blob_is_never_read_again_when_its_replica_is_replaced() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = with_bad_blob(dir.path());
+        assert!(count(&engine, 3).is_err());
+        assert_eq!(needed(&engine), Some(vec![3]));
+        replace(&engine, 3);
+        assert_eq!(needed(&engine), None);
+        assert_eq!(collect_blobs(&engine), Ok(()));
+        assert_eq!(
+            [3, 4].map(|id| count(&engine, id)),
+            [Ok(RECORDS), Ok(RECORDS + 1)]
+        );
+    }
+
+    #[test]
+    fn a_bad_blob_of_an_overwritten_key_stops_garbage_collection_once() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (engine, mut batch) = (with_bad_blob(dir.path()), WriteBatch::default());
+        batch.put(vec![3], "new");
+        engine.write(&batch);
+        engine.flush();
+        let error = collect_blobs(&engine).expect_err("RocksDB has stopped");
+        assert!(write_note(&engine.db, &error), "{error}");
+        drop(engine);
+        let engine = open(dir.path());
+        assert!(engine.damage().is_some() && needed(&engine).is_none());
+        assert_eq!(collect_blobs(&engine), Ok(()));
     }
 
     #[test]

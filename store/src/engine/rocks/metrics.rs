@@ -4,6 +4,9 @@ use super::RocksEngine;
 use crate::metrics::{Family, MetricKind, Unit};
 use rocksdb::properties;
 
+pub(super) const BLOB_BYTES: &str = "rocksdb.live-blob-file-size";
+pub(super) const BLOB_GARBAGE_BYTES: &str = "rocksdb.live-blob-file-garbage-size";
+
 /// Values for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RocksStats {
@@ -15,6 +18,10 @@ pub struct RocksStats {
     pub level0_files: u64,
     /// Bytes of all table files in use.
     pub table_bytes: u64,
+    /// Bytes of all blob files in use.
+    pub blob_bytes: u64,
+    /// The part of these that is known to be garbage.
+    pub blob_garbage_bytes: u64,
     /// Bytes that compactions have yet to rewrite.
     pub pending_compaction_bytes: u64,
     /// Compactions running now.
@@ -51,6 +58,8 @@ impl RocksEngine {
             immutable_memtables: self.property(properties::NUM_IMMUTABLE_MEM_TABLE),
             level0_files: self.property(&properties::num_files_at_level(0)),
             table_bytes: self.property(properties::LIVE_SST_FILES_SIZE),
+            blob_bytes: self.property(BLOB_BYTES),
+            blob_garbage_bytes: self.property(BLOB_GARBAGE_BYTES),
             pending_compaction_bytes: self.property(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
             running_compactions: self.property(properties::NUM_RUNNING_COMPACTIONS),
             running_flushes: self.property(properties::NUM_RUNNING_FLUSHES),
@@ -96,6 +105,16 @@ impl RocksStats {
                 "rangekv_rocksdb_table_bytes",
                 "Bytes of all table files in use.",
                 self.table_bytes,
+            ),
+            bytes(
+                "rangekv_rocksdb_blob_bytes",
+                "Bytes of all blob files in use, which hold large values.",
+                self.blob_bytes,
+            ),
+            bytes(
+                "rangekv_rocksdb_blob_garbage_bytes",
+                "Bytes in blob files that are known to be garbage.",
+                self.blob_garbage_bytes,
             ),
             bytes(
                 "rangekv_rocksdb_pending_compaction_bytes",

@@ -1,12 +1,12 @@
 //! Opens RocksDB. If that fails, the error tells an operator what to do.
 
-use super::compaction_throttle::Meter;
 use super::damage::Damaged;
 use super::threads::Compactions;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, LogLevel, LruCacheOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, InfoLogger, LruCacheOptions,
     Options, DB,
 };
+use rustix::process::{getrlimit, Resource};
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ pub struct RocksConfig {
     /// A memtable that reaches this size is flushed. After a crash, up to two memtables are
     /// replayed from the raft log.
     pub memtable_bytes: usize,
-    /// Blocks, indexes and filters that are kept in memory.
+    /// Blocks, blobs, indexes and filters that are kept in memory.
     pub block_cache_bytes: usize,
     /// Whether dropping the engine flushes it. Tests switch this off, so that dropping is like a crash.
     pub flush_on_close: bool,
@@ -110,6 +110,11 @@ pub(super) const SLOWDOWN_FILES: u64 = 32;
 /// A file is compacted soon if half of this many consecutive records are tombstones.
 const TOMBSTONES_WINDOW: usize = 2048;
 
+/// How many files the engine keeps open, if the process may have `limit`.
+pub fn open_files_max(limit: u64) -> u64 {
+    (limit / 4).clamp(512, 16_384)
+}
+
 /// Options for writing tables, used by flushes, compactions and received snapshots.
 pub(super) fn table_options(cache: Option<&Cache>) -> Options {
     let mut table = BlockBasedOptions::default();
@@ -157,7 +162,21 @@ fn options(config: &RocksConfig, cache: &Cache) -> Result<Options, rocksdb::Erro
     // A stall stops the worker. Compactions have all means long before that.
     options.set_level_zero_slowdown_writes_trigger(SLOWDOWN_FILES as i32);
     options.set_level_zero_stop_writes_trigger(48);
-    options.set_max_open_files(512);
+    // With a bound, files are opened when they are first read, and not at the start.
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    options.set_max_open_files(open_files_max(limit) as i32);
+    // A start reads all of the manifest, to which a compaction adds an entry for each blob file.
+    options.set_max_manifest_file_size(4 << 20);
+    // `tuning.rs` switches blob files on.
+    options.set_min_blob_size(1 << 10);
+    options.set_blob_file_size(32 << 20);
+    options.set_blob_compression_type(DBCompressionType::Lz4);
+    options.set_blob_cache(cache);
+    // A scan reads each blob file in order, one blob at a time. Only the kernel reads ahead there.
+    options.set_advise_random_on_open(false);
+    // Most lookups before a write are for absent keys.
+    options.set_memtable_whole_key_filtering(true);
+    options.set_memtable_prefix_bloom_ratio(0.02);
     // Otherwise the scan that ends last removes the files that a compaction has replaced.
     options.set_avoid_unnecessary_blocking_io(true);
     // Only the density counts: 0 = whatever the tombstones' share of the file.
@@ -168,16 +187,15 @@ fn options(config: &RocksConfig, cache: &Cache) -> Result<Options, rocksdb::Erro
     );
     // Spreads the write-back of large files, which would disturb the raft log's syncs.
     options.set_bytes_per_sync(1 << 20);
-    options.set_log_level(LogLevel::Warn);
-    options.set_max_log_file_size(8 << 20);
-    options.set_keep_log_file_num(3);
-    // A block that was zeroed has fewer records than its file says (`damage.rs`). The crate has no function for this option.
-    let mut options = options.get_options_from_string("compaction_verify_record_count=false")?;
-    if config.flush_on_close {
-        return Ok(options);
-    }
-    // The crate has no function for this option.
-    options.get_options_from_string("avoid_flush_during_shutdown=true")
+    // The crate has no functions for these options.
+    let others = [
+        // A block that was zeroed has fewer records than its file says (`damage.rs`).
+        "compaction_verify_record_count=false",
+        // Files reach their TTL without any write, too.
+        "max_compaction_trigger_wakeup_seconds=10",
+        &format!("avoid_flush_during_shutdown={}", !config.flush_on_close),
+    ];
+    options.get_options_from_string(others.join(";"))
 }
 
 /// The database of `dir`, the threads that compact it, its empty staging directory, and the files that are known to be damaged.
@@ -185,7 +203,7 @@ pub(super) fn open(
     dir: &Path,
     config: &RocksConfig,
     cache: &Cache,
-    meter: Meter,
+    logger: InfoLogger,
 ) -> Result<(DB, Compactions, PathBuf, Damaged), OpenError> {
     let (data, staging) = (dir.join("db"), dir.join("staging"));
     let usable = || {
@@ -203,9 +221,9 @@ pub(super) fn open(
     let damaged = Damaged::read(&data).map_err(|error| OpenError::io(dir, error))?;
     let db = options(config, cache)
         .and_then(|mut options| {
-            options.set_compaction_filter_factory(meter);
+            options.set_info_logger(logger);
             // damage-is-noted
-            options.set_disable_auto_compactions(damaged.is_known());
+            options.set_disable_auto_compactions(damaged.has_table());
             DB::open(&options, &data)
         })
         .map_err(|error| OpenError::rocks(dir, &error))?;

@@ -1,4 +1,4 @@
-//! Returns the space of deleted and overwritten records to the disk. Without new writes, RocksDB would not compact its files by itself.
+//! Returns the space of deleted and overwritten records to the disk. Here tables are compacted. Blob files follow ([`super::tuning`]).
 //!
 //! A cleared span leaves one tombstone. RocksDB compacts all that lies under it as soon as the tombstone is in a file, but
 //! only if that is more than a whole level should have. The rest is compacted here.
@@ -14,10 +14,10 @@ use super::{view, RocksEngine};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::continue_if;
-use rocksdb::{LiveFile, Range, ReadOptions};
+use rocksdb::{LiveFile, ReadOptions};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// RocksDB itself compacts what lies under a tombstone if it has more bytes.
+/// RocksDB itself compacts what lies under a tombstone if its tables have more bytes. It does not count their blobs.
 const LEFT_TO_ROCKSDB: u64 = 256 << 20;
 /// If more spans were cleared, one takes their place, from the first start to the last end.
 const SPANS_MAX: usize = 64;
@@ -90,19 +90,19 @@ impl Cleared {
 }
 
 impl RocksEngine {
-    /// Compacts one of the spans that were cleared. Blocks, for some seconds at most.
+    /// Compacts one of the spans that were cleared. Blocks while it reads the span's tables.
     pub(super) fn compact_cleared_span(&self) {
         // As long as an older snapshot is read, a compaction frees nothing.
         let oldest = self.property("rocksdb.oldest-snapshot-sequence");
         while let Some(Span { start, end, .. }) = self.cleared.take(oldest) {
-            let bytes = self.db.get_approximate_sizes(&[Range::new(&start, &end)])[0];
-            if bytes < WORTH_BYTES {
+            let (in_tables, in_blobs) = self.file_bytes(&start, &end);
+            if in_tables + in_blobs < WORTH_BYTES {
                 continue;
             }
             if self.cleared.is_fresh.swap(false, Ordering::Relaxed) {
                 self.flush_and_wait();
             }
-            if bytes <= LEFT_TO_ROCKSDB {
+            if in_tables <= LEFT_TO_ROCKSDB.max(in_blobs / 8) {
                 self.compact_range(&start, &end);
             }
             return;
@@ -150,6 +150,10 @@ impl RocksEngine {
     fn shrinks_to(&self, files: &[&LiveFile], bytes_max: u64) -> bool {
         let sum = |of: fn(&LiveFile) -> u64| files.iter().map(|file| of(file)).sum::<u64>();
         let (bytes, entries) = (sum(|file| file.size as u64), sum(|file| file.num_entries));
+        // Their blobs stay where they are.
+        if bytes <= bytes_max {
+            return true;
+        }
         // Most tombstones stand for one record. This spares reading files of which much is left.
         let left = entries.saturating_sub(2 * sum(|file| file.num_deletions));
         let is_cleared = files.iter().any(|file| self.cleared.may_cover(file));

@@ -1,7 +1,7 @@
-//! Gives the space of removed table files back in small steps.
+//! Gives the space of removed table and blob files back in small steps.
 //!
 //! A file system that is mounted with `discard` tells the device of all blocks that it frees. Meanwhile the syncs of the
-//! raft log wait: 30 to 130 ms for a file of 64 MiB, measured on ext4. So a thread keeps the table files open, and
+//! raft log wait: 30 to 130 ms for a file of 64 MiB, measured on ext4. So a thread keeps the files open, and
 //! RocksDB's removal frees nothing. The thread then cuts such a file down, a few MiB at a time. If the process ends, the
 //! kernel frees the rest.
 //!
@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const BACKLOG_BYTES: u64 = 1 << 30;
 /// How often the directory is read.
 const LOOK: Duration = Duration::from_secs(1);
-/// Files that are kept open: the newest ones, which are removed soonest.
+/// Files that are kept open: the newest ones, which compactions remove soonest, and the oldest, which garbage collection does.
 const FILES_MAX: usize = 256;
 /// With less free space, files are freed at once.
 const FREE_BYTES_MIN: u64 = 8 << 30;
@@ -38,7 +38,7 @@ pub(super) struct Shrinker {
 }
 
 impl Shrinker {
-    /// Looks after the table files in `dir`.
+    /// Looks after the files in `dir`.
     pub fn start(dir: PathBuf) -> io::Result<Self> {
         let (alive, end) = channel();
         let thread = std::thread::Builder::new().name("shrink".into());
@@ -47,11 +47,24 @@ impl Shrinker {
     }
 }
 
+/// The files in `dir` with one of these extensions, the oldest first.
+pub(super) fn files_by_age(dir: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(dir)?.map(|item| Ok(item?.path()));
+    let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|it| {
+        extensions
+            .iter()
+            .any(|end| it.extension() == Some(end.as_ref()))
+    });
+    paths.sort_by_cached_key(|it| it.file_stem()?.to_str()?.parse::<u64>().ok());
+    Ok(paths)
+}
+
 fn run(dir: &Path, end: &Receiver<()>) {
     let (mut held, mut pause) = (Held::default(), LOOK);
     while end.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         pause = held.go_on(dir).unwrap_or_else(|error| {
-            tracing::debug!(%error, "removed table files are freed at once");
+            tracing::debug!(%error, "removed files are freed at once");
             held = Held::default();
             LOOK
         });
@@ -60,7 +73,6 @@ fn run(dir: &Path, end: &Receiver<()>) {
 
 #[derive(Default)]
 struct Held {
-    /// By their paths, which grow with time.
     named: BTreeMap<PathBuf, File>,
     /// With their lengths.
     removed: Vec<(File, u64)>,
@@ -91,23 +103,20 @@ impl Held {
                 self.removed.push((file, found.len()));
             }
         }
-        let mut paths = Vec::new();
-        for item in fs::read_dir(dir)? {
-            paths.push(item?.path());
+        let mut paths = files_by_age(dir, &["sst", "blob"])?;
+        let half = FILES_MAX.saturating_sub(self.removed.len()) / 2;
+        if paths.len() > 2 * half {
+            for path in paths.drain(half..paths.len() - half) {
+                self.named.remove(&path);
+            }
         }
-        paths.retain(|path| path.extension().is_some_and(|end| end == "sst"));
-        paths.sort_unstable();
-        let room = FILES_MAX.saturating_sub(self.removed.len());
-        for path in paths.into_iter().rev().take(room) {
+        for path in paths {
             let is_large = || fs::metadata(&path).is_ok_and(|found| found.len() > STEP_BYTES);
             if !self.named.contains_key(&path) && is_large() {
                 // RocksDB may just have removed it.
                 let file = OpenOptions::new().write(true).open(&path);
                 self.named.extend(file.map(|file| (path, file)));
             }
-        }
-        while self.named.len() > room {
-            self.named.pop_first();
         }
         Ok(())
     }
@@ -138,7 +147,7 @@ mod tests {
     fn only_a_file_without_any_name_is_cut() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = |name: &str| dir.path().join(name);
-        let files = ["1.sst", "2.sst", "3.sst"].map(|name| File::create(path(name)).unwrap());
+        let files = ["1.sst", "2.sst", "3.blob"].map(|name| File::create(path(name)).unwrap());
         files
             .iter()
             .for_each(|file| file.set_len(3 * STEP_BYTES).unwrap());
@@ -146,7 +155,7 @@ mod tests {
         held.look(dir.path()).unwrap();
         fs::hard_link(path("2.sst"), path("backup")).unwrap();
         fs::remove_file(path("2.sst")).unwrap();
-        fs::remove_file(path("3.sst")).unwrap();
+        fs::remove_file(path("3.blob")).unwrap();
         held.look(dir.path()).unwrap();
         for left in [2, 1, 0, 0] {
             held.step().unwrap();

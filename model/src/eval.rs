@@ -19,6 +19,7 @@ pub use merge::{merge_records, merge_scan};
 
 use crate::footprint::Footprint;
 use crate::memory::{make, RECORD_BYTES};
+use crate::statistics::StatisticsView;
 use crate::time_budget;
 use bytes::Bytes;
 use rangekv_proto::ClusterVersion;
@@ -29,6 +30,9 @@ use std::ops::{Bound, ControlFlow};
 
 /// Called with the key and value of each record that a scan meets, until it breaks.
 pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
+
+/// Called with the key and the value of a write; `None` deletes.
+pub type WriteVisitor<'a> = &'a mut dyn FnMut(&[u8], &Option<Bytes>);
 
 /// The answer of a [`Visitor`] that wants more records only if `goes_on`.
 #[inline]
@@ -98,11 +102,16 @@ pub trait View {
     }
 
     /// Says that the evaluation depends on all of `[start, end)`, but reads it from a [journal](crate::journal)'s state. It then waits for
-    /// locks as a scan does. `ahead` gets the keys of the records that this view has and the applied state may not have yet.
+    /// locks as a scan does. `ahead` gets the writes that this view has and the applied state may not have yet, of each key the newest first.
     ///
     /// A view over another view must pass the call on.
-    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
         let _ = (start, end, ahead);
+    }
+
+    /// The applied state below this view, if it has statistics. Whoever uses them must call [`bypass`](Self::bypass), too.
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        None
     }
 }
 
@@ -130,16 +139,13 @@ impl View for BTreeMap<Bytes, Bytes> {
     }
 }
 
-/// The keys of `map` in `[start, end)`; `end` empty = unbounded.
-pub fn keys_within<'a, T>(
+/// The entries of `map` in `[start, end)`; `end` empty = unbounded.
+pub fn entries_within<'a, T>(
     map: &'a BTreeMap<Bytes, T>,
     start: &[u8],
     end: &[u8],
-) -> impl Iterator<Item = &'a [u8]> {
-    within(map, start, end)
-        .into_iter()
-        .flatten()
-        .map(|(key, _)| &key[..])
+) -> impl Iterator<Item = (&'a Bytes, &'a T)> {
+    within(map, start, end).into_iter().flatten()
 }
 
 /// `None` if the bounds are in the wrong order, because a map panics at them.
@@ -811,8 +817,12 @@ impl<'a> Txn<'a> {
 }
 
 impl View for Txn<'_> {
-    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
-        keys_within(&self.writes, start, end).for_each(&mut *ahead);
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        self.view.statistics()
+    }
+
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
+        entries_within(&self.writes, start, end).for_each(|(key, value)| ahead(key, value));
         self.view.bypass(start, end, ahead);
     }
 

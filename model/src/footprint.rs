@@ -5,8 +5,6 @@
 //! hold the Redis slot, or the table and the hash of the partition. Keys that differ only in their middle count as one.
 //! Only the placement of ranges depends on a footprint.
 
-use crate::keyspace::Keyspace;
-
 /// Bytes that are kept of each end of a key.
 const END_BYTES: usize = 8;
 
@@ -53,12 +51,6 @@ impl Footprint {
         let [lowest, highest] = self.heads();
         let is_above_lowest = lowest < head(cut) || lowest == head(cut) && cut.len() > END_BYTES;
         self.has_several_keys() && is_above_lowest && head(cut) <= highest
-    }
-
-    /// The keyspaces of the lowest and the highest key.
-    pub fn keyspaces(&self) -> impl Iterator<Item = Keyspace> {
-        let keyspace = |head: u64| Keyspace::of(&head.to_be_bytes());
-        self.heads().into_iter().filter_map(keyspace)
     }
 
     fn heads(&self) -> [u64; 2] {

@@ -9,4 +9,5 @@ pub mod keyspace;
 pub mod memory;
 pub mod quarantine;
 pub mod slots;
+pub mod statistics;
 pub mod time_budget;

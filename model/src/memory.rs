@@ -6,7 +6,8 @@
 //! A [`Counted`] view counts what is read. Code whose allocations may be much larger than its input calls [`make`] first.
 //! Replies and writes do so by themselves. The count belongs to the thread, so no caller has to pass it along.
 
-use crate::eval::{attempt, give_up, View, Visitor};
+use crate::eval::{attempt, give_up, View, Visitor, WriteVisitor};
+use crate::statistics::StatisticsView;
 use crate::time_budget::{self, Stopwatch};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
@@ -153,7 +154,11 @@ fn count(key: &[u8], value: &[u8], is_scanned: bool) {
 }
 
 impl View for Counted<'_> {
-    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        self.0.statistics()
+    }
+
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
         self.0.bypass(start, end, ahead);
     }
 

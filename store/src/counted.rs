@@ -1,6 +1,6 @@
 //! Counts the bytes of some spans of records exactly, while they are written.
 //!
-//! A count is the size of a snapshot, which its owner reads, plus all changes since. For a change, the worker reads the record that it
+//! A count is the size of a snapshot, which its owner takes from the statistics, plus all changes since. For a change, the worker reads the record that it
 //! replaces. Without a counted span it reads nothing.
 
 use crate::engine::{Snapshot, StateEngine, WriteBatch};

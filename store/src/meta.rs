@@ -26,6 +26,9 @@ pub const USER_END: &[u8] = &[0xff];
 /// First key of the locks of all ranges. They end at [`USER_START`].
 pub const LOCKS_START: &[u8] = &[0x00, 0xff];
 
+/// The span of the [statistics](crate::engine::statistics) and their indexes. The store can make them again from its data.
+pub const DERIVED: (&[u8], &[u8]) = (&[0x00, 0xfc], LOCKS_START);
+
 /// Whether `key` belongs to a user, not to the store itself.
 pub fn is_user_key(key: &[u8]) -> bool {
     (USER_START..USER_END).contains(&key)
@@ -269,7 +272,7 @@ pub fn decode_descriptor(bytes: &[u8]) -> Option<(ReplicaId, RangeDescriptor)> {
 pub fn all_ranges(view: &dyn View) -> Result<Vec<(ReplicaId, RangeDescriptor, Applied)>, String> {
     let mut found = Vec::new();
     let mut bad = None;
-    view.scan(&[0], LOCKS_START, &mut |key, value| {
+    view.scan(&[0], DERIVED.0, &mut |key, value| {
         if key.last() == Some(&b'm') {
             match decode_descriptor(value) {
                 Some(d) => found.push(d),
@@ -300,7 +303,7 @@ pub fn all_ranges(view: &dyn View) -> Result<Vec<(ReplicaId, RangeDescriptor, Ap
 pub fn all_merged(view: &dyn View) -> Result<Vec<MergedInto>, String> {
     let mut found = Vec::new();
     let mut bad = None;
-    view.scan(&[0], LOCKS_START, &mut |key, value| {
+    view.scan(&[0], DERIVED.0, &mut |key, value| {
         if key.last() == Some(&b'x') {
             match MergedInto::decode(value) {
                 Some(m) => found.push(m),

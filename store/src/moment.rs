@@ -29,7 +29,8 @@ use crate::shared::RangeCell;
 use crate::sync::AtomicU64;
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use rangekv_model::eval::{give_up, Evaluator, View, Visitor};
+use rangekv_model::eval::{give_up, Evaluator, View, Visitor, WriteVisitor};
+use rangekv_model::statistics::StatisticsView;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::hash::BuildHasher;
 use std::sync::atomic::Ordering;
@@ -208,6 +209,16 @@ impl<'a> Moment<'a> {
         (whole && self.is_led()).then_some(snapshot)
     }
 
+    /// The snapshot that all further reads use.
+    fn snapshot(&self) -> &Snapshot {
+        self.snapshot.get_or_init(|| {
+            if self.noted.borrow().first.is_some() {
+                self.give_up_for_snapshot();
+            }
+            self.take_snapshot().unwrap_or_else(|| give_up())
+        })
+    }
+
     fn is_led(&self) -> bool {
         let (cell, generation) = self.led;
         cell.generation() == generation
@@ -265,13 +276,7 @@ impl<'a> Moment<'a> {
         }
         let unit = self.model.unit(start);
         if self.model.unit(end) != unit {
-            if self.noted.borrow().first.is_some() {
-                self.give_up_for_snapshot();
-            }
-            let Some(snapshot) = self.take_snapshot() else {
-                give_up();
-            };
-            return scan(&**self.snapshot.get_or_init(|| snapshot), visit);
+            return scan(&**self.snapshot(), visit);
         }
         // All records of a scan belong to the moment at which it began: one check is enough. The first scan needs it,
         // too: the unit may have been held since its mark was noted.
@@ -290,8 +295,12 @@ impl<'a> Moment<'a> {
 }
 
 impl View for Moment<'_> {
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        self.snapshot().statistics()
+    }
+
     /// Only the worker knows which units are held.
-    fn bypass(&self, _: &[u8], _: &[u8], _: &mut dyn FnMut(&[u8])) {
+    fn bypass(&self, _: &[u8], _: &[u8], _: WriteVisitor<'_>) {
         if self.marks.holds.load(Ordering::Acquire) & HELD_BITS != 0 {
             give_up();
         }

@@ -12,7 +12,8 @@
 
 use crate::payload::Writes;
 use bytes::Bytes;
-use rangekv_model::eval::{keys_within, merge_scan, View, Visitor};
+use rangekv_model::eval::{entries_within, merge_scan, View, Visitor, WriteVisitor};
+use rangekv_model::statistics::StatisticsView;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
@@ -142,8 +143,12 @@ impl<'a> Layer<'a> {
 }
 
 impl View for Layer<'_> {
-    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
-        keys_within(self.writes, start, end).for_each(&mut *ahead);
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        self.below.statistics()
+    }
+
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
+        entries_within(self.writes, start, end).for_each(|(key, value)| ahead(key, value));
         self.below.bypass(start, end, ahead);
     }
 
@@ -195,13 +200,16 @@ impl View for ProposedView<'_> {
 }
 
 impl View for OverlayView<'_> {
-    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        self.below.statistics()
+    }
+
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
         let Overlay {
             batch, proposed, ..
         } = self.overlay;
-        keys_within(batch, start, end)
-            .chain(keys_within(proposed, start, end))
-            .for_each(&mut *ahead);
+        entries_within(batch, start, end).for_each(|(key, value)| ahead(key, value));
+        entries_within(proposed, start, end).for_each(|(key, it)| ahead(key, &it.value));
         self.below.bypass(start, end, ahead);
     }
 

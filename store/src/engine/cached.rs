@@ -14,7 +14,7 @@
 //! - Whoever clears a span does not look for its records here. They are marked as gone instead ([`Cleared`]), before the
 //!   engine clears the span. [`StateEngine::keep_pace`] removes them later.
 
-use super::{Damage, Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
+use super::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
 use crate::bugs::{self, Bug};
 use crate::metrics::{Family, MetricKind, Unit};
 use crate::sync::{AtomicU64, Mutex};
@@ -23,6 +23,7 @@ use foldhash::fast::FixedState;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use rangekv_model::eval::{View, Visitor};
+use rangekv_model::statistics::StatisticsView;
 use std::borrow::Borrow;
 use std::hash::{BuildHasher, Hash, Hasher};
 use std::ops::Range;
@@ -321,6 +322,10 @@ fn is_kept(key: &[u8]) -> bool {
 }
 
 impl<E: StateEngine> View for Cached<E> {
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        self.engine.statistics()
+    }
+
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         match self.known(key) {
             Some(known) => known.map(Bytes::from_owner),
@@ -345,6 +350,10 @@ impl<E: StateEngine> View for Cached<E> {
 }
 
 impl<E: StateEngine> StateEngine for Cached<E> {
+    fn below(&self) -> Option<&dyn StateEngine> {
+        Some(&*self.engine)
+    }
+
     fn write(&self, batch: &WriteBatch) {
         let kept = || batch.puts.iter().filter(|(key, _)| is_kept(key));
         let numbers: Vec<Option<u64>> = kept().map(|(key, _)| self.begin(key)).collect();
@@ -362,10 +371,6 @@ impl<E: StateEngine> StateEngine for Cached<E> {
         self.known(key).is_some() || self.engine.is_in_memory(key)
     }
 
-    fn begins_in_memory(&self, bounds: (&[u8], &[u8]), reverse: bool) -> bool {
-        self.engine.begins_in_memory(bounds, reverse)
-    }
-
     fn get_durable(&self, key: &[u8]) -> Option<Bytes> {
         self.engine.get_durable(key)
     }
@@ -380,10 +385,6 @@ impl<E: StateEngine> StateEngine for Cached<E> {
 
     fn flush_in_background(&self) {
         self.engine.flush_in_background();
-    }
-
-    fn is_flush_due(&self) -> bool {
-        self.engine.is_flush_due()
     }
 
     fn snapshot(&self) -> Snapshot {
@@ -436,34 +437,6 @@ impl<E: StateEngine> StateEngine for Cached<E> {
     fn keep_pace(&self) {
         self.remove_cleared();
         self.engine.keep_pace();
-    }
-
-    fn write_stop(&self) -> Option<&'static str> {
-        self.engine.write_stop()
-    }
-
-    fn has_backlog(&self) -> bool {
-        self.engine.has_backlog()
-    }
-
-    fn throttle_compactions(&self, throttle: Throttle) {
-        self.engine.throttle_compactions(throttle);
-    }
-
-    fn forget_blocks(&self) {
-        self.engine.forget_blocks();
-    }
-
-    fn damage(&self) -> Option<Damage> {
-        self.engine.damage()
-    }
-
-    fn compact_cleared(&self) {
-        self.engine.compact_cleared();
-    }
-
-    fn reclaim(&self, free_bytes: &dyn Fn() -> u64, enough: u64) {
-        self.engine.reclaim(free_bytes, enough);
     }
 
     fn approximate_size(&self, start: &[u8], end: &[u8]) -> u64 {

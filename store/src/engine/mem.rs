@@ -159,6 +159,14 @@ impl StateEngine for MemEngine {
         state.unflushed.push(batch.clone());
     }
 
+    /// A record that was flushed counts as not cached.
+    fn peek_in_memory(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) -> bool {
+        let value = self.get(key);
+        let is_cached = value.is_none() || value != self.get_durable(key);
+        value.iter().filter(|_| is_cached).for_each(|it| look(it));
+        is_cached
+    }
+
     fn get_durable(&self, key: &[u8]) -> Option<Bytes> {
         self.state.read().durable.get(key)
     }

@@ -14,6 +14,7 @@ pub mod cached;
 pub mod mem;
 #[cfg(feature = "rocks")]
 pub mod rocks;
+pub mod statistics;
 pub mod tombstone_spans;
 pub mod write_buffer;
 
@@ -113,17 +114,30 @@ impl Damage {
 
 /// One store's state engine. As a `View` it reads the newest state.
 pub trait StateEngine: View + Send + Sync {
+    /// For a layer over another engine: that engine. The methods with a default pass their calls on to it.
+    fn below(&self) -> Option<&dyn StateEngine> {
+        None
+    }
+
     /// Applies a batch atomically. It is not durable until the next flush.
     fn write(&self, batch: &WriteBatch);
 
     /// Whether `key` can be read now without a look at a file.
-    fn is_in_memory(&self, _key: &[u8]) -> bool {
-        true
+    fn is_in_memory(&self, key: &[u8]) -> bool {
+        self.below().is_none_or(|it| it.is_in_memory(key))
+    }
+
+    /// As [`View::peek`], unless that would read a file. Returns false then.
+    fn peek_in_memory(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) -> bool {
+        self.is_in_memory(key)
+            .then(|| self.peek(key, look))
+            .is_some()
     }
 
     /// Whether a scan of `[start, end)` finds its first record now without a look at a file.
-    fn begins_in_memory(&self, _bounds: (&[u8], &[u8]), _reverse: bool) -> bool {
-        true
+    fn begins_in_memory(&self, bounds: (&[u8], &[u8]), reverse: bool) -> bool {
+        self.below()
+            .is_none_or(|it| it.begins_in_memory(bounds, reverse))
     }
 
     /// The value of `key` that would survive a crash now.
@@ -142,7 +156,7 @@ pub trait StateEngine: View + Send + Sync {
     /// Whether scans have stepped over so many old versions of records that a flush, which drops them, costs less
     /// than to go on without one.
     fn is_flush_due(&self) -> bool {
-        false
+        self.below().is_some_and(|it| it.is_flush_due())
     }
 
     /// A view of the current state.
@@ -159,45 +173,63 @@ pub trait StateEngine: View + Send + Sync {
     /// The engine's own metrics; empty if it has none. Cheap enough for a call every
     /// few seconds.
     fn families(&self) -> Vec<Family> {
-        Vec::new()
+        self.below().map_or(Vec::new(), |it| it.families())
     }
 
     /// Approximate bytes of user data in `[start, end)`.
     fn approximate_size(&self, start: &[u8], end: &[u8]) -> u64;
 
-    /// Gives compactions more of the processors while they are behind. To be called about once a second, on a thread of
-    /// normal priority.
-    fn keep_pace(&self) {}
+    /// Gives compactions more of the processors while they are behind, and has them collect garbage. To be called about once a
+    /// second, on a thread of normal priority.
+    fn keep_pace(&self) {
+        if let Some(below) = self.below() {
+            below.keep_pace();
+        }
+    }
 
     /// Whether compactions have a backlog, to which an [installation](Self::install) would add.
     fn has_backlog(&self) -> bool {
-        false
+        self.below().is_some_and(|it| it.has_backlog())
     }
 
     /// Why the engine takes no writes, as a sentence about the store; `None` = it takes them.
     fn write_stop(&self) -> Option<&'static str> {
-        None
+        self.below().and_then(|it| it.write_stop())
     }
 
     /// Has compactions wait for `throttle` while they are in time. To be called once.
-    fn throttle_compactions(&self, _throttle: Throttle) {}
+    fn throttle_compactions(&self, throttle: Throttle) {
+        if let Some(below) = self.below() {
+            below.throttle_compactions(throttle);
+        }
+    }
 
     /// Empties the cache of blocks, so that the next reads notice a damaged file.
-    fn forget_blocks(&self) {}
+    fn forget_blocks(&self) {
+        if let Some(below) = self.below() {
+            below.forget_blocks();
+        }
+    }
 
     /// `None` = no file is known to be damaged.
     fn damage(&self) -> Option<Damage> {
-        None
+        self.below().and_then(|it| it.damage())
     }
 
     /// Returns the space of a cleared span to the disk, if there is one, or goes on to remove a damaged file. To be called about once a
     /// second. May take long: not for a worker's thread.
-    fn compact_cleared(&self) {}
+    fn compact_cleared(&self) {
+        if let Some(below) = self.below() {
+            below.compact_cleared();
+        }
+    }
 
     /// Returns the space of deleted and overwritten records to the disk, until `enough` bytes are free. Needs some of the
     /// free space. May take long: not for a worker's thread.
     fn reclaim(&self, free_bytes: &dyn Fn() -> u64, enough: u64) {
-        let _ = (free_bytes, enough);
+        if let Some(below) = self.below() {
+            below.reclaim(free_bytes, enough);
+        }
     }
 }
 

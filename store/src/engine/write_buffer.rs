@@ -18,13 +18,13 @@
 //!
 //! One thread at a time writes a key. Any thread may read and settle.
 
-use super::{Damage, Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
+use super::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
 use crate::bugs::{self, Bug};
-use crate::metrics::Family;
 use crate::sync::{AtomicU64, Mutex};
 use bytes::{Bytes, BytesMut};
 use foldhash::fast::FixedState;
 use rangekv_model::eval::{View, Visitor};
+use rangekv_model::statistics::StatisticsView;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -175,6 +175,10 @@ impl<E: StateEngine> Buffered<E> {
 }
 
 impl<E: StateEngine> View for Buffered<E> {
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        self.settle().statistics()
+    }
+
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         if self.has_records.load(Ordering::Acquire) != 0 {
             if let Some(value) = self.memtables.lock().get(key) {
@@ -194,6 +198,10 @@ impl<E: StateEngine> View for Buffered<E> {
 }
 
 impl<E: StateEngine> StateEngine for Buffered<E> {
+    fn below(&self) -> Option<&dyn StateEngine> {
+        Some(&*self.engine)
+    }
+
     fn write(&self, batch: &WriteBatch) {
         let is_large = self.bounds.memtables_in(batch.puts.len(), batch.bytes()) > 0;
         if is_large || !batch.delete_ranges.is_empty() {
@@ -228,10 +236,6 @@ impl<E: StateEngine> StateEngine for Buffered<E> {
         is_here || self.engine.is_in_memory(key)
     }
 
-    fn begins_in_memory(&self, bounds: (&[u8], &[u8]), reverse: bool) -> bool {
-        self.engine.begins_in_memory(bounds, reverse)
-    }
-
     fn get_durable(&self, key: &[u8]) -> Option<Bytes> {
         self.engine.get_durable(key)
     }
@@ -248,10 +252,6 @@ impl<E: StateEngine> StateEngine for Buffered<E> {
         self.settle().flush_in_background();
     }
 
-    fn is_flush_due(&self) -> bool {
-        self.engine.is_flush_due()
-    }
-
     fn snapshot(&self) -> Snapshot {
         self.settle().snapshot()
     }
@@ -264,40 +264,8 @@ impl<E: StateEngine> StateEngine for Buffered<E> {
         self.settle().install(clear, staged, puts);
     }
 
-    fn families(&self) -> Vec<Family> {
-        self.engine.families()
-    }
-
     fn approximate_size(&self, start: &[u8], end: &[u8]) -> u64 {
         self.settle().approximate_size(start, end)
-    }
-
-    fn keep_pace(&self) {
-        self.engine.keep_pace();
-    }
-
-    fn write_stop(&self) -> Option<&'static str> {
-        self.engine.write_stop()
-    }
-
-    fn has_backlog(&self) -> bool {
-        self.engine.has_backlog()
-    }
-
-    fn throttle_compactions(&self, throttle: Throttle) {
-        self.engine.throttle_compactions(throttle);
-    }
-
-    fn forget_blocks(&self) {
-        self.engine.forget_blocks();
-    }
-
-    fn damage(&self) -> Option<Damage> {
-        self.engine.damage()
-    }
-
-    fn compact_cleared(&self) {
-        self.engine.compact_cleared();
     }
 
     fn reclaim(&self, free_bytes: &dyn Fn() -> u64, enough: u64) {

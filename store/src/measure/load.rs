@@ -7,16 +7,20 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model::eval::{Evaluator, View, Visitor};
+use rangekv_model::eval::{Evaluator, View, Visitor, WriteVisitor};
 use rangekv_model::footprint::Footprint;
-use rangekv_model::keyspace::Keyspace;
+use rangekv_model::statistics::StatisticsView;
 use rangekv_proto::{RangeDescriptor, PLACEMENT_RANGE};
 use std::cell::OnceCell;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// One request in this many is sampled.
 pub const SAMPLED: u64 = 256;
+
+/// The same until [`KEPT`] samples are there, so that the half of a split can soon be split again on a small machine.
+const SAMPLED_AT_FIRST: u64 = 16;
 
 /// Number of samples of each kind that are kept.
 pub const KEPT: usize = 128;
@@ -27,18 +31,13 @@ const KEPT_MIN: usize = 32;
 /// Each half must get at least one part in this many of the load.
 const PART: usize = 4;
 
-/// Whether the request with this number is sampled. Its place in each run of [`SAMPLED`] moves on. Otherwise a client that takes turns
-/// with two keys would show only one.
-#[inline]
-pub fn is_sampled(number: u64) -> bool {
-    (number ^ (number / SAMPLED)).is_multiple_of(SAMPLED)
-}
-
 /// The newest sampled requests of one range.
 #[derive(Debug, Default)]
 pub struct Samples {
     first_keys: Mutex<VecDeque<Bytes>>,
     footprints: Mutex<VecDeque<Footprint>>,
+    /// `first_keys` has [`KEPT`] samples.
+    is_full: AtomicBool,
 }
 
 /// A key at which to split a range.
@@ -51,9 +50,20 @@ pub struct Cut {
 }
 
 impl Samples {
+    /// Whether the request with this number is sampled. Its place in each run of [`SAMPLED`] moves on. Otherwise a client that takes turns
+    /// with two keys would show only one.
+    #[inline]
+    pub fn wants(&self, number: u64) -> bool {
+        let place = number ^ (number / SAMPLED);
+        place.is_multiple_of(SAMPLED_AT_FIRST)
+            && (place.is_multiple_of(SAMPLED) || !self.is_full.load(Relaxed))
+    }
+
     /// Keeps the first key of a sampled request in place of the oldest.
     pub fn add(&self, key: Bytes) {
-        keep(&mut self.first_keys.lock(), key);
+        let mut keys = self.first_keys.lock();
+        keep(&mut keys, key);
+        self.is_full.store(keys.len() == KEPT, Relaxed);
     }
 
     /// Keeps the footprint of a request on several keys in place of the oldest.
@@ -65,12 +75,7 @@ impl Samples {
     pub fn clear(&self) {
         self.first_keys.lock().clear();
         self.footprints.lock().clear();
-    }
-
-    /// The keyspaces that the sampled requests on several keys have used.
-    pub fn keyspaces(&self) -> BTreeSet<Keyspace> {
-        let footprints = self.footprints.lock();
-        footprints.iter().flat_map(Footprint::keyspaces).collect()
+        self.is_full.store(false, Relaxed);
     }
 
     /// A boundary of one of the `models` strictly inside `range`, with at least a quarter of the samples on either side.
@@ -134,7 +139,11 @@ impl<'a> FirstKey<'a> {
 }
 
 impl View for FirstKey<'_> {
-    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        self.view.statistics()
+    }
+
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
         self.view.bypass(start, end, ahead);
     }
 

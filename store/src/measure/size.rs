@@ -6,7 +6,7 @@
 use crate::engine::StateEngine;
 use crate::meta;
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, Evaluator};
+use rangekv_model::eval::Evaluator;
 use rangekv_proto::{RangeDescriptor, PLACEMENT_RANGE};
 
 /// Bytes of a key that the bisection uses, after the common prefix of the bounds.
@@ -30,24 +30,6 @@ pub fn split_key(
     let cut = |model: &&dyn Evaluator| model.split_key(&range.start, &range.end, &near);
     let key = models.iter().find_map(cut)?;
     (range.contains(&key) && key != range.start).then_some(key)
-}
-
-/// Approximate number of records in `range`. Few records are counted. For many, the number follows
-/// from the range's size and the mean size of the first records.
-pub fn approximate_keys(engine: &dyn StateEngine, range: &RangeDescriptor) -> u64 {
-    const LOOKED_AT: u64 = 256;
-    let (start, end) = meta::spans(range).data;
-    let (mut records, mut bytes) = (0, 0);
-    engine.scan(&start, &end, &mut |k, v| {
-        records += 1;
-        bytes += (k.len() + v.len()) as u64;
-        continue_if(records < LOOKED_AT)
-    });
-    if records < LOOKED_AT {
-        records
-    } else {
-        records.max(engine.approximate_size(&start, &end) * records / bytes.max(1))
-    }
 }
 
 /// The least key in `[first, last]` with half of the bytes below it, as far as the estimates tell.
@@ -126,16 +108,6 @@ mod tests {
             engine((0..1000).map(|i| (format!("key:{i:04}"), if i < 900 { 1 } else { 1000 })));
         let key = split_key(&skewed, &range(b"", b""), &[&Anywhere], 1000).expect("too large");
         assert!(&key[..] > b"key:0900".as_slice(), "{key:?}");
-    }
-
-    #[test]
-    fn counts_few_records_and_reckons_many() {
-        let all = range(b"", b"");
-        let few = engine((0..100).map(|i| (format!("key:{i:04}"), 10)));
-        assert_eq!(approximate_keys(&few, &all), 100);
-        let many = engine((0..5_000).map(|i| (format!("key:{i:04}"), 100)));
-        let reckoned = approximate_keys(&many, &all);
-        assert!((4_000..=6_000).contains(&reckoned), "{reckoned}");
     }
 
     #[test]

@@ -3,7 +3,8 @@
 use super::lock_table::{Access, Touched};
 use crate::payload::Writes;
 use bytes::Bytes;
-use rangekv_model::eval::{Evaluator, View, Visitor};
+use rangekv_model::eval::{Evaluator, View, Visitor, WriteVisitor};
+use rangekv_model::statistics::StatisticsView;
 use std::cell::RefCell;
 
 /// A view that notes what is read: units, by [`Evaluator::unit`], and spans over several units.
@@ -83,7 +84,11 @@ pub(super) fn name(model: &dyn Evaluator, command: &Bytes, access: Access, touch
 }
 
 impl View for Touching<'_> {
-    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        self.view.statistics()
+    }
+
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
         let span = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         self.touched.borrow_mut().spans.push(span);
         self.view.bypass(start, end, ahead);

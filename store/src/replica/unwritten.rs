@@ -7,7 +7,8 @@
 //! Invariant: keys ascend within each chunk, and from chunk to chunk.
 
 use bytes::Bytes;
-use rangekv_model::eval::{merge_records, View, Visitor};
+use rangekv_model::eval::{merge_records, View, Visitor, WriteVisitor};
+use rangekv_model::statistics::StatisticsView;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -105,10 +106,14 @@ impl UnwrittenView<'_> {
 }
 
 impl View for UnwrittenView<'_> {
-    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        self.below.statistics()
+    }
+
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
         self.participants
             .between(start, end)
-            .for_each(|(key, _)| ahead(key));
+            .for_each(|(key, value)| ahead(key, value));
         self.below.bypass(start, end, ahead);
     }
 

@@ -4,7 +4,7 @@
 mod cached;
 
 use crate::engine::mem::MemEngine;
-use crate::engine::{Damage, Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
+use crate::engine::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
 use crate::halting::Halting;
 use crate::sync::{explore, AtomicU64};
 use cached::Cached;

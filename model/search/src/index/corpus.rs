@@ -68,7 +68,7 @@ impl<'a> Corpus<'a> {
         );
         let (whole, mut ahead) = (clip(&range), BTreeSet::new());
         let bounds = (asked.0.max(whole.0.clone()), asked.1.min(whole.1.clone()));
-        txn.bypass(&bounds.0, &bounds.1, &mut |record| {
+        txn.bypass(&bounds.0, &bounds.1, &mut |record, _| {
             ahead.extend(index.unit(record).map(Bytes::copy_from_slice))
         });
         let version = indexes.version(&index, &range, txn);

@@ -1,0 +1,125 @@
+//! The contract between a data model and the statistics that a store keeps of its records (`docs/design/statistics.md`).
+
+use crate::eval::View;
+use bytes::Bytes;
+use std::ops::{AddAssign, SubAssign};
+
+/// Sums over some records. The arithmetic wraps around, so they can be added and removed in any order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// All records, garbage included.
+    pub records: i64,
+    /// Of their keys and values.
+    pub bytes: i64,
+    /// The keys that clients see.
+    pub keys: i64,
+    /// Those that have an expiry.
+    pub expiring: i64,
+    /// The sum of these expiries, ms since the Unix epoch.
+    pub expiry_sum_ms: i64,
+    /// The keys with fields that expire.
+    pub with_expiring_fields: i64,
+}
+
+impl Counts {
+    /// All fields, in the order in which they are stored.
+    pub fn fields(&mut self) -> [&mut i64; 6] {
+        [
+            &mut self.records,
+            &mut self.bytes,
+            &mut self.keys,
+            &mut self.expiring,
+            &mut self.expiry_sum_ms,
+            &mut self.with_expiring_fields,
+        ]
+    }
+
+    /// For the counts of one record: whether it is a key that no longer exists at `now_ms`.
+    pub fn is_expired(&self, now_ms: u64) -> bool {
+        self.expiring == 1 && self.expiry_sum_ms as u64 <= now_ms
+    }
+}
+
+impl AddAssign for Counts {
+    #[inline]
+    fn add_assign(&mut self, mut other: Counts) {
+        for (own, other) in self.fields().into_iter().zip(other.fields()) {
+            *own = own.wrapping_add(*other);
+        }
+    }
+}
+
+impl SubAssign for Counts {
+    #[inline]
+    fn sub_assign(&mut self, mut other: Counts) {
+        for (own, other) in self.fields().into_iter().zip(other.fields()) {
+            *own = own.wrapping_sub(*other);
+        }
+    }
+}
+
+/// The sub-records that an own record keeps alive, or the place of one sub-record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Extent {
+    /// No sub-records.
+    #[default]
+    Empty,
+    /// A version, with the first and the last position in it.
+    Positions(u64, u64, u64),
+    /// Only a look at the sub-records tells which are live.
+    Unknown,
+}
+
+impl Extent {
+    /// Whether all of `other` certainly lies within this one.
+    pub fn covers(self, other: Extent) -> bool {
+        match (self, other) {
+            (Extent::Positions(version, first, last), Extent::Positions(of, from, to)) => {
+                version == of && first <= from && to <= last
+            }
+            _ => other == Extent::Empty,
+        }
+    }
+}
+
+/// What the statistics need of one record. The default stands for no record.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Summary {
+    /// Its part in the sums.
+    pub counts: Counts,
+    /// When it expires, or a part of its value does, ms since the Unix epoch.
+    pub due_ms: Option<u64>,
+    /// See there.
+    pub extent: Extent,
+}
+
+/// Interprets records. Stores keep the results on disk, so a change of them is a change of format.
+pub trait RecordModel: Send + Sync {
+    /// Any bytes are valid.
+    fn summarize(&self, key: &[u8], record: &[u8]) -> Summary;
+
+    /// The key of the own record, if `key` is that of a sub-record.
+    fn owner<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]>;
+
+    /// Whether there is a sub-record of `owner` that its own record does not keep alive.
+    fn has_garbage(&self, view: &dyn View, owner: &[u8]) -> bool;
+}
+
+/// A question to [`StatisticsView::sum`]. A *bucket* has all records with one prefix: a database's part of a slot, or a 256th of a table.
+pub struct Sum<'a> {
+    /// Keys that have expired by this time are left out, which takes a read for each. 0 = none.
+    pub now_ms: u64,
+    /// Selects buckets by their prefix.
+    pub wants: &'a dyn Fn(&[u8]) -> bool,
+    /// Called before each read. Once it says no, the sum ends with the present bucket.
+    pub may_read: &'a mut dyn FnMut() -> bool,
+    /// Gets the prefix and the exact counts of each bucket.
+    pub add: &'a mut dyn FnMut(&[u8], Counts),
+}
+
+/// A store's applied state at one moment, with its statistics.
+pub trait StatisticsView: View {
+    /// Sums up a first part of `[start, end)`. Returns the span behind that part which only a scan can count. It may be empty, and the
+    /// next sum begins at its end.
+    fn sum(&self, start: &Bytes, end: &Bytes, sum: Sum<'_>) -> (Bytes, Bytes);
+}

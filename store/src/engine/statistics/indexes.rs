@@ -1,0 +1,180 @@
+//! The two indexes by which a store finds its garbage without a scan.
+//!
+//! ```text
+//! 00 FD | key of an own record | 00                          it may have dead sub-records; the value differs at each write
+//! 00 FE | bucket, 8 bytes | time, 8 bytes | key | 00         it may be due at that time
+//! ```
+//!
+//! An entry may be stale. So whoever finds one looks at the records, and removes it if it is.
+
+use super::table::{self, Bucket, END};
+use super::{summary_at, Statistics};
+use bytes::Bytes;
+use rangekv_model::eval::{continue_if, View};
+use rangekv_model::statistics::{Extent, RecordModel};
+use std::collections::BTreeMap;
+
+const GARBAGE: [u8; 2] = [0, 0xfd];
+const EXPIRIES: [u8; 2] = [0, 0xfe];
+
+pub(super) fn garbage_key(owner: &[u8]) -> Bytes {
+    [&GARBAGE, owner, &[0]].concat().into()
+}
+
+pub(super) fn expiry_key(id: u64, due_ms: u64, key: &[u8]) -> Bytes {
+    [
+        &EXPIRIES[..],
+        &id.to_be_bytes(),
+        &due_ms.to_be_bytes(),
+        key,
+        &[0],
+    ]
+    .concat()
+    .into()
+}
+
+/// Visits the times and keys of a bucket's entries, the earliest first, while `visit` says yes.
+pub(super) fn scan_expiries(
+    view: &dyn View,
+    (id, bucket): (u64, &Bucket),
+    mut visit: impl FnMut(u64, &[u8]) -> bool,
+) {
+    let (start, end) = (
+        expiry_key(id, bucket.due_ms, b""),
+        expiry_key(id + 1, 0, b""),
+    );
+    view.scan(&start, &end, &mut |entry, _| {
+        let parts = entry[EXPIRIES.len() + 8..entry.len() - 1].split_first_chunk();
+        let (due_ms, key) = parts.expect("an entry has a time");
+        continue_if(visit(u64::from_be_bytes(*due_ms), key))
+    });
+}
+
+/// Finds dead sub-records among records that come in key order.
+#[derive(Default)]
+pub(super) struct Owners {
+    /// The last own record that has sub-records.
+    key: Vec<u8>,
+    /// `None` = it is reported already.
+    extent: Option<Extent>,
+}
+
+impl Owners {
+    /// Takes in a record. Returns its owner, once, if no own record before it keeps it alive.
+    pub fn suspect<'k>(
+        &mut self,
+        model: &dyn RecordModel,
+        key: &'k [u8],
+        extent: Extent,
+    ) -> Option<&'k [u8]> {
+        let Some(owner) = model.owner(key) else {
+            if extent != Extent::Empty {
+                key.clone_into(&mut self.key);
+                self.extent = Some(extent);
+            }
+            return None;
+        };
+        if self.key == owner && self.extent.is_none_or(|it| it.covers(extent)) {
+            return None;
+        }
+        owner.clone_into(&mut self.key);
+        self.extent = None;
+        Some(owner)
+    }
+}
+
+/// A page of an index.
+pub struct Found {
+    /// The keys of own records, in order.
+    pub keys: Vec<Bytes>,
+    /// Where the next page begins; `None` = this is the last one.
+    pub next: Option<Bytes>,
+}
+
+impl Statistics {
+    /// Keys that are due at `now_ms`, in the buckets from `start` on. It reads about `reads_max` entries, and leaves the rest of a bucket
+    /// with more to the next pass. `wants` selects by a key or its prefix. Blocks; for one thread at a time.
+    pub fn due(
+        &self,
+        start: &[u8],
+        now_ms: u64,
+        reads_max: usize,
+        wants: &dyn Fn(&[u8]) -> bool,
+    ) -> Found {
+        self.state.lock().indexed = Some(BTreeMap::new());
+        let frozen = self.freeze();
+        let (mut entries, mut earliest, mut next) = (Vec::new(), Vec::new(), None);
+        for (id, bucket) in frozen
+            .table
+            .range(table::bucket_of(start).unwrap_or(0)..END)
+        {
+            if bucket.due_ms > now_ms || !table::with_prefix(id, wants) {
+                continue;
+            }
+            if entries.len().max(earliest.len()) >= reads_max {
+                next = Some(table::prefix(id));
+                break;
+            }
+            let mut first_ms = u64::MAX;
+            scan_expiries(&frozen, (id, bucket), |due_ms, key| {
+                first_ms = first_ms.min(due_ms);
+                if due_ms <= now_ms && wants(key) {
+                    entries.push((Bytes::copy_from_slice(key), id, due_ms));
+                }
+                due_ms <= now_ms && entries.len() < reads_max
+            });
+            earliest.push((id, first_ms));
+        }
+        drop(frozen);
+        entries.sort_unstable();
+        let is_current = |(key, _, due_ms): &(Bytes, u64, u64)| {
+            summary_at(self.model, &*self.engine, key).due_ms == Some(*due_ms)
+        };
+        let (current, stale): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_current);
+        // Stale entries must not use up a bucket's turn.
+        if let Some((_, id, _)) = stale
+            .last()
+            .filter(|_| current.len() + stale.len() >= reads_max)
+        {
+            next = Some(table::prefix(*id));
+        }
+        self.change(|change| {
+            for (key, id, due_ms) in stale.iter().filter(|it| !is_current(it)) {
+                change.batch.delete(expiry_key(*id, *due_ms, key));
+            }
+            let since = change.state.indexed.take().unwrap_or_default();
+            for (id, first_ms) in earliest {
+                change.bucket(id).due_ms = since.get(&id).map_or(first_ms, |ms| first_ms.min(*ms));
+            }
+        });
+        let keys = current.into_iter().map(|it| it.0).collect();
+        Found { keys, next }
+    }
+
+    /// Own records from `start` on with dead sub-records, among the next `reads_max` that may have some. Blocks.
+    pub fn garbage(&self, start: &[u8], reads_max: usize) -> Found {
+        let (view, mut entries) = (self.engine.snapshot(), Vec::new());
+        view.scan(&garbage_key(start), &EXPIRIES, &mut |entry, stamp| {
+            entries
+                .push([&entry[GARBAGE.len()..entry.len() - 1], stamp].map(Bytes::copy_from_slice));
+            continue_if(entries.len() <= reads_max)
+        });
+        let next = entries.get(reads_max).map(|[owner, _]| owner.clone());
+        let (found, mut stale): (Vec<_>, Vec<_>) = entries
+            .into_iter()
+            .take(reads_max)
+            .partition(|[owner, _]| self.model.has_garbage(&*view, owner));
+        let is_unchanged = |[owner, stamp]: &[Bytes; 2]| {
+            self.engine.get(&garbage_key(owner)).as_ref() == Some(stamp)
+        };
+        // So nothing is read from disk under the lock.
+        stale.retain(is_unchanged);
+        self.change(|change| {
+            for [owner, _] in stale.into_iter().filter(is_unchanged) {
+                change.batch.delete(garbage_key(&owner));
+            }
+        });
+        let keys = found.into_iter().map(|[owner, _]| owner).collect();
+        Found { keys, next }
+    }
+}

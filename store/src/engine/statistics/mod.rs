@@ -1,0 +1,267 @@
+//! Counts a store's records while they are written, and indexes those that expire or may be garbage (`docs/design/statistics.md`).
+//!
+//! The counts are kept for each *bucket*: a database's part of a slot, or a 256th of a table. They know nothing of ranges, so a split, a
+//! merge or a change of the leader costs nothing here. Each store derives its own.
+//!
+//! Invariants:
+//! - exact-or-marked: the counts of a bucket that is marked exact are those of its records, plus the old records of its deferred keys.
+//!   Each of its records that expires is in the expiry index. Each owner of dead sub-records is in the garbage index, or is deferred.
+//! - counted-in-the-batch: counts and index entries are written in the batch of their records, so a crash keeps both or neither.
+//! - writes-read-no-file: a write needs the record that it replaces. If that is not in memory, the key is *deferred*, and another thread
+//!   reads it from a snapshot.
+
+mod change;
+mod frozen;
+mod indexes;
+mod journal;
+mod recount;
+mod staging;
+mod table;
+
+pub use indexes::Found;
+
+use super::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
+use crate::meta;
+use crate::metrics::{Family, MetricKind, Unit};
+use bytes::Bytes;
+use frozen::Frozen;
+use journal::Journal;
+use parking_lot::Mutex;
+use rangekv_model::eval::{View, Visitor};
+use rangekv_model::statistics::{RecordModel, StatisticsView, Summary};
+use recount::Recount;
+use staging::CountingStager;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::Arc;
+use table::{Accuracy, Table, END};
+
+/// So many bytes may be in memtables, where the engine's estimate of its size misses them.
+const UNFLUSHED_BYTES: u64 = 64 << 20;
+
+/// A state engine with statistics; see the module's documentation.
+pub struct Statistics {
+    engine: Arc<dyn StateEngine>,
+    model: &'static dyn RecordModel,
+    /// Held for a whole write.
+    state: Mutex<State>,
+    /// The recount that runs, and the bucket of the last one. Taken before `state`.
+    recount: Mutex<(Option<Recount>, u64)>,
+    /// Bytes in files for each byte of records, at most 1, with the engine's generation in which that was measured.
+    compression: Mutex<Option<(u64, f64)>>,
+    /// [`Self::estimated_buckets`] before the last step of the recount. Metrics wait for no write.
+    backlog: AtomicU64,
+}
+
+#[derive(Default)]
+struct State {
+    table: Arc<Table>,
+    journal: Journal,
+    /// The deferred keys, the oldest first, and their memory.
+    deferred: VecDeque<Bytes>,
+    deferred_bytes: usize,
+    /// Snapshots that are being installed. No recount begins meanwhile.
+    installations: usize,
+    /// While the expiry index is read: the earliest time that each bucket has got since.
+    indexed: Option<BTreeMap<u64, u64>>,
+}
+
+fn summary_at(model: &dyn RecordModel, view: &dyn View, key: &[u8]) -> Summary {
+    let mut summary = Summary::default();
+    view.peek(key, &mut |record| summary = model.summarize(key, record));
+    summary
+}
+
+impl Statistics {
+    /// Reads the statistics of `engine`. All writes to it must go through the result. Unless its directory `is_sealed` against programs
+    /// that write without counting, everything is [counted anew](Self::recount).
+    pub fn open(
+        engine: Arc<dyn StateEngine>,
+        model: &'static dyn RecordModel,
+        is_sealed: bool,
+    ) -> Statistics {
+        let read = Journal::read(&*engine.snapshot());
+        let it = Statistics {
+            engine,
+            model,
+            state: Mutex::default(),
+            recount: Mutex::default(),
+            compression: Mutex::default(),
+            backlog: AtomicU64::default(),
+        };
+        match read.inspect_err(|error| {
+            tracing::warn!(error, "the statistics are lost, and are counted anew")
+        }) {
+            Ok((journal, table))
+                if is_sealed || journal.position() == Journal::default().position() =>
+            {
+                *it.state.lock() = State {
+                    journal,
+                    table: Arc::new(table),
+                    ..State::default()
+                };
+            }
+            _ => {
+                it.forget();
+                it.engine.flush();
+            }
+        }
+        // So a new store is exact from its first write on.
+        if let Err(error) = it.list_buckets() {
+            tracing::warn!(error, "the records can't be counted yet");
+        }
+        it
+    }
+
+    /// Removes all derived records.
+    fn forget(&self) {
+        self.change(|change| {
+            *change.table() = Table::default();
+            change.state.journal.restart();
+            change
+                .batch
+                .clear(meta::DERIVED.0.into(), meta::DERIVED.1.into());
+        });
+    }
+
+    fn freeze(&self) -> Frozen {
+        let state = self.state.lock();
+        Frozen {
+            records: self.engine.snapshot(),
+            table: state.table.clone(),
+            model: self.model,
+        }
+    }
+
+    /// How many buckets wait for a recount. All data that is not listed yet counts as one.
+    pub fn estimated_buckets(&self) -> usize {
+        let table = self.state.lock().table.clone();
+        let estimated = table
+            .range(0..END)
+            .filter(|it| it.1.accuracy != Accuracy::Exact);
+        estimated.count() + usize::from(table.listed_until < END)
+    }
+
+    /// About how many records `[start, end)` has, and their bytes after compression. It reads none of them.
+    pub fn estimate(&self, start: &Bytes, end: &Bytes) -> (u64, u64) {
+        let table = self.state.lock().table.clone();
+        let in_files = |start: &[u8], end: &[u8]| {
+            if start < end {
+                self.engine.approximate_size(start, end)
+            } else {
+                0
+            }
+        };
+        let listed_end = table::prefix(table.listed_until)
+            .min(end.clone())
+            .max(start.clone());
+        let (inside, mut records, mut bytes) = (table::inside(start, end), 0.0, 0.0);
+        for (id, bucket) in table.range(table::touched(start, &listed_end)) {
+            let mut share = 1.0;
+            if !inside.contains(&id) {
+                let (from, to) = table::clip(id, start, end);
+                let whole = in_files(&table::prefix(id), &table::prefix(table::successor(id)));
+                share = (in_files(&from, &to) as f64 / whole.max(1) as f64).min(1.0);
+            }
+            records += share * bucket.counts.records.max(0) as f64;
+            bytes += share * bucket.counts.bytes.max(0) as f64;
+        }
+        (
+            records.round() as u64,
+            (bytes * self.compression(&table)).round() as u64 + in_files(&listed_end, end),
+        )
+    }
+
+    fn compression(&self, table: &Table) -> f64 {
+        let (generation, known) = (self.engine.durable_generation(), *self.compression.lock());
+        if let Some((_, ratio)) = known.filter(|it| it.0 == generation) {
+            return ratio;
+        }
+        let (bytes, mut ratio): (i64, f64) =
+            (table.range(0..END).map(|it| it.1.counts.bytes).sum(), 1.0);
+        if bytes > UNFLUSHED_BYTES as i64 {
+            ratio = ratio.min(
+                (self.engine.approximate_size(b"", b"") + UNFLUSHED_BYTES) as f64 / bytes as f64,
+            );
+        }
+        self.compression.lock().insert((generation, ratio)).1
+    }
+}
+
+impl View for Statistics {
+    fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
+        Some(Box::new(self.freeze()))
+    }
+
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.engine.get(key)
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.engine.scan(start, end, visit);
+    }
+
+    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.engine.scan_reverse(start, end, visit);
+    }
+}
+
+impl StateEngine for Statistics {
+    fn below(&self) -> Option<&dyn StateEngine> {
+        Some(&*self.engine)
+    }
+
+    fn write(&self, batch: &WriteBatch) {
+        self.change(|change| change.write(self, batch));
+    }
+
+    fn get_durable(&self, key: &[u8]) -> Option<Bytes> {
+        self.engine.get_durable(key)
+    }
+
+    fn durable_generation(&self) -> u64 {
+        self.engine.durable_generation()
+    }
+
+    fn flush(&self) {
+        self.engine.flush();
+    }
+
+    fn flush_in_background(&self) {
+        self.engine.flush_in_background();
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        Arc::new(self.freeze())
+    }
+
+    fn stage(&self) -> std::io::Result<Box<dyn Stager>> {
+        Ok(Box::new(CountingStager::new(
+            self.engine.stage()?,
+            self.model,
+        )))
+    }
+
+    fn install(&self, clear: &[(Bytes, Bytes)], staged: Box<dyn Staged>, puts: &WriteBatch) {
+        self.install_counted(clear, staged, puts);
+    }
+
+    fn families(&self) -> Vec<Family> {
+        let help = "Slots of a database, or parts of a table, that this store has yet to count again. DBSIZE scans them meanwhile.";
+        let mut families = self.engine.families();
+        families.push(Family::number(
+            MetricKind::Gauge,
+            Unit::Count,
+            "rangekv_recount_backlog",
+            help,
+            self.backlog.load(Relaxed),
+        ));
+        families
+    }
+
+    fn approximate_size(&self, start: &[u8], end: &[u8]) -> u64 {
+        let end = if end.is_empty() { meta::USER_END } else { end };
+        self.estimate(&Bytes::copy_from_slice(start), &Bytes::copy_from_slice(end))
+            .1
+    }
+}

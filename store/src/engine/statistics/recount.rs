@@ -1,0 +1,206 @@
+//! The reads that writes have left undone: the old records of deferred keys, and the buckets whose counts are estimates.
+
+use super::change::DEFERRED_BYTES;
+use super::indexes::Owners;
+use super::table::{self, Accuracy, END};
+use super::{summary_at, Statistics};
+use crate::engine::Snapshot;
+use crate::meta;
+use bytes::Bytes;
+use rangekv_model::eval::continue_if;
+use rangekv_model::statistics::Counts;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
+
+/// What a record and a search count in a step of a recount, beside the bytes that are read.
+const RECORD_BYTES: usize = 512;
+const SEEK_BYTES: usize = 8 * RECORD_BYTES;
+
+/// The recount of one bucket, beside writes to it.
+pub(super) struct Recount {
+    id: u64,
+    snapshot: Snapshot,
+    next: Bytes,
+    /// What was read so far, less the estimate at the moment of the snapshot.
+    correction: Counts,
+    owners: Owners,
+}
+
+impl Statistics {
+    /// Reads the old records of up to `keys_max` deferred keys, and returns how many. Blocks; several threads may call it.
+    pub fn read_deferred(&self, keys_max: usize) -> usize {
+        let (taken, mut keys) = self.change(|change| {
+            let state = &mut *change.state;
+            let taken = keys_max.min(state.deferred.len());
+            let keys = state.deferred.drain(..taken).filter_map(|key| {
+                state.deferred_bytes -= key.len() + DEFERRED_BYTES;
+                let id = table::bucket_of(&key)?;
+                Some((
+                    id,
+                    state.table.get(id)?.deferred.get(&key)?.before.clone(),
+                    key,
+                    None,
+                ))
+            });
+            (taken, Vec::from_iter(keys))
+        });
+        // A read of a damaged file would end the process (damage-is-noted).
+        if self.engine.damage().is_none() {
+            for (_, before, key, old) in &mut keys {
+                *old = Some(summary_at(self.model, &**before, key));
+            }
+        }
+        self.change(|change| {
+            for (id, before, key, old) in &keys {
+                let bucket = change.bucket(*id);
+                let deferred = bucket
+                    .deferred
+                    .get(key)
+                    .filter(|it| Arc::ptr_eq(&it.before, before));
+                match (deferred.map(|it| it.latest), old) {
+                    (None, _) => {}
+                    (_, None) => bucket.invalidate(),
+                    (Some(latest), Some(old)) => {
+                        bucket.deferred.remove(key);
+                        if bucket.deferred.is_empty() {
+                            // An empty map keeps a node otherwise.
+                            bucket.deferred.clear();
+                        }
+                        bucket.counts -= old.counts;
+                        change.retire(*id, key, old, &latest);
+                    }
+                }
+            }
+        });
+        taken
+    }
+
+    /// Reads about `bytes` of the buckets that are not exact. Returns whether more can be done now. Blocks, and fails at a damaged file.
+    pub fn recount(&self, mut bytes: usize) -> Result<bool, String> {
+        let (running, last) = &mut *self.recount.lock();
+        let backlog = self.estimated_buckets() as u64;
+        self.backlog.store(backlog, Relaxed);
+        if let Some(damage) = self.engine.damage() {
+            *running = None;
+            if damage.overlaps(&[(meta::DERIVED.0.into(), meta::DERIVED.1.into())]) {
+                self.forget();
+            }
+            return Ok(false);
+        }
+        self.list_buckets()?;
+        while bytes > 0 && backlog > 0 {
+            *running = match running.take().or_else(|| self.begin_recount(last)) {
+                Some(recount) => self.read_page(recount, &mut bytes)?,
+                None if self.list_buckets()? => None,
+                None => return Ok(false),
+            };
+            bytes = bytes.saturating_sub(SEEK_BYTES);
+        }
+        running.take_if(|_| backlog == 0);
+        Ok(backlog > 0)
+    }
+
+    /// Lists some buckets of data that was written without statistics. Returns false if all were listed before.
+    pub(super) fn list_buckets(&self) -> Result<bool, String> {
+        const AT_ONCE: usize = 32;
+        let (mut until, mut ids) = (self.state.lock().table.listed_until, Vec::new());
+        if until == END {
+            return Ok(false);
+        }
+        let snapshot = self.engine.snapshot();
+        while until < END && ids.len() < AT_ONCE {
+            let mut found = None;
+            snapshot.try_scan(
+                meta::user_start(&table::prefix(until)),
+                meta::USER_END,
+                &mut |key, _| {
+                    found = table::bucket_of(key);
+                    continue_if(found.is_none())
+                },
+            )?;
+            until = found.map_or(END, table::successor);
+            ids.extend(found.map(|id| {
+                (
+                    id,
+                    self.engine
+                        .approximate_size(&table::prefix(id), &table::prefix(until)),
+                )
+            }));
+        }
+        self.change(|change| {
+            for (id, bytes) in ids {
+                if let Some(bucket) =
+                    Some(change.bucket(id)).filter(|it| it.accuracy == Accuracy::Estimated)
+                {
+                    bucket.counts.bytes = bytes as i64;
+                }
+            }
+            change.table().listed_until = until;
+        });
+        Ok(true)
+    }
+
+    /// Takes the buckets in turns, from the one behind `last` on.
+    fn begin_recount(&self, last: &mut u64) -> Option<Recount> {
+        let state = &mut *self.state.lock();
+        let all = state
+            .table
+            .range(*last + 1..END)
+            .chain(state.table.range(0..*last + 1));
+        let (id, _) = { all }
+            .find(|(_, it)| it.accuracy != Accuracy::Exact)
+            .filter(|_| state.installations == 0)?;
+        let (bucket, mut correction) =
+            (Arc::make_mut(&mut state.table).entry(id), Counts::default());
+        bucket.deferred.clear();
+        (bucket.accuracy, *last) = (Accuracy::Recounting, id);
+        correction -= bucket.counts;
+        Some(Recount {
+            id,
+            snapshot: self.engine.snapshot(),
+            next: table::prefix(id),
+            correction,
+            owners: Owners::default(),
+        })
+    }
+
+    /// Returns the recount unless it has ended.
+    fn read_page(&self, mut it: Recount, bytes: &mut usize) -> Result<Option<Recount>, String> {
+        let (id, mut next, mut expiries, mut suspects) = (it.id, None, Vec::new(), Vec::new());
+        it.snapshot.try_scan(
+            &it.next,
+            &table::prefix(table::successor(id)),
+            &mut |key, record| {
+                if *bytes == 0 {
+                    next = Some(Bytes::copy_from_slice(key));
+                } else if table::bucket_of(key).is_some() {
+                    let summary = self.model.summarize(key, record);
+                    it.correction += summary.counts;
+                    expiries.extend(summary.due_ms.map(|due_ms| (key.to_vec(), due_ms)));
+                    suspects.extend(
+                        it.owners
+                            .suspect(self.model, key, summary.extent)
+                            .map(<[u8]>::to_vec),
+                    );
+                    *bytes = bytes.saturating_sub(key.len() + record.len() + RECORD_BYTES);
+                }
+                continue_if(next.is_none())
+            },
+        )?;
+        Ok(self.change(|change| {
+            let bucket =
+                Some(change.bucket(id)).filter(|it| it.accuracy == Accuracy::Recounting)?;
+            if next.is_none() {
+                bucket.counts += it.correction;
+                bucket.accuracy = Accuracy::Exact;
+            }
+            expiries
+                .iter()
+                .for_each(|(key, due_ms)| change.index_expiry(id, key, *due_ms));
+            suspects
+                .iter()
+                .for_each(|owner| change.index_garbage(owner));
+            next.map(|next| Recount { next, ..it })
+        }))
+    }
+}

@@ -1,0 +1,106 @@
+//! Counts a received snapshot while it arrives. Only its buckets that need index entries are read again.
+
+use super::indexes::Owners;
+use super::table::{self, Bucket, Table, END};
+use super::Statistics;
+use crate::engine::{Staged, Stager, WriteBatch};
+use bytes::Bytes;
+use rangekv_model::statistics::RecordModel;
+use std::any::Any;
+use std::io;
+
+pub(super) struct CountingStager {
+    stager: Box<dyn Stager>,
+    model: &'static dyn RecordModel,
+    table: Table,
+    owners: Owners,
+}
+
+struct CountedStaged(Box<dyn Staged>, Table);
+
+impl CountingStager {
+    pub fn new(stager: Box<dyn Stager>, model: &'static dyn RecordModel) -> Self {
+        let mut table = Table::default();
+        table.listed_until = END;
+        CountingStager {
+            stager,
+            model,
+            table,
+            owners: Owners::default(),
+        }
+    }
+}
+
+impl Stager for CountingStager {
+    fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        if let Some(id) = table::bucket_of(key) {
+            let (bucket, summary) = (self.table.entry(id), self.model.summarize(key, value));
+            bucket.counts += summary.counts;
+            if self
+                .owners
+                .suspect(self.model, key, summary.extent)
+                .is_some()
+                || summary.due_ms.is_some()
+            {
+                bucket.invalidate();
+            }
+        }
+        self.stager.add(key, value)
+    }
+
+    fn finish(self: Box<Self>) -> io::Result<Box<dyn Staged>> {
+        Ok(Box::new(CountedStaged(self.stager.finish()?, self.table)))
+    }
+}
+
+impl Staged for CountedStaged {
+    fn records(&self) -> u64 {
+        self.0.records()
+    }
+
+    fn as_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
+
+impl Statistics {
+    /// Other ranges are written meanwhile, so the counts can't change in the same step. The buckets are estimates until after it.
+    pub(super) fn install_counted(
+        &self,
+        clear: &[(Bytes, Bytes)],
+        staged: Box<dyn Staged>,
+        puts: &WriteBatch,
+    ) {
+        let CountedStaged(staged, new) = *staged
+            .as_any()
+            .downcast()
+            .expect("staged by another engine");
+        self.change(|change| {
+            change.state.installations += 1;
+            let old = clear
+                .iter()
+                .flat_map(|(start, end)| change.listed(table::touched(start, end)));
+            for id in Vec::from_iter(old.chain(new.range(0..END).map(|it| it.0))) {
+                change.bucket(id).invalidate();
+            }
+        });
+        self.engine.install(clear, staged, puts);
+        self.change(|change| {
+            change.state.installations -= 1;
+            clear.iter().for_each(|span| change.clear(span));
+            for (
+                id,
+                Bucket {
+                    counts, accuracy, ..
+                },
+            ) in new.range(0..END)
+            {
+                let bucket = change.bucket(id);
+                bucket.counts += *counts;
+                if bucket.is_settled() {
+                    bucket.accuracy = *accuracy;
+                }
+            }
+        });
+    }
+}

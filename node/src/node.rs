@@ -28,6 +28,7 @@ use rangekv_router::cache::SharedCache;
 use rangekv_router::retry::Policy;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::Transactions;
+use rangekv_store::engine::statistics::Statistics;
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::{Event, Now};
 use rangekv_store::shared::StoreShared;
@@ -47,6 +48,7 @@ pub struct NodeParts {
     pub membership: Arc<Membership>,
     pub shared: Arc<StoreShared>,
     pub engine: Arc<dyn StateEngine>,
+    pub statistics: Arc<Statistics>,
     pub stores: Arc<dyn Stores>,
     /// The same stores, over links whose replies are read while the worker is busy.
     pub heartbeat_stores: Arc<dyn Stores>,
@@ -77,6 +79,8 @@ pub struct Node {
     pub shared: Arc<StoreShared>,
     /// What this store's replicas have applied.
     pub engine: Arc<dyn StateEngine>,
+    /// The layer of `engine` that counts its records.
+    pub statistics: Arc<Statistics>,
     /// Sends single requests to any store, without retries.
     pub stores: Arc<dyn Stores>,
     /// The router's routes.
@@ -149,6 +153,7 @@ impl Node {
             book: membership.book.clone(),
             shared: parts.shared,
             engine: parts.engine,
+            statistics: parts.statistics,
             stores: parts.stores,
             placement: parts.placement,
             has_own_keys: parts.has_own_keys,

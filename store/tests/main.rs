@@ -9,6 +9,7 @@ mod priorities;
 mod record_cache;
 mod scripts;
 mod slow_writes;
+mod statistics;
 mod storage_disk;
 mod storage_engine;
 mod storage_log_model;

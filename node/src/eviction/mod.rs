@@ -14,7 +14,8 @@ use balance::Balance;
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use rangekv_model::eval::View;
+use rangekv_model::eval::{continue_if, View};
+use rangekv_model::statistics::Sum;
 use rangekv_model_redis::cache::{self, Policy};
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::internal::HeartbeatReply;
@@ -22,7 +23,6 @@ use rangekv_proto::{RangeDescriptor, RangeId};
 use rangekv_router_redis::settings::{Values, MEMORY_MAX, POLICY};
 use rangekv_store::counted::Growth;
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -44,9 +44,6 @@ const NEAR_BYTES: u64 = 32 << 20;
 
 /// Keys of one command.
 const EVICTED_AT_ONCE: usize = 200;
-
-/// A count reads so many records at a time.
-const COUNTED_AT_ONCE: usize = 10_000;
 
 /// What the store's heartbeats, its doors and [`run`] share.
 #[derive(Default)]
@@ -130,25 +127,30 @@ impl Count {
         self.measured.get().is_some_and(|it| it.1.bytes().is_none())
     }
 
-    /// Reads the whole span, unless the count is dropped by all others first. Blocks.
+    /// Sums up the span's statistics, and scans what they lack, unless the count is dropped by all others first. Blocks.
     fn measure(self: &Arc<Self>, node: &Node) {
-        let (mut next, end) = (Some(self.span.0.clone()), &self.span.1);
-        let counted = &node.shared.counted;
-        let (snapshot, growth) = counted.begin(&*node.engine, self.span.0.clone(), end.clone());
-        let mut bytes = 0;
-        while let Some(start) = next.take() {
+        let (mut start, end) = self.span.clone();
+        let (snapshot, growth) =
+            node.shared
+                .counted
+                .begin(&*node.engine, start.clone(), end.clone());
+        let (statistics, mut bytes) = (snapshot.statistics().expect("a node's engine has them"), 0);
+        while start < end {
+            let sum = Sum {
+                now_ms: 0,
+                wants: &|_| true,
+                may_read: &mut || true,
+                add: &mut |_, it| bytes += it.bytes as u64,
+            };
+            let rest;
+            (rest, start) = statistics.sum(&start, &end, sum);
+            snapshot.scan(&rest, &start, &mut |key, record| {
+                bytes += (key.len() + record.len()) as u64;
+                continue_if(Arc::strong_count(self) > 1)
+            });
             if Arc::strong_count(self) == 1 {
                 return;
             }
-            let mut records = 0;
-            snapshot.scan(&start, end, &mut |key, record| {
-                if records == COUNTED_AT_ONCE {
-                    next = Some(Bytes::copy_from_slice(key));
-                    return ControlFlow::Break(());
-                }
-                (records, bytes) = (records + 1, bytes + (key.len() + record.len()) as u64);
-                ControlFlow::Continue(())
-            });
         }
         self.measured.get_or_init(|| (bytes, growth));
     }
@@ -239,12 +241,6 @@ impl Eviction {
     /// The bytes of Redis's records in the whole cluster; `None` = they are not counted.
     pub fn used_bytes(&self) -> Option<u64> {
         self.state.lock().balance().map(|it| it.estimate())
-    }
-
-    /// Whether more than half of `maxmemory` is used.
-    pub fn is_half_full(&self) -> bool {
-        let balance = self.state.lock().balance();
-        balance.is_some_and(|it| it.estimate() > it.limit / 2)
     }
 
     /// The keys that the running processes of the cluster have evicted.
@@ -399,18 +395,10 @@ async fn remove(
     let command = cache::command(policy, existing.map(|it| it.key.clone()));
     let reply = node.write_redis(&count.range, count.term, command).await?;
     let evicted = cache::Evicted::parse(&reply)?.keys;
-    let (mut next, mut swept) = (Bytes::new(), 0);
-    for victim in victims.iter().filter(|it| it.leaves_garbage()) {
-        next = next.max(victim.key.clone());
-        while next < keys::after_user_key(&victim.key) {
-            let page = sweep::page(node, &count.range, count.term, &next).await?;
-            swept += page.removed;
-            next = if page.next.is_empty() {
-                count.span.1.clone()
-            } else {
-                page.next
-            };
-        }
+    let owners = victims.iter().filter(|it| it.leaves_garbage());
+    let (owners, mut swept) = (Vec::from_iter(owners.map(|it| it.key.clone())), 0);
+    while let removed @ 1.. = sweep::sweep(node, &count.range, count.term, &owners).await {
+        swept += removed;
     }
     let bytes = victims.iter().map(|it| it.bytes).sum();
     Some((evicted, if evicted + swept > 0 { bytes } else { 0 }))

@@ -8,13 +8,15 @@ use rangekv_backup::closed::{Closed, GuardedRedis};
 use rangekv_backup::load::LoadModel;
 use rangekv_model::eval::Evaluator;
 use rangekv_model_dynamo::DynamoModel;
+use rangekv_model_redis::RedisModel;
 use rangekv_node::create_initial_ranges;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::placement::writes::WatchedPlacement;
-use rangekv_proto::{EvaluatorId, StoreId};
+use rangekv_proto::{ClusterVersion, EvaluatorId, StoreId};
 use rangekv_store::config::{Config, DrawElectionTicks};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
+use rangekv_store::engine::statistics::Statistics;
 use rangekv_store::engine::write_buffer::{Bounds, Buffered};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::journal::StoreJournals;
@@ -34,6 +36,8 @@ pub struct Opened {
     pub worker: Worker,
     /// Holds the applied state.
     pub engine: Arc<dyn StateEngine>,
+    /// The layer of `engine` that counts its records.
+    pub statistics: Arc<Statistics>,
     /// What the worker publishes.
     pub shared: Arc<StoreShared>,
     /// The data models.
@@ -65,9 +69,12 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
         memtable_bytes: usize::try_from(memory.memtable)?,
         ..RocksConfig::default()
     };
-    let engine = with_write_buffer(RocksEngine::open(&state, &config)?)?;
+    let rocks = Arc::new(RocksEngine::open(&state, &config)?);
+    membership.with_data(|data| data.check_state(&*rocks))?;
+    let is_sealed = membership.versions().sealed >= ClusterVersion::STATISTICS;
+    let statistics = Arc::new(Statistics::open(rocks, &RedisModel, is_sealed));
+    let engine = with_write_buffer(statistics.clone())?;
     let engine: Arc<dyn StateEngine> = Arc::new(Cached::new(engine, records_bytes, rand::random()));
-    membership.with_data(|data| data.check_state(&*engine))?;
     let (log, recovered) = SegmentedLog::open(FileDisk::open(&log)?, LogConfig::default())?;
     let (closed, placement_writes) = (Arc::<Closed>::default(), Arc::<Notify>::default());
     let shared = Arc::new(StoreShared::default());
@@ -110,6 +117,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     Ok(Opened {
         worker,
         engine,
+        statistics,
         shared,
         evaluators,
         closed,
@@ -121,12 +129,12 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
 }
 
 /// Puts a write buffer before `engine`, and starts the thread that moves its full memtables. The thread ends with the buffer.
-fn with_write_buffer(engine: RocksEngine) -> std::io::Result<Arc<Buffered<RocksEngine>>> {
+fn with_write_buffer(engine: Arc<Statistics>) -> std::io::Result<Arc<Buffered<Statistics>>> {
     let (full, memtables) = mpsc::sync_channel(1);
     // If the channel is full, the thread has been called already.
     let on_full = move || _ = full.try_send(());
     let (bounds, seed) = (Bounds::default(), rand::random());
-    let buffer = Arc::new(Buffered::new(Arc::new(engine), bounds, seed, on_full));
+    let buffer = Arc::new(Buffered::new(engine, bounds, seed, on_full));
     let moved = Arc::downgrade(&buffer);
     let run = move || {
         for buffer in memtables.iter().map_while(|()| moved.upgrade()) {

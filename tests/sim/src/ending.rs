@@ -2,6 +2,9 @@
 //! serves requests, every operation ends, and all replicas agree. Then the final state and the history are
 //! checked.
 
+#[path = "../../../store/tests/statistics/oracle.rs"]
+mod statistics;
+
 use crate::checker;
 use crate::cluster::{Cluster, Event};
 use crate::history::Outcome;
@@ -9,13 +12,14 @@ use crate::nemesis::Trouble;
 use crate::world::schedule::{Time, MS, SEC};
 use rangekv_model::eval::View;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
+use rangekv_store::engine::StateEngine;
 use rangekv_store::worker::GroupView;
 use rangekv_store::{locks, meta};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// Time limit for recovery: until all ranges serve requests and all replicas are equal. Leaders that were co-located spread
-/// again after about 40 s. Each new leader then keeps the marks of forgotten transactions for 30 s.
+/// Time limit for recovery: until all ranges serve requests and all replicas are equal. Each new leader
+/// keeps the marks of forgotten transactions for 30 s.
 const WELL_WITHIN: Time = 90 * SEC;
 /// If the placement driver has no operator for this long, it has finished. Its schedulers run every second, and
 /// a leader may be moved again one second after a transfer.
@@ -355,6 +359,9 @@ impl Cluster {
                 bounds.extend(spans.flat_map(meta::Spans::all));
             }
             let engine = self.nodes[n].settled();
+            if engine.damage().is_none() {
+                statistics::check(&process.node.statistics);
+            }
             let mut stray = None;
             engine.scan(meta::LOCKS_START, &[], &mut |key, _| {
                 if bounds

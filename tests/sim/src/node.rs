@@ -23,6 +23,7 @@ use rand::Rng;
 use rangekv_backup::closed::{Closed, GuardedRedis};
 use rangekv_backup::load::LoadModel;
 use rangekv_model::eval::View;
+use rangekv_model_redis::RedisModel;
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_node::identity::{Contacts, FirstStart};
 use rangekv_node::placement::writes::WatchedPlacement;
@@ -35,6 +36,7 @@ use rangekv_router_redis::session::Config as DoorConfig;
 use rangekv_store::config::{Config, DrawElectionTicks};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::mem::MemEngine;
+use rangekv_store::engine::statistics::Statistics;
 use rangekv_store::engine::write_buffer::{Bounds, Buffered};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::{Event, Now, Offloaded, Outbox};
@@ -100,9 +102,9 @@ pub struct Process {
     worker: Worker,
     helpers: Vec<Arc<Helper>>,
     /// The state engine with the writes that have not reached it yet.
-    state: Arc<Buffered<MemEngine>>,
+    state: Arc<Buffered<Statistics>>,
     /// The same, behind the record cache.
-    cached: Arc<Cached<Buffered<MemEngine>>>,
+    cached: Arc<Cached<Buffered<Statistics>>>,
     /// Its shards of search indexes.
     pub indexes: Arc<Indexes>,
     shared: Arc<StoreShared>,
@@ -286,8 +288,14 @@ impl Node {
             records: MEMTABLE_RECORDS[(self.seed / 3 % 3) as usize],
             bytes: 8 << 10,
         };
+        // Some starts count everything anew, as after an upgrade.
+        let statistics = Arc::new(Statistics::open(
+            self.engine.clone(),
+            &RedisModel,
+            !seed.is_multiple_of(5),
+        ));
         // The nemesis stands for the thread that moves the write buffer's records to the engine.
-        let state = Arc::new(Buffered::new(self.engine.clone(), bounds, seed, || {}));
+        let state = Arc::new(Buffered::new(statistics.clone(), bounds, seed, || {}));
         let engine = Arc::new(Cached::new(state.clone(), CACHE_BYTES, seed));
         let indexes = self.indexes(shared.clone(), engine.clone());
         let search = SearchModel {
@@ -332,7 +340,12 @@ impl Node {
             gauges: Default::default(),
         });
         let models = (closed, &*placement);
-        let node = self.start_node(&machine, engine.clone(), models, sends_heartbeats)?;
+        let node = self.start_node(
+            &machine,
+            (engine.clone(), statistics),
+            models,
+            sends_heartbeats,
+        )?;
         let front = Front::new(&node, &machine.world, self.door);
         self.process = Some(Process {
             worker,
@@ -379,7 +392,7 @@ impl Node {
     fn start_node(
         &self,
         machine: &Arc<SimMachine>,
-        engine: Arc<dyn StateEngine>,
+        (engine, statistics): (Arc<dyn StateEngine>, Arc<Statistics>),
         (closed, placement): (Arc<Closed>, &WatchedPlacement),
         sends_heartbeats: bool,
     ) -> Result<Arc<rangekv_node::Node>, String> {
@@ -398,6 +411,7 @@ impl Node {
             world,
             shared,
             engine,
+            statistics,
             closed,
         };
         let node = rangekv_node::Node::new(parts).map_err(|e| e.to_string())?;

@@ -94,7 +94,7 @@ commands! {
     /// Deletes the keys of a page, see [`flush`].
     Flush = b"\0FLUSH", 3..=5, Keys::All, MayGrow::No, flush::evaluate;
     /// Removes the garbage of a page, see [`sweep`].
-    Sweep = b"\0SWEEP", 3..=3, Keys::Unnamed, MayGrow::No, sweep::evaluate;
+    Sweep = b"\0SWEEP", 3..=ANY, Keys::Unnamed, MayGrow::No, sweep::evaluate;
 
     /// Evicts keys, see [`cache`].
     Evict = b"\0EVICT", 2..=ANY, Keys::Records(2, 1), MayGrow::No, cache::evict;

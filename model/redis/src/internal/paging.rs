@@ -24,18 +24,21 @@ use crate::codec::Protocol;
 use crate::error::CommandError;
 use crate::glob::Pattern;
 use crate::layout::keys;
-use crate::layout::meta::Meta;
 use crate::layout::value::Value;
 use crate::number;
 use crate::reply::{self, Reply};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, View};
+use rangekv_model::statistics::{Counts, Sum};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// The most records that `\0RANDOM` looks at before it gives up.
 const RANDOM_VISITS_MAX: usize = 10_000;
+
+/// The [steps](rangekv_model::eval::Txn::with_steps) of a read that bypasses the record cache.
+const READ_STEPS: u64 = 16;
 
 /// In `\0KEYS`, the empty pattern. Nodes that don't know this find no keys with it.
 const ONLY_EMPTY: &[u8] = b"[";
@@ -80,32 +83,83 @@ pub(super) fn page_of_keys(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 pub(super) fn count(call: &mut Call<'_, '_>) -> Outcome {
-    let mut keys = 0;
-    let next = scan_page(call, &call.args[1], limit(call)?, &mut |_, _, _| {
-        keys += 1;
-        ControlFlow::Continue(())
-    });
-    Ok(page_of_number(&next, keys))
+    let (next, _, databases) = count_page(call, Some(call.db), call.context.now_ms)?;
+    Ok(page_of_number(
+        &next,
+        databases[usize::from(call.db)].keys as usize,
+    ))
 }
 
-/// Number of keys, number of keys with an expiry, the sum of the milliseconds that these have left, and the number of
-/// hashes with fields that expire.
-type DatabaseMetrics = [u64; 4];
+type Databases = [Counts; keys::DATABASES as usize];
 
-pub(super) fn metrics(call: &mut Call<'_, '_>) -> Outcome {
-    let mut databases: BTreeMap<u8, DatabaseMetrics> = BTreeMap::new();
-    let now_ms = call.context.now_ms;
-    let (from, limit) = (&call.args[1], limit(call)?);
-    let (next, visited) = visit(call, None, from, limit, &mut |db, _, value| {
-        let [keys, expiring, left_ms, hashes] = databases.entry(db).or_default();
-        *keys += 1;
-        *hashes += u64::from(Meta::next_expiry_of(value).is_some());
-        if let Some(at_ms) = value.expires_at_ms {
-            *expiring += 1;
-            *left_ms += at_ms.saturating_sub(now_ms);
+/// Counts the keys of one database or of all: by the store's statistics as far as they go, and then by a scan. The statistics leave out
+/// the keys that have expired by `now_ms`. Returns where to continue, the number of reads, and the counts.
+fn count_page(
+    call: &Call<'_, '_>,
+    only: Option<u8>,
+    now_ms: u64,
+) -> Result<(Bytes, usize, Databases), CommandError> {
+    let ((mut start, end), limit) = (bounds(call.context, &call.args[1]), limit(call)?);
+    let (statistics, mut databases, mut reads) = (call.txn.statistics(), Databases::default(), 0);
+    let database = |key: &[u8]| {
+        let (_, db) = keys::slot_and_database(key)?;
+        only.is_none_or(|only| only == db)
+            .then_some(usize::from(db))
+    };
+    let live = |record: &Option<Bytes>| {
+        let counts = record
+            .as_deref()
+            .map(|it| Value::parse(it).summary().counts);
+        counts
+            .filter(|it| !it.is_expired(now_ms))
+            .unwrap_or_default()
+    };
+    while start < end && reads < limit {
+        let mut rest = (start.clone(), end.clone());
+        if let Some(applied) = &statistics {
+            let sum = Sum {
+                now_ms,
+                wants: &|prefix| database(prefix).is_some(),
+                may_read: &mut || {
+                    call.txn.spend(READ_STEPS);
+                    reads += 1;
+                    reads < limit
+                },
+                add: &mut |prefix, counts| {
+                    database(prefix)
+                        .into_iter()
+                        .for_each(|db| databases[db] += counts)
+                },
+            };
+            rest = applied.sum(&start, &end, sum);
+            let mut seen = BTreeSet::new();
+            call.txn.bypass(&start, &rest.0, &mut |key, record| {
+                if let Some(db) =
+                    database(key).filter(|_| keys::is_metadata(key) && seen.insert(key.to_vec()))
+                {
+                    call.txn.spend(READ_STEPS);
+                    databases[db] += live(record);
+                    databases[db] -= live(&applied.get(key));
+                }
+            });
         }
-        ControlFlow::Continue(())
-    });
+        let (next, visited) = visit(call, only, rest.clone(), limit, &mut |db, _, value| {
+            databases[usize::from(db)] += value.summary().counts;
+            ControlFlow::Continue(())
+        });
+        (start, reads) = (if next.is_empty() { rest.1 } else { next }, reads + visited);
+    }
+    Ok((
+        if start < end { start } else { Bytes::new() },
+        reads,
+        databases,
+    ))
+}
+
+/// As in Redis, a key that has expired may count until it is removed.
+pub(super) fn metrics(call: &mut Call<'_, '_>) -> Outcome {
+    let (next, visited, databases) = count_page(call, None, 0)?;
+    let databases = Vec::from_iter((0..).zip(databases).filter(|it| it.1.keys > 0));
     let mut reply = Reply::with_capacity(Protocol::Resp2, next.len() + 32 + 64 * databases.len());
     // Doors of release 0.1 don't ask for the last metric, and can't read it.
     let each = if call.args.len() > 3 { 4 } else { 3 };
@@ -114,10 +168,19 @@ pub(super) fn metrics(call: &mut Call<'_, '_>) -> Outcome {
         .bulk(&next)
         .array(1 + (1 + each) * databases.len());
     reply.int(visited as i64);
-    for (db, metrics) in databases {
-        reply.int(db.into());
-        for metric in metrics.into_iter().take(each) {
-            reply.int(i64::try_from(metric).unwrap_or(i64::MAX));
+    for (db, it) in databases {
+        let left_ms = it
+            .expiry_sum_ms
+            .wrapping_sub(it.expiring.wrapping_mul(call.context.now_ms as i64));
+        for number in &[
+            db,
+            it.keys,
+            it.expiring,
+            left_ms.max(0),
+            it.with_expiring_fields,
+        ][..=each]
+        {
+            reply.int(*number);
         }
     }
     Ok(reply.finish())
@@ -190,20 +253,19 @@ type KeyVisitor<'a> = &'a mut dyn FnMut(u8, Cow<'_, [u8]>, &Value<&[u8]>) -> Con
 /// Visits the unexpired keys of the command's database from `from` on, as [`visit`] does. Returns
 /// where to continue; empty = finished.
 fn scan_page(call: &Call<'_, '_>, from: &[u8], limit: usize, each: KeyVisitor<'_>) -> Bytes {
-    visit(call, Some(call.db), from, limit, each).0
+    visit(call, Some(call.db), bounds(call.context, from), limit, each).0
 }
 
-/// Visits the unexpired keys of one database, or of all, from `from` on, until `each` breaks or `limit`
+/// Visits the unexpired keys of one database, or of all, in a span, until `each` breaks or `limit`
 /// records were looked at. It jumps over elements of collections and records of other databases; each jump
 /// counts as one record. Returns where to continue (empty = finished), and how many records were looked at.
 fn visit(
     call: &Call<'_, '_>,
     only: Option<u8>,
-    from: &[u8],
+    (mut cursor, end): (Bytes, Bytes),
     limit: usize,
     each: KeyVisitor<'_>,
 ) -> (Bytes, usize) {
-    let (mut cursor, end) = bounds(call.context, from);
     let mut visited = 0;
     while cursor < end {
         let mut resume = None;

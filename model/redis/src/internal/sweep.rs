@@ -1,15 +1,12 @@
 //! Garbage collection: expired keys, elements of deleted, replaced or trimmed collections, pieces of deleted
 //! or replaced strings, and [uploads](super::upload) that no command has adopted.
 //!
-//! `\0SWEEP start limit` scans a range's records of all databases from a record key on (empty = the start of
-//! the range). It looks at no more than `limit` records, and removes those that no command can see any more.
-//! It answers a [`Page`]: where to continue, and when the first of the keys it met expires. This tells the caller
-//! how long a range without writes can be left alone. A store sends the command only to itself, so the encoding
-//! of the reply needs no cluster version.
+//! `\0SWEEP start limit [own record …]` goes through a range's records of all databases from a record key on (empty = the start of
+//! the range), or only through those of the named keys, which are in order. It looks at no more than `limit` records, and removes those
+//! that no command can see any more. It answers a [`Page`]. A store sends the command only to itself, so it needs no cluster version.
 //!
-//! The sweep needs only the records themselves. A deletion leaves no note for it, and a `SET` over a huge
-//! collection stays a blind write of one record. The price is that garbage stays until the scan reaches it.
-//! The bounded size of a range bounds this time.
+//! The sweep needs only the records themselves. So a `SET` over a huge collection stays a blind write of one record. The store's
+//! [statistics](rangekv_model::statistics) notice such writes, and name the keys.
 //!
 //! Invariant: a sweep removes only records that no command would have seen. It skips records of unknown types
 //! and unknown sub-keys, because a later version may have written them.
@@ -19,22 +16,32 @@ use super::upload;
 use crate::call::{Call, Outcome};
 use crate::codec::{encode_command, Protocol};
 use crate::continue_if;
+use crate::error::CommandError;
 use crate::events::{self, Classes};
 use crate::internal::Internal;
 use crate::layout::keys;
-use crate::layout::meta::Meta;
 use crate::layout::value::{Value, ValueKind};
 use crate::types;
 use crate::types::data_type::{Judged, Owner};
 use crate::types::hash::hash_expiry;
+use crate::RedisModel;
 use bytes::Bytes;
 use rangekv_model::eval::{Lookups, View};
+use rangekv_model::statistics::RecordModel;
 
 /// The command for a page, in the model's encoding.
 pub fn command(start: &Bytes, records_max: u32) -> Bytes {
-    let name = Internal::Sweep.arg();
-    let limit = Bytes::from(records_max.to_string());
-    encode_command(Protocol::Resp2, 0, &[name, start.clone(), limit])
+    command_for(&[], start, records_max)
+}
+
+/// As [`command`], for the records of these keys only, unless there are none. Of an expired key, it removes only the own record.
+pub fn command_for(owners: &[Bytes], start: &Bytes, records_max: u32) -> Bytes {
+    let head = [
+        Internal::Sweep.arg(),
+        start.clone(),
+        records_max.to_string().into(),
+    ];
+    encode_command(Protocol::Resp2, 0, &[&head, owners].concat())
 }
 
 /// The result of a page.
@@ -44,8 +51,6 @@ pub struct Page {
     pub next: Bytes,
     /// Records removed.
     pub removed: u64,
-    /// When the first of the keys it met expires, ms since the Unix epoch.
-    pub earliest_ms: Option<u64>,
 }
 
 impl Page {
@@ -54,20 +59,15 @@ impl Page {
 
     fn encode(&self) -> Bytes {
         let removed = self.removed.to_be_bytes();
-        let earliest_ms = self.earliest_ms.unwrap_or(0).to_be_bytes();
-        [&[Self::TAG][..], &removed, &earliest_ms, &self.next]
-            .concat()
-            .into()
+        [&[Self::TAG][..], &removed, &self.next].concat().into()
     }
 
     /// Reads a reply; `None` if it is an error.
     pub fn parse(reply: &Bytes) -> Option<Page> {
-        let (removed, rest) = reply.strip_prefix(&[Self::TAG])?.split_first_chunk()?;
-        let (earliest_ms, next) = rest.split_first_chunk()?;
+        let (removed, next) = reply.strip_prefix(&[Self::TAG])?.split_first_chunk()?;
         Some(Page {
             next: reply.slice_ref(next),
             removed: u64::from_be_bytes(*removed),
-            earliest_ms: Some(u64::from_be_bytes(*earliest_ms)).filter(|at| *at > 0),
         })
     }
 }
@@ -92,6 +92,7 @@ fn owner(key: &[u8], value: &Value<&[u8]>, now_ms: u64) -> Owner {
 }
 
 /// What a page has found so far.
+#[derive(Default)]
 struct Sweeper {
     now_ms: u64,
     /// The databases that are [closed](crate::closed).
@@ -103,8 +104,8 @@ struct Sweeper {
     /// Live elements of the owner that were read since the last jump.
     live: usize,
     expired: u32,
-    /// When the first of the keys and uploads expires, ms since the Unix epoch.
-    earliest_ms: Option<u64>,
+    /// It has passed an upload that is still kept.
+    has_upload: bool,
     /// Records to remove.
     doomed: Vec<Bytes>,
     /// Hashes with fields that have expired.
@@ -137,13 +138,8 @@ impl Sweeper {
         if value.is_expired(self.now_ms) {
             self.doomed.push(Bytes::copy_from_slice(key));
             self.expired += 1;
-        } else {
-            self.note_expiry(value.expires_at_ms);
-            if hash_expiry::is_due(&value, self.now_ms) {
-                self.due.push(Bytes::copy_from_slice(key));
-            } else {
-                self.note_expiry(Meta::next_expiry_of(&value));
-            }
+        } else if hash_expiry::is_due(&value, self.now_ms) {
+            self.due.push(Bytes::copy_from_slice(key));
         }
         None
     }
@@ -168,10 +164,8 @@ impl Sweeper {
                 Some(next)
             }
             Judged::Garbage => {
-                let kept_until_ms =
-                    upload::kept_until_ms(key, record).filter(|at| *at > self.now_ms);
-                if kept_until_ms.is_some() {
-                    self.note_expiry(kept_until_ms);
+                if upload::kept_until_ms(key, record).is_some_and(|at| at > self.now_ms) {
+                    self.has_upload = true;
                     return keys::after_version(key);
                 }
                 self.doomed.push(Bytes::copy_from_slice(key));
@@ -180,52 +174,86 @@ impl Sweeper {
         }
     }
 
-    fn note_expiry(&mut self, at_ms: Option<u64>) {
-        self.earliest_ms = self.earliest_ms.into_iter().chain(at_ms).min();
-    }
-}
-
-/// `\0SWEEP start limit`.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
-    let limit = paging::limit(call)?;
-    let now_ms = call.context.now_ms;
-    let (mut cursor, end) = paging::bounds(call.context, &call.args[1]);
-    let owner = keys::user_key_prefix(&cursor).map_or(Owner::None, |prefix| {
-        let record = call.txn.get(prefix);
-        record.map_or(Owner::None, |record| {
-            owner(prefix, &Value::parse(&record[..]), now_ms)
-        })
-    });
-    let mut page = Sweeper {
-        now_ms,
-        closed: call.txn.closed(),
-        owner,
-        visited: 0,
-        bytes: 0,
-        live: 0,
-        expired: 0,
-        earliest_ms: None,
-        doomed: Vec::new(),
-        due: Vec::new(),
-    };
-    let next = loop {
-        let (mut resume, mut full) = (None, false);
-        if cursor < end {
-            call.txn.scan(&cursor, &end, &mut |key, record| {
-                full = page.visited == limit || page.bytes > PAGE_BYTES_MAX;
+    /// Goes through `[cursor, end)` until the page `is_full`. Returns where it has stopped, if before the end.
+    fn scan(
+        &mut self,
+        view: &dyn View,
+        (mut cursor, end): (Bytes, Bytes),
+        is_full: &dyn Fn(&Self) -> bool,
+    ) -> Option<Bytes> {
+        if let Some(own) = RedisModel.owner(&cursor) {
+            let record = view.get(own);
+            self.owner = record.map_or(Owner::None, |it| {
+                owner(own, &Value::parse(&it[..]), self.now_ms)
+            });
+        }
+        while cursor < end {
+            let (mut resume, mut full) = (None, false);
+            view.scan(&cursor, &end, &mut |key, record| {
+                full = is_full(self);
                 resume = if full {
                     Some(Bytes::copy_from_slice(key))
                 } else {
-                    page.visit(key, record)
+                    self.visit(key, record)
                 };
                 continue_if(resume.is_none())
             });
+            cursor = resume?;
+            if full {
+                return Some(cursor);
+            }
         }
-        match resume {
-            None => break Bytes::new(),
-            Some(next) if full => break next,
-            Some(next) => cursor = next,
-        }
+        None
+    }
+}
+
+/// As [`RecordModel::has_garbage`]. An upload counts, because it may never be adopted.
+pub(crate) fn has_garbage(view: &dyn View, owner: &[u8]) -> bool {
+    let (mut page, is_found) = (Sweeper::default(), |it: &Sweeper| {
+        it.has_upload || !it.doomed.is_empty()
+    });
+    page.scan(
+        view,
+        (Bytes::copy_from_slice(owner), keys::after_user_key(owner)),
+        &is_found,
+    );
+    is_found(&page)
+}
+
+/// `\0SWEEP start limit [own record …]`.
+pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+    let (limit, owners) = (paging::limit(call)?, &call.args[3..]);
+    let (start, end) = paging::bounds(call.context, &call.args[1]);
+    if !owners
+        .iter()
+        .all(|own| keys::is_metadata(own) && call.contains(own))
+    {
+        return Err(CommandError::OutsideRange);
+    }
+    let mut page = Sweeper {
+        now_ms: call.context.now_ms,
+        closed: call.txn.closed(),
+        ..Sweeper::default()
+    };
+    let is_full = |it: &Sweeper| it.visited >= limit || it.bytes > PAGE_BYTES_MAX;
+    let next = if owners.is_empty() {
+        page.scan(&*call.txn, (start, end), &is_full)
+    } else {
+        owners.iter().find_map(|own| {
+            let record = (*own >= start && !is_full(&page)).then(|| call.txn.get(own));
+            if let Some(record) = record
+                .flatten()
+                .filter(|it| Value::parse(&it[..]).is_expired(page.now_ms))
+            {
+                page.visit(own, &record);
+                return None;
+            }
+            page.scan(
+                &*call.txn,
+                (own.max(&start).clone(), keys::after_user_key(own)),
+                &is_full,
+            )
+        })
     };
     call.txn.count(Lookups {
         expired: page.expired,
@@ -244,13 +272,10 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
             continue;
         };
         removed += hash_expiry::remove_due(call, &key, &hash, FIELDS_MAX);
-        let left = call.txn.get(&key).map(Value::parse);
-        page.note_expiry(left.and_then(|hash| Meta::next_expiry_of(&hash)));
     }
     let page = Page {
-        next,
+        next: next.unwrap_or_default(),
         removed: removed as u64,
-        earliest_ms: page.earliest_ms,
     };
     Ok(page.encode())
 }
@@ -350,7 +375,6 @@ mod tests {
         let expected = Page {
             next: Bytes::new(),
             removed: 0,
-            earliest_ms: Some(5_000_000),
         };
         assert_eq!(Page::parse(&keyspace.run_args(&sweep)), Some(expected));
     }

@@ -7,5 +7,6 @@ pub mod meta;
 pub mod packed;
 pub mod position;
 pub mod rank;
+mod summary;
 pub mod text;
 pub mod value;

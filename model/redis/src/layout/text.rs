@@ -757,10 +757,7 @@ mod tests {
         keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * PIECE, 1)]));
         let page = keyspace.run_args(&command(&[Internal::Sweep.name(), b"", b"2"]));
         let page = Page::parse(&page).unwrap();
-        assert_eq!(
-            (page.next.len(), page.removed, page.earliest_ms),
-            (0, 0, None)
-        );
+        assert_eq!((page.next.len(), page.removed), (0, 0));
     }
 
     #[test]

@@ -98,8 +98,10 @@ pub(crate) trait DataType {
 }
 
 /// What a key's own record says about the records under the key.
+#[derive(Default)]
 pub(crate) enum Owner {
     /// There is no such key, or it has no sub-records. All records under it are garbage.
+    #[default]
     None,
     /// The value can't be read. No record under this key may be touched.
     Unknown(Bytes),

@@ -576,9 +576,9 @@ mod tests {
             let reply = keyspace.run_args(&sweep.map(bytes::Bytes::copy_from_slice));
             crate::internal::sweep::Page::parse(&reply).unwrap()
         };
-        assert_eq!(sweep(&mut keyspace).earliest_ms, Some(1_000_010));
+        assert_eq!(sweep(&mut keyspace).removed, 0);
         keyspace.now_ms += 10;
-        assert_eq!(sweep(&mut keyspace).earliest_ms, None);
+        assert_eq!(sweep(&mut keyspace).removed, 2);
         assert_eq!(keyspace.records.len(), 2);
         assert_eq!(keyspace.run("HGETALL h"), "*2 $1 c $1 3 ");
         // The hash is one record again when it changes.

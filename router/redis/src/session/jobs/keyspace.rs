@@ -1,6 +1,6 @@
 //! The `keyspace` section of `INFO`: how many keys each database holds.
 //!
-//! There is no running count. The keys of the whole cluster are counted on request, as for `DBSIZE`. But connecting
+//! Each range answers from its store's statistics, as for `DBSIZE`, and scans the slots that these lack. Connecting
 //! clients and dashboards request `INFO` often, so it visits a limited number of records. If these do not cover all
 //! slots, the total is estimated from the slots that were counted: keys are ordered by slot, and hashing spreads them
 //! evenly over the slots. The line `keyspace_sampled_slots` then says how many slots were counted. The estimate is far

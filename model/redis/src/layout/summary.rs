@@ -1,0 +1,80 @@
+//! What a store's statistics need to know of Redis's records. Those of other models count as records and bytes only.
+
+use super::collection::position_bytes;
+use super::keys::{self, VERSION_BYTES};
+use super::meta::Meta;
+use super::text::Large;
+use super::value::{Value, ValueKind};
+use crate::internal::sweep;
+use crate::RedisModel;
+use rangekv_model::eval::View;
+use rangekv_model::statistics::{Counts, Extent, RecordModel, Summary};
+
+impl RecordModel for RedisModel {
+    fn summarize(&self, key: &[u8], record: &[u8]) -> Summary {
+        let mut summary = match keys::user_key_prefix(key).map(|own| &key[own.len()..]) {
+            None => Summary::default(),
+            Some([]) => Value::parse(record).summary(),
+            Some(sub_key) => Summary {
+                extent: place(sub_key).unwrap_or(Extent::Unknown),
+                ..Summary::default()
+            },
+        };
+        (summary.counts.records, summary.counts.bytes) = (1, (key.len() + record.len()) as i64);
+        summary
+    }
+
+    fn owner<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        keys::user_key_prefix(key).filter(|own| own.len() < key.len())
+    }
+
+    fn has_garbage(&self, view: &dyn View, owner: &[u8]) -> bool {
+        sweep::has_garbage(view, owner)
+    }
+}
+
+fn place(sub_key: &[u8]) -> Option<Extent> {
+    let (version, rest) = sub_key.split_first_chunk::<VERSION_BYTES>()?;
+    let position = match rest {
+        [keys::POSITIONS, position @ ..] => u64::from_be_bytes(*position.first_chunk()?),
+        _ => 0,
+    };
+    Some(Extent::Positions(
+        u64::from_be_bytes(*version),
+        position,
+        position,
+    ))
+}
+
+impl Value<&[u8]> {
+    /// Without the count of records and bytes.
+    pub(crate) fn summary(&self) -> Summary {
+        let fields_ms = Meta::next_expiry_of(self);
+        Summary {
+            counts: Counts {
+                keys: 1,
+                expiring: self.expires_at_ms.is_some().into(),
+                expiry_sum_ms: self.expires_at_ms.unwrap_or(0) as i64,
+                with_expiring_fields: fields_ms.is_some().into(),
+                ..Counts::default()
+            },
+            due_ms: self.expires_at_ms.into_iter().chain(fields_ms).min(),
+            extent: self.extent().unwrap_or(Extent::Unknown),
+        }
+    }
+
+    fn extent(&self) -> Option<Extent> {
+        let position = |whole| u64::from_be_bytes(position_bytes(whole));
+        Some(match self.kind {
+            ValueKind::String | ValueKind::Json => Extent::Empty,
+            _ if self.is_packed() => Extent::Empty,
+            ValueKind::LargeString => Extent::Positions(Large::parse(self)?.version, 0, 0),
+            ValueKind::Hash | ValueKind::Set | ValueKind::SortedSet => {
+                Extent::Positions(Meta::parse(self)?.version, 0, 0)
+            }
+            ValueKind::List => Meta::parse(self)
+                .map(|it| Extent::Positions(it.version, position(it.first), position(it.last)))?,
+            ValueKind::Stream | ValueKind::Unknown => Extent::Unknown,
+        })
+    }
+}

@@ -1,0 +1,56 @@
+//! Compares a store's statistics with a scan of its records. The simulation includes this file, too.
+
+use bytes::Bytes;
+use rangekv_model::eval::{continue_if, View};
+use rangekv_model::statistics::{Counts, RecordModel, Sum};
+use rangekv_model_redis::layout::keys::{slot_start, SLOTS};
+use rangekv_model_redis::RedisModel;
+use rangekv_store::engine::statistics::Statistics;
+use std::collections::BTreeSet;
+
+/// Lets the background work end, and panics unless all is exact then (exact-or-marked). Returns the keys with garbage.
+pub fn check(engine: &Statistics) -> Vec<Bytes> {
+    while engine.read_deferred(100) > 0 {}
+    while engine.recount(1 << 20).expect("no damage") {}
+    assert_eq!(engine.estimated_buckets(), 0);
+    let (start, end) = (slot_start(0), slot_start(SLOTS));
+    let (mut difference, mut due, mut owners) = (Counts::default(), Vec::new(), BTreeSet::new());
+    engine.scan(&start, &end, &mut |key, record| {
+        let summary = RedisModel.summarize(key, record);
+        difference += summary.counts;
+        due.extend(summary.due_ms.map(|_| Bytes::copy_from_slice(key)));
+        owners.extend(RedisModel.owner(key).map(Bytes::copy_from_slice));
+        continue_if(true)
+    });
+    let sum = Sum {
+        now_ms: 0,
+        wants: &|_| true,
+        may_read: &mut || panic!("a read"),
+        add: &mut |_, counts| difference -= counts,
+    };
+    let rest = engine
+        .statistics()
+        .expect("it has them")
+        .sum(&start, &end, sum);
+    assert_eq!(
+        (rest.0, difference),
+        (end, Counts::default()),
+        "the statistics differ from the records"
+    );
+    assert_eq!(
+        engine.due(b"", u64::MAX - 1, usize::MAX, &|_| true).keys,
+        due,
+        "the expiry index"
+    );
+    let garbage = Vec::from_iter(
+        owners
+            .into_iter()
+            .filter(|it| RedisModel.has_garbage(engine, it)),
+    );
+    assert_eq!(
+        engine.garbage(b"", usize::MAX).keys,
+        garbage,
+        "the garbage index"
+    );
+    garbage
+}

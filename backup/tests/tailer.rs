@@ -24,6 +24,7 @@ struct Store {
     log: RefCell<Vec<Entry>>,
     /// Its checksums show a record that neither pages nor entries have.
     has_secret: Cell<bool>,
+    refuses_sums: Cell<bool>,
 }
 
 impl Source for Store {
@@ -77,6 +78,9 @@ impl Source for Store {
                 })
             }
             question::Kind::Deletions(_) => answer::Kind::Deletions(Default::default()),
+            question::Kind::Sums(_) if self.refuses_sums.get() => {
+                return Box::pin(ready(Err("no snapshot".into())))
+            }
             question::Kind::Sums(wanted) => {
                 let (mut sums, end) = (checksums::empty(Vec::new()).sums, wanted.span.unwrap().end);
                 sums[7] = self.has_secret.get().into();
@@ -197,6 +201,16 @@ fn an_error_that_only_the_checksums_show_is_neither_listed_nor_restored() {
         block_on(archive(&target, "").contents()).unwrap().windows[0].last_ms,
         proven_ms
     );
+}
+
+#[test]
+fn proofs_that_cannot_be_made_are_trouble() {
+    let (store, _, mut tailer) = tailing();
+    store.refuses_sums.set(true);
+    step_until(&store, &mut tailer, |it| it.trouble().is_some());
+    assert!(tailer.trouble().unwrap().contains("no snapshot"));
+    store.refuses_sums.set(false);
+    step_until(&store, &mut tailer, |it| it.trouble().is_none());
 }
 
 #[test]

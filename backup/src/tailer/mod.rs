@@ -313,18 +313,6 @@ impl Tailer {
         self.sink.writer.uptime_ms()
     }
 
-    /// Why a full backup was given up, until the next one is proven. Or why old objects are not removed.
-    pub fn trouble(&self) -> Option<String> {
-        let Upkeep {
-            given_up,
-            tidy_error,
-            ..
-        } = &self.upkeep;
-        given_up
-            .clone()
-            .or(tidy_error.as_ref().map(Error::to_string))
-    }
-
     /// Why restore points were lost, or the history has forked, since the last call.
     pub fn take_incident(&mut self) -> Option<String> {
         self.upkeep.incident.take()

@@ -63,9 +63,11 @@ pub(super) struct Upkeep {
     /// The full backups that have lost points.
     pub unsound: BTreeSet<u64>,
     /// Why old objects are still there.
-    pub tidy_error: Option<Error>,
+    tidy_error: Option<Error>,
+    /// How many proofs in a row could not be made, and the last reason.
+    proof_error: Option<(u32, Error)>,
     /// Why the last full backup was given up, until a later one is proven.
-    pub given_up: Option<String>,
+    given_up: Option<String>,
     /// As [`Tailer::take_incident`].
     pub incident: Option<String>,
 }
@@ -110,6 +112,16 @@ impl Tasks {
 }
 
 impl Tailer {
+    /// Why a full backup was given up, until the next one is proven. Or why no proof can be made, or old objects are not removed.
+    pub fn trouble(&self) -> Option<String> {
+        let upkeep = &self.upkeep;
+        // Each restart of a store may cost one proof.
+        let lasting = upkeep.proof_error.as_ref().filter(|it| it.0 > 1);
+        let unproven = lasting.map(|it| format!("no restore point can be proven: {}", it.1));
+        let untidy = upkeep.tidy_error.as_ref().map(Error::to_string);
+        upkeep.given_up.clone().or(unproven).or(untidy)
+    }
+
     /// Waits for the proof that the last step has begun, and stores it. For a tailer that ends at its first point.
     pub async fn await_proof(&mut self) -> Result<(), Error> {
         poll_fn(|context| poll(&mut self.upkeep.tasks.borrow_mut().proving, context)).await;
@@ -135,8 +147,10 @@ impl Tailer {
 
     /// Takes the results of the tasks, and begins a listing if one is due. The target `may_be_full` if it has refused an object.
     pub(super) fn keep_up(&mut self, may_be_full: bool) {
-        // A proof that could not be made is tried again, and the status shows the age of the last one.
-        drop(self.take_proof());
+        if let Some(taken) = self.take_proof() {
+            let before = self.upkeep.proof_error.take().map_or(0, |it| it.0);
+            self.upkeep.proof_error = taken.err().map(|error| (before + 1, error));
+        }
         let (tasks, now_us) = (self.upkeep.tasks.clone(), self.world.now_us());
         let tidying = &mut tasks.borrow_mut().tidying;
         if let Some(tidied) = Pin::new(&mut *tidying).take_output() {

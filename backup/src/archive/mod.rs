@@ -128,11 +128,6 @@ impl Archive {
             .collect())
     }
 
-    /// Drops the cached object. Another one may have its number by now.
-    pub(crate) fn forget(&self) {
-        self.last.take();
-    }
-
     /// Reads an object.
     pub async fn read(&self, number: u64) -> Result<Rc<Stored>, Error> {
         match self.try_read(number).await? {

@@ -11,11 +11,12 @@ use crate::closed::{whole_cluster, CLUSTER};
 use crate::pb::{Restore, Standby};
 use crate::replay::Mapping;
 use crate::{time_text, Error};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A standby looks for a new restore point this often, µs.
 const FOLLOW_EVERY_US: u64 = 4 * PAUSE_US;
 
-/// After errors of the archive for so long, a promotion does without it, or else another node tries, µs.
+/// After errors of the archive for so long, this node gives up, µs.
 const TRY_FOR_US: u64 = 5_000_000;
 
 /// The command gives up when it has seen the job in trouble for so long, µs.
@@ -59,9 +60,13 @@ pub async fn begin(
 }
 
 /// One attempt of the job. Returns the time of the point at which it has opened the cluster; `None` = the cluster is no standby.
+///
+/// `gave_up_at` is the time of the point at which this node has last given up. Its own mount may be at fault, and the job goes from node to
+/// node. So a promotion does without the archive only when the job has come back with that same point.
 pub async fn follow(
     site: Site<'_>,
     open: impl FnOnce(&Standby) -> Result<Archive, Error>,
+    gave_up_at: &AtomicU64,
     observer: &dyn Observer,
 ) -> Result<Option<u64>, Error> {
     let record = site.record(CLUSTER).await?.unwrap_or_default();
@@ -90,12 +95,14 @@ pub async fn follow(
             loader.record.is_whole && loader.record.is_promoted,
         );
         failed_us = looked.is_err().then(|| failed_us.unwrap_or(now_us));
+        let point_ms = loader.record.point_ms;
         match looked {
             // A fault of this cluster is no reason to open without the newest point.
             Err(error @ Error::Cluster(_)) => return Err(error),
             _ if failed_us.is_some_and(|us| now_us < us + TRY_FOR_US) => {}
-            _ if can_open && is_last_look => break,
+            Err(error) if gave_up_at.swap(point_ms, Relaxed) != point_ms => return Err(error),
             Err(error) if !can_open => return Err(error),
+            _ if can_open && is_last_look => break,
             _ => {}
         }
         site.world.sleep(FOLLOW_EVERY_US).await;
@@ -120,7 +127,6 @@ async fn catch_up(
     let (before, end) = (seen.take(), loader.record.end.unwrap_or_default());
     let mut listing = archive.list(end.object.saturating_sub(1)).await?;
     if before.as_ref() != Some(&listing) {
-        archive.forget();
         let newest = async {
             let mut next = None;
             if let Some(last) = listing

@@ -82,9 +82,10 @@ impl JobAttempt {
     }
 
     async fn follow(&self, site: Site<'_>, reply: &mut Reply) -> Result<()> {
+        let gave_up_at = &self.node.jobs.executions.standby_gave_up_at;
         let opened = select_biased! {
             () = reply.cancellation().fuse() => None,
-            opened = standby::follow(site, |it| self.storage.followed(it), self).fuse() => opened?,
+            opened = standby::follow(site, |it| self.storage.followed(it), gave_up_at, self).fuse() => opened?,
         };
         if let Some(point) = opened.map(time_text) {
             tracing::info!(point, "the standby is promoted");

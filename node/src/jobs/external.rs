@@ -22,6 +22,7 @@ use rangekv_proto::internal::TableRecord;
 use rangekv_proto::StoreId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -57,6 +58,8 @@ pub struct JobExecutions {
     /// One backup or restore runs at a time, and one import or export. This bounds their memory.
     pub(super) archive_turn: Arc<tokio::sync::Mutex<()>>,
     pub(super) transfer_turn: Arc<tokio::sync::Mutex<()>>,
+    /// See [`rangekv_backup::restore::standby::follow`].
+    pub(super) standby_gave_up_at: AtomicU64,
     /// By the ids of their jobs. Held for a moment, never while waiting.
     all: Mutex<BTreeMap<String, Execution>>,
 }

@@ -227,12 +227,19 @@ def changed_keys(cluster):
     """A command has another result than at the source, after the comparison."""
     source = Server()
     source.ask("SADD", "tied", *(f"member {n}" for n in range(1000)))
+    source.ask("ACL", "SETUSER", "default", "-dump")
     importer = Import(cluster, f"{source.url} --follow").wait_until_ready()
+    assert "Allow DUMP" in str(importer.events("warning"))
+    source.ask("ACL", "SETUSER", "default", "+dump")
     for line in "SORT tied BY no:* ALPHA LIMIT 5 20 STORE sorted", "COPY sorted copied DB 2", "RENAME sorted renamed", "SET same 1 EX 1000":
         source.ask(*line.split())
     with Clients(lambda: (source.ask("INCR", "busy"), source.ask("WAIT", 1, 1000))):
         until("the cut-over finds them", lambda: "2 keys differ" in cluster.ask("import cutover --pause 0", 1))
     assert {it["differs"] for it in importer.events("differs")} == {'the key "renamed" of database 0', 'the key "copied" of database 2'}
+    # A key that has differed still counts when it is too large and too busy for the last round.
+    source.ask("RPUSH", "renamed", *[b"x" * 100_000] * 12)
+    with Clients(lambda: source.ask("LSET", "renamed", -1, os.urandom(8))):
+        until("the cut-over remembers it", lambda: "2 keys differ" in cluster.ask("import cutover --pause 0", 1))
     source.ask("SORT", "tied", "ALPHA", "STORE", "renamed")
     source.connect(db=2)("FLUSHDB")
     importer.cut_over(then=lambda: [cluster.redis(n).mget(*range(16)) for n in range(3)])

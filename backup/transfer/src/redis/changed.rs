@@ -3,7 +3,8 @@
 //!
 //! Each such key has a *mark* in the scratch engine. A *round* compares the marked keys with their `DUMP`s. It removes the marks of equal
 //! keys, and writes into the others what differs. The source is ahead, so a difference may be a change that is still on its way. That change
-//! will empty the mark again. So the differences that are left when the stream has ended are real.
+//! will empty the mark again. So the differences that are left when the stream has caught up are real. Such a key stops the cut-over until
+//! a round finds it equal, or it is deleted.
 
 use super::scan::Scanner;
 use super::summaries::{self, Summarizer};
@@ -16,12 +17,16 @@ use rangekv_model::eval::continue_if;
 use rangekv_model_redis::layout::keys;
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::{StateEngine, WriteBatch};
+use std::collections::BTreeSet;
 
 /// Marks begin with this byte or with the next one, in turns, so that a round removes its marks by one range deletion.
 const TAG: u8 = 0xF4;
 
 /// Keys that are compared at once.
 const KEYS_AT_ONCE: usize = 500;
+
+/// So many keys with real differences are remembered.
+const DIFFERING_MAX: usize = 100_000;
 
 /// The marks of all changed keys.
 pub struct Changed<'a> {
@@ -30,6 +35,8 @@ pub struct Changed<'a> {
     tag: u8,
     batch: WriteBatch,
     batch_bytes: usize,
+    /// The marked keys that have had a real difference.
+    differing: BTreeSet<Bytes>,
 }
 
 impl<'a> Changed<'a> {
@@ -46,11 +53,15 @@ impl<'a> Changed<'a> {
             tag,
             batch,
             batch_bytes: 0,
+            differing: BTreeSet::new(),
         }
     }
 
     /// Sets or removes the mark of the key whose own record is `id`. An empty mark means that it is yet to be compared.
     pub fn mark(&mut self, id: &[u8], mark: Option<Bytes>) {
+        if mark.is_none() {
+            self.differing.remove(id);
+        }
         self.batch
             .puts
             .push(([&[self.tag], id].concat().into(), mark));
@@ -124,14 +135,29 @@ impl<'a> Changed<'a> {
             }
         }
         marks.for_each(|(id, mark)| left.mark(&id, Some(mark)));
+        if !self.differing.is_empty() {
+            let ids = left.marks().map(|it| it.0);
+            left.differing = ids.filter(|id| self.differing.contains(id)).collect();
+        }
         *self = left;
         Ok(())
+    }
+
+    /// Remembers the differences that are left. The stream must have caught up since the last round.
+    pub fn confirm(&mut self) {
+        let real = self.marks().filter(|it| !it.1.is_empty()).map(|it| it.0);
+        let free = DIFFERING_MAX - self.differing.len();
+        self.differing.extend(real.take(free));
     }
 
     /// At the end of the stream: lists the keys that differ, and fails if there are any. Warns of those that no round has compared.
     pub fn check(&mut self, observer: &dyn Observer) -> Result<()> {
         let (mut left, mut first) = (Compared::default(), None);
-        for (id, how) in self.marks() {
+        for (id, mut how) in self.marks() {
+            if how.is_empty() && self.differing.contains(&id) {
+                how =
+                    "has differed before, and is too large or too busy to be compared again".into();
+            }
             left.values += 1;
             first.get_or_insert_with(|| summaries::name_of(&id));
             if !how.is_empty() {
@@ -140,6 +166,7 @@ impl<'a> Changed<'a> {
             }
         }
         if let n @ 1.. = left.differences {
+            self.confirm();
             return Err(Error::Refused(format!("{n} keys differ from the source, and the import has listed them. Replace or delete them there, or see --force")));
         }
         if let (Some(first), n) = (first, left.values) {

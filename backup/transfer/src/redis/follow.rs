@@ -320,6 +320,7 @@ impl<'a> Follower<'a> {
             or_refuse!(self.compare_changed(&now, request, false));
             let took = began.elapsed();
             let masters = or_refuse!(self.approach(&now, APPROACH_FOR + took)?);
+            self.copier.changed.iter_mut().for_each(Changed::confirm);
             if took <= NEAR || took > std::mem::replace(&mut last, took) / 2 {
                 break masters;
             }

@@ -138,6 +138,16 @@ impl RedisTransfer<'_> {
             let why = "sentinels take a paused master for dead, and promote a replica that takes writes. Stop them right after the cut-over";
             process.observer.warn(why);
         }
+        if self.options.follows && self.options.compares {
+            let mut first = server.connect(&topology.shards[0].host, &process.stop)?;
+            // A Redis Cluster checks the right before the slot.
+            if let Err(Error::Refused(why)) = first.call(&[b"DUMP", b"rangekv:no-such-key"]) {
+                if !why.contains("MOVED") {
+                    let why = format!("{why}. Allow DUMP, or the cut-over will need --force");
+                    process.observer.warn(&why);
+                }
+            }
+        }
         Ok(Some(topology))
     }
 

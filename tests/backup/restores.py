@@ -93,12 +93,13 @@ def one_store_down(cluster):
 def interrupted_beside_clients(cluster):
     """A damaged object stops the restore in the middle."""
     source, busy = cluster.redis(db=2), cluster.redis(2, db=3)
-    for n in range(40):
-        source.set(n, os.urandom(1 << 20))
+    # Three objects. They are full by their size before compression.
+    for n in range(24):
+        source.set(n, os.urandom(4096) * 256)
     create_table(cluster.dynamo(), "orders")
     for n in range(50):
         put(cluster.dynamo(), "orders", n, n)
-    with Clients(lambda: busy.incr("count")) as clients:
+    with Clients(lambda: (busy.incr("count"), time.sleep(0.02))) as clients:
         until("a single backup is made", lambda: cluster.ask("backup create --to single"))
         assert cluster.ask("backup verify --deep --scratch . --from single")["deep"]["index_entries"] == 50
         assert "database 3 is not empty" in cluster.ask("restore --from single --database 2 --as 3", 1)
@@ -119,7 +120,7 @@ def interrupted_beside_clients(cluster):
         half_loaded_points_are_named(cluster)
         assert "`rangekv restore --abort --database 5`" in cluster.ask("ctl jobs cancel restore-database-5", 1)
         cluster.ask("restore --abort --database 5")
-        assert cluster.ask("restore --from single --database 2 --as 4")["keys"] == 40
+        assert cluster.ask("restore --from single --database 2 --as 4")["keys"] == 24
         assert dump(cluster.redis(1, db=4)) == dump(source) and cluster.redis(db=5).dbsize() == 0
 
         cluster.ask("restore --from single --table orders --as orders-old")

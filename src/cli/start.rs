@@ -210,7 +210,8 @@ pub struct StartArgs {
     pub cache: Option<u64>,
 
     /// Log that is kept on disk for stores that were away, such as 500MiB, or 0 for none. They then get what was written
-    /// meanwhile, not a copy of everything. It takes an eighth of the free space at most [default: 4GiB].
+    /// meanwhile, not a copy of everything. It takes at most an eighth of the free space, and about as much as the store's data.
+    /// More is kept while a range is being copied [default: 4GiB].
     #[arg(long, value_name = "SIZE", value_parser = log_history_bytes)]
     pub log_history: Option<u64>,
 

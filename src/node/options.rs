@@ -86,7 +86,7 @@ pub struct NodeOptions {
     pub log_history_bytes: u64,
     /// Writes are refused while the disk has less free.
     pub disk_reserve_bytes: u64,
-    /// Snapshots sent at the same time, and received at the same time.
+    /// Snapshots sent at the same time, and received at the same time. Small and large ones count separately.
     pub snapshots_max: usize,
     /// Bytes per second of snapshots, sent and received, while no client waits.
     pub snapshot_bytes_per_second: u64,

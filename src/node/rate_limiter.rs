@@ -20,6 +20,8 @@ pub const RATE_AT_RISK: u64 = 32 << 20;
 pub const RATE_MAX: u64 = 256 << 20;
 /// After a pause of this length the rate is [`RATE_AT_RISK`] at most: the clients may have changed.
 const PAUSE: Duration = Duration::from_secs(2);
+/// Urgent work delays each piece of other work by about so much at most, even if it lasts for hours.
+const DELAY_MAX: Duration = Duration::from_secs(1);
 /// The time between two changes of the rate.
 const STEP: Duration = Duration::from_millis(200);
 
@@ -111,9 +113,11 @@ impl Pace {
             *free_at = begin + time;
             begin - now
         };
-        let pause = book(&mut self.free_at);
         if rate_min < RATE_AT_RISK {
-            return pause;
+            return book(&mut self.free_at);
+        }
+        if self.free_at < now + DELAY_MAX {
+            book(&mut self.free_at);
         }
         book(&mut self.urgent_free_at)
     }
@@ -141,6 +145,18 @@ mod tests {
         let later = now + Duration::from_secs(100);
         assert_eq!(wait_ms(10 * MB, RATE_MIN, later), 0);
         assert_eq!(wait_ms(1, RATE_MIN, later), 1_000);
+    }
+
+    #[test]
+    fn long_urgent_work_does_not_starve_other_work() {
+        let mut now = Instant::now();
+        let mut pace = Pace::new(RATE_MIN..=RATE_AT_RISK, now);
+        for _ in 0..100 {
+            for _ in 0..32 {
+                now += pace.reserve(MB, RATE_AT_RISK, now);
+            }
+            assert!(pace.reserve(MB, RATE_MIN, now) < 2 * DELAY_MAX);
+        }
     }
 
     #[test]

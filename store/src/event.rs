@@ -19,7 +19,7 @@ use rangekv_proto::internal::TxnRequest;
 use rangekv_proto::{
     Body, EvaluatorId, RangeDescriptor, RangeId, ReplicaId, ReplySink, Request, StoreId,
 };
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// The time, as the driver reads it. The core never reads a clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,8 +110,13 @@ pub enum Event {
     EntriesRead(EntriesRead),
     /// An [`Installation`] has ended.
     Installed(Installed),
-    /// So many bytes of the log may be kept for replicas that were away.
-    KeepLog(u64),
+    /// How much of the collected log may stay on disk.
+    KeepLog {
+        /// For replicas that were away.
+        history_bytes: u64,
+        /// For replicas that get a snapshot, and need the entries behind it.
+        pinned_bytes: u64,
+    },
     /// Somebody looks at the whole store between two rounds. The worker stands still until the function returns.
     Inspect(Inspection),
 }
@@ -157,9 +162,17 @@ pub struct SnapshotToSend {
     pub state: Snapshot,
     /// One more replica that fails would take the range's majority.
     pub is_urgent: bool,
+    /// Alive while the leader waits for the snapshot.
+    pub wanted: Weak<()>,
 }
 
 impl SnapshotToSend {
+    /// False once the leadership is lost, or the receiver is removed or needs it no more. A failure is then not reported:
+    /// it would be taken for that of the next snapshot.
+    pub fn is_wanted(&self) -> bool {
+        self.wanted.strong_count() > 0
+    }
+
     /// Visits the records to send in key order, beginning at the key `from` (empty = with the first), until `visit`
     /// breaks.
     pub fn scan(&self, from: &[u8], visit: Visitor<'_>) {

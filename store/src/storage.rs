@@ -16,8 +16,8 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot as RaftSnapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use rangekv_proto::{RangeDescriptor, ReplicaId, ReplicaRole};
 use std::cell::RefCell;
-use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
 
 /// The raft configuration that corresponds to a descriptor.
 pub fn conf_state(d: &RangeDescriptor) -> ConfState {
@@ -128,8 +128,8 @@ pub struct GroupStorage {
     /// snapshot then carries this index, as its receiver has to apply the chunks again.
     pub before_chunks: Option<Applied>,
     prepared: RefCell<Vec<PreparedSnapshot>>,
-    /// Receivers of snapshots that are under way.
-    in_flight: RefCell<BTreeSet<ReplicaId>>,
+    /// Receivers of snapshots that are under way. To drop a value cancels its snapshot.
+    in_flight: RefCell<BTreeMap<ReplicaId, Arc<()>>>,
 }
 
 impl GroupStorage {
@@ -314,15 +314,20 @@ impl GroupStorage {
         }
     }
 
-    /// Takes the state prepared for a MsgSnapshot.
-    pub fn take_prepared(&self, to: ReplicaId, index: u64) -> Option<Snapshot> {
+    /// Takes the state prepared for a MsgSnapshot, and a token that lives while the snapshot is wanted.
+    pub fn take_prepared(&self, to: ReplicaId, index: u64) -> Option<(Snapshot, Weak<()>)> {
         let mut prepared = self.prepared.borrow_mut();
         let i = prepared
             .iter()
             .position(|p| p.to == to && p.index == index)?;
         let taken = prepared.swap_remove(i);
-        self.in_flight.borrow_mut().insert(to);
-        Some(taken.state)
+        let wanted = Arc::downgrade(self.in_flight.borrow_mut().entry(to).or_default());
+        Some((taken.state, wanted))
+    }
+
+    /// Cancels the snapshots under way, except those whose receiver `waits`.
+    pub fn retain_snapshots(&self, waits: impl Fn(ReplicaId) -> bool) {
+        self.in_flight.borrow_mut().retain(|to, _| waits(*to));
     }
 
     /// The leadership is lost: the next leader sends its own snapshots.
@@ -408,7 +413,7 @@ impl Storage for GroupStorage {
         };
         let shown = self.before_chunks.unwrap_or(self.applied);
         if !self.snapshots_allowed
-            || self.in_flight.borrow().contains(&to)
+            || self.in_flight.borrow().contains_key(&to)
             || shown.index < request_index
         {
             return Err(unavailable);

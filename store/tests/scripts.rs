@@ -158,6 +158,49 @@ fn a_replica_that_stops_asking_for_a_snapshot_gets_entries_before_that_arrives()
     );
 }
 
+/// s1 leads, keeps no history of its log, and sends a snapshot to s3.
+fn with_a_snapshot_under_way() -> support::Cluster {
+    let mut cluster = support::Cluster::new();
+    let lines = "small-log; cluster 3; campaign s1 r2; tick 1; slow-snapshots; crash s3; s1 set a 1; s1 set b 2; s1 set c 3; \
+                 s1 set d 4; flush s1; flush s2; tick 40; restart s3; tick 60; snapshots";
+    assert_eq!(run_all(&mut cluster, lines), "r2 s1 → s3: wanted\n");
+    cluster
+}
+
+/// log-follows-snapshot. The writes fill several segments, and far outweigh the range.
+#[test]
+fn a_long_snapshot_under_writes_is_followed_by_entries_from_the_disk() {
+    let cluster = &mut with_a_snapshot_under_way();
+    for n in 0..36 {
+        cluster.run(&format!("s1 set a {n}{}", "v".repeat(1 << 20)));
+        run_all(cluster, "flush s1; flush s2; tick 20");
+    }
+    let status = cluster.run("status");
+    assert!(
+        status.starts_with("s1 r2 p21 leads term 6 applied 46 last 46 truncated 46"),
+        "{status}"
+    );
+    // The installation takes its time, too.
+    run_all(cluster, "slow-threads; deliver r2; tick 60; finish-threads");
+    assert_eq!(run_all(cluster, "tick 20; snapshots"), "");
+    assert_eq!(cluster.run("hashes"), "r2: 3 replicas, equal\n");
+}
+
+#[test]
+fn a_snapshot_is_cancelled_when_its_sender_stops_leading_or_its_receiver_is_removed() {
+    for lines in [
+        "transfer s1 r2 s2",
+        "change s1 r2 demote:p23; leave-joint s1 r2; change s1 r2 remove:p23",
+    ] {
+        let cluster = &mut with_a_snapshot_under_way();
+        let snapshots = run_all(cluster, &format!("{lines}; tick 20; snapshots"));
+        assert!(
+            snapshots.starts_with("r2 s1 → s3: cancelled"),
+            "{lines}: {snapshots}"
+        );
+    }
+}
+
 #[test]
 fn a_damaged_replica_leads_only_if_no_other_one_does() {
     let start = "cluster 3; campaign s1 r2; tick 1; s1 set a 1";

@@ -183,7 +183,7 @@ fn operate<D: Faulty>(rng: &mut Rng, log: &mut SegmentedLog<D>, model: &mut Mode
                     log.rewrite(id, &model.now.groups[&id]);
                 }
                 if is_disk_full {
-                    log.free_space().unwrap();
+                    log.free_space(true).unwrap();
                 }
             }
         }
@@ -348,6 +348,59 @@ fn survivors_are_a_prefix_in_files() {
     for seed in seeds(20) {
         let dir = tempfile::tempdir().unwrap();
         storage_support::named(seed, || run(seed, CrashDisk::new(dir.path().to_owned())));
+    }
+}
+
+#[test]
+fn retired_segments_stay_while_they_are_pinned_or_useful() {
+    // The bounds of the history, of what is pinned and of what is useful, in segments; the pin; the last entry that is gone.
+    for (history, pinned, useful, pin, gone) in [
+        (99, 99, 99, None, 0),
+        (99, 99, 5, None, 25),
+        (0, 99, 99, None, 30),
+        (0, 99, 0, Some(11), 10),
+        (99, 0, 0, Some(11), 10),
+        // A pin that has outgrown its bound holds nothing any more.
+        (3, 10, 99, Some(11), 27),
+    ] {
+        let sizes = LogConfig {
+            segment_bytes: 10_000,
+            ..LogConfig::default()
+        };
+        let (mut log, _) = SegmentedLog::open(SimDisk::new(), sizes).unwrap();
+        let (group, bytes) = (RangeId(2), |segments: u64| segments * 11_000);
+        log.keep_collected(bytes(history), bytes(pinned));
+        let pins = Vec::from_iter(pin.map(|index| (group, index)));
+        for index in 1..=40 {
+            // Each entry fills a segment. In the end the log is idle.
+            if index <= 30 {
+                let data = vec![0; 10_000].into();
+                log.append(
+                    group,
+                    &[Entry {
+                        index,
+                        term: 1,
+                        data,
+                        ..Entry::default()
+                    }],
+                );
+                log.compact(group, index, 1);
+            }
+            log.trim_collected(&pins, &|it| it <= bytes(useful))
+                .unwrap();
+            log.free_space(false).unwrap();
+            log.write().unwrap();
+            log.sync().unwrap();
+        }
+        assert_eq!(
+            log.readable_after(group),
+            gone,
+            "{history} {pinned} {useful} {pin:?}"
+        );
+        if gone < 30 {
+            let read = log.read_later(group, gone + 1, 1).unwrap();
+            assert_eq!(read().unwrap()[0].index, gone + 1);
+        }
     }
 }
 

@@ -3,13 +3,20 @@
 //! A chunk's records are `key length u32 LE, value length u32 LE, key, value`, repeated.
 //! Each chunk carries the CRC32 of its records; the last one the number of chunks and the
 //! CRC32 over all chunk CRCs, so that neither a changed, a lost, a doubled nor an exchanged
-//! chunk goes unnoticed. Keys ascend strictly across the whole snapshot.
+//! chunk goes unnoticed. Keys ascend strictly across the whole snapshot. All of this holds across the streams of a
+//! snapshot that is resumed.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::BufMut;
+use rangekv_model::eval::Visitor;
 use rangekv_proto::internal::SnapshotChunk;
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
 
 /// A chunk is closed once it holds this much. One record more may exceed it.
 pub const CHUNK_BYTES: usize = 512 << 10;
+
+/// An encoder can go back by so many chunks: far more than a connection holds.
+const POSITIONS_MAX: usize = 256;
 
 /// Key and value.
 pub type Record<'a> = (&'a [u8], &'a [u8]);
@@ -39,58 +46,77 @@ pub enum ChunkError {
     AfterLast(u64),
 }
 
-/// Makes chunks of records.
-pub struct Encoder {
-    envelope: Option<Bytes>,
-    records: BytesMut,
-    total: crc32fast::Hasher,
-    chunks: u64,
+/// Makes chunks of records. A chunk that is made again has the same bytes.
+///
+/// Each chunk has a scan of its own. One scan over a large range would keep all files that compactions replace meanwhile.
+pub struct Encoder<'a> {
+    scan: &'a dyn Fn(&[u8], Visitor<'_>),
+    /// Where the latest chunks begin, and last the next one.
+    positions: VecDeque<Position>,
 }
 
-impl Encoder {
-    /// The first chunk will carry `envelope`.
-    pub fn new(envelope: Bytes) -> Self {
-        Encoder {
-            envelope: Some(envelope),
-            records: BytesMut::with_capacity(CHUNK_BYTES + 4096),
-            total: crc32fast::Hasher::new(),
-            chunks: 0,
+#[derive(Clone, Default)]
+struct Position {
+    /// The chunks before it, and the checksum over them.
+    chunks: u64,
+    total: crc32fast::Hasher,
+    /// The next record; `None` behind the last chunk.
+    key: Option<Vec<u8>>,
+}
+
+impl<'a> Encoder<'a> {
+    /// `scan` visits the records from a key on. They must not change.
+    pub fn new(scan: &'a dyn Fn(&[u8], Visitor<'_>)) -> Self {
+        let start = Position {
+            key: Some(Vec::new()),
+            ..Position::default()
+        };
+        let positions = [start].into();
+        Encoder { scan, positions }
+    }
+
+    /// Goes on behind the first so many chunks. Returns false if that position is not known.
+    pub fn rewind(&mut self, chunks: u64) -> bool {
+        self.positions.retain(|it| it.chunks <= chunks);
+        self.positions.back().is_some_and(|it| it.chunks == chunks)
+    }
+}
+
+impl Iterator for Encoder<'_> {
+    type Item = SnapshotChunk;
+
+    fn next(&mut self) -> Option<SnapshotChunk> {
+        let mut at = self.positions.back()?.clone();
+        let from = at.key.take()?;
+        let mut records = Vec::with_capacity(CHUNK_BYTES + 4096);
+        (self.scan)(&from, &mut |key, value| {
+            if records.len() >= CHUNK_BYTES {
+                at.key = Some(key.to_vec());
+                return ControlFlow::Break(());
+            }
+            records.put_u32_le(key.len() as u32);
+            records.put_u32_le(value.len() as u32);
+            records.put_slice(key);
+            records.put_slice(value);
+            ControlFlow::Continue(())
+        });
+        let mut chunk = SnapshotChunk {
+            crc: crc32fast::hash(&records),
+            records: records.into(),
+            number: at.chunks,
+            last: at.key.is_none(),
+            ..SnapshotChunk::default()
+        };
+        at.total.update(&chunk.crc.to_le_bytes());
+        at.chunks += 1;
+        if chunk.last {
+            (chunk.chunks, chunk.total_crc) = (at.chunks, at.total.clone().finalize());
         }
-    }
-
-    /// Adds a record; returns a chunk once one is full.
-    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Option<SnapshotChunk> {
-        self.records.put_u32_le(key.len() as u32);
-        self.records.put_u32_le(value.len() as u32);
-        self.records.put_slice(key);
-        self.records.put_slice(value);
-        (self.records.len() >= CHUNK_BYTES).then(|| self.chunk(false))
-    }
-
-    /// The last chunk.
-    pub fn finish(mut self) -> SnapshotChunk {
-        self.chunk(true)
-    }
-
-    fn chunk(&mut self, last: bool) -> SnapshotChunk {
-        let records = self.records.split().freeze();
-        let crc = crc32fast::hash(&records);
-        self.total.update(&crc.to_le_bytes());
-        self.chunks += 1;
-        SnapshotChunk {
-            envelope: self.envelope.take().unwrap_or_default(),
-            records,
-            crc,
-            total_crc: if last {
-                self.total.clone().finalize()
-            } else {
-                0
-            },
-            chunks: if last { self.chunks } else { 0 },
-            last,
-            may_wait: false,
-            size_bytes: 0,
+        if self.positions.len() == POSITIONS_MAX {
+            self.positions.pop_front();
         }
+        self.positions.push_back(at);
+        Some(chunk)
     }
 }
 
@@ -157,21 +183,24 @@ fn split(mut bytes: &[u8]) -> Option<Vec<Record<'_>>> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+    use bytes::Bytes;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    type Records = BTreeMap<Vec<u8>, Vec<u8>>;
+    pub type Records = BTreeMap<Vec<u8>, Vec<u8>>;
+
+    pub fn scan(records: &Records) -> impl Fn(&[u8], Visitor<'_>) + '_ {
+        move |from, visit| {
+            records
+                .range(from.to_vec()..)
+                .any(|(key, value)| visit(key, value).is_break());
+        }
+    }
 
     fn encode(records: &Records) -> Vec<SnapshotChunk> {
-        let mut encoder = Encoder::new(Bytes::from_static(b"envelope"));
-        let mut chunks: Vec<SnapshotChunk> = records
-            .iter()
-            .filter_map(|(k, v)| encoder.add(k, v))
-            .collect();
-        chunks.push(encoder.finish());
-        chunks
+        Encoder::new(&scan(records)).collect()
     }
 
     fn decode(chunks: &[SnapshotChunk]) -> Result<Option<Records>, ChunkError> {
@@ -183,7 +212,7 @@ mod tests {
         Ok(decoder.is_complete().then_some(all))
     }
 
-    fn large() -> Records {
+    pub fn large() -> Records {
         (0..300u32)
             .map(|n| (n.to_be_bytes().to_vec(), vec![n as u8; 7000]))
             .collect()
@@ -209,12 +238,16 @@ mod tests {
     }
 
     #[test]
-    fn many_chunks_with_the_envelope_in_the_first() {
-        let chunks = encode(&large());
-        assert!(chunks.len() > 3, "{}", chunks.len());
-        assert_eq!(&chunks[0].envelope[..], b"envelope");
-        assert!(chunks[1..].iter().all(|c| c.envelope.is_empty()));
-        assert_eq!(decode(&chunks).unwrap(), Some(large()));
+    fn an_encoder_goes_back_and_makes_the_same_chunks() {
+        let (records, whole) = (large(), encode(&large()));
+        assert!(whole.len() > 3, "{}", whole.len());
+        let scan = scan(&records);
+        let mut encoder = Encoder::new(&scan);
+        for at in 0..=whole.len() {
+            assert!(encoder.rewind(at as u64));
+            assert!(Vec::from_iter(&mut encoder) == whole[at..], "from {at}");
+        }
+        assert!(!encoder.rewind(whole.len() as u64 + 1));
     }
 
     #[test]

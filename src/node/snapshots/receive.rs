@@ -1,19 +1,23 @@
 //! Receives a range snapshot: checks every chunk, stages the records, tells the worker.
 //!
 //! Staging compresses and writes all of a range's records, and nobody waits for it. So each snapshot has a thread of
-//! low priority. It can't be one of the runtime's, which serve clients afterwards.
+//! low priority. It can't be one of the runtime's, which serve clients afterwards. The thread outlives a broken stream. When it
+//! ends without all chunks, its files, its disk reservation and its turn are free again.
 //!
 //! A range may hold gigabytes, and its old records stay until the new ones are complete. A store that runs out of disk
 //! must stop. So a snapshot is refused at its first chunk if the disk has no space for it.
 
 use super::chunks::Decoder;
 use super::disk_budget::DiskBudget;
+use super::is_large;
+use super::resume::{next_chunk, refused, resume_time, Transfer, STALL_MAX};
 use crate::node::options::NodeOptions;
 use crate::node::rate_limiter::{least_rate, RateLimiter};
 use crate::node::worker::disk::free_bytes;
 use crate::node::worker::mailbox::Mailbox;
 use crate::node::world::RealMachine;
 use crate::trace::Tracer;
+use parking_lot::Mutex;
 use rangekv_node::Node;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_proto::RangeId;
@@ -22,14 +26,15 @@ use rangekv_store::engine::StateEngine;
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Direction, Metrics};
 use rangekv_store::wire::{self, Envelope};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{oneshot, Semaphore};
+use tokio::sync::{mpsc, watch, Semaphore};
 use tonic::{Status, Streaming};
 
-/// The sender sends a chunk within this, or has given up.
-const STALL_MAX: Duration = Duration::from_secs(20);
+/// About so many ended transfers are remembered, for senders that have missed the answer.
+const REMEMBERED_MAX: usize = 64;
 
 /// A snapshot waits so long for its turn before it is refused. The sender waits longer for an answer, and would send
 /// all of it again.
@@ -50,12 +55,14 @@ pub struct SnapshotReceiver {
     tracer: Option<Arc<Tracer>>,
     rate_limiter: Arc<RateLimiter>,
     disk_budget: DiskBudget,
-    /// Each writes a file: more at once would only slow each other down.
-    slots: Arc<Semaphore>,
+    /// Each writes a file: more at once would only slow each other down. For small snapshots, and for large ones.
+    slots: [Arc<Semaphore>; 2],
+    /// The latest snapshot of each range.
+    transfers: Mutex<BTreeMap<RangeId, Arc<Transfer>>>,
 }
 
 impl SnapshotReceiver {
-    /// Receives at most `options.snapshots_max` snapshots at the same time.
+    /// Receives at most `options.snapshots_max` small snapshots at the same time, and as many large ones.
     pub fn new(
         options: &NodeOptions,
         node: &Node,
@@ -70,70 +77,105 @@ impl SnapshotReceiver {
             tracer: machine.tracer.clone(),
             rate_limiter,
             disk_budget: DiskBudget::new(move || free_bytes(&path), options.disk_reserve_bytes),
-            slots: Arc::new(Semaphore::new(options.snapshots_max)),
+            slots: [(); 2].map(|()| Arc::new(Semaphore::new(options.snapshots_max))),
+            transfers: Mutex::default(),
         })
     }
 
-    /// Receives one. Accepted means: complete, checked, and handed to the worker.
+    /// Receives one stream of a snapshot. Accepted means: complete, checked, and handed to the worker.
     pub async fn receive(
         self: &Arc<Self>,
-        chunks: Streaming<SnapshotChunk>,
+        mut chunks: Streaming<SnapshotChunk>,
     ) -> Result<SnapshotAck, Status> {
-        let turn = tokio::time::timeout(TURN_MAX, self.slots.clone().acquire_owned());
-        let Ok(Ok(slot)) = turn.await else {
-            return Ok(refused("other snapshots are being received"));
+        let first = next_chunk(&mut chunks).await?;
+        let transfer = if first.number == 0 {
+            self.begin(&first).await
+        } else {
+            let transfers = self.transfers.lock();
+            let known = transfers.values().find(|it| it.id == first.transfer);
+            known.cloned().ok_or("the receiver has none of it".into())
         };
-        let (this, runtime) = (self.clone(), Handle::current());
+        match transfer {
+            Ok(transfer) => transfer.take(first, chunks).await,
+            Err(reason) => Ok(refused(reason)),
+        }
+    }
+
+    /// Starts the thread for a new snapshot, which replaces an earlier one of its range.
+    async fn begin(self: &Arc<Self>, first: &SnapshotChunk) -> Result<Arc<Transfer>, String> {
+        let (envelope, size_bytes) = (one_envelope(first)?, first.size_bytes);
+        let (range, (done, outcome)) = (envelope.range, watch::channel(None));
+        let (transfer, chunks) = Transfer::new(first.transfer, outcome);
+        let transfer = Arc::new(transfer);
+        {
+            let mut transfers = self.transfers.lock();
+            if transfers.len() >= REMEMBERED_MAX {
+                transfers.retain(|_, it| !it.is_over());
+            }
+            if let Some(earlier) = transfers.insert(range, transfer.clone()) {
+                earlier.cancel.notify_one();
+            }
+        }
+        let slots = self.slots[usize::from(is_large(size_bytes))].clone();
+        let Ok(Ok(slot)) = tokio::time::timeout(TURN_MAX, slots.acquire_owned()).await else {
+            return Err("other snapshots are being received".into());
+        };
+        let (this, own, runtime) = (self.clone(), transfer.clone(), Handle::current());
         let work = self.tracer.as_ref().map(|it| it.begin("snapshot receive"));
-        let (done, staging) = oneshot::channel();
         let receive = move || {
             let _slot = slot;
             lower_priority(BACKGROUND);
-            let staged = this.stage(&runtime, chunks);
+            let staged = this.stage(&runtime, &own, chunks, envelope, size_bytes);
             if let Some(mut work) = work {
-                if let Ok((range, records)) = &staged {
+                if let Ok(records) = &staged {
                     work = work
                         .with("rangekv.range", range.0 as i64)
                         .with("rangekv.records", *records as i64);
                 }
                 work.end(staged.as_ref().err().cloned());
             }
-            // Nobody hears it if the sender has gone.
-            drop(done.send(staged.map(drop)));
-        };
-        if let Err(error) = crate::node::spawn_thread(THREADS, receive) {
-            return Ok(refused(format!("no thread for it: {error}")));
-        }
-        match staging.await {
-            Ok(Ok(())) => Ok(SnapshotAck {
+            if let Err(error) = &staged {
+                tracing::info!(group = range.0, %error, "snapshot discarded");
+            }
+            let accepted = SnapshotAck {
                 accepted: true,
-                reason: String::new(),
-            }),
-            Ok(Err(reason)) => Ok(refused(reason)),
-            Err(_) => Err(Status::internal("the thread that received it panicked")),
-        }
+                ..SnapshotAck::default()
+            };
+            done.send_replace(Some(staged.map_or_else(refused, |_| accepted)));
+        };
+        crate::node::spawn_thread(THREADS, receive)
+            .map_err(|error| format!("no thread for it: {error}"))?;
+        Ok(transfer)
     }
 
-    /// The range, and how many records there are.
+    /// Returns how many records there are.
     fn stage(
         &self,
         runtime: &Handle,
-        mut chunks: Streaming<SnapshotChunk>,
-    ) -> Result<(RangeId, u64), String> {
-        let mut next = || {
-            let chunk = async { tokio::time::timeout(STALL_MAX, chunks.message()).await };
-            let chunk = runtime.block_on(chunk);
-            chunk
-                .map_err(|_| format!("no chunk within {STALL_MAX:?}"))?
-                .map_err(|status| status.message().to_string())
+        transfer: &Transfer,
+        mut chunks: mpsc::Receiver<SnapshotChunk>,
+        envelope: Envelope,
+        size_bytes: u64,
+    ) -> Result<u64, String> {
+        let wait = match transfer.id {
+            0 => STALL_MAX,
+            _ => STALL_MAX + resume_time(size_bytes),
         };
         let received = self.metrics.snapshot_bytes.of(Direction::Received);
-        let mut chunk = next()?.ok_or("a snapshot without chunks")?;
-        let envelope = one_envelope(&chunk)?;
         let mut decoder = Decoder::default();
-        let mut reservation = self.disk_budget.reserve(chunk.size_bytes)?;
+        let mut reservation = self.disk_budget.reserve(size_bytes)?;
         let mut stager = self.engine.stage().map_err(|e| e.to_string())?;
-        loop {
+        while !decoder.is_complete() {
+            let chunk = runtime.block_on(async {
+                tokio::select! {
+                    Some(chunk) = chunks.recv() => Ok(chunk),
+                    () = transfer.cancel.notified() => Err("another snapshot of the range has begun".into()),
+                    () = tokio::time::sleep(wait) => Err(format!("no chunk within {wait:?}")),
+                }
+            })?;
+            if chunk.last && chunk.chunks == 0 {
+                return Err("its sender has cancelled it".into());
+            }
             received.add(chunk.records.len() as u64);
             // Several senders may each keep their own pace. This store's clients count as well.
             self.rate_limiter
@@ -146,27 +188,13 @@ impl SnapshotReceiver {
                 stager.add(key, value).map_err(|e| e.to_string())?;
             }
             reservation.wrote(chunk.records.len() as u64)?;
-            match next()? {
-                Some(following) => chunk = following,
-                None => break,
-            }
-        }
-        if !decoder.is_complete() {
-            return Err("the stream ended before the last chunk".into());
         }
         let staged = stager.finish().map_err(|e| e.to_string())?;
         let (range, records) = (envelope.range, staged.records());
         tracing::info!(group = range.0, records, "snapshot received");
         self.mailbox
             .push(Event::SnapshotReceived { envelope, staged });
-        Ok((range, records))
-    }
-}
-
-fn refused(reason: impl Into<String>) -> SnapshotAck {
-    SnapshotAck {
-        accepted: false,
-        reason: reason.into(),
+        Ok(records)
     }
 }
 

@@ -81,7 +81,8 @@ impl DiskWatch {
     }
 
     /// Looks every second, and tells the worker when the free space passes `reserve`, and how much of the raft log it
-    /// may keep for others: `log_bytes_max`, or less if little is free.
+    /// may keep for others: `log_bytes_max`, or less if little is free. The log behind a snapshot may grow until it is as large
+    /// as what is still free.
     /// Also has `engine` keep its compactions' pace, and give back what deletions have freed.
     pub async fn run(
         self: Arc<Self>,
@@ -91,7 +92,7 @@ impl DiskWatch {
         log_bytes_max: u64,
     ) {
         let mut reclaiming: Option<JoinHandle<()>> = None;
-        let mut log_bytes = 0;
+        let mut told_bytes = u64::MAX;
         let mut detector = FullDiskDetector::default();
         let ballast = Ballast::of(&self.path, reserve);
         for look in 0u32.. {
@@ -134,14 +135,13 @@ impl DiskWatch {
                     tracing::info!(free, "the disk has room again")
                 }
             }
-            let wanted = if full {
-                0
-            } else {
-                log_bytes_max.min(self.free_bytes() / LOG_SHARE)
-            };
-            if wanted.abs_diff(log_bytes) > log_bytes / 8 {
-                log_bytes = wanted;
-                mailbox.push(Event::KeepLog(log_bytes));
+            let spare = if full { 0 } else { self.free_bytes() };
+            if spare.abs_diff(told_bytes) > told_bytes / 8 {
+                told_bytes = spare;
+                mailbox.push(Event::KeepLog {
+                    history_bytes: log_bytes_max.min(spare / LOG_SHARE),
+                    pinned_bytes: spare.saturating_sub(reserve.saturating_mul(2)),
+                });
             }
             let (this, paced) = (self.clone(), engine.clone());
             let pace = move || {

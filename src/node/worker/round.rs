@@ -31,7 +31,7 @@ const REQUESTS_WITH_SHARED_LOG_MAX: Duration = Duration::from_millis(3);
 pub trait Post: Send + Sync {
     /// Sends `envelopes` to `store`, in order, or drops them.
     fn envelopes(&self, store: StoreId, envelopes: Vec<Envelope>);
-    /// Streams a snapshot, and posts `Event::SnapshotSent` when that has ended.
+    /// Streams a snapshot, and posts `Event::SnapshotSent` when that has ended, unless it was cancelled.
     fn snapshot(&self, snapshot: SnapshotToSend);
     /// Does the work on another thread, and posts the event that it returns.
     fn offload(&self, work: Offloaded);

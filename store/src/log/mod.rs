@@ -95,16 +95,23 @@ pub trait RaftLog: Send {
     /// if the log is small enough, or if most of it is live: then only compaction helps.
     /// On a full disk, a few live entries keep no segment alive, however small the log is.
     fn pinning_groups(&self, is_disk_full: bool) -> Vec<RangeId>;
-    /// Gives space back to a full disk. Returns whether segments wait for their removal. The caller must then write and
+    /// Gives space back without waiting for writes; to a full disk, all that it can. Returns whether segments wait for their removal. The caller must then write and
     /// sync, even if it has nothing to log, and call this again later.
-    fn free_space(&mut self) -> io::Result<bool>;
+    fn free_space(&mut self, is_disk_full: bool) -> io::Result<bool>;
     /// Stages a copy of the group's whole live state at the tail.
     fn rewrite(&mut self, group: RangeId, state: &GroupLog);
     /// Bytes of live entries of a group, approximately.
     fn group_bytes(&self, group: RangeId) -> u64;
     /// Bytes of collected entries that are kept, for replicas that were away. The oldest go first. With 0, only live
-    /// entries can be read.
-    fn keep_collected(&mut self, bytes_max: u64);
+    /// entries can be read. [Pinned](Self::trim_collected) entries stay up to `pinned_bytes_max`, if that is more.
+    fn keep_collected(&mut self, bytes_max: u64, pinned_bytes_max: u64);
+    /// Pins each group's entries from its index on, until the next call. Then removes a few of the oldest other collected entries,
+    /// while they are too many or `is_useful` refuses their bytes. To be called about once a second. An error is final.
+    fn trim_collected(
+        &mut self,
+        pins: &[(RangeId, u64)],
+        is_useful: &dyn Fn(u64) -> bool,
+    ) -> io::Result<()>;
     /// Entries of the group after this index can be read, whether they are collected or not.
     fn readable_after(&self, group: RangeId) -> u64;
     /// Bytes of the group's entries from `index` on, approximately.

@@ -36,6 +36,9 @@ use std::io;
 /// Capacity of the staging buffer that is kept between rounds, bytes.
 const STAGED_CAPACITY_MAX: usize = 1 << 20;
 
+/// Retired segments that one trimming removes. A new segment may wait for the removals before it.
+const TRIMMED_MAX: usize = 8;
+
 /// Sizes.
 #[derive(Clone, Copy, Debug)]
 pub struct LogConfig {
@@ -150,6 +153,9 @@ pub struct SegmentedLog<D> {
     doomed: Option<Doomed>,
     /// Retired segments and their sizes, oldest first.
     collected: VecDeque<(u64, u64)>,
+    /// Retired segments from this one on stay, as long as they have at most `pinned_bytes_max`.
+    pinned: Option<u64>,
+    pinned_bytes_max: u64,
     /// The first failure. After it the log refuses all work (failed-sync-is-fatal).
     poisoned: Option<String>,
 }
@@ -212,6 +218,8 @@ impl<D: LogDisk> SegmentedLog<D> {
             vouches: VecDeque::new(),
             doomed: None,
             collected: VecDeque::new(),
+            pinned: None,
+            pinned_bytes_max: u64::MAX,
             poisoned: None,
         };
         log.check_invariants();
@@ -357,6 +365,7 @@ impl<D: LogDisk> SegmentedLog<D> {
         else {
             return Ok(());
         };
+        let before = self.collected.len();
         while let Some((&id, segment)) = self.segments.first_key_value() {
             if id > doomed.through {
                 break;
@@ -364,7 +373,7 @@ impl<D: LogDisk> SegmentedLog<D> {
             assert_eq!(segment.live, 0, "segment {id} came to life again");
             let bytes = segment.bytes;
             self.segments.remove(&id);
-            if self.config.collected_bytes_max == 0 {
+            if !self.keeps_collected() {
                 self.remove_segment(id)?;
             } else {
                 self.collected.push_back((id, bytes));
@@ -373,14 +382,27 @@ impl<D: LogDisk> SegmentedLog<D> {
                     .map_err(|error| self.poison("retiring a segment", error))?;
             }
         }
-        self.remove_collected()
+        self.remove_collected(self.collected.len() - before + TRIMMED_MAX, &|_| true)
     }
 
-    /// Removes the oldest retired segments until the others are small enough.
-    fn remove_collected(&mut self) -> io::Result<()> {
+    fn keeps_collected(&self) -> bool {
+        self.config.collected_bytes_max > 0 || self.pinned.is_some()
+    }
+
+    /// Removes up to `count` of the oldest retired segments, until the others are pinned, or few enough and useful.
+    fn remove_collected(
+        &mut self,
+        count: usize,
+        is_useful: &dyn Fn(u64) -> bool,
+    ) -> io::Result<()> {
         let mut bytes: u64 = self.collected.iter().map(|(_, bytes)| bytes).sum();
-        while let Some(&(id, size)) = self.collected.front() {
-            if bytes <= self.config.collected_bytes_max {
+        for _ in 0..count.min(self.collected.len()) {
+            let ((id, size), fits) = (self.collected[0], bytes <= self.config.collected_bytes_max);
+            let stays = match self.pinned {
+                Some(pinned) if id >= pinned => fits || bytes <= self.pinned_bytes_max,
+                _ => fits && is_useful(bytes),
+            };
+            if stays {
                 break;
             }
             bytes -= size;
@@ -648,15 +670,17 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
             .collect()
     }
 
-    fn free_space(&mut self) -> io::Result<bool> {
+    fn free_space(&mut self, is_disk_full: bool) -> io::Result<bool> {
         self.check_poisoned()?;
-        self.remove_collected()?;
-        self.disk
-            .trim_spares()
-            .map_err(|error| self.poison("removing a spare segment", error))?;
+        if is_disk_full {
+            self.remove_collected(usize::MAX, &|_| true)?;
+            self.disk
+                .trim_spares()
+                .map_err(|error| self.poison("removing a spare segment", error))?;
+        }
         let is_due = self.dead_through().is_some();
         if is_due && !self.has_staged() {
-            // A removal waits for a further record that vouches for it, and a store that refuses writes may have none.
+            // A removal waits for a further record that vouches for it, and a store without writes has none.
             self.rewrite_small(self.active);
         }
         Ok(is_due)
@@ -695,13 +719,24 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
         self.groups.get(&group).map_or(0, GroupIndex::bytes)
     }
 
-    fn keep_collected(&mut self, bytes_max: u64) {
-        // What is too much goes when the next segment is retired, or by `free_space`.
+    fn keep_collected(&mut self, bytes_max: u64, pinned_bytes_max: u64) {
         self.config.collected_bytes_max = bytes_max;
+        self.pinned_bytes_max = pinned_bytes_max;
+    }
+
+    fn trim_collected(
+        &mut self,
+        pins: &[(RangeId, u64)],
+        is_useful: &dyn Fn(u64) -> bool,
+    ) -> io::Result<()> {
+        let segment =
+            |(group, index): &(RangeId, u64)| self.groups.get(group)?.places.segment_of(*index);
+        self.pinned = pins.iter().filter_map(segment).min();
+        self.remove_collected(TRIMMED_MAX, is_useful)
     }
 
     fn readable_after(&self, group: RangeId) -> u64 {
-        let keeps = self.config.collected_bytes_max > 0;
+        let keeps = self.keeps_collected();
         self.groups.get(&group).map_or(u64::MAX, |index| {
             let truncated = index.truncated_index;
             if keeps {

@@ -141,6 +141,8 @@ label! {
         Sent = "sent",
         /// Not delivered, or not accepted.
         SendFailed = "send_failed",
+        /// Its stream broke, and the sender went on where the receiver was.
+        Resumed = "resumed",
         /// Arrived whole and verified.
         Received = "received",
         /// Made visible.
@@ -598,7 +600,7 @@ impl Metrics {
             ),
             Family::labelled(
                 "rangekv_snapshots_total",
-                "Range snapshots, by outcome.",
+                "Range snapshots, by outcome, and how often one resumed after its stream broke.",
                 "event",
                 &self.snapshots,
             ),

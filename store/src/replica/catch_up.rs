@@ -4,6 +4,10 @@
 //! message's worth. The next read begins when the replica has that much, so neither this store's memory nor the links
 //! carry more than one message for each replica that lags. A replica that missed more than its range holds gets a
 //! snapshot instead, as does one whose entries are gone.
+//!
+//! Invariant log-follows-snapshot: the entries behind a snapshot stay on disk until its receiver has caught up, and are sent even if
+//! they outweigh the range. Otherwise steady writes would make one long snapshot follow another. The pin ends early only if the
+//! disk runs short, or if the receiver has the snapshot and then stands still or loses ground.
 
 use super::{Ctx, Replica};
 use crate::backlog::Wanted;
@@ -26,6 +30,22 @@ const BACKLOG_MIN: u64 = 32 << 20;
 /// After this time, ns, a replica that has not acknowledged all it was sent gets more nevertheless: what was under way
 /// may be lost, which raft only finds out by sending.
 const LOST_NS: u64 = 1_000_000_000;
+
+/// A replica that has its snapshot loses its pin if it takes no entry for so long, ns.
+const PIN_IDLE_NS: u64 = 600_000_000_000;
+
+/// The entries that a leader keeps for the receivers of its snapshots, by their ids in raft.
+#[derive(Default)]
+pub struct Pins(BTreeMap<u64, Pin>);
+
+struct Pin {
+    /// The receiver needs the entries after this index.
+    after: u64,
+    /// When its snapshot was last under way, or `after` last rose, monotonic ns.
+    progress_ns: u64,
+    /// The bytes of entries that it lacked at the end of its snapshot.
+    missed_bytes: u64,
+}
 
 /// Entries for another thread to read.
 pub struct LogRead {
@@ -81,6 +101,39 @@ enum ReadProgress {
 }
 
 impl Replica {
+    /// Cancels the snapshots that raft no longer waits for. Returns the first entry that the log must keep for the receivers of
+    /// snapshots (log-follows-snapshot). To be called whenever the log is collected.
+    pub(crate) fn review_snapshots(&mut self, now: Now, log: &dyn RaftLog) -> Option<u64> {
+        let pins = &mut self.lead.as_mut()?.log_pins.0;
+        let (all, store) = (self.raw.raft.prs(), self.raw.store());
+        let waits = |id| {
+            all.get(id)
+                .is_some_and(|it| it.state == ProgressState::Snapshot)
+        };
+        store.retain_snapshots(|to| waits(to.0));
+        pins.retain(|id, pin| {
+            all.get(*id).is_some_and(|progress| {
+                if progress.matched > pin.after {
+                    (pin.after, pin.progress_ns) = (progress.matched, now.mono_ns);
+                }
+                // After a failed snapshot raft goes back to what the replica had before.
+                progress.next_idx > pin.after
+                    && progress.matched < store.truncated().0.max(pin.after)
+                    && now.mono_ns < pin.progress_ns + PIN_IDLE_NS
+            })
+        });
+        for (id, progress) in all.iter().filter(|(id, _)| waits(**id)) {
+            let pin = Pin {
+                after: progress.pending_snapshot,
+                progress_ns: now.mono_ns,
+                missed_bytes: log.bytes_from(self.range, progress.pending_snapshot + 1),
+            };
+            pins.insert(*id, pin);
+        }
+        pins.retain(|_, pin| pin.after >= store.backlog.after());
+        pins.values().map(|pin| pin.after + 1).min()
+    }
+
     /// Has other threads read the entries that raft has wanted in this round.
     pub fn read_backlog(&mut self, ctx: &mut Ctx<'_>, log: &SharedLog) {
         for wanted in self.raw.store().backlog.take_wanted() {
@@ -136,10 +189,16 @@ impl Replica {
         index: u64,
     ) -> Result<ReadWork, String> {
         let missed = log.bytes_from(self.range, index);
-        if let Some(descriptor) = self.descriptor.as_ref().filter(|_| missed > BACKLOG_MIN) {
+        // log-follows-snapshot: a receiver has lost ground when its lag has doubled.
+        let pins = self.lead.iter().flat_map(|lead| lead.log_pins.0.values());
+        let pinned = pins
+            .filter(|pin| pin.after < index)
+            .map(|pin| pin.missed_bytes);
+        let allowed = BACKLOG_MIN + 2 * pinned.max().unwrap_or(0);
+        if let Some(descriptor) = self.descriptor.as_ref().filter(|_| missed > allowed) {
             let (start, end) = meta::spans(descriptor).data;
             let held = engine.approximate_size(&start, &end);
-            if missed > held.max(BACKLOG_MIN) {
+            if missed > held {
                 return Err(format!(
                     "it missed {missed} bytes, and the range has {held}"
                 ));

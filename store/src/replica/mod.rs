@@ -191,6 +191,8 @@ pub struct Lead {
     authors: Authors,
     /// Collected entries that are being read for replicas that lag.
     backlog_reads: catch_up::Reads,
+    /// Replicas that get a snapshot, or the entries behind one.
+    log_pins: catch_up::Pins,
     /// Writes that this leader has said to be absent.
     refused: Refused,
 }

@@ -465,13 +465,14 @@ impl Replica {
                 ..self.say(to, Payload::Raft(m))
             };
             match prepared.zip(range) {
-                Some((state, range)) => {
+                Some(((state, wanted), range)) => {
                     out.snapshots.push(SnapshotToSend {
                         to: store,
                         envelope,
                         range,
                         state,
                         is_urgent: self.is_at_risk(),
+                        wanted,
                     });
                 }
                 None => out.envelopes.push((store, envelope)),

@@ -1,18 +1,23 @@
 //! Log collection: forgets entries that neither a crash nor a lagging replica needs. The log on disk keeps them for a
-//! while, for replicas that come back ([`crate::replica::catch_up`]).
+//! while, for replicas that come back ([`crate::replica::catch_up`]). It keeps no more of them than the store has data:
+//! a replica or a backup that has missed more copies the records instead.
 //!
 //! On a full disk, the log keeps only what a crash needs, and what replicas on live stores are about to get.
 //!
 //! Invariant durable-before-truncated (I4): no entry above the *durable* applied index is removed.
 
 use super::{quiesce, Worker};
+use crate::event::Now;
 use crate::meta::{self, Applied};
 use crate::replica::Replica;
 use rangekv_proto::StoreId;
 
+/// So much of the log may stay on disk however little data the store has, bytes.
+const HISTORY_MIN: u64 = 64 << 20;
+
 impl Worker {
     /// Compacts logs, and moves small live logs off old segments.
-    pub(super) fn collect_log(&mut self) {
+    pub(super) fn collect_log(&mut self, now: Now) {
         let generation = self.engine.durable_generation();
         let new_durable = self.durable_generation.replace(generation) != Some(generation);
         let total = self.log.lock().total_bytes();
@@ -71,10 +76,26 @@ impl Worker {
         if wants_flush {
             self.engine.flush_in_background();
         }
+        self.trim_history(now);
         self.release_segments(is_full);
     }
 
-    /// Moves small live logs off old segments. On a full disk, has segments removed without waiting for writes.
+    /// Pins the entries behind snapshots, and removes collected entries that nobody would read.
+    fn trim_history(&mut self, now: Now) {
+        let mut log = self.log.lock();
+        let pin = |r: &mut Replica| Some((r.range, r.review_snapshots(now, &**log)?));
+        let pins = Vec::from_iter(self.replicas.values_mut().filter_map(pin));
+        let data_bytes = || {
+            self.engine
+                .approximate_size(meta::USER_START, meta::USER_END)
+        };
+        log.trim_collected(&pins, &|bytes| {
+            bytes <= HISTORY_MIN || bytes <= data_bytes()
+        })
+        .unwrap_or_else(|e| crate::fatal("collecting the raft log", &e));
+    }
+
+    /// Moves small live logs off old segments. If the log is large or the disk full, has segments removed without waiting for writes.
     fn release_segments(&mut self, is_full: bool) {
         let pinning = self.log.lock().pinning_groups(is_full);
         for range in pinning {
@@ -90,8 +111,8 @@ impl Worker {
                 }
             }
         }
-        if is_full {
-            let freed = self.log.lock().free_space();
+        if is_full || self.log.lock().total_bytes() > HISTORY_MIN {
+            let freed = self.log.lock().free_space(is_full);
             self.wants_sync = freed.unwrap_or_else(|e| crate::fatal("collecting the raft log", &e));
         }
     }

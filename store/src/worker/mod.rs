@@ -333,24 +333,7 @@ impl Worker {
                 let from = StoreId(0);
                 self.envelope(now, from, envelope, Some(staged));
             }
-            Event::SnapshotSent { range, to, ok } => {
-                self.count_snapshot(if ok {
-                    SnapshotEvent::Sent
-                } else {
-                    SnapshotEvent::SendFailed
-                });
-                if let Some(r) = self.replicas.get_mut(&range) {
-                    let status = if ok {
-                        raft::SnapshotStatus::Finish
-                    } else {
-                        raft::SnapshotStatus::Failure
-                    };
-                    r.raw.store().snapshot_done(to);
-                    r.raw.report_snapshot(to.0, status);
-                    r.after_step(now);
-                    self.after_event(now, range, Wake::Message);
-                }
-            }
+            Event::SnapshotSent { range, to, ok } => self.snapshot_sent(now, range, to, ok),
             Event::Unreachable(store) => self.unreachable(store),
             Event::Disconnected(store) => self.suspect(now, store),
             Event::ElectionTimeout(ms) => self.timeouts.hear(
@@ -384,9 +367,27 @@ impl Worker {
                     .expect("it stays while it is installed")
                     .installed(installed);
             }
-            Event::KeepLog(bytes) => self.log.lock().keep_collected(bytes),
+            Event::KeepLog {
+                history_bytes,
+                pinned_bytes,
+            } => self.log.lock().keep_collected(history_bytes, pinned_bytes),
             Event::Drain => self.leave(now),
             Event::Inspect(look) => look(self),
+        }
+    }
+
+    fn snapshot_sent(&mut self, now: Now, range: RangeId, to: ReplicaId, ok: bool) {
+        let (event, status) = if ok {
+            (SnapshotEvent::Sent, raft::SnapshotStatus::Finish)
+        } else {
+            (SnapshotEvent::SendFailed, raft::SnapshotStatus::Failure)
+        };
+        self.count_snapshot(event);
+        if let Some(r) = self.replicas.get_mut(&range) {
+            r.raw.store().snapshot_done(to);
+            r.raw.report_snapshot(to.0, status);
+            r.after_step(now);
+            self.after_event(now, range, Wake::Message);
         }
     }
 
@@ -493,6 +494,9 @@ impl Worker {
             }
             if r.begin_ready(&mut ctx, &mut round) {
                 taking_part.push(range);
+            } else {
+                // A lagging replica's acknowledgement makes no Ready. Its next entries must not wait for a heartbeat.
+                r.read_backlog(&mut ctx, round.log);
             }
         }
         let wrote = write_batch(&mut ctx, &mut round, &self.applying);
@@ -750,7 +754,7 @@ impl Worker {
             self.publish_progress();
         }
         if self.ticks.is_multiple_of(20) {
-            self.collect_log();
+            self.collect_log(now);
             self.ask_whether_members(now);
         }
         true

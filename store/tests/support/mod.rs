@@ -140,6 +140,16 @@ impl Cluster {
             ["small-parts"] => self.small_chunks = true,
             // From now on snapshots take until `deliver`.
             ["slow-snapshots"] => self.held = Some(Vec::new()),
+            ["snapshots"] => {
+                for (from, it) in self.held.iter().flatten() {
+                    let state = if it.is_wanted() {
+                        "wanted"
+                    } else {
+                        "cancelled"
+                    };
+                    let _ = writeln!(self.out, "r{} s{from} → s{}: {state}", it.range.id, it.to);
+                }
+            }
             ["deliver", r] => {
                 let range = RangeId(number(r));
                 let held = self.held.as_mut().expect("snapshots are slow");

@@ -87,3 +87,50 @@ fn a_transaction_that_loses_its_link_does_not_block_its_keys() {
         .call(&[b"EVAL", sum, b"2", b"a", b"b"]);
     assert_eq!(sum.unwrap(), Reply::Integer(0));
 }
+
+#[test]
+fn a_snapshot_that_loses_its_connection_goes_on_where_it_was() {
+    let mut cluster = Cluster::new(1);
+    // The snapshot takes two seconds.
+    let flags = ["--initial-ranges", "1", "--copy-rate", "4MiB"];
+    cluster.nodes[0].flags.extend(flags.map(String::from));
+    cluster.start_all();
+    cluster.wait_until_serving();
+    stop_balancing(&cluster);
+    if let Err(error) = break_links(&mut cluster.nodes[0]) {
+        rangekv_testing::skip!("needs the right to trace a process: {error}");
+    }
+    cluster.join();
+    let records = || (0..128u8).map(|n| ([b'k', n], vec![n; 64 << 10]));
+    let mut door = cluster.nodes[0].door();
+    for (key, value) in records() {
+        let reply = door.call(&[b"SET", &key, &value]);
+        assert!(matches!(reply, Ok(Reply::Simple(_))), "{reply:?}");
+    }
+    cluster.wait_until_serving();
+    until("the move begins", || {
+        ask(&cluster, &["range", "move", "2", "n1", "n2", "--wait=0s"])
+    });
+    let staging = cluster.nodes[1].data_dir.join("state/staging");
+    until("the first chunk is staged", || {
+        let mut files = std::fs::read_dir(&staging).unwrap();
+        files.next().map(drop).ok_or_else(String::new)
+    });
+    break_links(&mut cluster.nodes[1]).unwrap();
+    let sender = until("n1 has given its replica up", || {
+        let output = cluster.nodes[0].output();
+        output
+            .contains("replica removed")
+            .then_some(output)
+            .ok_or_else(String::new)
+    });
+    assert!(
+        sender.contains("snapshot resumed") && !sender.contains("snapshot not sent"),
+        "{sender}"
+    );
+    let mut door = cluster.nodes[1].door();
+    for (key, value) in records() {
+        let reply = door.call(&[b"GET", &key]).unwrap();
+        assert!(reply == Reply::Bulk(Some(value)), "{key:?}");
+    }
+}

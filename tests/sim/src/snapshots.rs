@@ -1,15 +1,18 @@
 //! Snapshots in transfer. They are read piece by piece from the sender's state while the sender continues to write. A
-//! snapshot is delivered completely, or lost with its connection.
+//! snapshot is delivered completely, or not at all. One whose connection breaks goes on later, while both processes live and its leader wants it.
+//! This models `src/node/snapshots/resume.rs`, and shares no code with it.
 
 use crate::cluster::{trace, Cluster, Event};
 use crate::faults::Class;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::Rng;
-use rangekv_store::engine::StateEngine;
 use rangekv_store::event::{Event as StoreEvent, SnapshotToSend};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+
+/// A snapshot is given up after so many attempts in a row to resume it.
+const ATTEMPTS_MAX: u32 = 8;
 
 struct Transfer {
     from: usize,
@@ -21,6 +24,8 @@ struct Transfer {
     next: Bytes,
     records: Vec<(Bytes, Bytes)>,
     piece: usize,
+    /// Attempts to resume since the last piece.
+    attempts: u32,
 }
 
 /// All snapshots in transfer.
@@ -53,6 +58,7 @@ impl Cluster {
             next: Bytes::new(),
             records: Vec::new(),
             piece: self.rng.random_range(1..20),
+            attempts: 0,
         };
         self.transfers.open.insert(id, transfer);
         self.next_piece(id);
@@ -94,20 +100,31 @@ impl Cluster {
             self.schedule.at(until, Event::Snapshot { id });
             return Ok(());
         }
-        let alive = self.nodes[to].process.is_some()
-            && self.nodes[to].incarnation == transfer.to_incarnation
-            && self.net.is_open(from, to);
-        let broken = !alive || !self.healed && self.rng.random_bool(self.faults.loss / 4.0);
-        if broken {
+        let receiver = self.nodes[to].process.as_ref();
+        let receiver = receiver.filter(|_| self.nodes[to].incarnation == transfer.to_incarnation);
+        let Some(engine) = receiver.map(|process| process.node.engine.clone()) else {
             self.snapshot_ends(transfer, false);
             return Ok(());
+        };
+        if !self.net.is_open(from, to)
+            || !self.healed && self.rng.random_bool(self.faults.loss / 4.0)
+        {
+            transfer.attempts += 1;
+            let may_resume = transfer.attempts <= ATTEMPTS_MAX && transfer.snapshot.is_wanted();
+            if may_resume && !transfer.records.is_empty() {
+                self.transfers.open.insert(id, transfer);
+                self.schedule.after(250 * MS, Event::Snapshot { id });
+            } else {
+                self.snapshot_ends(transfer, false);
+            }
+            return Ok(());
         }
+        transfer.attempts = 0;
         if !transfer.next_pieces() {
             self.transfers.open.insert(id, transfer);
             self.next_piece(id);
             return Ok(());
         }
-        let engine = self.nodes[to].engine.clone();
         let staged = engine.stage().and_then(|mut stager| {
             for (key, value) in &transfer.records {
                 stager.add(key, value)?;
@@ -137,6 +154,9 @@ impl Cluster {
     }
 
     fn snapshot_ends(&mut self, transfer: Transfer, ok: bool) {
+        if !ok && !transfer.snapshot.is_wanted() {
+            return;
+        }
         let range = transfer.snapshot.range.id;
         let receiver = transfer.snapshot.envelope.to;
         self.deliver(

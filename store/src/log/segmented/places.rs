@@ -106,6 +106,12 @@ impl Places {
         self.places.range(from..).map(|place| place.bytes).sum()
     }
 
+    /// The segment with the entry `index`; `None` if that is gone, or not written yet.
+    pub(super) fn segment_of(&self, index: u64) -> Option<u64> {
+        (self.after() < index && index < self.next)
+            .then(|| self.places[self.place_of(index)].segment)
+    }
+
     fn place_of(&self, index: u64) -> usize {
         let behind = self
             .places
@@ -115,9 +121,7 @@ impl Places {
 
     /// What to read for entries from `index` on, of `bytes_max` bytes or a little more. `None` if the entry is gone.
     pub(super) fn extents(&self, index: u64, bytes_max: u64) -> Option<Vec<Extent>> {
-        if index <= self.after() || index >= self.next {
-            return None;
-        }
+        self.segment_of(index)?;
         let from = self.place_of(index);
         let mut bytes = 0;
         let mut extents = Vec::new();

@@ -272,8 +272,8 @@ impl<L: RaftLog> RaftLog for ObservedLog<L> {
         self.log.pinning_groups(is_disk_full)
     }
 
-    fn free_space(&mut self) -> io::Result<bool> {
-        let freed = self.log.free_space();
+    fn free_space(&mut self, is_disk_full: bool) -> io::Result<bool> {
+        let freed = self.log.free_space(is_disk_full);
         Ok(freed.unwrap_or_else(|error| std::panic::panic_any(DiskFailure(error.to_string()))))
     }
 
@@ -285,8 +285,19 @@ impl<L: RaftLog> RaftLog for ObservedLog<L> {
         self.log.group_bytes(group)
     }
 
-    fn keep_collected(&mut self, bytes_max: u64) {
-        self.log.keep_collected(bytes_max);
+    fn keep_collected(&mut self, bytes_max: u64, pinned_bytes_max: u64) {
+        self.log.keep_collected(bytes_max, pinned_bytes_max);
+    }
+
+    fn trim_collected(
+        &mut self,
+        pins: &[(RangeId, u64)],
+        is_useful: &dyn Fn(u64) -> bool,
+    ) -> io::Result<()> {
+        if let Err(error) = self.log.trim_collected(pins, is_useful) {
+            std::panic::panic_any(DiskFailure(error.to_string()));
+        }
+        Ok(())
     }
 
     fn readable_after(&self, group: RangeId) -> u64 {

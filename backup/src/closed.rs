@@ -32,6 +32,9 @@ const PREFIX: &str = "restore/";
 /// The name of the record that counts the restores and imports which have ended.
 const ENDED: &str = "restores-ended";
 
+/// The name of the record that keeps the last state of a standby which was promoted in trouble.
+const PROMOTED: &str = "restores-promoted";
+
 /// The name of the record that fences a store begins with this.
 const FENCED: &str = "restores-fenced/";
 
@@ -94,7 +97,12 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
         ));
     }
     let Some(mut restore) = set.restore.clone() else {
-        if records.remove(&name).is_some() {
+        if let Some(record) = records.remove(&name) {
+            records.remove(PROMOTED);
+            let standby = present.filter(|it| it.is_loaded).and_then(|it| it.standby);
+            if standby.is_some_and(|it| !it.trouble.is_empty()) {
+                records.insert(PROMOTED.into(), record);
+            }
             records.insert(ENDED.into(), (ended(records) + 1).encode_to_vec().into());
         }
         records.retain(|name, _| !(all.is_empty() && name.starts_with(FENCED)));
@@ -143,6 +151,15 @@ pub fn promote(records: &mut Records) -> bool {
         records.insert(format!("{PREFIX}{CLUSTER}"), standby.encode_to_vec().into());
         true
     })
+}
+
+/// If the last restore was a standby that has opened in trouble: its point and its loss, for people.
+pub fn promotion_loss(records: &Records) -> Option<String> {
+    let last = Restore::decode(records.get(PROMOTED)?.clone()).ok()?;
+    let (time, trouble) = (crate::time_text(last.point_ms), last.standby?.trouble);
+    Some(format!(
+        "it has the point of {time}, and all later writes of its source are lost: {trouble}"
+    ))
 }
 
 /// Asks an import to cut over. Nothing happens if it has ended.

@@ -1,5 +1,6 @@
 //! Why a backup, a restore or a check has failed. Each text names the thing at fault, and the way on.
 
+use crate::archive::{ENCRYPTED, NEWER};
 use chrono::{DateTime, SecondsFormat};
 
 /// See the module's documentation.
@@ -32,6 +33,16 @@ impl Error {
     /// Whether another try may succeed.
     pub fn is_passing(&self) -> bool {
         matches!(self, Error::Target(_) | Error::Cluster(_))
+    }
+
+    /// Whether another key would read the object.
+    pub fn lacks_key(&self) -> bool {
+        matches!(self, Error::Object { fault, .. } if fault.starts_with(ENCRYPTED))
+    }
+
+    /// Whether a newer program would read the object.
+    pub fn needs_upgrade(&self) -> bool {
+        matches!(self, Error::Object { fault, .. } if fault.ends_with(NEWER))
     }
 }
 

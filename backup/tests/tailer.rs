@@ -246,7 +246,8 @@ fn a_full_target_is_freed_by_a_shorter_time_or_by_a_person() {
             tailer = reopen(&store, archive(&target, ""), 1_000).unwrap();
         }
         step_until(&store, &mut tailer, |it| it.stored()[0].full_backup > 1);
-        assert_eq!(tailer.take_incident(), None);
+        let names_prune = tailer.take_incident().map(|it| it.contains("backup prune"));
+        assert_eq!(names_prune, prunes.then_some(true));
         block_on(verify::verify(&archive(&target, ""), &|_, _| {})).unwrap();
     }
 }
@@ -270,4 +271,50 @@ fn a_lost_end_gets_a_new_full_backup_and_a_lost_archive_nothing() {
     let mut tailer = reopen(&target).unwrap();
     step_until(&store, &mut tailer, |it| it.trouble().is_none());
     assert_eq!(tailer.stored().last().unwrap().full_backup, last + 1);
+}
+
+/// An archive with two proven full backups, and the first object of the second one.
+fn two_full_backups() -> (Rc<Store>, Rc<Memory>, Tailer, u64) {
+    let (store, target, _) = tailing();
+    let mut tailer = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
+    step_until(&store, &mut tailer, |it| it.end().unwrap().1 > 2);
+    tailer.want_full_backup(2);
+    step_until(&store, &mut tailer, |it| {
+        it.points().proof.is_some_and(|it| it.full_backup > 1)
+    });
+    let second = tailer.stored().last().unwrap().full_backup;
+    (store, target, tailer, second)
+}
+
+#[test]
+fn retention_reads_the_full_backup_that_stays() {
+    let (store, target, mut tailer, second) = two_full_backups();
+    target.is_full.set(true);
+    assert!(block_on(tailer.step(true)).is_err());
+    let name = format!("{second:012}");
+    let mut flipped = target.objects.borrow()[&name].to_vec();
+    flipped[40] ^= 1;
+    target
+        .objects
+        .borrow_mut()
+        .insert(name.clone(), flipped.into());
+    for _ in 0..5 {
+        block_on(store.world.sleep(3_600_000_000));
+        assert!(block_on(tailer.step(true)).is_err());
+    }
+    assert!(tailer.take_incident().unwrap().contains(&name));
+    assert!(target.objects.borrow().contains_key("000000000001"));
+}
+
+#[test]
+fn an_object_of_another_archive_in_an_older_full_backup_is_an_incident() {
+    let (store, target, mut tailer, _) = two_full_backups();
+    let foreign = tailing().1.objects.take().pop_first();
+    target.objects.borrow_mut().extend(foreign);
+    step_until(&store, &mut tailer, |it| {
+        it.take_incident()
+            .is_some_and(|it| it.contains("another archive"))
+    });
+    let contents = block_on(archive(&target, "").contents()).unwrap();
+    assert!(contents.windows.iter().all(|it| it.full_backup > 1));
 }

@@ -405,8 +405,10 @@ fn contents_report(from: &Location, contents: &Contents) -> Report {
 
 async fn list(common: &CommonArgs, from: &Location) -> Result<Report, Error> {
     let contents = open(common, from)?.contents().await?;
-    let deletions = &contents.newest.object.deletions;
-    let (text, json) = super::events::append(contents_report(from, &contents), deletions);
+    let mut deletions = contents.newest.object.deletions.clone();
+    let oldest = contents.listing.keys().next();
+    deletions.retain(|it| it.before.is_none_or(|point| Some(&point.object) >= oldest));
+    let (text, json) = super::events::append(contents_report(from, &contents), &deletions);
     let newest = contents.newest.object.windows.last();
     if contents
         .faults
@@ -454,6 +456,24 @@ async fn reset(cluster: &ClusterArgs) -> Result<Report, Error> {
     Ok((text.into(), json!({ "reset": true })))
 }
 
+/// Reads the backups of tables. Returns the ids of the sound ones, and of those that have no restore point.
+async fn verify_tables(common: &CommonArgs, from: &Location) -> Result<[Vec<String>; 2], Error> {
+    let target = from.open().map_err(Error::Refused)?;
+    let (mut sound, mut incomplete) = (Vec::new(), Vec::new());
+    for id in target.table_backups().await.map_err(Error::Target)? {
+        let archive = open(common, &from.of_table_backup(&id))?;
+        let has_no_point = |it: Contents| it.windows.is_empty() && it.faults.is_empty();
+        if archive.list(0).await?.is_empty() || has_no_point(archive.contents().await?) {
+            incomplete.push(id);
+            continue;
+        }
+        let display = Display::new("reading a table's backup", common.json);
+        verify::verify(&archive, &|done, total| display.set(done, total)).await?;
+        sound.push(id);
+    }
+    Ok([sound, incomplete])
+}
+
 /// With a directory for the `scratch` engine, the check is deep.
 async fn verify(
     common: &CommonArgs,
@@ -465,7 +485,19 @@ async fn verify(
     let contents = verify::verify(&archive, &|done, total| display.set(done, total)).await?;
     drop(display);
     let (mut text, mut json) = contents_report(from, &contents);
-    text += if contents.faults.is_empty() {
+    let [sound, incomplete] = verify_tables(common, from).await?;
+    for id in &incomplete {
+        text += &format!("\nThe table backup {id} is incomplete: it is being copied or deleted, or has lost its last objects.");
+    }
+    let numbers = Vec::from_iter(contents.listing.keys());
+    let gaps = Vec::from_iter(numbers.windows(2).filter(|it| it[1] - it[0] > 1));
+    for gap in &gaps {
+        let (before, after) = (gap[0], gap[1]);
+        text += &format!("\nThe objects between {before:012} and {after:012} are missing.");
+    }
+    json["table_backups"] = json!({ "sound": sound, "incomplete": incomplete });
+    json["missing_between"] = json!(gaps);
+    text += if contents.faults.is_empty() && gaps.is_empty() && incomplete.is_empty() {
         "\nAll objects are sound."
     } else {
         "\nThe objects of the listed points are sound."

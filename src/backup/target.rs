@@ -11,7 +11,9 @@ use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutMode, RetryCon
 use rangekv_backup::archive::Keys;
 use rangekv_backup::outside::{Call, Target};
 use rangekv_transfer::export::Bucket;
+use std::fs::Metadata;
 use std::future::Future;
+use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +46,7 @@ impl std::str::FromStr for Location {
         let (scheme, rest) = typed.split_once("://").unwrap_or(("file", typed));
         if scheme == "file" && !typed.to_ascii_lowercase().starts_with("s3:") {
             return std::path::absolute(rest)
-                .map(Location::Directory)
+                .map(|path| Location::Directory(path.components().collect()))
                 .map_err(|_| EXPECTED.into());
         }
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -148,6 +150,30 @@ fn directory(path: &Path, create: bool) -> anyhow::Result<(Arc<dyn ObjectStore>,
     Ok((Arc::new(store.with_fsync(true)), Name::default()))
 }
 
+/// The entries of a directory that are named like objects or like backups of tables. Others may be unreadable, as `lost+found` is.
+async fn entries(path: PathBuf) -> object_store::Result<Vec<(String, Metadata)>> {
+    let read = move || {
+        let mut found = Vec::new();
+        for entry in std::fs::read_dir(&path)? {
+            let name = entry?.file_name().into_string().unwrap_or_default();
+            if name.starts_with('0') && name.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
+                match path.join(&name).metadata() {
+                    Err(error) if error.kind() == NotFound => {}
+                    metadata => found.push((name, metadata?)),
+                }
+            }
+        }
+        std::io::Result::Ok(found)
+    };
+    match tokio::task::spawn_blocking(read).await? {
+        Err(error) if error.kind() == NotFound => Ok(Vec::new()),
+        read => read.map_err(|error| object_store::Error::Generic {
+            store: "directory",
+            source: error.into(),
+        }),
+    }
+}
+
 fn s3(
     bucket: &str,
     settings: &[(AmazonS3ConfigKey, String)],
@@ -196,6 +222,20 @@ pub struct Objects {
 }
 
 impl Objects {
+    /// The ids of the backups of tables in this target.
+    pub fn table_backups(&self) -> Call<Vec<String>> {
+        let location = self.location.clone();
+        self.call("listing", ("tables", false), |store, tables| async move {
+            if let Location::Directory(path) = location {
+                let all = entries(path.join("tables")).await?.into_iter();
+                return Ok(all.filter(|it| it.1.is_dir()).map(|it| it.0).collect());
+            }
+            let all = store.list_with_delimiter(Some(&tables)).await?;
+            let ids = all.common_prefixes.iter().filter_map(Name::filename);
+            Ok(ids.map(str::to_owned).collect())
+        })
+    }
+
     /// Begins a call about the object `name`. `doing` is for the error. If it `writes`, a missing directory is made.
     fn call<T: Send + 'static, F>(
         &self,
@@ -255,7 +295,13 @@ impl Target for Objects {
     }
 
     fn list(&self, after: &str) -> Call<Vec<(String, u64)>> {
+        let location = self.location.clone();
         self.call("listing", (after, false), |store, after| async move {
+            if let Location::Directory(path) = location {
+                let all = entries(path).await?.into_iter();
+                let later = all.filter(|it| it.1.is_file() && Some(&it.0[..]) > after.filename());
+                return Ok(later.map(|(name, it)| (name, it.len())).collect());
+            }
             let prefix = Name::from_iter(after.parts().take(after.parts().count() - 1));
             let all: Vec<_> = store
                 .list_with_offset(Some(&prefix), &after)
@@ -284,10 +330,26 @@ impl Target for Objects {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn a_listing_skips_foreign_names() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("archive");
+        let target = Location::Directory(path.clone()).open().unwrap();
+        assert_eq!(target.list("0").await, Ok(Vec::new()));
+        std::fs::create_dir_all(path.join("tables/017-d2c3")).unwrap();
+        std::os::unix::fs::symlink(".", path.join("latest")).unwrap();
+        for name in ["01", "02", "03#1", "Icon\r"] {
+            std::fs::write(path.join(name), "x").unwrap();
+        }
+        assert_eq!(target.list("01").await, Ok(vec![("02".to_owned(), 1)]));
+        assert_eq!(target.table_backups().await.unwrap(), ["017-d2c3"]);
+    }
+
     #[test]
     fn locations_as_they_are_typed() {
         for (typed, shown) in [
             ("/backups/kv", "/backups/kv"),
+            ("/backups//kv/./", "/backups/kv"),
             ("file:///backups/kv", "/backups/kv"),
             ("s3://bucket", "s3://bucket/"),
             (

@@ -90,6 +90,7 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         CtlCommand::SchedulerList => schedulers(&parse::<Vec<SchedulerInfo>>(json)?),
         CtlCommand::UserResetDefault => "the user default is as in a new cluster".into(),
         CtlCommand::Promote => match parse::<Promotion>(json)? {
+            Promotion { loss: Some(it), .. } => format!("the cluster is open, but {it}"),
             Promotion { done: true, .. } => "the cluster is open".into(),
             Promotion { waits_for, .. } => format!("the cluster is not open yet: {waits_for}"),
         },

@@ -227,7 +227,7 @@ def standby(cluster):
     assert "standby-cluster" in other.nodes[0].ctl("jobs")
     shutil.rmtree("archive")
     until("a check fails", lambda: "standby-behind" in other.nodes[0].ctl("status"))
-    other.ask("ctl promote")
+    assert window["last"] in other.ask("ctl promote")["loss"]
     assert dump(other.redis()) == expected and other.redis().fcall("one", 0) == 1 and "shop" in other.redis().acl_users()
     assert len(items(other.dynamo(), "orders-old", IndexName="by-a")) == 51
 

@@ -50,7 +50,7 @@ def backup():
     return json.loads(node.ctl("status --json --secure certs"))["backup"] or {}
 
 
-def tables(server):
+def tables(server, target):
     client = node.dynamo()
     create_table(client, "orders")
     for n in range(30):
@@ -74,6 +74,8 @@ def tables(server):
         assert items(client, name) == items(client, name, IndexName="by-a") == expected | {30: 30}, name
     stored = lambda: aws("s3api list-objects-v2 --bucket kv-backups --prefix one/tables/0", server.url, **SECRETS).get("Contents")  # noqa: E731
     assert stored()
+    verified = json.loads(rangekv(f"backup verify --json --from {target} --backup-key key", **SECRETS))
+    assert verified["table_backups"]["sound"] == [arn.split("/")[-1]]
     client.delete_backup(BackupArn=arn)
     refused("BackupNotFound", client.describe_backup, BackupArn=arn)
     until("its objects are removed", lambda: not stored())
@@ -116,7 +118,7 @@ def check():
     until("the bucket is made", lambda: aws("s3api create-bucket --bucket kv-backups", server.url, **SECRETS))
     node.wait()
     until("a point is stored", lambda: backup().get("newest_ms"))
-    for step in lambda: tables(server), lambda: keys_and_roles(target), lambda: outage(server, target):
+    for step in lambda: tables(server, target), lambda: keys_and_roles(target), lambda: outage(server, target):
         began = time.monotonic()
         step()
         print(f"a step took {time.monotonic() - began:.1f} s")

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - listed-means-restorable: no point is listed that needs an object which is missing, is cut short, has a key that the reader lacks, or
 //!   in which a writer has found damage. Nor is one that lies between a proof that has succeeded and one that has failed, or later.
-//! - sound-full-backup-stays: objects are removed only before a full backup that is proven and has no fault, oldest first. That needs no
+//! - sound-full-backup-stays: objects are removed only before a full backup that is proven, has no fault and was just read, oldest first. That needs no
 //!   write, so a full target can be freed.
 
 use super::{name_of, seal, Archive, Listing, Stored, REPLACED};
@@ -134,7 +134,7 @@ impl Archive {
             });
             // Somebody may have put a sound copy back.
             if is_suspect || *bytes == 0 || index.damaged.contains(&number) {
-                let checksum = match self.try_read(number).await? {
+                let checksum = match self.try_read_own(index, number).await? {
                     Ok(stored) => stored.checksum.clone(),
                     Err(fault) => return Ok(Some((number, fault))),
                 };

@@ -13,7 +13,7 @@ mod seal;
 pub mod writer;
 
 pub use seal::Keys;
-pub(crate) use seal::DAMAGED;
+pub(crate) use seal::{DAMAGED, ENCRYPTED, NEWER};
 
 use crate::outside::Target;
 use crate::pb::Object;
@@ -195,6 +195,20 @@ impl Archive {
     /// The inner error is the object's fault.
     pub(crate) async fn try_read(&self, number: u64) -> Result<Result<Rc<Stored>, String>, Error> {
         Ok(self.open(self.fetch(number).await?))
+    }
+
+    /// As [`try_read`](Self::try_read), for an object that must be of the same archive as `index`.
+    pub(crate) async fn try_read_own(
+        &self,
+        index: &Object,
+        number: u64,
+    ) -> Result<Result<Rc<Stored>, String>, Error> {
+        Ok(match self.try_read(number).await? {
+            Ok(it) if it.object.archive != index.archive => {
+                Err(format!("{DAMAGED}: it comes from another archive"))
+            }
+            read => read,
+        })
     }
 
     /// The time of the newest point whose objects are all there, and which does not need the object `bad`.

@@ -105,7 +105,7 @@ impl Archive {
         let proofs =
             Vec::from_iter(proofs.filter(|it| it.end.map(order) <= Some(order(point.end))));
         for proof in proofs.into_iter().rev() {
-            let holder = self.try_read(proof.object).await?;
+            let holder = self.try_read_own(index, proof.object).await?;
             if let Some(checksums) = holder.ok().and_then(|it| it.object.checksums.clone()) {
                 return Ok(Some((*proof, checksums)));
             }

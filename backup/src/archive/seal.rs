@@ -31,6 +31,10 @@ const SKIPPABLE: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
 
 /// The fault of an object that no key and no newer program would make readable begins with this.
 pub(crate) const DAMAGED: &str = "is damaged";
+/// That of an object whose key the reader lacks begins with this.
+pub(crate) const ENCRYPTED: &str = "is encrypted with the key";
+/// That of an object of a later format ends with this.
+pub(crate) const NEWER: &str = "needs a newer version of rangekv";
 
 /// A shorter secret could be guessed.
 const SECRET_BYTES_MIN: usize = 32;
@@ -76,7 +80,7 @@ impl Keys {
             // Otherwise anybody who can write to the target could forge objects.
             (0, _, Some(_)) => Err("is not encrypted, but --backup-key is given. Read this archive without a key, and give an encrypted backup a new target".into()),
             (_, None, None) => Err(format!(
-                "is encrypted with the key {id:016x}, but no --backup-key is given"
+                "{ENCRYPTED} {id:016x}, but no --backup-key is given"
             )),
             (_, None, Some(_)) => {
                 let ids = self
@@ -85,7 +89,7 @@ impl Keys {
                     .map(|secret| format!("{:016x}", id_of(secret)));
                 let ids = ids.collect::<Vec<_>>().join(", ");
                 Err(format!(
-                    "is encrypted with the key {id:016x}, but --backup-key has only {ids}"
+                    "{ENCRYPTED} {id:016x}, but --backup-key has only {ids}"
                 ))
             }
         }
@@ -154,9 +158,7 @@ pub(super) fn open(sealed: &[u8], number: u64, keys: &Keys) -> Result<Object, St
     let (prefix, body) = content.split_at(PREFIX_BYTES);
     let (format, rest) = (prefix[MAGIC.len()], &prefix[MAGIC.len() + 1..]);
     if format != FORMAT {
-        return Err(format!(
-            "has format {format}, which needs a newer version of rangekv"
-        ));
+        return Err(format!("has format {format}, which {NEWER}"));
     }
     let (id, salt) = rest.split_first_chunk().expect("the prefix has both");
     let mut decrypted;

@@ -97,7 +97,7 @@ impl Writer {
         // lost-archive-stays-lost
         if expected != 0 && expected != open.archive {
             return Err(Error::Refused(format!(
-                "{} has lost the archive that it held. Mount it or put it back, or accept the loss with `rangekv backup reset`",
+                "{} has lost the archive that it held, or is a new target. Mount it or put it back, or begin a new archive with `rangekv backup reset`",
                 archive.name()
             )));
         }

@@ -171,6 +171,11 @@ pub async fn restore(
         }
         _ => find(site, archive, None).await,
     };
+    let earlier = match earlier {
+        // The job has written the record meanwhile.
+        Some(it) if it.standby.is_some() && found.is_err() => site.record(CLUSTER).await?,
+        earlier => earlier,
+    };
     let (point, listing) = match (found, earlier.clone()) {
         // A point that is loaded needs no archive: that may be lost with its site.
         (Err(error), Some(mut it))

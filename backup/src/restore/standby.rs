@@ -22,6 +22,10 @@ const TRY_FOR_US: u64 = 5_000_000;
 /// The command gives up when it has seen the job in trouble for so long, µs.
 const TROUBLE_MAX_US: u64 = 20_000_000;
 
+/// What to do when the archive is sound, and the nodes can't read it.
+const REMEDY: &str = ". The standby stays closed until its nodes have that key or version. To open it without the later points, run \
+    `rangekv ctl promote --wait 0s`, and then its `rangekv restore` without --follow";
+
 /// Makes an empty cluster a standby, or gives a standby new settings. Waits until its job has loaded a point, and returns the time of that.
 pub async fn begin(
     site: Site<'_>,
@@ -86,8 +90,15 @@ pub async fn follow(
             Ok(archive) => catch_up(site, archive, &mut loader, &mut seen, observer).await,
             Err(error) => Err(error.clone()),
         };
+        // `open` refuses if it can't read the key file.
+        let has_remedy = matches!(archive, Err(Error::Refused(_)))
+            || looked
+                .as_ref()
+                .is_err_and(|it| it.lacks_key() || it.needs_upgrade());
         if let Err(error) = &looked {
-            loader.record.standby.get_or_insert_default().trouble = error.to_string();
+            let is_told = has_remedy && loader.record.is_whole;
+            let remedy = if is_told { REMEDY } else { "" };
+            loader.record.standby.get_or_insert_default().trouble = format!("{error}{remedy}");
         }
         loader.note().await?;
         let (now_us, can_open) = (
@@ -101,7 +112,7 @@ pub async fn follow(
             Err(error @ Error::Cluster(_)) => return Err(error),
             _ if failed_us.is_some_and(|us| now_us < us + TRY_FOR_US) => {}
             Err(error) if gave_up_at.swap(point_ms, Relaxed) != point_ms => return Err(error),
-            Err(error) if !can_open => return Err(error),
+            Err(error) if !can_open || has_remedy => return Err(error),
             _ if can_open && is_last_look => break,
             _ => {}
         }

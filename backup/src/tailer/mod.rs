@@ -128,6 +128,8 @@ pub struct TailerMetrics {
     pub breaks: u64,
     /// The space that the pages take on the stores' disks, approximately.
     pub disk_bytes: u64,
+    /// Grows while retention reads a large full backup, before it removes older ones.
+    pub read_backs: u64,
 }
 
 /// When things are next due, monotonic µs.
@@ -542,7 +544,8 @@ impl Tailer {
             self.sink.writer.fork();
             self.trusts_followers = false;
             self.begin_anew(format!(
-                "the cluster has another history than the archive: range {range} does not continue it, as after a rollback of disks"
+                "the cluster has another history than the archive: range {range} does not continue it, as after a rollback of disks, or \
+                 while a clone of the cluster writes to the same target"
             ));
         }
         self.seen.clear();

@@ -7,12 +7,13 @@
 
 use super::cut::descriptor;
 use super::{failure, sink, Tailer, DAY_MS};
-use crate::archive::contents::{is_sound, unpruned};
-use crate::archive::{Archive, DAMAGED};
+use crate::archive::contents::{is_sound, proofs_of, unpruned};
+use crate::archive::{Archive, DAMAGED, REPLACED};
 use crate::outside::{persist, Source, World};
 use crate::pb::{answer, question, Checksums, Led, Object, Proof, ReadSums};
 use crate::spans::span;
 use crate::{checksums, time_text, Error};
+use bytes::Bytes;
 use futures::future::{maybe_done, poll_fn, try_join_all, FutureExt, LocalBoxFuture, MaybeDone};
 use rangekv_proto::StoreId;
 use rangekv_store::bugs::{self, Bug};
@@ -30,6 +31,12 @@ const LISTING_US: (u64, u64) = (5_000, 300_000_000);
 const READ_RATE: u64 = 32 << 20;
 /// The pause between two proofs lasts 1 µs for each byte, and this for each object.
 const OBJECT_US: u64 = 500_000;
+
+/// Retention reads for so long after one listing, µs. A step whose object was refused waits for that.
+const READ_BACK_US: u64 = 10_000_000;
+
+/// An earlier tailer may have removed objects by an uptime that was so far ahead, ms.
+const UPTIME_SLACK_MS: u64 = 60_000;
 
 /// A cut with more keys in the locks of committed transactions gets no proof.
 const LEFT_OUT_MAX: usize = 100_000;
@@ -56,6 +63,7 @@ pub(super) struct Upkeep {
     prove_us: u64,
     /// The first object of the last listing.
     oldest: u64,
+    read_back: ReadBack,
     /// When the last proof began, and its full backup.
     began: (u64, u64),
     /// Proofs in a row that have found a fault.
@@ -81,6 +89,46 @@ struct Tidied {
     /// The oldest full backup that is still wanted.
     kept: u64,
     removed: Result<(), Error>,
+    read_back: ReadBack,
+    /// The time for reading back was too short.
+    is_unfinished: bool,
+}
+
+/// Reads stored objects again, at [`READ_RATE`].
+#[derive(Clone, Default)]
+struct ReadBack {
+    /// The full backup that retention reads.
+    full_backup: u64,
+    /// The object behind the last sound one, and the checksum that it must name.
+    next: u64,
+    previous: Option<Bytes>,
+}
+
+impl ReadBack {
+    /// Returns the fault of this object, or of the one before.
+    async fn read(
+        &mut self,
+        archive: &Archive,
+        world: &dyn World,
+        index: &Object,
+        number: u64,
+    ) -> Result<Option<Fault>, Error> {
+        let stored = match persist(world, 4, || archive.try_read_own(index, number)).await? {
+            Ok(stored) => stored,
+            Err(fault) => return Ok(Some((number, fault))),
+        };
+        // The chain breaks where an archive has lost its end, but no point needs both sides.
+        let mut windows = index.windows.iter();
+        let is_chained = windows.any(|it| it.full_backup < number && number <= it.last_object);
+        let previous = self.previous.as_ref().filter(|_| self.next == number);
+        if is_chained && previous.is_some_and(|it| *it != stored.object.previous) {
+            *self = ReadBack::default();
+            return Ok(Some((number - 1, REPLACED.into())));
+        }
+        (self.next, self.previous) = (number + 1, Some(stored.checksum.clone()));
+        world.sleep(stored.bytes * 1_000_000 / READ_RATE).await;
+        Ok(None)
+    }
 }
 
 impl Default for Tasks {
@@ -169,7 +217,8 @@ impl Tailer {
                 .uptime_ms()
                 .checked_sub(keep_ms.saturating_add(keep_ms.min(DAY_MS)));
             let work = tidy(
-                self.archive.clone(),
+                (self.archive.clone(), self.world.clone()),
+                self.upkeep.read_back.clone(),
                 self.sink.writer.index().clone(),
                 self.oldest_needed(),
                 (from_ms, may_be_full),
@@ -187,6 +236,26 @@ impl Tailer {
     }
 
     fn take_tidied(&mut self, tidied: Tidied) -> Result<(), Error> {
+        self.upkeep.read_back = tidied.read_back;
+        if tidied.is_unfinished {
+            self.upkeep.tidy_us = 0;
+            self.metrics.read_backs += 1;
+        }
+        // Retention gives up no point that is still promised.
+        let first = self
+            .stored()
+            .iter()
+            .position(|it| it.full_backup == tidied.kept);
+        if let Some(first) = first.filter(|at| *at > 0).map(|at| self.stored()[at]) {
+            let age_ms = self.sink.writer.uptime_ms().saturating_sub(first.uptime_ms);
+            if Some(age_ms + UPTIME_SLACK_MS) < self.settings.keep_ms {
+                let (name, time) = (self.archive.name(), time_text(first.first_ms));
+                self.upkeep.incident = Some(format!(
+                    "the oldest full backup of {name} is missing: it was lost, or `rangekv backup prune` has removed it. The restore \
+                     points before {time} are gone"
+                ));
+            }
+        }
         self.upkeep.unsound = tidied.faults.keys().copied().collect();
         // While the oldest objects are going, `backup prune` may be at work.
         let is_pruning = std::mem::replace(&mut self.upkeep.oldest, tidied.oldest) != tidied.oldest;
@@ -253,7 +322,7 @@ impl Tailer {
             self.world.clone(),
             self.archive.clone(),
         );
-        let (ranges, oldest) = (self.cut.ranges.clone(), self.stored()[0].full_backup);
+        let (ranges, index) = (self.cut.ranges.clone(), self.sink.writer.index().clone());
         let is_urgent = !self.settings.resumes;
         let wanted = ReadSums {
             barrier: self.cut.id,
@@ -272,7 +341,7 @@ impl Tailer {
             let older = if is_urgent || proof.has_failed {
                 None
             } else {
-                scrub(&archive, &*world, oldest, proof).await
+                scrub(&archive, &*world, &index, proof).await
             };
             Ok((proof, sums, older))
         };
@@ -325,7 +394,8 @@ impl Tailer {
 
 /// Looks for faults, also in the objects from `needed` on. Removes what no restore to an uptime from `from_ms` on needs.
 async fn tidy(
-    archive: Rc<Archive>,
+    (archive, world): (Rc<Archive>, Rc<dyn World>),
+    mut read_back: ReadBack,
     index: Object,
     needed: u64,
     (from_ms, may_be_full): (Option<u64>, bool),
@@ -338,10 +408,28 @@ async fn tidy(
     faults.extend(latest.map(|fault| (needed, fault)));
     let old = unpruned(&index, &listing).filter(|it| Some(it.uptime_ms) <= from_ms);
     let is_sound = |first: &u64| is_sound(&index, &faults, *first);
-    let kept = old.map(|it| it.full_backup).filter(is_sound).last();
-    let kept = kept
-        .or(unpruned(&index, &listing).next().map(|it| it.full_backup))
-        .unwrap_or(0);
+    let wanted = old.map(|it| it.full_backup).filter(is_sound).last();
+    // An empty target may only be unmounted.
+    let oldest = unpruned(&index, &listing).find(|_| !listing.is_empty());
+    let (mut kept, mut is_unfinished) = (oldest.map_or(0, |it| it.full_backup), false);
+    if let Some(first) = wanted.filter(|first| *first > kept) {
+        // sound-full-backup-stays: its proof may be days old.
+        let proven = proofs_of(&index, first).find_map(|it| it.end);
+        let last = proven.map_or(first, |it| it.object);
+        if std::mem::replace(&mut read_back.full_backup, first) != first {
+            (read_back.next, read_back.previous) = (first, None);
+        }
+        let (until_us, mut fault) = (world.now_us() + READ_BACK_US, None);
+        while fault.is_none() && read_back.next <= last && world.now_us() < until_us {
+            let number = read_back.next;
+            fault = read_back.read(&archive, &*world, &index, number).await?;
+        }
+        match fault {
+            Some(fault) => drop(faults.insert(first, fault)),
+            None if read_back.next > last => kept = first,
+            None => is_unfinished = true,
+        }
+    }
     // If it can, an object first tells readers that these points are given up.
     let unlisted = index.windows.first().map_or(0, |it| it.full_backup);
     let before =
@@ -352,11 +440,19 @@ async fn tidy(
         faults: faults.split_off(&kept),
         kept,
         removed: archive.remove_before(&listing, before).await,
+        read_back,
+        is_unfinished,
     })
 }
 
 /// Reads about as many objects of older full backups as `proof` has read, from a random one on. Returns one that is bad.
-async fn scrub(archive: &Archive, world: &dyn World, oldest: u64, proof: Proof) -> Option<Fault> {
+async fn scrub(
+    archive: &Archive,
+    world: &dyn World,
+    index: &Object,
+    proof: Proof,
+) -> Option<Fault> {
+    let (oldest, mut read_back) = (index.windows.first()?.full_backup, ReadBack::default());
     let first = oldest + (world.random() as u64).checked_rem(proof.full_backup - oldest)?;
     let count = proof.end?.object - proof.full_backup + 16;
     for number in (first..proof.full_backup)
@@ -364,10 +460,9 @@ async fn scrub(archive: &Archive, world: &dyn World, oldest: u64, proof: Proof) 
         .take(count as usize)
     {
         // The steps report a target that fails, and the listings an object that is missing.
-        match archive.try_read(number).await.ok()? {
-            Ok(stored) => world.sleep(stored.bytes * 1_000_000 / READ_RATE).await,
-            Err(fault) if fault.starts_with(DAMAGED) => return Some((number, fault)),
-            Err(_) => {}
+        match read_back.read(archive, world, index, number).await.ok()? {
+            Some(it) if it.1.starts_with(DAMAGED) || it.1 == REPLACED => return Some(it),
+            _ => {}
         }
     }
     None

@@ -75,10 +75,11 @@ impl Continuous {
             tracing::info!(target = self.target, "this node runs the continuous backup");
             node.backups.has_lease.store(true, Ordering::Relaxed);
             let (next, requested) = (RefCell::new(record.clone()), Cell::new(0));
+            let read_backs = Cell::new(0);
             select_biased! {
                 () = self.keep_lease(node, record, &next, &requested).fuse() => {}
-                () = self.tail_for_ever(node, &next, &requested).fuse() => {}
-                () = stalled(node, &next).fuse() => {}
+                () = self.tail_for_ever(node, &next, (&requested, &read_backs)).fuse() => {}
+                () = stalled(node, &next, &read_backs).fuse() => {}
             }
             node.backups.has_lease.store(false, Ordering::Relaxed);
             tracing::info!("this node leaves the continuous backup to others");
@@ -107,29 +108,11 @@ impl Continuous {
             }
             let mut new = old.clone().unwrap_or_default();
             (new.store, new.beat) = (me, new.beat + 1);
-            if new
-                .points
-                .as_ref()
-                .is_none_or(|points| points.target != target)
-            {
+            if new.points.is_none() {
                 new.since_ms = node.time_ms();
-                // Another name for a target that is in trouble need not be a new place.
-                if old
-                    .as_ref()
-                    .is_none_or(|it| it.store == me || it.trouble.is_empty())
-                {
-                    (
-                        new.archive,
-                        new.last_object,
-                        new.full_backup_wanted,
-                        new.uptime_ms,
-                    ) = (0, 0, 0, 0);
-                }
-                new.points = Some(StoredPoints {
-                    target: target.clone(),
-                    ..StoredPoints::default()
-                });
             }
+            // lost-archive-stays-lost: a target of another name must have the same archive.
+            new.points.get_or_insert_default().target = target.clone();
             if replace(&node.client, CONTINUOUS, old.as_ref(), Some(&new)).await == Ok(true) {
                 return new;
             }
@@ -170,12 +153,17 @@ impl Continuous {
         &self,
         node: &Node,
         next: &RefCell<ContinuousBackup>,
-        requested: &Cell<u64>,
+        counts: (&Cell<u64>, &Cell<u64>),
     ) {
         let source = self.storage.connect();
         loop {
-            let Err(error) = self.tail(node, source.clone(), next, requested).await;
-            note_trouble(next, Some(error.to_string()));
+            let Err(error) = self.tail(node, source.clone(), next, counts).await;
+            let mut trouble = error.to_string();
+            if error.lacks_key() {
+                trouble +=
+                    ". Put the old key in the second line of the key file, or use a new target";
+            }
+            note_trouble(next, Some(trouble));
             node.world
                 .sleep(if error.is_passing() {
                     TARGET_PAUSE
@@ -192,7 +180,7 @@ impl Continuous {
         node: &Node,
         source: Rc<dyn Source>,
         next: &RefCell<ContinuousBackup>,
-        requested: &Cell<u64>,
+        (requested, read_backs): (&Cell<u64>, &Cell<u64>),
     ) -> Result<Infallible, Error> {
         let (id, last_object) = (next.borrow().archive, next.borrow().last_object);
         let archive = Rc::new(self.storage.archive("")?.expecting(id, last_object));
@@ -222,6 +210,7 @@ impl Continuous {
                     (next.incident, next.incident_ms) = (incident, node.time_ms());
                 }
             }
+            read_backs.set(tailer.metrics().read_backs);
             match stepped {
                 Ok(is_point) => {
                     worked = node.world.uptime();
@@ -245,14 +234,16 @@ impl Continuous {
     }
 }
 
-/// Ends when the backup has been in trouble, and has stored no object, for [`STALLED_AFTER`].
-async fn stalled(node: &Node, record: &RefCell<ContinuousBackup>) {
+/// Ends when the backup has been in trouble, and has stored no object, for [`STALLED_AFTER`]. While `read_backs` grows, the tailer is
+/// about to free a full target.
+async fn stalled(node: &Node, record: &RefCell<ContinuousBackup>, read_backs: &Cell<u64>) {
     let (mut seen, mut since) = (0, node.world.uptime());
     while node.world.since(since) < STALLED_AFTER {
         node.world.sleep(RENEW_EVERY).await;
         let record = record.borrow();
-        if record.trouble.is_empty() || record.last_object != seen {
-            (seen, since) = (record.last_object, node.world.uptime());
+        let progress = record.last_object + read_backs.get();
+        if record.trouble.is_empty() || progress != seen {
+            (seen, since) = (progress, node.world.uptime());
         }
     }
 }

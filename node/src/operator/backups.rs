@@ -35,9 +35,11 @@ impl Cluster<'_> {
     pub async fn promote(self) -> Result<Promotion, Failure> {
         let promote = |records: &mut _| {
             let follows = closed::promote(records);
-            Ok((follows, closed::restores(records).remove(CLUSTER)))
+            let loss = closed::promotion_loss(records);
+            Ok((follows, closed::restores(records).remove(CLUSTER), loss))
         };
-        let waits_for = match self.change_metadata(promote).await? {
+        let (follows, restore, loss) = self.change_metadata(promote).await?;
+        let waits_for = match (follows, restore) {
             (_, None) => String::new(),
             (false, Some(_)) => {
                 let why = "the cluster is no standby yet, or is being restored without --follow";
@@ -59,6 +61,7 @@ impl Cluster<'_> {
         };
         Ok(Promotion {
             done: waits_for.is_empty(),
+            loss: loss.filter(|_| waits_for.is_empty()),
             waits_for,
         })
     }

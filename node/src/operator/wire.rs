@@ -478,6 +478,8 @@ pub struct ImportInfo {
 pub struct Promotion {
     /// The cluster is open.
     pub done: bool,
+    /// If it has opened in trouble: at which point, and what it lacks.
+    pub loss: Option<String>,
     /// For people; empty when done.
     pub waits_for: String,
 }

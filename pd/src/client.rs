@@ -58,7 +58,7 @@ pub struct Vitals {
     pub stuck: bool,
     /// How quick the store is.
     pub pace: Pace,
-    /// The part of a core that the busiest worker takes.
+    /// As in [`Heartbeat`].
     pub busy_percent: u64,
     /// Keys that the process has evicted.
     pub evicted_keys: u64,
@@ -366,7 +366,7 @@ fn differs(known: &RangeReport, now: &RangeReport) -> bool {
         || known.redis_bytes != now.redis_bytes
         // Any key that divides the load will do. A different one need not be reported.
         || known.load_key.is_empty() != now.load_key.is_empty()
-        || moved(known.size_bytes, now.size_bytes, 1 << 20)
+        || known.size_bytes.abs_diff(now.size_bytes) > (known.size_bytes / 8).clamp(1 << 20, 64 << 20)
         || moved(missed(known), missed(now), 16)
         || moved(known.keys, now.keys, 1_000)
         || moved(known.reads, now.reads, 10)

@@ -39,17 +39,12 @@ impl ReplicationFactor {
 }
 
 const MIB: u64 = 1 << 20;
-/// Ranges with transactions are split at this size, unless `range-split-size` is set.
-const TRANSACTING_SPLIT_BYTES: u64 = 4 * 1024 * MIB;
 
 /// The configuration as the schedulers use it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
     /// `election-timeout`.
     pub election_timeout_ms: u64,
-    /// Size below which two co-located neighbours together are merged: half of the size at which they would be split again,
-    /// or `range-merge-size` if that is set and less.
-    pub colocated_merge_bytes: u64,
     /// `heartbeat-interval`.
     pub heartbeat_interval_ms: u64,
     /// `leader-balance-tolerance`.
@@ -68,12 +63,12 @@ pub struct Config {
     pub placement_replicas: Option<ReplicationFactor>,
     /// `range-merge-after`.
     pub range_merge_after_ms: u64,
-    /// `range-merge-size`.
-    pub range_merge_bytes: u64,
     /// `range-split-qps`.
     pub range_split_qps: u64,
-    /// `range-split-size`.
+    /// `range-split-size`; `u64::MAX` = no limit.
     pub range_split_bytes: u64,
+    /// `range-spread-size`.
+    pub range_spread_bytes: u64,
     /// `replica-balance-tolerance`.
     pub replica_balance_tolerance: u64,
     /// `replica-check-interval`.
@@ -92,8 +87,6 @@ pub struct Config {
     pub store_silent_after_ms: u64,
     /// `store-snapshots-max`.
     pub store_snapshots_max: u64,
-    /// Size from which on a range with transactions is split: `range-split-size` if that is set.
-    pub transacting_split_bytes: u64,
 }
 
 impl Config {
@@ -102,12 +95,7 @@ impl Config {
     pub fn from_pairs<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Config {
         let values = Values::default().with(pairs);
         let number = |setting: &Setting| values.number(setting) as u64;
-        let if_set = |setting: &Setting| values.has(setting).then(|| number(setting));
-        let transacting_split_bytes = if_set(&RANGE_SPLIT_SIZE).unwrap_or(TRANSACTING_SPLIT_BYTES);
-        let merge_bytes = if_set(&RANGE_MERGE_SIZE).unwrap_or(u64::MAX);
         Config {
-            colocated_merge_bytes: merge_bytes.min(transacting_split_bytes / 2),
-            transacting_split_bytes,
             election_timeout_ms: number(&ELECTION_TIMEOUT),
             leader_zone: values.text(&LEADER_ZONE).into(),
             heartbeat_interval_ms: number(&HEARTBEAT_INTERVAL),
@@ -125,9 +113,12 @@ impl Config {
                 factor => Some(ReplicationFactor::of(factor)),
             },
             range_merge_after_ms: number(&RANGE_MERGE_AFTER),
-            range_merge_bytes: number(&RANGE_MERGE_SIZE),
             range_split_qps: number(&RANGE_SPLIT_QPS),
-            range_split_bytes: number(&RANGE_SPLIT_SIZE),
+            range_split_bytes: match number(&RANGE_SPLIT_SIZE) {
+                0 => u64::MAX,
+                bytes => bytes.max(MIB),
+            },
+            range_spread_bytes: number(&RANGE_SPREAD_SIZE),
             replica_balance_tolerance: number(&REPLICA_BALANCE_TOLERANCE),
             replica_check_interval_ms: number(&REPLICA_CHECK_INTERVAL),
             replica_check_rate: number(&REPLICA_CHECK_RATE),
@@ -205,7 +196,7 @@ mod tests {
             (
                 "range-split-size",
                 "99999999999999GiB",
-                Err("range-split-size is a number from 1048576 to 17179869184 bytes, not \"99999999999999GiB\""),
+                Err("range-split-size is a number from 0 to 1125899906842624 bytes, not \"99999999999999GiB\""),
             ),
         ] {
             let checked = check(name, typed);
@@ -217,25 +208,6 @@ mod tests {
     }
 
     #[test]
-    fn a_size_that_is_set_holds_for_ranges_with_transactions_too() {
-        let sizes = |set: &[(&str, &str)]| {
-            let set: Vec<(String, String)> = set
-                .iter()
-                .map(|(n, v)| (n.to_string(), v.to_string()))
-                .collect();
-            let config = Config::from_pairs(set.iter().map(|(name, value)| (name, value)));
-            (
-                config.transacting_split_bytes / MIB,
-                config.colocated_merge_bytes / MIB,
-            )
-        };
-        assert_eq!(sizes(&[]), (4_096, 2_048));
-        assert_eq!(sizes(&[("range-split-size", "256MiB")]), (256, 128));
-        assert_eq!(sizes(&[("range-split-size", "16GiB")]), (16_384, 8_192));
-        assert_eq!(sizes(&[("range-merge-size", "0")]), (4_096, 0));
-    }
-
-    #[test]
     fn what_is_not_understood_has_its_default() {
         let (name, value) = ("replication-factor".to_owned(), "seven".to_owned());
         assert_eq!(Config::from_pairs([(&name, &value)]), Config::default());
@@ -243,6 +215,8 @@ mod tests {
             Config::default().replication_factor,
             ReplicationFactor::Auto
         );
+        let retired = "range-merge-size".to_owned();
+        assert_eq!(Config::from_pairs([(&retired, &value)]), Config::default());
         let three = "3".to_owned();
         let config = Config::from_pairs([(&name, &three)]);
         assert_eq!(config.replication_factor, ReplicationFactor::Fixed(3));

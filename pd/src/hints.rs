@@ -1,11 +1,10 @@
 //! What the schedulers must know about the bounds of ranges beyond one term, and so is kept in range 1.
 //!
-//! - **Manual boundaries**, like the sticky bit of CockroachDB. A range keeps its first key for life: a split gives the
-//!   new id to the right half, and a merge keeps the id of the left one. So a boundary is named by the id of the range
-//!   that begins there. The command that hands out the ids for a manual split notes them, so no crash comes in between.
-//!   The ranges that exist at the first registration count as manual too. They are those of `--initial-ranges`, or of a
-//!   version that kept no hints.
-//! - **Keyspaces with transactions.** Queues rest at night, and their ranges must not be split meanwhile.
+//! These are the manual boundaries, like the sticky bit of CockroachDB. A range keeps its first key for life: a split gives the
+//! new id to the right half, and a merge keeps the id of the left one. So a boundary is named by the id of the range
+//! that begins there. The command that hands out the ids for a manual split notes them, so no crash comes in between.
+//! The ranges that exist at the first registration count as manual too. They are those of `--initial-ranges`, or of a
+//! version that kept no hints.
 //!
 //! Times are milliseconds since the Unix epoch, by the clock of range 1.
 
@@ -13,17 +12,10 @@ use crate::config::Config;
 use crate::keys;
 use prost::Message;
 use rangekv_model::eval::{Txn, View};
-use rangekv_model::keyspace::Keyspace;
 use rangekv_proto::internal::layout_hints::ManualRanges;
 use rangekv_proto::internal::LayoutHints;
-use rangekv_proto::{RangeDescriptor, RangeId};
+use rangekv_proto::RangeId;
 use std::ops::Range;
-
-/// A keyspace is remembered for so long after its last transactions.
-pub const TRANSACTED_MS: u64 = 24 * 3_600_000;
-
-/// The time of a keyspace whose transactions go on is written again when it is so old.
-const RENEWED_MS: u64 = 10 * 60_000;
 
 /// Every heartbeat reads the hints. Beyond so many manual splits, the oldest ones share an entry.
 const MANUAL_MAX: usize = 256;
@@ -33,20 +25,6 @@ pub fn is_manual(hints: &LayoutHints, range: RangeId, config: &Config) -> bool {
     let has = |made: &ManualRanges| (made.first_id..made.end_id).contains(&range.0);
     let is_recent = |made: &ManualRanges| age_ms(hints, made.made_ms) < config.range_merge_after_ms;
     hints.manual.iter().any(|made| has(made) && is_recent(made))
-}
-
-/// Whether `range` holds keys of a keyspace that has had transactions within [`TRANSACTED_MS`].
-pub fn has_transacted(hints: &LayoutHints, range: &RangeDescriptor) -> bool {
-    let mut all = hints.transacted_ms.iter();
-    all.any(|(keyspace, ms)| {
-        age_ms(hints, *ms) < TRANSACTED_MS && Keyspace(*keyspace).overlaps(range)
-    })
-}
-
-/// Whether the transactions that `keyspace` has now should be noted.
-pub fn is_due(hints: &LayoutHints, keyspace: u64) -> bool {
-    let noted_ms = hints.transacted_ms.get(&keyspace);
-    noted_ms.is_none_or(|ms| age_ms(hints, *ms) >= RENEWED_MS)
 }
 
 fn age_ms(hints: &LayoutHints, ms: u64) -> u64 {
@@ -72,8 +50,9 @@ impl Stored {
         })
     }
 
-    pub fn into_hints(self) -> LayoutHints {
-        self.hints
+    /// `None` = no store has registered with this version yet, so all boundaries count as manual.
+    pub fn into_hints(self) -> Option<LayoutHints> {
+        self.exists.then_some(self.hints)
     }
 
     /// A store has registered. Before that, `next_id` was the next free id. `given` are the ids of the data ranges with
@@ -105,18 +84,6 @@ impl Stored {
             let oldest = manual.remove(0);
             manual[0].first_id = oldest.first_id;
         }
-        self.write(txn);
-    }
-
-    /// Notes that these keyspaces have transactions now.
-    pub fn note_transactions(mut self, keyspaces: &[u64], txn: &mut Txn<'_>) {
-        let (now_ms, all) = (self.hints.now_ms, &mut self.hints.transacted_ms);
-        all.retain(|_, ms| now_ms.saturating_sub(*ms) < TRANSACTED_MS);
-        all.extend(keyspaces.iter().map(|keyspace| (*keyspace, now_ms)));
-        self.write(txn);
-    }
-
-    fn write(mut self, txn: &mut Txn<'_>) {
         self.hints.now_ms = 0;
         txn.put(keys::LAYOUT_HINTS, self.hints.encode_to_vec());
     }
@@ -143,7 +110,7 @@ mod tests {
         }
 
         fn at(&self, now_ms: u64) -> LayoutHints {
-            Stored::read(&self.0, now_ms).unwrap().into_hints()
+            Stored::read(&self.0, now_ms).unwrap().into_hints().unwrap()
         }
 
         fn manual(&self, now_ms: u64, ids: impl IntoIterator<Item = u64>) -> Vec<u64> {
@@ -186,21 +153,5 @@ mod tests {
         }
         assert_eq!(range.at(0).manual.len(), MANUAL_MAX);
         assert_eq!(range.manual(HOUR - 1, ids()).len(), 1_000);
-    }
-
-    #[test]
-    fn a_keyspace_with_transactions_is_remembered_for_a_day() {
-        let (mut range, redis) = (Range1::default(), Keyspace::REDIS.0);
-        let all = RangeDescriptor::default();
-        let tables = RangeDescriptor {
-            start: Bytes::from_static(&[0x40]),
-            ..all.clone()
-        };
-        assert!(is_due(&range.at(0), redis));
-        range.change(HOUR, |hints, txn| hints.note_transactions(&[redis], txn));
-        assert!(!is_due(&range.at(HOUR + 1), redis) && is_due(&range.at(2 * HOUR), redis));
-        assert!(has_transacted(&range.at(24 * HOUR), &all));
-        assert!(!has_transacted(&range.at(24 * HOUR), &tables));
-        assert!(!has_transacted(&range.at(25 * HOUR), &all));
     }
 }

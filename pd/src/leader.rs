@@ -15,7 +15,7 @@
 //! 1. Read the placement state through range 1 *in the term in which the store believes that it
 //!    leads range 1*. The reply proves that it does.
 //! 2. Call [`Leader::heartbeat`] with the monotonic time in ms, and send back the result.
-//! 3. Send [`Leader::version_to_raise`] and [`Leader::transactions_to_note`] to range 1.
+//! 3. Send [`Leader::version_to_raise`] to range 1.
 //!
 //! At the other end, [`HeartbeatState::reply`](crate::client::HeartbeatState::reply) returns the
 //! orders. For each order:
@@ -34,7 +34,6 @@ pub use disks::{BALANCE_SPARE_BYTES, DISK_FREE_BYTES_MIN, LOW_BYTES as DISK_LOW_
 pub use manual::STOPPED_BY_HAND;
 pub use status::{DrainProgress, SchedulerStatus, UnderReplicated};
 
-use crate::affinity::Affinity;
 use crate::catching_up::{CatchUpProgress, CatchingUp};
 use crate::config::Config;
 use crate::gateway::Gateway;
@@ -43,14 +42,14 @@ use crate::moves::{MoveProgress, Moves};
 use crate::operator::{Goal, Operator, OperatorId, Order, Proposal, Scheduler};
 use crate::operators::Operators;
 use crate::routes::ReportedRoutes;
-use crate::schedule::split_ranges::DIVIDED_PERCENT_MAX;
+use crate::schedule::split_ranges::{is_loaded, BURDEN_QPS_MIN, BUSY_PERCENT, DIVIDED_PERCENT_MAX};
 use crate::schedule::{self, Reason};
 use crate::slow::SlowStores;
 use crate::state::{check_incarnation, StoreRole, StoreState};
+use crate::undo::Undo;
 use crate::version::{self, StoreVersions};
 use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use bytes::Bytes;
-use rangekv_proto::internal::placement_command::NoteTransactions;
 use rangekv_proto::internal::{
     Heartbeat, HeartbeatReply, Pace, PlacementState, RangeReport, ReplicaReport, Slowness,
     StoreRecord, TransactionLoad,
@@ -63,6 +62,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Minimum time between two rounds of the schedulers. A round starts when a heartbeat arrives.
 pub const ROUND_MS: u64 = 1_000;
+
+/// Time between two rounds while the cluster is idle and nothing changes.
+const IDLE_ROUND_MS: u64 = 10_000;
+
+/// A leader averages the load of a range over this time. Its report takes up to two heartbeats more.
+const MEASURED_MS: u64 = 2_000;
 
 /// For this long after a manual change of a range, the schedulers only repair it.
 pub const HELD_MS: u64 = 10 * 60_000;
@@ -97,7 +102,7 @@ pub struct StoreStatus {
     pub stopping: bool,
     /// How quick the store is; `None` = it has not said so.
     pub pace: Option<Pace>,
-    /// The part of a core that the store's busiest worker takes.
+    /// As in [`Heartbeat`].
     pub busy_percent: u64,
     /// Keys that its process has evicted.
     pub evicted_keys: u64,
@@ -134,6 +139,10 @@ pub struct RangeStatus {
     pub transactions: TransactionLoad,
     /// When the range's bounds last changed, as far as this leader knows.
     pub reshaped_ms: u64,
+    /// When it was last split or had much load, or else when this leader first heard of it.
+    pub needed_ms: u64,
+    /// When its leader last changed, and the reads and writes per second before that. They count until the new leader has measured.
+    pub handed_over: Option<(u64, (u64, u64))>,
     /// Since when the load has been a burden to the leader, or at or above `range-split-qps`, and a split would have
     /// divided little of it; `None` = that is not so.
     pub hot_since_ms: Option<u64>,
@@ -154,12 +163,12 @@ pub struct Leader {
     complete: BTreeSet<StoreId>,
     ranges: BTreeMap<RangeId, RangeStatus>,
     slow: SlowStores,
-    affinity: Affinity,
+    undo: Undo,
     gateway: Gateway,
     /// Some store has said that clients use the nodes as sentinels.
     has_sentinel_clients: bool,
-    /// Keyspaces whose transactions range 1 should remember.
-    to_note: BTreeSet<u64>,
+    /// The last round, if it found the cluster idle and no range has been reported since: its time, stores and settings.
+    idle: Option<(u64, Vec<StoreView>, Config)>,
     operators: Operators,
     /// Until when the schedulers leave a range as a person arranged it.
     held: BTreeMap<RangeId, u64>,
@@ -240,13 +249,6 @@ impl Leader {
     /// Since when this leader has listened for heartbeats, in ms of its monotonic clock.
     pub fn began_ms(&self) -> u64 {
         self.began_ms
-    }
-
-    /// The command that makes range 1 remember which keyspaces have transactions, if one is due. If it is lost, the next
-    /// round has it again.
-    pub fn transactions_to_note(&mut self) -> Option<NoteTransactions> {
-        let keyspaces: Vec<u64> = std::mem::take(&mut self.to_note).into_iter().collect();
-        (!keyspaces.is_empty()).then_some(NoteTransactions { keyspaces })
     }
 
     /// The known routes.
@@ -360,13 +362,12 @@ impl Leader {
                 .map(|route| self.range_view(now_ms, route, &config))
                 .collect(),
             config,
-            groups: Vec::new(),
+            is_partial: !self.knows_all_ranges(state),
         };
-        if let Some(hints) = &state.hints {
-            for range in &mut view.ranges {
-                range.split_by_hand = hints::is_manual(hints, range.range.id, &view.config);
-                range.has_transacted = hints::has_transacted(hints, &range.range);
-            }
+        for range in &mut view.ranges {
+            let is_manual = |all| hints::is_manual(all, range.range.id, &view.config);
+            range.split_by_hand = state.hints.as_ref().is_none_or(is_manual);
+            self.undo.inform(now_ms, range);
         }
         // A range that is about to be absorbed is as busy as the range that absorbs it.
         for operator in self.operators.running() {
@@ -378,7 +379,7 @@ impl Leader {
                 }
             }
         }
-        self.affinity.inform(view)
+        view
     }
 
     fn store_views(&self, now_ms: u64, state: &PlacementState, config: &Config) -> Vec<StoreView> {
@@ -401,7 +402,7 @@ impl Leader {
                 successor: s.successor.clone(),
                 spare_bytes: status.map_or(u64::MAX, StoreStatus::spare_bytes),
                 disk: status.map_or(DiskSpace::Enough, |s| s.disk),
-                busy_percent: status.map_or(0, |s| s.busy_percent),
+                is_busy: status.is_some_and(|s| s.busy_percent >= BUSY_PERCENT),
                 placement: StoreRole::of(s) == StoreRole::Placement,
                 slow: self.slow.of(id).map(|s| s.why.clone()),
                 is_slow_too: self.slow.of(id).is_none() && self.slow.is_next(id, now_ms),
@@ -414,16 +415,16 @@ impl Leader {
         // In a cluster with placement nodes, their role shows in what they hold: a store without
         // data is a placement node.
         let any_placement = views.iter().any(|s| s.placement);
-        let data = self.routes.iter().filter(|r| r.range.id != PLACEMENT_RANGE);
-        let data: BTreeSet<StoreId> = data
-            .flat_map(|route| route.range.replicas.iter().map(|r| r.store))
-            .collect();
+        let has_data = |id| {
+            let mut data = self.routes.iter().filter(|r| r.range.id != PLACEMENT_RANGE);
+            data.any(|r| r.range.replica_on(id).is_some())
+        };
         views.extend(expected.map(|id| StoreView {
             id,
             name: format!("store {id}"),
             lost: now_ms.saturating_sub(self.began_ms) >= config.max_store_down_ms,
             spare_bytes: u64::MAX,
-            placement: any_placement && !data.contains(&id),
+            placement: any_placement && !has_data(id),
             ..StoreView::default()
         }));
         disks::tolerate_low(&mut views);
@@ -434,8 +435,8 @@ impl Leader {
     pub(crate) fn unregistered(&self, state: &PlacementState) -> impl Iterator<Item = StoreId> {
         let registered: BTreeSet<u64> = state.stores.iter().map(|s| s.store).collect();
         let replicas = self.routes.iter().flat_map(|route| &route.range.replicas);
-        let seen: BTreeSet<StoreId> = replicas.map(|r| r.store).collect();
-        seen.into_iter().filter(move |s| !registered.contains(&s.0))
+        let unknown = replicas.filter(|r| !registered.contains(&r.store.0));
+        BTreeSet::from_iter(unknown.map(|r| r.store)).into_iter()
     }
 
     fn range_view(&self, now_ms: u64, route: &Route, config: &Config) -> RangeView {
@@ -445,6 +446,11 @@ impl Leader {
         let since = |ms: u64| now_ms.saturating_sub(ms);
         let moved = self.operators.leader_moved(id);
         let moved = moved.filter(|(ms, _)| since(*ms) < config.leader_transfer_cooldown_ms);
+        let (reads, writes) = status.rates(now_ms, config);
+        let is_loaded = route
+            .leader
+            .is_some_and(|l| self.is_loaded(l.store, reads + writes, config));
+        let hot_ms = if self.undo.is_trying() { 0 } else { HOT_MS };
         RangeView {
             range: route.range.clone(),
             leader: route.leader.filter(|_| status.led).map(|l| l.store),
@@ -455,18 +461,25 @@ impl Leader {
             backing_off: self.operators.is_backing_off(now_ms, id),
             held: self.held.get(&id).is_some_and(|until| now_ms < *until)
                 || self.awaits_neighbour(id),
-            reshaped: since(status.reshaped_ms) < config.range_merge_after_ms,
+            reshaped: !is_measured(since(status.reshaped_ms), config),
+            is_loaded,
+            was_needed: is_loaded || since(status.needed_ms) < config.range_merge_after_ms,
             lagging: status.lagging,
             size_bytes: status.size_bytes,
-            reads: status.reads,
-            writes: status.writes,
+            reads,
+            writes,
             load_key: status.load_key,
-            hot: status.hot_since_ms.is_some_and(|ms| since(ms) >= HOT_MS),
+            hot: status.hot_since_ms.is_some_and(|ms| since(ms) >= hot_ms),
             divided_percent: status.divided_percent,
             transactions: status.transactions,
             // The rest needs the replicated state or the other ranges, and no step of an operator depends on it.
             ..RangeView::default()
         }
+    }
+
+    fn is_loaded(&self, leader: StoreId, qps: u64, config: &Config) -> bool {
+        let busy_percent = self.stores.get(&leader).map_or(0, |s| s.busy_percent);
+        is_loaded(qps, busy_percent, config.range_split_qps)
     }
 
     fn receive(&mut self, now_ms: u64, heartbeat: &Heartbeat, config: &Config) {
@@ -505,6 +518,9 @@ impl Leader {
         }
         if heartbeat.full {
             self.complete.insert(store);
+        }
+        if heartbeat.full || !heartbeat.ranges.is_empty() {
+            self.idle = None;
         }
         for report in &heartbeat.ranges {
             self.receive_report(now_ms, store, report, config);
@@ -549,9 +565,12 @@ impl Leader {
         };
         let version = |routes: &ReportedRoutes| routes.get(range.id).map(|r| r.range.epoch.version);
         let before = version(&self.routes);
+        let led_before = self.routes.get(range.id).and_then(|r| r.leader);
         let merged = self.routes.merge(&range, Some(hint));
+        let mut absorbed_needed_ms = None;
         for gone in merged.superseded {
-            self.ranges.remove(&gone);
+            absorbed_needed_ms =
+                absorbed_needed_ms.max(self.ranges.remove(&gone).map(|s| s.needed_ms));
             self.held.remove(&gone);
             self.operators.range_gone(now_ms, gone);
         }
@@ -571,7 +590,17 @@ impl Leader {
             } else {
                 now_ms
             };
+            let is_split = before != version(&self.routes) && absorbed_needed_ms.is_none();
+            let is_needed = is_split || self.is_loaded(store, report.reads + report.writes, config);
+            let needed_ms = known.filter(|_| !is_needed).map_or(now_ms, |s| s.needed_ms);
+            let handed_over = if led_before.is_some_and(|l| l.store != store) {
+                known.map(|s| (now_ms, s.rates(now_ms, config)))
+            } else {
+                known.and_then(|s| s.handed_over)
+            };
             let status = RangeStatus {
+                needed_ms: needed_ms.max(absorbed_needed_ms.unwrap_or(0)),
+                handed_over,
                 led: true,
                 unled_ms: 0,
                 lagging_since_ms: (!report.lagging.is_empty()).then_some(lagging_since_ms),
@@ -602,6 +631,7 @@ impl Leader {
         self.held.retain(|_, until| now_ms < *until);
         self.note_drains(state);
         if !self.is_ready(state) {
+            self.idle = None;
             self.reasons = vec![Reason {
                 scheduler: Scheduler::Manual,
                 range: None,
@@ -610,15 +640,69 @@ impl Leader {
             return;
         }
         self.continue_merge(now_ms, state);
-        let stores = self.store_views(now_ms, state, config);
-        let reports = &self.stores;
-        let pace = |store| reports.get(&store)?.pace.as_ref();
+        let mut stores = self.store_views(now_ms, state, config);
+        let (reports, overloaded) = (&self.stores, self.overloaded(&stores));
+        let pace = |store| {
+            reports
+                .get(&store)
+                .filter(|_| !overloaded.contains(&store))?
+                .pace
+                .as_ref()
+        };
         self.slow.judge(now_ms, &stores, config, pace);
         self.keep_leaders_from_slow(now_ms);
-        let view = self.view(now_ms, state);
-        self.affinity.judge(now_ms, &view);
-        let mut view = self.affinity.inform(view);
-        self.note_transactions(&view, state);
+        for store in &mut stores {
+            // The free space of a disk never stands still.
+            store.spare_bytes = store.spare_bytes.min(1);
+            store.slow = self.slow.of(store.id).map(|s| s.why.clone());
+        }
+        let pause_ms = IDLE_ROUND_MS.min(config.range_merge_after_ms);
+        let is_same = |it: &(u64, Vec<StoreView>, Config)| {
+            now_ms < it.0 + pause_ms && stores == it.1 && *config == it.2
+        };
+        if !self.idle.as_ref().is_some_and(is_same) {
+            let view = self.run_schedulers(now_ms, state, config);
+            self.idle = self.is_idle(&view).then_some((now_ms, stores, view.config));
+        }
+    }
+
+    /// The busy stores that lead clearly more than their share. They are slow for a reason that splits and the balancers remove.
+    fn overloaded(&self, stores: &[StoreView]) -> BTreeSet<StoreId> {
+        let mut led = BTreeMap::from_iter(stores.iter().filter(|s| s.is_busy).map(|s| (s.id, 0)));
+        let mut all_qps = 0;
+        for (id, status) in self.ranges.iter().filter(|(_, s)| s.reads + s.writes > 0) {
+            all_qps += status.reads + status.writes;
+            if let Some(sum) = self
+                .routes
+                .get(*id)
+                .and_then(|r| led.get_mut(&r.leader?.store))
+            {
+                *sum += status.reads + status.writes;
+            }
+        }
+        led.retain(|_, qps| *qps >= BURDEN_QPS_MIN && *qps * stores.len() as u64 > all_qps * 5 / 4);
+        led.into_keys().collect()
+    }
+
+    /// Whether the next seconds can bring no decision unless a store reports a change.
+    fn is_idle(&self, view: &ClusterView) -> bool {
+        let waits = |r: &RangeView| {
+            r.goal.is_some() || r.cooling || r.backing_off || r.reshaped || !r.lagging.is_empty()
+        };
+        view.sum(RangeView::qps) == 0
+            && !view.ranges.iter().any(waits)
+            && !self.has_sentinel_clients
+            && self.moves().is_none()
+    }
+
+    /// Returns the view with the new operators.
+    fn run_schedulers(
+        &mut self,
+        now_ms: u64,
+        state: &PlacementState,
+        config: &Config,
+    ) -> ClusterView {
+        let mut view = self.view(now_ms, state);
         self.reasons.clear();
         for (scheduler, verdict) in schedule::schedule(&view) {
             let enabled = scheduler.setting().is_none_or(|s| config.is_on(s));
@@ -627,34 +711,16 @@ impl Leader {
             self.reasons.extend(verdict.reasons);
             view.assume(&verdict.proposals);
             for proposal in verdict.proposals {
-                // A split by size leaves the key to the range's leader.
-                if matches!(&proposal.goal, Goal::Split(key) if !key.is_empty()) {
-                    let range = view.range(proposal.range).expect("a range of the view");
-                    self.affinity.split_by_load(now_ms, &view, range);
-                }
                 self.begin(now_ms, proposal);
             }
         }
+        self.undo.observe(now_ms, &view);
         self.gateway.judge(now_ms, &view);
         self.moves.observe(now_ms, &view);
         let mut missed = self.entries_behind();
         missed.retain(|store, _| view.store(*store).is_some_and(|store| store.live));
         self.catching_up.observe(now_ms, missed);
-    }
-
-    fn note_transactions(&mut self, view: &ClusterView, state: &PlacementState) {
-        let ranges = view
-            .ranges
-            .iter()
-            .filter(|r| r.transacts() || r.preferred_store.is_some());
-        let keyspaces = ranges.flat_map(|r| r.transactions.keyspaces.iter().copied());
-        let is_due = |keyspace: &u64| {
-            state
-                .hints
-                .as_ref()
-                .is_some_and(|h| hints::is_due(h, *keyspace))
-        };
-        self.to_note = keyspaces.filter(is_due).collect();
+        view
     }
 
     /// Leaders that are on their way to the slow store stay where they are, unless a person has sent them.
@@ -673,6 +739,7 @@ impl Leader {
     fn begin(&mut self, now_ms: u64, proposal: Proposal) -> OperatorId {
         let route = self.routes.get(proposal.range);
         let epoch = route.expect("a range of the view").range.epoch;
+        self.idle = None;
         self.operators.begin(now_ms, proposal, epoch)
     }
 
@@ -786,6 +853,21 @@ impl Leader {
 pub(crate) fn present(state: &PlacementState) -> impl Iterator<Item = &StoreRecord> {
     let stores = state.stores.iter();
     stores.filter(|s| StoreState::of(s) != StoreState::Removed)
+}
+
+/// Whether the reports of a range show its load, so long after it got new bounds or a new leader.
+fn is_measured(since_ms: u64, config: &Config) -> bool {
+    since_ms >= MEASURED_MS + 2 * config.heartbeat_interval_ms
+}
+
+impl RangeStatus {
+    /// Reads and writes per second.
+    fn rates(&self, now_ms: u64, config: &Config) -> (u64, u64) {
+        let is_early =
+            |ms| self.reads + self.writes == 0 && !is_measured(now_ms.saturating_sub(ms), config);
+        let earlier = self.handed_over.filter(|(ms, _)| is_early(*ms));
+        earlier.map_or((self.reads, self.writes), |(_, rates)| rates)
+    }
 }
 
 impl StoreStatus {

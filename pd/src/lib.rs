@@ -13,12 +13,11 @@
 //! - [`operator`]: the changes under way. [`plan`]: the next step of a change. [`operators`]: all
 //!   operators of a term.
 //! - [`client`]: the other end of the heartbeat, on every store. [`pace`]: how quick the store is, by its own measure.
-//!   [`slow`]: which store is much slower than the others. [`affinity`]: which ranges transact together.
+//!   [`slow`]: which store is much slower than the others. [`undo`]: which splits have slowed the load down.
 //!
 //! **Architecture invariant:** the placement driver never touches user data, and no client request
 //! waits for it.
 
-pub mod affinity;
 pub mod bootstrap;
 pub mod catching_up;
 pub mod client;
@@ -36,6 +35,7 @@ pub mod routes;
 pub mod schedule;
 pub mod slow;
 pub mod state;
+pub mod undo;
 pub mod version;
 pub mod view;
 pub mod zones;

@@ -116,21 +116,19 @@ pub enum Scheduler {
     PreferZone,
     /// Splits ranges that are too large or too busy.
     SplitRanges,
-    /// Moves the leaders of ranges that transact together to one store, and merges the ranges.
-    ColocateRanges,
-    /// Merges small cold neighbours.
+    /// Merges neighbours that have no reason to be apart.
     MergeRanges,
     /// Evens out the number of leaders per store.
     BalanceLeaders,
-    /// Evens out the replicas on the stores.
-    BalanceReplicas,
     /// Spreads the leaders of busy ranges.
     SpreadHotLeaders,
+    /// Evens out the replicas on the stores.
+    BalanceReplicas,
 }
 
 impl Scheduler {
     /// Every scheduler, in order of urgency.
-    pub const ALL: [Scheduler; 16] = [
+    pub const ALL: [Scheduler; 15] = [
         Self::FinishJoint,
         Self::RelieveFull,
         Self::ReplaceLost,
@@ -142,11 +140,10 @@ impl Scheduler {
         Self::SpreadZones,
         Self::PreferZone,
         Self::SplitRanges,
-        Self::ColocateRanges,
         Self::MergeRanges,
         Self::BalanceLeaders,
-        Self::BalanceReplicas,
         Self::SpreadHotLeaders,
+        Self::BalanceReplicas,
     ];
 
     /// The name that is shown to people.
@@ -164,7 +161,6 @@ impl Scheduler {
             Self::SpreadZones => "spread-zones",
             Self::PreferZone => "prefer-zone",
             Self::SplitRanges => "split-ranges",
-            Self::ColocateRanges => "gather-ranges",
             Self::BalanceLeaders => "balance-leaders",
             Self::BalanceReplicas => "balance-replicas",
             Self::SpreadHotLeaders => "spread-hot-leaders",
@@ -184,7 +180,6 @@ impl Scheduler {
             Self::RelieveSlow => "slow-store-relief",
             Self::EvictLeaders | Self::DrainReplicas => "store-drain",
             Self::SplitRanges => "range-split",
-            Self::ColocateRanges => "range-gather",
             Self::PreferZone | Self::BalanceLeaders => "leader-balance",
             Self::BalanceReplicas => "replica-balance",
             Self::SpreadHotLeaders => "hot-leader-spread",
@@ -203,7 +198,6 @@ impl Scheduler {
                 | Self::BalanceLeaders
                 | Self::BalanceReplicas
                 | Self::SpreadHotLeaders
-                | Self::ColocateRanges
                 | Self::MergeRanges
         )
     }

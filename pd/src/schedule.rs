@@ -10,12 +10,13 @@
 //! - A replica moves only to a store that is live, isn't draining, has disk space, and isn't receiving
 //!   its maximum number of replicas already.
 //! - While a range needs repair, nothing is moved to even out.
-//! - Nothing that is co-located for transactions is moved to even out. Such leaders count as one.
+//! - The neighbours of a range that moves for a merge stay where they are, or the two would chase each other.
 //! - Only a repair or a drain makes a range lie worse in the [zones](crate::zones).
 //! - The same view always gives the same result. Ties go to the lower id.
 
 pub mod departure;
 pub mod members;
+pub mod shares;
 
 pub mod add_missing;
 pub mod finish_joint;
@@ -30,7 +31,6 @@ pub mod relieve_slow;
 pub mod prefer_zone;
 pub mod spread_zones;
 
-pub mod colocate_ranges;
 pub mod merge_ranges;
 pub mod split_ranges;
 
@@ -79,6 +79,9 @@ pub fn schedule(view: &ClusterView) -> Vec<(Scheduler, Verdict)> {
             _ => run(scheduler, &view),
         };
         view.assume(&verdict.proposals);
+        if scheduler == Scheduler::MergeRanges {
+            merge_ranges::hold_neighbours(&mut view);
+        }
         round.push((scheduler, verdict));
     }
     round
@@ -99,7 +102,6 @@ fn run(scheduler: Scheduler, view: &ClusterView) -> Verdict {
         Scheduler::SpreadZones => spread_zones::schedule(view),
         Scheduler::PreferZone => prefer_zone::schedule(view),
         Scheduler::SplitRanges => split_ranges::schedule(view),
-        Scheduler::ColocateRanges => colocate_ranges::schedule(view),
         Scheduler::MergeRanges => merge_ranges::schedule(view),
         Scheduler::BalanceLeaders => balance_leaders::schedule(view),
         Scheduler::BalanceReplicas => balance_replicas::schedule(view),
@@ -157,8 +159,8 @@ pub enum Obstacle {
     NoVoter,
     /// The voter on the store lags or is down.
     Lagging,
-    /// The leader belongs with those of the ranges that it transacts with.
-    Colocated,
+    /// The store would lead too many requests.
+    Load,
     /// Range 1 isn't moved for balance, because its new leader would start without any soft state.
     Placement,
 }
@@ -171,7 +173,7 @@ impl fmt::Display for Obstacle {
             Self::Cooling => "cooling down",
             Self::NoVoter => "without a voter there",
             Self::Lagging => "lagging there",
-            Self::Colocated => "co-located for transactions",
+            Self::Load => "with too much load",
             Self::Placement => "the placement driver's own",
         })
     }
@@ -179,18 +181,11 @@ impl fmt::Display for Obstacle {
 
 impl RangeView {
     /// What prevents the leader from moving to `store` to even out the cluster. Such a move also
-    /// waits while the range is as a person arranged it or is co-located, and after an earlier move of the leader.
+    /// waits while the range is as a person arranged it, and after an earlier move of the leader.
     /// The store must be one that can lead.
     pub fn balance_obstacle(&self, store: StoreId) -> Option<Obstacle> {
         let cooling = (self.cooling || self.held).then_some(Obstacle::Cooling);
-        let preferred_store = self
-            .preferred_store
-            .and_then(|preferred_store| self.range.replica_on(preferred_store));
-        let colocated = preferred_store.map(|_| Obstacle::Colocated);
-        [self.obstacle(store), cooling, colocated]
-            .into_iter()
-            .flatten()
-            .min()
+        [self.obstacle(store), cooling].into_iter().flatten().min()
     }
 
     /// What prevents the leader from moving to `store`, however urgent the move is. The store must

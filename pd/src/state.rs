@@ -211,7 +211,7 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
     let (mut first_id, mut ranges) = (0, Vec::new());
     match kind {
         Kind::ReadState(_) => {
-            let hints = Some(hints::Stored::read(txn, now_ms)?.into_hints());
+            let hints = hints::Stored::read(txn, now_ms)?.into_hints();
             let stop_leases = stop_leases::read(txn, &state, now_ms)?;
             return Ok(PlacementReply {
                 state: Some(PlacementState {
@@ -232,9 +232,6 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
                 first_id,
                 ..Default::default()
             });
-        }
-        Kind::NoteTransactions(c) => {
-            hints::Stored::read(txn, now_ms)?.note_transactions(&c.keyspaces, txn);
         }
         Kind::RegisterStore(c) => {
             let hints = hints::Stored::read(txn, now_ms)?;

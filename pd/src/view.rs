@@ -3,7 +3,6 @@
 //! Running operators count as finished: a range with an operator has the leader and the replicas
 //! that are the operator's goal. So a later decision never repeats an earlier one.
 
-use crate::affinity::AffinityGroup;
 use crate::config::{Config, ReplicationFactor};
 use crate::operator::{Goal, Proposal, Scheduler};
 use bytes::Bytes;
@@ -11,9 +10,6 @@ use rangekv_proto::internal::TransactionLoad;
 use rangekv_proto::PLACEMENT_RANGE;
 use rangekv_proto::{RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// From so many requests on several keys per second on, a range counts as one with transactions.
-pub const TRANSACTING_QPS_MIN: u64 = 10;
 
 /// See the module's documentation.
 #[derive(Clone, Debug, Default)]
@@ -25,8 +21,8 @@ pub struct ClusterView {
     pub ranges: Vec<RangeView>,
     /// The current configuration: limits, tolerances and switches.
     pub config: Config,
-    /// The ranges that transact together. Set them with [`with_groups`](Self::with_groups).
-    pub groups: Vec<AffinityGroup>,
+    /// Some keys lie in no known range, as after a split or an election. Sums over all ranges are then too low.
+    pub is_partial: bool,
 }
 
 /// A store as a scheduler sees it.
@@ -52,8 +48,8 @@ pub struct StoreView {
     pub spare_bytes: u64,
     /// Whether its disk has the space that a leader needs.
     pub disk: DiskSpace,
-    /// The part of a core that the store's busiest worker takes.
-    pub busy_percent: u64,
+    /// The store uses most of the processor time that it may use, or one of its workers most of a core.
+    pub is_busy: bool,
     /// The store is a placement node: it may hold range 1 and nothing else.
     pub placement: bool,
     /// Why the store counts as slow, and is to lead no data; `None` = it doesn't.
@@ -105,8 +101,12 @@ pub struct RangeView {
     pub backing_off: bool,
     /// A person changed the range not long ago. It is only repaired.
     pub held: bool,
-    /// The range's bounds changed not long ago.
+    /// The range's bounds have just changed, and its load has not been measured since.
     pub reshaped: bool,
+    /// Twice its load might be too much for its leader.
+    pub is_loaded: bool,
+    /// It was split or loaded less than `range-merge-after` ago.
+    pub was_needed: bool,
     /// A person wanted the range to begin where it does, less than `range-merge-after` ago.
     pub split_by_hand: bool,
     /// Replicas that lag or are down, according to the leader.
@@ -126,31 +126,27 @@ pub struct RangeView {
     pub hot: bool,
     /// The requests that use several keys.
     pub transactions: TransactionLoad,
-    /// The range holds keys of a keyspace that has had many such requests within a day.
-    pub has_transacted: bool,
-    /// Splits by load have been undone twice just now, because they slowed its clients down.
+    /// Splits by load have just been [undone](crate::undo), and are not tried again yet.
     pub is_kept_whole: bool,
-    /// The store on which the leaders of the range's [group](AffinityGroup) are co-located.
-    pub preferred_store: Option<StoreId>,
+    /// The boundary at the range's start [slows the load down](crate::undo).
+    pub is_split_harmful: bool,
 }
 
 impl ClusterView {
-    /// This view with `groups`. Their ranges learn their preferred stores.
-    pub fn with_groups(mut self, groups: Vec<AffinityGroup>) -> Self {
-        for range in &mut self.ranges {
-            let group = groups.iter().find(|g| g.ranges.contains(&range.range.id));
-            range.preferred_store = group.and_then(AffinityGroup::preferred_store);
-        }
-        ClusterView { groups, ..self }
+    /// All ranges but range 1, in key order.
+    pub fn data_ranges(&self) -> impl Iterator<Item = &RangeView> {
+        self.ranges.iter().filter(|r| r.range.id != PLACEMENT_RANGE)
     }
 
-    /// The size from which on `range` is split.
-    pub fn split_bytes(&self, range: &RangeView) -> u64 {
-        if range.has_transacted || range.transacts() || range.preferred_store.is_some() {
-            self.config.transacting_split_bytes
-        } else {
-            self.config.range_split_bytes
-        }
+    /// The sum of a metric over the data ranges.
+    pub fn sum(&self, metric: impl Fn(&RangeView) -> u64) -> u64 {
+        self.data_ranges().map(metric).sum()
+    }
+
+    /// The part of all requests that are transactions across ranges, from 0 to 1.
+    pub fn cross_range_share(&self) -> f64 {
+        let crossing = self.sum(|r| r.transactions.cross_range_per_minute);
+        crossing as f64 / (self.sum(RangeView::local_qps) * 60 + crossing).max(1) as f64
     }
 
     /// Adds `proposals` to the view as running operators.
@@ -229,13 +225,14 @@ impl ClusterView {
     /// no data, and range 1 lies on placement nodes as soon as there are any.
     pub fn belongs(&self, range: RangeId, store: StoreId) -> bool {
         // A removed store counts as suitable: its replicas are replaced for another reason.
-        let Some(placement) = self.store(store).map(|s| s.placement) else {
-            return true;
-        };
+        self.store(store).is_none_or(|it| self.suits(range, it))
+    }
+
+    fn suits(&self, range: RangeId, store: &StoreView) -> bool {
         if range == PLACEMENT_RANGE {
-            placement || !self.has_placement_nodes()
+            store.placement || !self.has_placement_nodes()
         } else {
-            !placement
+            !store.placement
         }
     }
 
@@ -245,29 +242,12 @@ impl ClusterView {
         let id = range.range.id;
         let all = id == PLACEMENT_RANGE && !range.voters().all(|r| self.belongs(id, r.store));
         let stores = self.stores.iter();
-        stores.filter(move |s| all || self.belongs(id, s.id))
+        stores.filter(move |s| all || self.suits(id, s))
     }
 
-    /// Leaders per store, counting running operators as finished. A store without leaders has 0. The co-located leaders of
-    /// a group count as one.
+    /// Leaders per store, counting running operators as finished. A store without leaders has 0.
     pub fn leaders(&self) -> BTreeMap<StoreId, u64> {
-        let mut leaders = self.count(|range| {
-            let leader = range.expected_leader();
-            leader
-                .filter(|_| leader != range.preferred_store)
-                .into_iter()
-                .collect()
-        });
-        for preferred_store in self
-            .groups
-            .iter()
-            .filter_map(AffinityGroup::preferred_store)
-        {
-            leaders
-                .entry(preferred_store)
-                .and_modify(|count| *count += 1);
-        }
-        leaders
+        self.count(|range| range.expected_leader().into_iter().collect())
     }
 
     /// Replicas per store, counting running operators as finished.
@@ -309,15 +289,14 @@ impl ClusterView {
         let id = range.range.id;
         // A store and its successor count as one.
         let is_replaced = |s: &&StoreView| {
-            let successor = self.store_named(&s.successor).filter(|_| s.draining);
-            self.belongs(id, s.id) && successor.is_some()
+            s.draining && self.suits(id, s) && self.store_named(&s.successor).is_some()
         };
         let replaced = self.stores.iter().filter(is_replaced).count();
         let all = self.eligible_stores(range).count().saturating_sub(replaced);
         let is_awaited = |name: &str| !name.is_empty() && self.store_named(name).is_none();
         let stays = |s: &&StoreView| !s.draining || is_awaited(&s.successor);
         let staying = self.stores.iter().filter(stays);
-        let staying = staying.filter(|s| self.belongs(id, s.id)).count();
+        let staying = staying.filter(|s| self.suits(id, s)).count();
         let least = factor.replicas(all).min(3);
         let kept = self.kept_voters(range).min(factor.replicas_max());
         factor.replicas(staying).max(least).max(kept)
@@ -367,7 +346,11 @@ impl ClusterView {
 
 /// The store with this id.
 pub fn find(stores: &[StoreView], id: StoreId) -> Option<&StoreView> {
-    stores.iter().find(|s| s.id == id)
+    // Only stores that have not registered are out of order.
+    match stores.binary_search_by_key(&id, |s| s.id) {
+        Ok(at) => Some(&stores[at]),
+        Err(_) => stores.iter().find(|s| s.id == id),
+    }
 }
 
 /// The name of store `id`. A removed store is named by its number.
@@ -390,9 +373,9 @@ impl RangeView {
         load.local_reads + load.local_writes + load.parts
     }
 
-    /// Whether so many requests use several keys that the range is split later, see [`ClusterView::split_bytes`].
-    pub fn transacts(&self) -> bool {
-        self.multi_key_qps() >= TRANSACTING_QPS_MIN
+    /// Requests per second that use no other range.
+    pub fn local_qps(&self) -> u64 {
+        self.qps().saturating_sub(self.transactions.parts)
     }
 
     /// Whether the running operator may be interrupted for a more urgent one.

@@ -87,19 +87,19 @@ settings! {
     PLACEMENT_REPLICAS = Placement, "placement-replicas", "auto", Word(&["auto", "manual", "1", "3", "5"]),
         "voters of the placement driver's own range; auto = the largest odd number ≤ min(stores, 5); manual = whoever was put there by hand";
     RANGE_GATHER = Placement, "range-gather", "on", Word(ON_OFF),
-        "whether ranges with many transactions between them get their leaders on one store, and are merged";
+        "whether splits that slow the load down are undone at once";
     RANGE_MERGE = Placement, "range-merge", "on", Word(ON_OFF),
-        "whether neighbours are merged: small cold ones, and co-located ones";
+        "whether neighbours are merged when neither their size nor their load needs two ranges";
     RANGE_MERGE_AFTER = Placement, "range-merge-after", "3600000", Millis(SECOND, 30 * 24 * HOUR),
-        "how long the bounds of a cold range must have been the same before it is merged, and how long a manual split stays";
-    RANGE_MERGE_SIZE = Placement, "range-merge-size", "16777216", Bytes(0, 1024 * MIB),
-        "size below which two neighbours together are merged; unless it is set, co-located ones are merged up to half of their split size";
+        "how long a range stays after it was split off or last had much load, and how long a manual split stays";
     RANGE_SPLIT = Placement, "range-split", "on", Word(ON_OFF),
-        "whether ranges that are too large or too busy are split";
+        "whether ranges are split so that stores can share data and load";
     RANGE_SPLIT_QPS = Placement, "range-split-qps", "50000", Count(10, 100_000_000),
-        "requests per second from which on, if they last, a range is split in two";
-    RANGE_SPLIT_SIZE = Placement, "range-split-size", "268435456", Bytes(MIB, 16 * 1024 * MIB),
-        "size from which on a range is split in two; unless it is set, 4GiB for ranges with transactions";
+        "requests per second from which on, if they last, a range is split although its leader is not busy";
+    RANGE_SPLIT_SIZE = Placement, "range-split-size", "0", Bytes(0, 1 << 50),
+        "size from which on a range is split in any case, at least 1MiB; 0 = no limit";
+    RANGE_SPREAD_SIZE = Placement, "range-spread-size", "4294967296", Bytes(MIB, 1 << 50),
+        "size of all data from which on it is split among the stores, if there are more stores than replicas";
     REPLICA_BALANCE = Placement, "replica-balance", "on", Word(ON_OFF),
         "whether the placement driver evens out the replicas and bytes per store";
     REPLICA_BALANCE_TOLERANCE = Placement, "replica-balance-tolerance", "1", Count(1, 1_000),

@@ -591,7 +591,6 @@ mod tests {
             writes: 0,
             multi_key: 0,
             cross_range: 0,
-            split_bytes: 0,
             not_split: None,
         }
     }

@@ -20,7 +20,6 @@ use crate::client::Target;
 use crate::health::facts;
 use crate::identity::book::StoreEntry;
 use crate::Node;
-use rangekv_pd::affinity::Load;
 use rangekv_pd::config::Config;
 use rangekv_pd::leader::{Leader, RangeStatus, StoreStatus};
 use rangekv_pd::schedule::split_ranges::SplitVeto;
@@ -227,12 +226,11 @@ pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) ->
 
 /// Adds the requests on several keys, and what follows from them. Both have the ranges in key order.
 fn add_transactions(overview: &mut Overview, view: &ClusterView) {
-    let share = Load::of_cluster(view).cross_range_share();
+    let share = view.cross_range_share();
     overview.status.cross_range_per_10_000 = (share * 10_000.0).ceil() as u64;
     for (info, range) in overview.ranges.iter_mut().zip(&view.ranges) {
         (info.multi_key, info.cross_range) = (range.multi_key_qps(), range.transactions.parts);
-        info.split_bytes = view.split_bytes(range);
-        info.not_split = SplitVeto::of(view, range).map(|why| why.text(view, range));
+        info.not_split = SplitVeto::of(range).map(|why| why.text(range));
     }
 }
 

@@ -739,10 +739,7 @@ pub struct RangeInfo {
     /// Of those, the participants of transactions across ranges.
     #[serde(default)]
     pub cross_range: u64,
-    /// The size from which on the range is split; 0 = not known.
-    #[serde(default)]
-    pub split_bytes: u64,
-    /// Why the range stays whole although it is large or busy; `None` = it is neither, or is about to be split.
+    /// Why the range stays whole although it is busy; `None` = it is not, or is about to be split.
     #[serde(default)]
     pub not_split: Option<String>,
 }

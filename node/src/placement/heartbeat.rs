@@ -30,7 +30,6 @@ use rangekv_proto::{
 };
 use rangekv_store::event::Event;
 use rangekv_store::measure::meter::Meter;
-use rangekv_store::measure::size::approximate_keys;
 use rangekv_store::meta::spans;
 use rangekv_store::wire::{self, Envelope, Payload};
 use std::collections::BTreeMap;
@@ -450,7 +449,8 @@ impl Node {
                 _ => {}
             }
         }
-        metrics.retain(|id, _| led.iter().any(|(d, _)| d.id == *id));
+        led.sort_unstable_by_key(|(d, _)| d.id);
+        metrics.retain(|id, _| led.binary_search_by_key(id, |(d, _)| d.id).is_ok());
         for (d, _) in &led {
             self.measure(d, metrics.entry(d.id).or_default());
         }
@@ -531,8 +531,7 @@ impl Node {
         let reshaped = metrics.version != d.epoch.version;
         if reshaped || now >= metrics.sized_ms + SIZES_EVERY_MS {
             let (start, end) = spans(d).data;
-            metrics.size_bytes = self.engine.approximate_size(&start, &end);
-            metrics.keys = approximate_keys(&*self.engine, d);
+            (metrics.keys, metrics.size_bytes) = self.statistics.estimate(&start, &end);
             (metrics.version, metrics.sized_ms) = (d.epoch.version, now);
         }
         if let Some(cell) = self.shared.cell(d.id) {

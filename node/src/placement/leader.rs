@@ -86,10 +86,9 @@ impl Placement {
         let heartbeat = Heartbeat::decode(heartbeat).map_err(invalid)?;
         let heard = self.inspect(|leader, term, state| {
             let reply = leader.heartbeat(self.world.now_ms(), term, &heartbeat, state);
-            let raise = leader.version_to_raise(state);
-            (reply, raise, leader.transactions_to_note())
+            (reply, leader.version_to_raise(state))
         });
-        let (mut reply, raise, note) = heard.await?;
+        let (mut reply, raise) = heard.await?;
         self.heard.notify_waiters();
         if let Some(raise) = raise {
             match self.command(Kind::RaiseVersion(raise)).await {
@@ -102,11 +101,6 @@ impl Placement {
                 }
                 // The next heartbeat asks again.
                 Err(error) => tracing::info!(%error, "the cluster's version is not raised yet"),
-            }
-        }
-        if let Some(note) = note {
-            if let Err(error) = self.command(Kind::NoteTransactions(note)).await {
-                tracing::info!(%error, "the keyspaces with transactions are not noted yet");
             }
         }
         Ok(reply.encode_to_vec().into())

@@ -4,7 +4,7 @@ use super::{present, Leader};
 use crate::operator::{Progress, Scheduler};
 use crate::schedule::{Reason, Verdict};
 use crate::state::StoreState;
-use crate::view::{ClusterView, RangeView};
+use crate::view::RangeView;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{RangeId, ReplicaRole, StoreId};
 use std::collections::BTreeMap;
@@ -187,8 +187,8 @@ impl Leader {
         let about = |r: &&Reason| r.range == Some(range);
         reasons.extend(self.reasons.iter().filter(about).cloned());
         let has_own = !reasons.is_empty();
-        reasons.extend(transactions(&cluster, view).map(|text| Reason {
-            scheduler: Scheduler::ColocateRanges,
+        reasons.extend(transactions(view).map(|text| Reason {
+            scheduler: Scheduler::SplitRanges,
             range: Some(range),
             text,
         }));
@@ -228,18 +228,15 @@ impl Leader {
     }
 }
 
-/// What the requests on several keys are to `range`, and to its group.
-fn transactions(view: &ClusterView, range: &RangeView) -> impl Iterator<Item = String> {
+/// What the requests on several keys are to `range`.
+fn transactions(range: &RangeView) -> Option<String> {
     let percent = |qps: u64| 100.0 * qps as f64 / range.qps().max(qps).max(1) as f64;
-    let shares = (range.multi_key_qps() > 0).then(|| {
+    (range.multi_key_qps() > 0).then(|| {
         format!(
             "of its {} requests/s, {:.1} % use several keys, and {:.1} % write across ranges",
             range.qps(),
             percent(range.multi_key_qps()),
             percent(range.transactions.parts)
         )
-    });
-    let mut groups = view.groups.iter();
-    let group = groups.find(|group| group.ranges.contains(&range.range.id));
-    shares.into_iter().chain(group.map(|g| g.describe(view)))
+    })
 }

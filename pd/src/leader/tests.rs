@@ -601,7 +601,7 @@ fn a_slow_leader_of_the_placement_driver_gives_up_all_data_and_its_successor_kno
 fn a_range_that_is_a_burden_for_a_while_is_split() {
     for is_burden in [false, true] {
         let (mut leader, state) = (Leader::default(), state(3));
-        let mut heartbeat = full(1, 6, &[2]);
+        let mut heartbeat = with_laggards(&[]);
         heartbeat.ranges[0] = RangeReport {
             writes: 20_000,
             load_key: [&2u64.to_be_bytes()[..], b"half"].concat().into(),
@@ -621,6 +621,26 @@ fn a_range_that_is_a_burden_for_a_while_is_split() {
         };
         assert_eq!((0..30).find(is_split), is_burden.then_some(HOT_MS / 1_000));
     }
+}
+
+#[test]
+fn the_schedulers_of_an_idle_cluster_rest_until_something_changes() {
+    let (mut leader, state) = (Leader::default(), state(3));
+    leader.heartbeat(0, 7, &with_laggards(&[]), &state);
+    let mut runs = |second: u64, stopping| {
+        for store in [3, 2, 1] {
+            let heartbeat = Heartbeat {
+                full: second == 0 && store > 1,
+                stopping,
+                ..full(store, 6, &[])
+            };
+            leader.heartbeat(second * 1_000, 7, &heartbeat, &state);
+        }
+        leader.scheduler_status()[0].ran_ms == Some(second * 1_000)
+    };
+    let rounds = Vec::from_iter((0..30).filter(|second| runs(*second, false)));
+    assert_eq!(rounds, [1, 2, 3, 4, 14, 24]);
+    assert!(runs(30, true));
 }
 
 #[test]

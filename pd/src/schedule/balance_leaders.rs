@@ -5,15 +5,18 @@
 //! move never increases the difference. It is also at least a twentieth of the mean, so that a
 //! large cluster isn't kept busy by a handful of ranges. A balanced cluster is quiet.
 //!
+//! Load comes first: no leader moves if spread_hot_leaders.rs might move it back.
+//!
 //! The leader of range 1 counts but stays where it is. Placement nodes take no part. Silent stores
 //! can't receive orders, and draining stores are handled by evict_leaders.rs.
 
+use super::shares::LeaderLoads;
 use super::{tally, Obstacle, Verdict};
 use crate::operator::{Goal, Proposal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const ME: Scheduler = Scheduler::BalanceLeaders;
 
@@ -44,8 +47,9 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         if verdict.proposals.len() as u64 >= proposals_max {
             break format!("no more transfers at a time: {counts}");
         }
-        let Some((range, from, to)) = best_move(&view, &leaders, tolerance) else {
-            let stuck = tally(led_by(&view, most).filter_map(|r| obstacle(r, least)));
+        let loads = LeaderLoads::of(&view);
+        let Some((range, from, to)) = best_move(&view, &loads, &leaders, tolerance) else {
+            let stuck = tally(led_by(&view, most).filter_map(|r| obstacle(&loads, r, most, least)));
             break format!(
                 "no leader can move from {} to {} ({stuck}): {counts}",
                 view.name(most),
@@ -90,6 +94,7 @@ fn extremes(leaders: &BTreeMap<StoreId, u64>) -> (StoreId, StoreId) {
 /// possible.
 fn best_move<'a>(
     view: &'a ClusterView,
+    loads: &LeaderLoads,
     leaders: &BTreeMap<StoreId, u64>,
     tolerance: u64,
 ) -> Option<(&'a RangeView, StoreId, StoreId)> {
@@ -98,15 +103,58 @@ fn best_move<'a>(
     let mut targets: Vec<StoreId> = leaders.keys().copied().collect();
     targets.sort_by_key(|s| (leaders[s], *s));
     for &from in &sources {
+        let led = Vec::from_iter(led_by(view, from));
         for &to in targets
             .iter()
             .filter(|to| leaders[&from] > leaders[to] + tolerance)
         {
-            let movable = led_by(view, from).filter(|r| obstacle(r, to).is_none());
+            let movable = led
+                .iter()
+                .copied()
+                .filter(|r| obstacle(loads, r, from, to).is_none());
             // Take the least busy range: spread_hot_leaders.rs balances load.
             let busy = |r: &&RangeView| r.qps() / 100;
             if let Some(range) = movable.min_by_key(|r| (busy(r), r.range.id)) {
                 return Some((range, from, to));
+            }
+        }
+    }
+    first_of_chain(view, loads, leaders, tolerance)
+}
+
+/// With few ranges, a store that leads least may share none with one that leads too many. It then takes a leader from a third store,
+/// which takes one from the next. A breadth-first search finds the shortest such chain, so each move shortens it.
+fn first_of_chain<'a>(
+    view: &'a ClusterView,
+    loads: &LeaderLoads,
+    leaders: &BTreeMap<StoreId, u64>,
+    tolerance: u64,
+) -> Option<(&'a RangeView, StoreId, StoreId)> {
+    // A range that is changing may allow a direct move soon.
+    if view.ranges.iter().any(|r| r.goal.is_some()) {
+        return None;
+    }
+    let least = *leaders.values().min()?;
+    let mut seen = BTreeSet::from_iter(leaders.keys().copied().filter(|s| leaders[s] == least));
+    let mut queue = VecDeque::from_iter(seen.iter().map(|store| (*store, None)));
+    while let Some((to, first)) = queue.pop_front() {
+        for range in view
+            .ranges
+            .iter()
+            .filter(|r| r.range.replica_on(to).is_some())
+        {
+            let can_give = |from: &StoreId| {
+                leaders.contains_key(from) && obstacle(loads, range, *from, to).is_none()
+            };
+            let Some(from) = range.leader.filter(can_give) else {
+                continue;
+            };
+            let first = first.or(Some((range, from, to)));
+            if leaders[&from] > least + tolerance {
+                return first;
+            }
+            if leaders[&from] == least + 1 && seen.insert(from) {
+                queue.push_back((from, first));
             }
         }
     }
@@ -120,10 +168,17 @@ fn led_by(view: &ClusterView, store: StoreId) -> impl Iterator<Item = &RangeView
         .filter(move |r| r.expected_leader() == Some(store))
 }
 
-fn obstacle(range: &RangeView, to: StoreId) -> Option<Obstacle> {
+fn obstacle(
+    loads: &LeaderLoads,
+    range: &RangeView,
+    from: StoreId,
+    to: StoreId,
+) -> Option<Obstacle> {
     if range.range.id == PLACEMENT_RANGE {
         Some(Obstacle::Placement)
     } else {
-        range.balance_obstacle(to)
+        let qps_max = loads.fair_qps.max(loads.qps[&from]).max(loads.qps[&to]);
+        let load = (loads.qps[&to] + range.qps() > qps_max).then_some(Obstacle::Load);
+        range.balance_obstacle(to).or(load)
     }
 }

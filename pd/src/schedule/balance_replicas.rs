@@ -1,19 +1,22 @@
-//! Evens out the replicas on the stores, by number and by size.
+//! Evens out the replicas on the stores, by their bytes.
 //!
-//! An empty replica has the weight `REPLICA`, plus the same again for each half of
-//! `range-split-size` that it holds. One replica at a time moves from the store with the greatest
+//! A replica weighs its size plus `REPLICA_BYTES`, so small ones are spread by number.
+//! One replica at a time moves from the store with the greatest
 //! weight to the one with the least that can take it. The difference between the two must be
 //! greater than the tolerance, and at least five quarters of the replica's weight. So each move
 //! reduces the sum of squares, and an unbalanced cluster becomes balanced. Moving a replica back
 //! would require the weights to change by half of its weight first, so a balanced cluster is quiet.
 //!
+//! If two stores differ by a fifth of the mean and only half of a range would fit, that range is split.
+//!
 //! A store that is short of disk space outweighs all others, so it gives its replicas to stores that have ample space.
 //!
 //! Load doesn't matter here. It is spread by splits, and by moving leaders (spread_hot_leaders.rs),
 //! which costs nothing. Range 1 counts but stays, because its members are not chosen for balance.
-//! Placement nodes take no part. A range that is co-located keeps the replica of its leader.
+//! Placement nodes take no part. A range with much load keeps the replica of its leader.
 
 use super::members::Chooser;
+use super::shares::Shares;
 use super::spread_zones::moved;
 use super::Verdict;
 use crate::config::ReplicationFactor;
@@ -26,7 +29,7 @@ use std::collections::BTreeMap;
 const ME: Scheduler = Scheduler::BalanceReplicas;
 
 /// Weight of an empty replica.
-const REPLICA: u64 = 1_000;
+const REPLICA_BYTES: u64 = 128 << 20;
 
 /// Additional weight of a store that is short of disk space.
 const SHORT_OF_DISK: u64 = u64::MAX / 2;
@@ -37,9 +40,12 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         let text = format!("range {} is to be repaired first", range.range.id);
         return Verdict::quiet(ME, text);
     }
-    let is_colocated = |r: &RangeView| r.goal_of == Some(Scheduler::ColocateRanges);
-    if view.ranges.iter().any(is_colocated) {
-        return Verdict::quiet(ME, "ranges are co-located first");
+    let is_short = |store: StoreId| view.disk(store) != DiskSpace::Enough;
+    let is_merged = |r: &RangeView| r.goal_of == Some(Scheduler::MergeRanges);
+    if (view.is_partial || view.ranges.iter().any(is_merged))
+        && !view.stores.iter().any(|s| is_short(s.id))
+    {
+        return Verdict::quiet(ME, "ranges are being merged, or have not been reported");
     }
     let mut held = weights(view);
     if held.len() < 2 {
@@ -54,14 +60,11 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         return Verdict::quiet(ME, "two stores: nothing moves until there is a third");
     }
     let mean = held.values().sum::<u64>() / held.len() as u64;
-    let tolerance = (view.config.replica_balance_tolerance * REPLICA).max(mean / 20);
-    let is_short = |store: StoreId| view.disk(store) != DiskSpace::Enough;
+    let tolerance = (view.config.replica_balance_tolerance * REPLICA_BYTES).max(mean / 20);
     for (_, weight) in held.iter_mut().filter(|(store, _)| is_short(**store)) {
         *weight += SHORT_OF_DISK;
     }
-    let moving = |r: &&RangeView| matches!(r.goal, Some(Goal::Place { .. })) && r.goal_can_wait();
-    let moving = view.ranges.iter().filter(moving).count() as u64;
-    let proposals_max = view.config.replica_moves_max.saturating_sub(moving);
+    let proposals_max = moves_left(view);
 
     let mut view = view.clone();
     let mut verdict = Verdict::default();
@@ -74,7 +77,10 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         if verdict.proposals.len() as u64 >= proposals_max {
             break format!("no more moves at a time: {shown}");
         }
-        let Some(best) = best_move(&view, &held, tolerance) else {
+        let Some(best) = best_move(&view, &held, tolerance, |r| Some(r.size_bytes)) else {
+            verdict
+                .proposals
+                .extend(split(&view, &held, tolerance.max(mean / 5)));
             break if view.arriving()[&least] >= view.config.store_snapshots_max {
                 format!("{} receives as many as it may: {shown}", view.name(least))
             } else {
@@ -82,7 +88,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             };
         };
         let Move { range, from, to } = best;
-        let weight = weight(&view, range);
+        let weight = weight(range.size_bytes);
         let voters = moved(&range.expected_voters(), from, to);
         let proposal = Proposal {
             range: range.range.id,
@@ -103,6 +109,37 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     verdict
 }
 
+/// Number of moves that may start to even out, beside the running ones.
+pub(super) fn moves_left(view: &ClusterView) -> u64 {
+    let moving = |r: &&RangeView| matches!(r.goal, Some(Goal::Place { .. })) && r.goal_can_wait();
+    let moving = view.ranges.iter().filter(moving).count() as u64;
+    view.config.replica_moves_max.saturating_sub(moving)
+}
+
+/// The split of a range of which one half could move. It waits until all else is done, and leaves some splits for load.
+fn split(view: &ClusterView, held: &BTreeMap<StoreId, u64>, tolerance: u64) -> Option<Proposal> {
+    let shares = Shares::of(view);
+    let may_split = shares.splits_data
+        && shares.ranges_left > shares.stores as isize / 3
+        && view.config.is_on("range-split")
+        && view
+            .ranges
+            .iter()
+            .all(|r| r.goal.is_none() && r.lagging.is_empty());
+    let half = |r: &RangeView| (r.size_bytes >= shares.bytes * 2 / 3).then_some(r.size_bytes / 2);
+    let Move { range, from, to } = may_split.then(|| best_move(view, held, tolerance, half))??;
+    Some(Proposal {
+        range: range.range.id,
+        goal: Goal::Split(Default::default()),
+        scheduler: ME,
+        reason: format!(
+            "{} has no range that fits {}",
+            view.name(from),
+            view.name(to)
+        ),
+    })
+}
+
 /// A replica that can move, and between which stores.
 struct Move<'a> {
     range: &'a RangeView,
@@ -121,29 +158,24 @@ fn is_whole(view: &ClusterView) -> bool {
     view.stores.iter().all(|s| s.live && s.spare_bytes > 0)
 }
 
-/// The weight of a replica of `range`.
-fn weight(view: &ClusterView, range: &RangeView) -> u64 {
-    let half = (view.config.range_split_bytes / 2).max(1);
-    REPLICA + REPLICA.saturating_mul(range.size_bytes) / half
+/// The weight of a replica of this size. Less than a MiB must not decide anything.
+pub(super) fn weight(size_bytes: u64) -> u64 {
+    REPLICA_BYTES + (size_bytes >> 20 << 20)
 }
 
 /// The weight of the replicas on each store that can give or take one. A successor first gets those of the store that it replaces.
 fn weights(view: &ClusterView) -> BTreeMap<StoreId, u64> {
     let replicas = view.replicas();
-    let replaced = || view.stores.iter().filter(|s| replicas[&s.id] > 0);
-    let is_successor = |name: &str| replaced().any(|s| !name.is_empty() && s.successor == name);
+    let replaced = || {
+        view.stores
+            .iter()
+            .filter(|s| !s.successor.is_empty() && replicas[&s.id] > 0)
+    };
+    let is_successor = |name: &str| replaced().any(|s| s.successor == name);
     let able = view.data_stores().filter(|s| s.live && !s.draining);
     let able = able.filter(|s| !is_successor(&s.name));
-    let mut held: BTreeMap<StoreId, u64> = able.map(|s| (s.id, 0)).collect();
-    for range in &view.ranges {
-        let weight = weight(view, range);
-        for store in range.expected_replicas() {
-            if let Some(sum) = held.get_mut(&store) {
-                *sum += weight;
-            }
-        }
-    }
-    held
+    let chooser = Chooser::new(view);
+    able.map(|s| (s.id, chooser.weight(s.id))).collect()
 }
 
 fn show(view: &ClusterView) -> String {
@@ -164,11 +196,12 @@ fn extremes(held: &BTreeMap<StoreId, u64>) -> (StoreId, StoreId) {
 
 /// The next replica to move: from the store with the greatest weight to the one with the least, if
 /// possible. Takes the replica that makes the two most equal, and prefers one that isn't the
-/// leader.
+/// leader. `moved_bytes` says how much of a range would move; `None` = nothing.
 fn best_move<'a>(
     view: &'a ClusterView,
     held: &BTreeMap<StoreId, u64>,
     tolerance: u64,
+    moved_bytes: impl Fn(&RangeView) -> Option<u64>,
 ) -> Option<Move<'a>> {
     let chooser = Chooser::new(view);
     let mut sources: Vec<StoreId> = held.keys().copied().collect();
@@ -176,26 +209,29 @@ fn best_move<'a>(
     let mut targets: Vec<StoreId> = held.keys().copied().collect();
     targets.sort_by_key(|s| (held[s], *s));
     for &from in &sources {
+        let may_leave = |r: &&RangeView| {
+            let leads_load = r.is_loaded && r.leader == Some(from) && r.voters().count() > 1;
+            r.voters().any(|it| it.store == from) && !leads_load && is_movable(view, r)
+        };
+        let own = view.ranges.iter().filter(may_leave);
+        let own = Vec::from_iter(own.filter_map(|r| Some((r, weight(moved_bytes(r)?)))));
         for &to in targets
             .iter()
             .filter(|to| held[&from] > held[to] + tolerance)
         {
             let gap = held[&from] - held[&to];
-            let fits = |r: &&RangeView| {
+            let small = own.iter().filter(|(_, weight)| gap >= weight * 5 / 4);
+            let fits = |(r, _): &&(&RangeView, u64)| {
                 let voters = r.expected_voters();
-                is_movable(view, r)
-                    && voters.contains(&from)
-                    && r.preferred_store != Some(from)
-                    && gap >= weight(view, r) * 5 / 4
-                    && chooser.refusal(r, &voters, to).is_none()
+                chooser.refusal(r, &voters, to).is_none()
                     && chooser.has_ample_space(r, to)
                     && view.fits_as_well(r, &moved(&voters, from, to))
             };
-            let best = view.ranges.iter().filter(fits).min_by_key(|r| {
+            let best = small.filter(fits).min_by_key(|(r, weight)| {
                 let leads = r.expected_leader() == Some(from);
-                (leads, gap.abs_diff(2 * weight(view, r)), r.range.id)
+                (leads, gap.abs_diff(2 * weight), r.range.id)
             });
-            if let Some(range) = best {
+            if let Some(&(range, _)) = best {
                 return Some(Move { range, from, to });
             }
         }
@@ -203,7 +239,7 @@ fn best_move<'a>(
     None
 }
 
-fn is_movable(view: &ClusterView, range: &RangeView) -> bool {
+pub(super) fn is_movable(view: &ClusterView, range: &RangeView) -> bool {
     // A move could take the place to which the replica of a draining store is about to go.
     let is_drained =
         view.config.is_on("store-drain") && range.voters().any(|r| view.is_draining(r.store));

@@ -1,5 +1,6 @@
 //! Chooses the stores that should hold a range. Shared by the schedulers that change members.
 
+use super::balance_replicas::weight;
 use crate::leader::BALANCE_SPARE_BYTES;
 use crate::view::{ClusterView, DiskSpace, RangeView};
 use rangekv_proto::{ReplicaRole, StoreId};
@@ -44,7 +45,7 @@ impl fmt::Display for Refusal {
 #[derive(Debug)]
 pub struct Chooser<'a> {
     view: &'a ClusterView,
-    replicas: BTreeMap<StoreId, u64>,
+    weights: BTreeMap<StoreId, u64>,
     arriving: BTreeMap<StoreId, u64>,
     arriving_bytes: BTreeMap<StoreId, u64>,
 }
@@ -53,7 +54,11 @@ impl<'a> Chooser<'a> {
     /// Starts with the counts in `view`.
     pub fn new(view: &'a ClusterView) -> Self {
         let mut arriving_bytes = BTreeMap::new();
+        let mut weights = BTreeMap::new();
         for range in &view.ranges {
+            for store in range.expected_replicas() {
+                *weights.entry(store).or_default() += weight(range.size_bytes);
+            }
             for store in range.arriving() {
                 *arriving_bytes.entry(store).or_default() += range.size_bytes;
             }
@@ -61,7 +66,7 @@ impl<'a> Chooser<'a> {
         Chooser {
             view,
             arriving_bytes,
-            replicas: view.replicas(),
+            weights,
             arriving: view.arriving(),
         }
     }
@@ -102,7 +107,7 @@ impl<'a> Chooser<'a> {
     }
 
     /// Chooses a store for another voter of `range`, in addition to the stores in `taken`. The zones
-    /// come first, then a store with a learner, then one with enough disk space, then the store with the fewest replicas. The error gives the
+    /// come first, then a store with a learner, then one with enough disk space, then the store that holds least. The error gives the
     /// reason for each store.
     pub fn choose(
         &self,
@@ -133,21 +138,26 @@ impl<'a> Chooser<'a> {
                 violations(s),
                 !has_learner(range, *s),
                 is_low(s),
-                self.replicas[s],
+                self.weight(*s),
                 *s,
             )
         });
         best.ok_or(refusals)
     }
 
-    /// How many replicas `store` has, or is about to.
-    pub fn replicas(&self, store: StoreId) -> u64 {
-        self.replicas.get(&store).copied().unwrap_or(0)
+    /// The weight of the replicas that `store` has, or is about to.
+    pub fn weight(&self, store: StoreId) -> u64 {
+        self.weights.get(&store).copied().unwrap_or(0)
+    }
+
+    /// Whether a replica is on its way to `store`.
+    pub fn is_receiving(&self, store: StoreId) -> bool {
+        self.arriving_bytes.contains_key(&store)
     }
 
     /// Counts a replica of `range` that will be created on `store`.
     pub fn take(&mut self, range: &RangeView, store: StoreId) {
-        *self.replicas.entry(store).or_default() += 1;
+        *self.weights.entry(store).or_default() += weight(range.size_bytes);
         if !has_learner(range, store) {
             *self.arriving.entry(store).or_default() += 1;
             *self.arriving_bytes.entry(store).or_default() += range.size_bytes;
@@ -198,7 +208,7 @@ impl<'a> Chooser<'a> {
             std::cmp::Reverse(left),
             self.view.disk(store),
             !leads,
-            self.replicas(store),
+            self.weight(store),
             store,
         )
     }

@@ -1,84 +1,231 @@
-//! Merges two neighbours that are small, cold and healthy, and have had the same bounds for a long
-//! time.
+//! Merges neighbours that have no reason to be apart. Two ranges are merged if together they hold about one store's [share](Shares)
+//! of the data at most, or the data is not spread at all, and if one of these holds:
 //!
-//! The left range absorbs the right one. Before that, the right range moves to the stores of the
-//! left one: first its replicas, then its leader. Each of these is a separate operator, and each
-//! round decides anew which is next. Only one pair is merged at a time, the first in key order.
+//! - Neither was split or had much load for `range-merge-after`, and little must be copied.
+//! - Their boundary [slows the load down](crate::undo), and little must be copied.
+//! - There are too many ranges, or another one needs a split and there may be no more. Then they must not have more than a share of the load.
 //!
-//! A cluster that has come to have one range for each store, and at least three, keeps so many even if they are
-//! empty. It has needed them once, or was made with them.
+//! Splits begin well above these bounds, so a merge causes none. A boundary that a person has made stays for `range-merge-after`.
+//!
+//! The left range absorbs the right one. Before that, the smaller range moves to the stores of the larger one: first its replicas,
+//! then its leader. Each of these is a separate operator, and each round decides anew which is next.
 
+use super::members::Chooser;
+use super::shares::Shares;
+use super::split_ranges::is_too_busy;
 use super::Verdict;
 use crate::operator::{Goal, Proposal, Scheduler};
-use crate::view::{ClusterView, DiskSpace, RangeView};
+use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
 
 const ME: Scheduler = Scheduler::MergeRanges;
 
-/// A range with more requests per second is not cold.
-const COLD_QPS_MAX: u64 = 50;
-/// Merges leave at least so many data ranges.
-const RANGES_KEPT_MIN: usize = 3;
-
-/// Proposes the next operator for the first suitable pair.
+/// Proposes the next operators of at most `replica-moves-max` merges. Those that copy the least part of their result come first. So a
+/// large range absorbs its small neighbours one by one, and no byte is copied again and again.
 pub fn schedule(view: &ClusterView) -> Verdict {
-    if view.ranges.iter().any(|r| r.goal_of == Some(ME)) {
-        return Verdict::quiet(ME, "one merge is under way");
+    if view.is_partial {
+        return Verdict::quiet(ME, "not all ranges have been reported");
     }
-    let data = view.ranges.iter().filter(|r| r.range.id != PLACEMENT_RANGE);
-    let (data, least) = (
-        data.count(),
-        view.data_stores().count().max(RANGES_KEPT_MIN),
-    );
-    if data <= least {
-        let text = format!("{data} ranges; {least} are kept in any case");
-        return Verdict::quiet(ME, text);
+    let under_way = view.sum(|r| u64::from(r.goal_of == Some(ME)));
+    let mut rules = Rules::of(view);
+    let all = (1..view.ranges.len()).filter_map(|at| Pair::at(view, at));
+    let mut pairs = Vec::from_iter(all);
+    if rules.shares.ranges_left < 0 && pairs.iter().all(|it| rules.reason(it).is_none()) {
+        // Among more than two ranges for each store, some pair has at most two shares of both data and load.
+        rules.tenths_max = 20;
     }
-    let pairs = view.ranges.windows(2).map(|pair| (&pair[0], &pair[1]));
-    let fit = |(left, right): &(&RangeView, &RangeView)| {
-        left.range.end == right.range.start
-            && is_ready(view, left)
-            && is_ready(view, right)
-            && view.fits_as_well(right, &left.expected_voters())
-            && (left
-                .leader
-                .is_some_and(|it| view.can_lead_data().any(|able| able == it))
-                || view.config.leader_zone.is_empty())
-            // The leader of the left range is to lead both.
-            && (left.leader == right.leader
-                || left.leader.map(|it| view.disk(it)) == Some(DiskSpace::Enough))
-            && left.size_bytes + right.size_bytes < view.config.range_merge_bytes
-    };
-    let Some((left, right)) = pairs.into_iter().find(fit) else {
-        return Verdict::quiet(ME, "no two neighbours are small, cold, healthy and settled");
-    };
-    let (l, r) = (left.range.id, right.range.id);
-    let reason = format!("ranges {l} and {r} are small and cold, and become one");
-    let mut verdict = Verdict::default();
-    verdict.proposals.extend(step(left, right, ME, reason));
+    rules.shares.add_ranges(-(under_way as isize));
+    pairs.retain(|it| rules.reason(it).is_some());
+    pairs.sort_by_cached_key(|it| {
+        let copied = it.new_stores().len() as u64 * (it.moves.size_bytes + 1);
+        (
+            copied * 100 / (it.size_bytes() + 1),
+            it.left.leader != it.right.leader,
+        )
+    });
+    let (mut verdict, mut chooser) = (Verdict::default(), Chooser::new(view));
+    let mut taken = BTreeSet::from_iter(near_merges(view));
+    for pair in &pairs {
+        let (left, right) = (pair.left.range.id, pair.right.range.id);
+        if under_way + verdict.proposals.len() as u64 >= view.config.replica_moves_max {
+            break;
+        }
+        let is_free = !taken.contains(&(pair.at - 1)) && !taken.contains(&pair.at);
+        let Some(why) = rules.reason(pair).filter(|_| is_free) else {
+            continue;
+        };
+        if !pair.can_meet(view, &chooser) {
+            let text = format!("ranges {left} and {right} are not merged yet: one is changing, or a store is not fit for it");
+            verdict.because_of(ME, right, text);
+            continue;
+        }
+        for store in pair.new_stores() {
+            chooser.take(pair.moves, store);
+        }
+        taken.extend([pair.at - 1, pair.at]);
+        rules.shares.add_ranges(-1);
+        let reason = format!("ranges {left} and {right} become one: {why}");
+        verdict
+            .proposals
+            .extend(step(pair.stays, pair.moves, ME, reason));
+    }
+    match pairs.len() - verdict.proposals.len() {
+        0 => verdict.because(
+            ME,
+            "all other boundaries are recent, or needed for size or load",
+        ),
+        n => verdict.because(ME, format!("{n} more merges have to wait")),
+    }
     verdict
 }
 
-/// The next operator on the way to merging `right` into `left`; `None` = a range has no leader, or `left` has a learner. Tries to merge
+/// Keeps the balancers away from the ranges that a running merge may need.
+pub(super) fn hold_neighbours(view: &mut ClusterView) {
+    for at in near_merges(view) {
+        view.ranges[at].held = true;
+    }
+}
+
+/// The indexes of the ranges that have an operator of this scheduler, and of their neighbours.
+fn near_merges(view: &ClusterView) -> Vec<usize> {
+    let count = view.ranges.len();
+    let merging = (0..count).filter(|at| view.ranges[*at].goal_of == Some(ME));
+    merging
+        .flat_map(|at| at.saturating_sub(1)..count.min(at + 2))
+        .collect()
+}
+
+/// Two neighbours whose boundary no person wants.
+struct Pair<'a> {
+    /// The index of `right` in the view.
+    at: usize,
+    left: &'a RangeView,
+    right: &'a RangeView,
+    /// The larger of the two, and the smaller.
+    stays: &'a RangeView,
+    moves: &'a RangeView,
+}
+
+impl<'a> Pair<'a> {
+    fn at(view: &'a ClusterView, at: usize) -> Option<Self> {
+        let (left, right) = (&view.ranges[at - 1], &view.ranges[at]);
+        let is_left_smaller = left.size_bytes >> 20 < right.size_bytes >> 20;
+        let (stays, moves) = if is_left_smaller {
+            (right, left)
+        } else {
+            (left, right)
+        };
+        let pair = Pair {
+            at,
+            left,
+            right,
+            stays,
+            moves,
+        };
+        let is_wanted =
+            right.split_by_hand || pair.size_bytes() >= view.config.range_split_bytes / 2;
+        (left.range.id != PLACEMENT_RANGE && left.range.end == right.range.start && !is_wanted)
+            .then_some(pair)
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.left.size_bytes + self.right.size_bytes
+    }
+
+    /// The stores to which the smaller range must be copied.
+    fn new_stores(&self) -> BTreeSet<StoreId> {
+        &self.stays.expected_voters() - &self.moves.expected_voters()
+    }
+
+    /// Whether the smaller range can get the stores and the leader of the larger one now.
+    fn can_meet(&self, view: &ClusterView, chooser: &Chooser<'_>) -> bool {
+        let Pair { stays, moves, .. } = self;
+        let takes = |store| {
+            chooser.refusal(moves, &BTreeSet::new(), store).is_none()
+                && chooser.has_ample_space(moves, store)
+        };
+        let may_lead =
+            || !moves.led_by_hand && view.can_lead_data().any(|it| Some(it) == stays.leader);
+        is_ready(view, stays)
+            && is_ready(view, moves)
+            && view.fits_as_well(moves, &stays.expected_voters())
+            && (stays.leader == moves.leader || may_lead())
+            && self.new_stores().into_iter().all(takes)
+    }
+}
+
+/// The bounds of the module's documentation, in one round.
+struct Rules {
+    shares: Shares,
+    /// The most that a merged range has of one share.
+    tenths_max: u64,
+    /// A range of this size is little to copy.
+    small_bytes: u64,
+    /// Some range has much more than a share, and can be split.
+    is_split_due: bool,
+}
+
+impl Rules {
+    fn of(view: &ClusterView) -> Rules {
+        let shares = Shares::of(view);
+        let is_due = |r: &RangeView| {
+            r.goal.is_none() && (shares.is_too_large(r) || is_too_busy(r, shares.qps * 3 / 2))
+        };
+        Rules {
+            shares,
+            tenths_max: 11,
+            small_bytes: view.config.range_spread_bytes / 64,
+            is_split_due: view.config.is_on("range-split") && view.data_ranges().any(is_due),
+        }
+    }
+
+    /// Why `pair` should be merged; `None` = it should not.
+    fn reason(&self, pair: &Pair<'_>) -> Option<&'static str> {
+        let (shares, both) = (&self.shares, [pair.left, pair.right]);
+        let fits = |sum: u64, share: u64| sum * 10 <= share * self.tenths_max;
+        let is_spare = shares.ranges > shares.stores || pair.size_bytes() <= shares.bytes / 2;
+        if shares.keeps_data_split && !(is_spare && fits(pair.size_bytes(), shares.bytes)) {
+            return None;
+        }
+        let is_cheap = || {
+            !shares.keeps_data_split
+                || pair.moves.size_bytes <= self.small_bytes
+                || pair.new_stores().is_empty()
+        };
+        if pair.right.is_split_harmful && is_cheap() {
+            return Some("their boundary slows the load down");
+        }
+        if both.iter().all(|r| !r.was_needed) && is_cheap() {
+            return Some("one store can serve both");
+        }
+        let is_light = both.iter().all(|r| !r.is_loaded)
+            || fits(pair.left.qps() + pair.right.qps(), shares.qps);
+        let are_too_many = shares.ranges_left < isize::from(self.is_split_due);
+        (are_too_many && is_light).then_some("two ranges for each store are the limit")
+    }
+}
+
+/// The next operator on the way to merging two neighbours on the stores of `stays`; `None` = a range has no leader, or `stays` has a learner. Tries to merge
 /// would fail, and keep that learner from being removed.
 pub fn step(
-    left: &RangeView,
-    right: &RangeView,
+    stays: &RangeView,
+    moves: &RangeView,
     scheduler: Scheduler,
     reason: String,
 ) -> Option<Proposal> {
     let on = |range: &RangeView| -> BTreeSet<StoreId> {
         range.range.replicas.iter().map(|r| r.store).collect()
     };
-    let leader = left.leader.filter(|_| left.learners().next().is_none())?;
-    let (range, goal) = if on(left) != on(right) {
-        let place = Goal::only_voters(on(left));
-        (right, place)
-    } else if right.leader? != leader {
-        (right, Goal::Lead(leader))
+    let leader = stays.leader.filter(|_| stays.learners().next().is_none())?;
+    let (range, goal) = if on(stays) != on(moves) {
+        (moves, Goal::only_voters(on(stays)))
+    } else if moves.leader? != leader {
+        (moves, Goal::Lead(leader))
+    } else if stays.range.start < moves.range.start {
+        (stays, Goal::Merge(moves.range.id, moves.range.epoch))
     } else {
-        (left, Goal::Merge(right.range.id, right.range.epoch))
+        (moves, Goal::Merge(stays.range.id, stays.range.epoch))
     };
     Some(Proposal {
         range: range.range.id,
@@ -90,13 +237,10 @@ pub fn step(
 
 fn is_ready(view: &ClusterView, range: &RangeView) -> bool {
     let voters: BTreeSet<StoreId> = range.voters().map(|r| r.store).collect();
-    range.range.id != PLACEMENT_RANGE
-        && range.leader.is_some()
+    range.leader.is_some()
         && range.goal.is_none()
         && !range.range.is_joint()
-        && !(range.reshaped || range.hot || range.held || range.backing_off)
-        && range.preferred_store.is_none()
-        && range.qps() <= COLD_QPS_MAX
+        && !(range.reshaped || range.held || range.backing_off)
         && range.learners().next().is_none()
         && voters.len() == view.target(range)
         && voters.iter().all(|s| {

@@ -37,7 +37,6 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         let best = stores.iter().min_by_key(|it| {
             (
                 obstacle(**it).map(|it| (it == Obstacle::NoVoter, it)),
-                range.preferred_store != Some(**it),
                 leaders[it],
             )
         });

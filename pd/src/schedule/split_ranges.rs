@@ -1,46 +1,49 @@
-//! Splits ranges that hold at least `range-split-size` bytes, in the middle of their bytes. Also
-//! splits ranges whose load has been at least `range-split-qps` for a while, or a [burden](is_burden) to their leader, at
-//! a key that divides the load. Other stores and other cores can then take one half.
+//! Splits a range so that stores can share it. There are three reasons:
 //!
-//! The range's leader finds the middle, and samples the load. A single hot key is no reason for a
-//! split: if no key divides the load, nothing is done.
+//! - It holds more than one store's [share](Shares) of the data. Its leader finds the middle of its bytes.
+//! - Its load has been a [burden](is_burden) to its leader for a while, or at least `range-split-qps`, and is more than half of
+//!   one store's share. The leader's samples give a key that divides the load. A single hot key is no reason.
+//! - It has reached `range-split-size`, if a person has set that.
 //!
-//! Keys lie in hash order, so a cut divides most requests on several keys, and each of them then takes many round trips.
-//! A range with such requests is therefore split at a [larger size](ClusterView::split_bytes), and not split by load if
-//! they are much of that load.
+//! Keys lie in hash order, so a cut divides most pipelines and requests on several keys, and each of them then takes more round trips.
+//! A range is therefore not split by load if they are much of that load.
 
+use super::shares::Shares;
 use super::Verdict;
 use crate::operator::{Goal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use bytes::Bytes;
 use rangekv_proto::PLACEMENT_RANGE;
+use std::cmp::Reverse;
 
 const ME: Scheduler = Scheduler::SplitRanges;
 
 /// Maximum number of splits running at the same time.
-const AT_ONCE_MAX: usize = 4;
+const AT_ONCE_MAX: usize = 16;
 
-/// A worker that takes this part of a core is busy, percent.
+/// A store is busy if it uses this part of its processor time, or a worker this part of a core, percent.
 pub const BUSY_PERCENT: u64 = 60;
-/// A range with fewer requests per second is no burden. Its commands are dear, and few samples tell their keys.
-pub const BURDEN_QPS_MIN: u64 = 1_000;
+/// A range with fewer requests per second is no burden. Something else keeps its store busy, or few samples tell its keys.
+pub const BURDEN_QPS_MIN: u64 = 100;
 /// No split by load leaves more of a range's work to transactions across ranges, percent.
 pub const DIVIDED_PERCENT_MAX: u64 = 10;
 
 /// Whether a range with `qps` requests per second should be split for the sake of its leader. That store leads `led_qps`
-/// in all, and its busiest worker takes `busy_percent` of a core.
+/// in all, and reports `busy_percent`.
 ///
-/// Only a range with a third of the load counts. So a cluster that is too small for its load ends with a few ranges for
-/// each store. More would only cost time.
+/// Only a range with a third of the load counts. A store with smaller ranges can give one of them away.
 pub fn is_burden(qps: u64, led_qps: u64, busy_percent: u64) -> bool {
     busy_percent >= BUSY_PERCENT && qps >= BURDEN_QPS_MIN && 3 * qps > led_qps
 }
 
-/// Why a range stays whole although it is large or busy.
+/// Whether twice the load of a range with `qps` might be a reason to split it.
+pub fn is_loaded(qps: u64, busy_percent: u64, split_qps: u64) -> bool {
+    3 * busy_percent >= BUSY_PERCENT && 3 * qps >= BURDEN_QPS_MIN || 3 * qps >= split_qps
+}
+
+/// Why a range stays whole although it is busy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SplitVeto {
-    /// It holds more than `range-split-size`, but has transactions.
-    Transacts,
     /// A split by load would divide the requests that make the load.
     WouldDivide,
     /// Splits by load have slowed it down, and were undone.
@@ -51,29 +54,21 @@ pub enum SplitVeto {
 
 impl SplitVeto {
     /// All reasons.
-    pub const ALL: [SplitVeto; 4] = [
-        Self::Transacts,
-        Self::WouldDivide,
-        Self::KeptWhole,
-        Self::HotKey,
-    ];
+    pub const ALL: [SplitVeto; 3] = [Self::WouldDivide, Self::KeptWhole, Self::HotKey];
 
-    /// The reason for `range`; `None` = it is to be split, or is neither large nor busy.
-    pub fn of(view: &ClusterView, range: &RangeView) -> Option<SplitVeto> {
+    /// The reason for `range`; `None` = it is to be split, or is not busy.
+    pub fn of(range: &RangeView) -> Option<SplitVeto> {
         match range {
             _ if range.range.id == PLACEMENT_RANGE => None,
-            _ if range.size_bytes >= view.split_bytes(range) => None,
             _ if range.divided_percent > DIVIDED_PERCENT_MAX => Some(Self::WouldDivide),
             _ if range.hot && range.load_key.is_empty() => Some(Self::HotKey),
-            _ if range.hot => range.is_kept_whole.then_some(Self::KeptWhole),
-            _ => (range.size_bytes >= view.config.range_split_bytes).then_some(Self::Transacts),
+            _ => (range.hot && range.is_kept_whole).then_some(Self::KeptWhole),
         }
     }
 
     /// The label in metrics.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Transacts => "transactions",
             Self::WouldDivide => "would_divide",
             Self::KeptWhole => "splits_undone",
             Self::HotKey => "hot_key",
@@ -81,55 +76,79 @@ impl SplitVeto {
     }
 
     /// The reason with the metrics of `range`, for people.
-    pub fn text(self, view: &ClusterView, range: &RangeView) -> String {
+    pub fn text(self, range: &RangeView) -> String {
         let qps = range.qps();
         match self {
-            Self::Transacts => format!(
-                "{} MiB, and split only at {} MiB: it has had requests on several keys within a day",
-                range.size_bytes >> 20,
-                view.split_bytes(range) >> 20
-            ),
             Self::WouldDivide => format!(
                 "{qps} requests/s, and not split: {} % of its work would cross ranges",
                 range.divided_percent
             ),
-            Self::KeptWhole => format!("{qps} requests/s, and not split: two splits have slowed it down just now"),
+            Self::KeptWhole => {
+                format!("{qps} requests/s, and not split: splits have slowed this load down")
+            }
             Self::HotKey => format!("{qps} requests/s, and no key that would divide them is known"),
         }
     }
 }
 
-/// Proposes the first suitable ranges in key order.
+/// Whether the load of `range` is a reason to split it, and more than `qps_min`.
+pub(super) fn is_too_busy(range: &RangeView, qps_min: u64) -> bool {
+    range.hot && !range.reshaped && range.qps() > qps_min && SplitVeto::of(range).is_none()
+}
+
+/// Proposes the busiest ranges first, then the largest.
 pub fn schedule(view: &ClusterView) -> Verdict {
-    let mut verdict = Verdict::default();
-    let under_way = view.ranges.iter();
-    let under_way = under_way.filter(|r| matches!(r.goal, Some(Goal::Split(_))));
-    let proposals_max = AT_ONCE_MAX.saturating_sub(under_way.count());
+    if view.is_partial {
+        return Verdict::quiet(ME, "not all ranges have been reported");
+    }
+    let (mut verdict, mut shares) = (Verdict::default(), Shares::of(view));
+    let mut ranges = Vec::from_iter(view.data_ranges());
+    let proposals_max = AT_ONCE_MAX.saturating_sub(shares.ranges - ranges.len());
+    ranges.sort_by_key(|r| Reverse((r.hot.then(|| r.qps()), r.size_bytes)));
+    // The last splits are kept for the ranges that need them most, whose turn may come later.
+    let loads = Vec::from_iter(ranges.iter().map(|r| r.qps()));
+    let kept_for_busier = |qps: u64| loads.iter().map(|it| it * 3 / 4 / qps).sum::<u64>();
     let mut waiting = 0;
-    for range in &view.ranges {
+    for range in ranges {
         let id = range.range.id;
-        if let Some(split_veto) = SplitVeto::of(view, range) {
-            verdict.because_of(ME, id, split_veto.text(view, range));
-            continue;
-        }
-        let large = range.size_bytes >= view.split_bytes(range);
-        if id == PLACEMENT_RANGE || !(large || range.hot) {
-            continue;
-        }
-        let free = range.leader.is_some() && range.goal.is_none() && !range.range.is_joint();
-        if !free || range.backing_off || range.held || verdict.proposals.len() >= proposals_max {
-            waiting += 1;
-            continue;
-        }
-        let (key, reason) = if large {
-            (Bytes::new(), format!("it holds {} bytes", range.size_bytes))
-        } else {
+        let is_over_limit = range.size_bytes >= view.config.range_split_bytes;
+        let (key, reason, kept) = if is_over_limit || shares.is_too_large(range) {
+            (
+                Bytes::new(),
+                format!("it holds {} bytes", range.size_bytes),
+                0,
+            )
+        } else if is_too_busy(range, shares.qps / 2) {
+            let kept = if range.qps() > shares.qps * 3 / 2 {
+                0
+            } else {
+                kept_for_busier(range.qps())
+            };
             (
                 range.load_key.clone(),
                 format!("{} requests/s", range.qps()),
+                kept,
             )
+        } else {
+            if let Some(veto) = SplitVeto::of(range) {
+                verdict.because_of(ME, id, veto.text(range));
+            }
+            continue;
         };
-        verdict.propose(ME, id, Goal::Split(key), reason);
+        let free = range.leader.is_some() && range.goal.is_none() && !range.range.is_joint();
+        if shares.ranges_left <= kept as isize && !is_over_limit {
+            let text = format!("{reason}, and not split: two ranges for each store are the limit");
+            verdict.because_of(ME, id, text);
+        } else if !free
+            || range.backing_off
+            || range.held
+            || verdict.proposals.len() >= proposals_max
+        {
+            waiting += 1;
+        } else {
+            shares.add_ranges(1);
+            verdict.propose(ME, id, Goal::Split(key), reason);
+        }
     }
     match (waiting, verdict.proposals.len()) {
         (0, 0) => verdict.because(ME, "no range is too large, or too busy and divisible"),

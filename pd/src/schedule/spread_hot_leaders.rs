@@ -1,92 +1,103 @@
-//! Spreads load by moving the leaders of busy ranges, from the store whose leaders serve the most
-//! requests to the one whose leaders serve the fewest.
+//! Spreads load by moving leaders from stores that lead clearly more than [their share](LeaderLoads) of the requests.
 //!
-//! If a transfer would make the *numbers* of leaders uneven, a less busy leader moves back in
-//! exchange. Otherwise balance_leaders.rs would undo the transfer. The difference in load must be
-//! large and must shrink by a clear margin, as in balance_replicas.rs. After a transfer the range
-//! is left alone for `leader-transfer-cooldown`, so that its load can be measured anew.
+//! The difference between the two stores must shrink by a clear margin, as in balance_replicas.rs. After a transfer the range is left
+//! alone for `leader-transfer-cooldown`. If a store is busy and no voter can relieve it, a follower first moves to a store that can.
 
-use super::Verdict;
-use crate::operator::{Goal, Proposal, Scheduler};
+use super::members::Chooser;
+use super::shares::LeaderLoads;
+use super::spread_zones::moved;
+use super::{balance_replicas, Verdict};
+use crate::operator::{Goal, Scheduler};
 use crate::view::{ClusterView, RangeView};
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::StoreId;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 const ME: Scheduler = Scheduler::SpreadHotLeaders;
 
-/// A smaller difference in requests per second between two stores is left alone.
-const QPS_MIN: u64 = 1_000;
-
-/// Proposes one transfer, or one exchange, per round.
+/// Proposes at most one operator for each store that leads too much.
 pub fn schedule(view: &ClusterView) -> Verdict {
-    let mut load: BTreeMap<StoreId, u64> = view.can_lead_data().map(|s| (s, 0)).collect();
-    for range in &view.ranges {
-        if let Some(sum) = range.expected_leader().and_then(|s| load.get_mut(&s)) {
-            *sum += range.qps();
-        }
+    let mut loads = LeaderLoads::of(view);
+    let mut sources = Vec::from_iter(loads.qps.clone());
+    sources.retain(|(_, qps)| *qps > loads.fair_qps * 11 / 10);
+    sources.sort_by_key(|(_, qps)| Reverse(*qps));
+    if sources.is_empty() {
+        return Verdict::quiet(ME, "no store is much busier than others");
     }
-    if load.len() < 2 {
-        return Verdict::quiet(ME, "fewer than two stores can lead");
+    let (mut verdict, mut chooser) = (Verdict::default(), Chooser::new(view));
+    let (mut transfers_left, mut moves_left) =
+        (view.transfers_left(), balance_replicas::moves_left(view));
+    for (from, qps) in sources {
+        let led = Vec::from_iter(view.data_ranges().filter(|r| r.leader == Some(from)));
+        let shown = format!("{} serves {qps} requests/s", view.name(from));
+        let helpful = helpful_transfers(&loads, &led, from);
+        let transfer = helpful
+            .iter()
+            .find(|(r, to)| r.balance_obstacle(*to).is_none());
+        let needs_copy = view.store(from).is_some_and(|s| s.is_busy)
+            && view.config.is_on("replica-balance")
+            && led.iter().all(|r| r.goal.is_none())
+            && helpful
+                .iter()
+                .all(|(r, to)| r.range.replica_on(*to).is_none());
+        let mut copies = helpful.iter().filter(|_| needs_copy && moves_left > 0);
+        let (range, to, goal) = if let Some(&(range, to)) = transfer.filter(|_| transfers_left > 0)
+        {
+            transfers_left -= 1;
+            (range, to, Goal::Lead(to))
+        } else if let Some(copy) =
+            copies.find_map(|&(r, to)| Some((r, to, with_follower_on(view, &chooser, r, to)?)))
+        {
+            moves_left -= 1;
+            chooser.take(copy.0, copy.1);
+            copy
+        } else {
+            verdict.because(
+                ME,
+                format!("no transfer that could be made would spread the load: {shown}"),
+            );
+            continue;
+        };
+        let reason = format!("{shown}, {} {}", view.name(to), loads.qps[&to]);
+        loads.qps.entry(to).and_modify(|sum| *sum += range.qps());
+        verdict.propose(ME, range.range.id, goal, reason);
     }
-    let most = load.iter().min_by_key(|(s, n)| (Reverse(**n), **s));
-    let least = load.iter().min_by_key(|(s, n)| (**n, **s));
-    let (from, to) = (*most.expect("two").0, *least.expect("two").0);
-    let gap = load[&from] - load[&to];
-    let mean = load.values().sum::<u64>() / load.len() as u64;
-    let (most, least) = (view.name(from), view.name(to));
-    let shown = format!(
-        "{most} serves {} requests/s, {least} {}",
-        load[&from], load[&to]
-    );
-    if gap <= (mean / 3).max(QPS_MIN) {
-        return Verdict::quiet(ME, format!("no store is much busier than others: {shown}"));
-    }
-    if view.transfers_left() < 2 {
-        return Verdict::quiet(ME, format!("no more transfers at a time: {shown}"));
-    }
-    let Some((hot, cold)) = best(view, from, to, gap) else {
-        let text = format!("no transfer that could be made would spread the load: {shown}");
-        return Verdict::quiet(ME, text);
-    };
-    let mut verdict = Verdict::default();
-    verdict.propose(ME, hot.range.id, Goal::Lead(to), shown.clone());
-    verdict.proposals.extend(cold.map(|cold| Proposal {
-        range: cold.range.id,
-        goal: Goal::Lead(from),
-        scheduler: ME,
-        reason: format!("in exchange for range {}: {shown}", hot.range.id),
-    }));
     verdict
 }
 
-/// The leader that moves, and the leader that moves back in exchange, if one must.
-fn best(
-    view: &ClusterView,
+/// The ranges of `led` and the stores that could lead them in place of `from`, wherever their replicas are. The best comes first.
+fn helpful_transfers<'a>(
+    loads: &LeaderLoads,
+    led: &[&'a RangeView],
     from: StoreId,
+) -> Vec<(&'a RangeView, StoreId)> {
+    if led.iter().any(|r| r.reshaped) {
+        return Vec::new();
+    }
+    let own = loads.qps[&from];
+    let large = led.iter().filter(|r| r.qps() > own / 4 / led.len() as u64);
+    let mut all = Vec::from_iter(large.flat_map(|r| loads.qps.keys().map(move |to| (*r, *to))));
+    all.retain(|(r, to)| loads.qps[to] + r.qps() * 5 / 4 <= own);
+    all.sort_by_key(|(r, to)| ((own - r.qps()).max(loads.qps[to] + r.qps()), loads.qps[to]));
+    all
+}
+
+/// The goal that moves a follower of `range` to `to`, from the store that holds most.
+fn with_follower_on(
+    view: &ClusterView,
+    chooser: &Chooser<'_>,
+    range: &RangeView,
     to: StoreId,
-    gap: u64,
-) -> Option<(&RangeView, Option<&RangeView>)> {
-    let leaders = view.leaders();
-    // After the transfer, `to` leads this many more ranges than `from`.
-    let more = (leaders[&to] + 2).saturating_sub(leaders[&from]);
-    let alone = more <= view.config.leader_balance_tolerance;
-    let movable = |on: StoreId, to: StoreId| {
-        let led = view.ranges.iter().filter(move |r| r.leader == Some(on));
-        led.filter(move |r| r.range.id != PLACEMENT_RANGE && r.balance_obstacle(to).is_none())
-    };
-    let back: Vec<Option<&RangeView>> = if alone {
-        vec![None]
-    } else {
-        movable(to, from).map(Some).collect()
-    };
-    let pairs = movable(from, to).flat_map(|hot| back.iter().map(move |cold| (hot, *cold)));
-    let moved = |(hot, cold): &(&RangeView, Option<&RangeView>)| {
-        hot.qps().saturating_sub(cold.map_or(0, RangeView::qps))
-    };
-    pairs
-        .filter(|pair| moved(pair) > 0 && gap >= moved(pair) * 5 / 4)
-        // Ranges with the same load seem to differ a little, since reports are rounded and of different seconds.
-        .filter(|pair| moved(pair) >= QPS_MIN.max(pair.0.qps()) / 4)
-        .min_by_key(|pair| (gap.abs_diff(2 * moved(pair)), pair.0.range.id))
+) -> Option<Goal> {
+    let voters = range.expected_voters();
+    let may_move = balance_replicas::is_movable(view, range)
+        && !range.cooling
+        && !chooser.is_receiving(to)
+        && chooser.refusal(range, &voters, to).is_none()
+        && chooser.has_ample_space(range, to);
+    let followers = voters
+        .iter()
+        .filter(|it| may_move && range.leader != Some(**it));
+    let fit = followers.filter(|it| view.fits_as_well(range, &moved(&voters, **it, to)));
+    let from = fit.max_by_key(|it| chooser.weight(**it))?;
+    Some(Goal::only_voters(moved(&voters, *from, to)))
 }

@@ -97,8 +97,8 @@ fn best_move(
         (
             after,
             range.leader == Some(from),
-            chooser.replicas(to),
-            Reverse(chooser.replicas(from)),
+            chooser.weight(to),
+            Reverse(chooser.weight(from)),
             from,
             to,
         )

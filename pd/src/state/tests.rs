@@ -359,7 +359,6 @@ impl Reference {
                 unreachable!("backups.rs has tests of its own")
             }
             Kind::GrantStopLease(_) => unreachable!("the leader's tests cover stop leases"),
-            Kind::NoteTransactions(_) => unreachable!("hints.rs has tests of its own"),
             Kind::ReadMetadata(_) | Kind::WriteMetadata(_) => {
                 unreachable!("metadata.rs has tests of its own")
             }

@@ -302,7 +302,6 @@ pub mod tests {
             writes: 10,
             multi_key: 0,
             cross_range: 0,
-            split_bytes: 0,
             not_split: None,
         };
         let overview = Overview {

@@ -3,7 +3,6 @@
 use super::{counter, gauge, Family, Value};
 use crate::clock::now_ms;
 use crate::node::running::Running;
-use rangekv_pd::affinity::Load;
 use rangekv_pd::leader::Leader;
 use rangekv_pd::moves::MoveProgress;
 use rangekv_pd::schedule::split_ranges::SplitVeto;
@@ -28,9 +27,7 @@ pub(super) struct Facts {
     pub(super) catching_up: (u64, u64),
     /// The part of all requests that are transactions across ranges.
     pub(super) cross_range_share: f64,
-    /// Number of ranges that are co-located for transactions.
-    pub(super) colocated: u64,
-    /// The reason of each range that is large or busy, and stays whole.
+    /// The reason of each range that is busy, and stays whole.
     pub(super) split_veto: Vec<SplitVeto>,
 }
 
@@ -54,13 +51,9 @@ impl Facts {
         let stores = state.stores.iter().map(|record| StoreId(record.store));
         let lags = stores.filter_map(|store| leader.catching_up(store));
         let view = leader.view(now_ms(), state);
-        let ranges = || view.ranges.iter();
         Facts {
-            cross_range_share: Load::of_cluster(&view).cross_range_share(),
-            colocated: ranges()
-                .filter(|r| r.preferred_store.is_some() && r.preferred_store == r.leader)
-                .count() as u64,
-            split_veto: ranges().filter_map(|r| SplitVeto::of(&view, r)).collect(),
+            cross_range_share: view.cross_range_share(),
+            split_veto: view.ranges.iter().filter_map(SplitVeto::of).collect(),
             catching_up: lags.fold((0, 0), |(entries, ms), lag| {
                 (entries + lag.left_entries, ms.max(lag.left_ms.unwrap_or(0)))
             }),
@@ -130,18 +123,14 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
 }
 
 /// How transactions and the bounds of ranges affect each other.
-fn of_transactions(facts: &Facts) -> [Family; 3] {
+fn of_transactions(facts: &Facts) -> [Family; 2] {
     let share = gauge(
         "rangekv_placement_cross_range_ratio",
         "The part of the cluster's requests that are transactions across ranges, from 0 to 1, over the last few seconds.",
     );
-    let colocated = gauge(
-        "rangekv_placement_ranges_gathered",
-        "Ranges whose leaders are kept on one store, because transactions cross them.",
-    );
     let mut split_veto = gauge(
         "rangekv_placement_ranges_not_split",
-        "Ranges that are large or busy, and stay whole, by reason. transactions: they are split at a larger size; \
+        "Ranges that are busy, and stay whole, by reason. \
          would_divide: a split would divide the requests that make the load; splits_undone: splits have slowed them down; \
          hot_key: no key divides the load.",
     );
@@ -154,7 +143,6 @@ fn of_transactions(facts: &Facts) -> [Family; 3] {
     }
     [
         share.with(Value::Number(facts.cross_range_share)),
-        colocated.with(Value::Whole(facts.colocated)),
         split_veto,
     ]
 }

@@ -26,8 +26,7 @@ export function drawKeyspace(next, chosen, open) {
     if (cell.id) update(element, cell, most, full);
   });
   legend();
-  const sizes = [...new Set(cluster.ranges.map((range) => range.split_bytes))].sort((a, b) => a - b);
-  const scale = cluster.known ? `full = ${sizes.map((size) => bytes(size)).join(" or ")}, where it is split` : `full = the largest, ${bytes(full)}`;
+  const scale = `full = the largest, ${bytes(full)}`;
   // The eye compares areas: the square root keeps a tenth of the load visible beside the whole.
   const tallest = most > 1 ? ` (the tallest: ${short(most)} per second; a tower half as high: a quarter)` : "";
   const ill = [...cluster.findings.values()].some((range) => range.tone === "warn");
@@ -75,7 +74,7 @@ function update(element, range, most, full) {
   element.className = `cell ${colour(cluster, range.leader)}`;
   set(element, "data-tone", health.tone === "good" ? null : health.tone);
   set(element, "--load", Math.sqrt((range.reads + range.writes) / most).toFixed(3));
-  set(element, "--fill", Math.min(1, range.size_bytes / (range.split_bytes || full)).toFixed(3));
+  set(element, "--fill", Math.min(1, range.size_bytes / full).toFixed(3));
   say(element.querySelector(".name"), health.tone === "bad" ? String(range.id) : `${range.id} ${name(cluster, range.leader)}`);
   say(element.querySelector(".mark"), health.tone === "bad" ? "■" : "");
   set(element, "aria-selected", String(range.id === current));

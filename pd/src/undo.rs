@@ -1,0 +1,150 @@
+//! Finds the splits that slow the load down, so that they are merged without waiting for `range-merge-after`. There are two signs:
+//!
+//! - Splits by load are a *trial*. It fails if the cluster serves clearly fewer requests once they have settled. No range is then split by
+//!   load while that load goes on, for `range-merge-after` at most.
+//! - Most of the cluster's work is for transactions across ranges, as when a job queue starts in a keyspace that is split.
+//!
+//! All of this is soft state of one term.
+
+use crate::operator::{Goal, Scheduler};
+use crate::view::{ClusterView, RangeView};
+use rangekv_proto::RangeId;
+
+/// A trial is judged by the best rate within this time after its last split or move.
+const TRIAL_MS: u64 = 15_000;
+/// Rates are too high or too low for so long after a split or move.
+const UNSETTLED_MS: u64 = 5_000;
+/// Transactions across ranges count when they have lasted so long.
+const CROSSING_MS: u64 = 5_000;
+/// Fewer of them per second don't count, unless it is their waiting that keeps them few.
+const CROSSING_QPS_MIN: u64 = 10;
+/// The load of a failed trial is over when it has not been seen for so long. The merges that bring it back take a part of that.
+const LOAD_OVER_MS: u64 = 60_000;
+
+/// See the module's documentation.
+#[derive(Debug, Default)]
+pub struct Undo {
+    trial: Option<Trial>,
+    /// Since when transactions across ranges have been most of the work.
+    crossing_since_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Trial {
+    /// Its splits have made the ranges with greater ids.
+    newest_before: RangeId,
+    before_qps: u64,
+    after_qps: u64,
+    /// When it last split or moved a range. After a failure: when its load was last seen.
+    active_ms: u64,
+    failed_ms: Option<u64>,
+}
+
+impl Undo {
+    /// Takes in the cluster with the proposals of a round.
+    pub fn observe(&mut self, now_ms: u64, view: &ClusterView) {
+        if !view.config.is_on("range-gather") {
+            return *self = Undo::default();
+        }
+        // Each merge leaves fewer transactions to cross, so less is enough to go on.
+        let percent_min = if self.is_crossing(now_ms) { 10 } else { 50 };
+        let since_ms = self.crossing_since_ms.unwrap_or(now_ms);
+        if !view.ranges.iter().any(|r| r.reshaped) {
+            self.crossing_since_ms = (crossing_percent(view) >= percent_min).then_some(since_ms);
+        }
+        let qps = view.sum(RangeView::local_qps)
+            + view.sum(|r| r.transactions.cross_range_per_minute) / 60;
+        if self.trial.is_none() && view.ranges.iter().any(is_split_by_load) {
+            self.trial = view
+                .ranges
+                .iter()
+                .map(|r| r.range.id)
+                .max()
+                .map(|newest_before| Trial {
+                    newest_before,
+                    before_qps: qps,
+                    after_qps: 0,
+                    active_ms: now_ms,
+                    failed_ms: None,
+                });
+        }
+        let is_crossing = self.is_crossing(now_ms);
+        self.trial
+            .take_if(|trial| !trial.goes_on(now_ms, view, qps, is_crossing));
+    }
+
+    /// Whether splits by load are being tried. Further ones then need not wait for their load to last.
+    pub fn is_trying(&self) -> bool {
+        self.trial.as_ref().is_some_and(|it| it.failed_ms.is_none())
+    }
+
+    /// Adds the findings to `range`.
+    pub fn inform(&self, now_ms: u64, range: &mut RangeView) {
+        let failed = self.trial.as_ref().filter(|it| it.failed_ms.is_some());
+        range.is_kept_whole = self.is_crossing(now_ms) || failed.is_some();
+        range.is_split_harmful =
+            self.is_crossing(now_ms) || failed.is_some_and(|it| range.range.id > it.newest_before);
+    }
+
+    fn is_crossing(&self, now_ms: u64) -> bool {
+        self.crossing_since_ms
+            .is_some_and(|ms| now_ms >= ms + CROSSING_MS)
+    }
+}
+
+impl Trial {
+    /// Takes in that the cluster serves `qps`. Returns whether the trial must still be remembered.
+    fn goes_on(&mut self, now_ms: u64, view: &ClusterView, qps: u64, is_crossing: bool) -> bool {
+        let before = self.before_qps;
+        let is_new = |r: &&RangeView| r.range.id > self.newest_before;
+        let mut goals = view
+            .ranges
+            .iter()
+            .filter(is_new)
+            .filter_map(|r| r.goal.as_ref());
+        let is_moving = goals.any(|it| !matches!(it, Goal::Lead(_)));
+        if let Some(failed_ms) = self.failed_ms {
+            if is_moving || (before * 3 / 4..before * 3 / 2).contains(&qps) {
+                self.active_ms = now_ms;
+            }
+            return now_ms
+                < (self.active_ms + LOAD_OVER_MS)
+                    .min(failed_ms + view.config.range_merge_after_ms);
+        }
+        if is_moving || view.ranges.iter().any(is_split_by_load) {
+            (self.active_ms, self.after_qps) = (now_ms, 0);
+        } else if now_ms >= self.active_ms + UNSETTLED_MS {
+            self.after_qps = self.after_qps.max(qps);
+        }
+        let is_over = now_ms >= self.active_ms + TRIAL_MS;
+        // If next to nothing is left, the load has ended.
+        if is_crossing || is_over && (before / 100..before * 95 / 100).contains(&self.after_qps) {
+            (self.failed_ms, self.active_ms) = (Some(now_ms), now_ms);
+        }
+        !is_over || self.failed_ms.is_some()
+    }
+}
+
+/// A split by size leaves the key to the range's leader, and a person's split is no trial.
+fn is_split_by_load(range: &RangeView) -> bool {
+    matches!(&range.goal, Some(Goal::Split(key)) if !key.is_empty())
+        && range.goal_of == Some(Scheduler::SplitRanges)
+}
+
+/// The part of the cluster's work that is for transactions across ranges; 0 if they are few.
+fn crossing_percent(view: &ClusterView) -> u64 {
+    let are_many = view.sum(|r| r.transactions.cross_range_per_minute) >= CROSSING_QPS_MIN * 60
+        || view.sum(|r| r.transactions.waiting_ms) >= 1_000;
+    let crossing = view.sum(|r| {
+        let load = &r.transactions;
+        load.write_work * load.parts / (load.parts + load.local_writes).max(1)
+    });
+    let all = view.sum(|r| {
+        r.local_qps().saturating_sub(r.transactions.local_writes) + r.transactions.write_work
+    });
+    if are_many {
+        crossing * 100 / all.max(1)
+    } else {
+        0
+    }
+}

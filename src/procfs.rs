@@ -85,17 +85,23 @@ fn parse_kib(lines: &str, name: &str) -> Option<u64> {
     kib.checked_mul(1024)
 }
 
-/// Where the limits of the control groups in `/proc/self/cgroup` stand, if they have some: the process's own group
-/// and all above it, in both versions. A container may see its own group as the root, whatever is said here.
+/// Where the limits of memory stand, if there are some.
 fn limit_files(groups: &str) -> Vec<PathBuf> {
+    group_files(groups, "memory", ["memory.limit_in_bytes", "memory.max"])
+}
+
+/// A file of `controller`, by its names in versions 1 and 2, for the control groups in `/proc/self/cgroup`: the process's own group
+/// and all above it. A container may see its own group as the root, whatever is said here.
+pub fn group_files(groups: &str, controller: &str, names: [&str; 2]) -> Vec<PathBuf> {
+    let root_v1 = format!("/sys/fs/cgroup/{controller}");
     let lines = groups.lines().filter_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
         Some((fields.next()?, fields.next()?.trim_start_matches('/')))
     });
     let limits = lines.filter_map(|(controllers, group)| match controllers {
-        "" => Some(("/sys/fs/cgroup", group, "memory.max")),
-        _ if controllers.split(',').any(|c| c == "memory") => {
-            Some(("/sys/fs/cgroup/memory", group, "memory.limit_in_bytes"))
+        "" => Some(("/sys/fs/cgroup", group, names[1])),
+        _ if controllers.split(',').any(|c| c == controller) => {
+            Some((root_v1.as_str(), group, names[0]))
         }
         _ => None,
     });

@@ -16,6 +16,7 @@ pub mod prepare;
 pub mod running;
 
 mod access_statistics;
+mod cpu;
 pub mod exports;
 pub mod files;
 pub mod memory;

@@ -164,6 +164,7 @@ pub struct RealMachine {
     pub mailbox: Arc<Mailbox>,
     pub transport: Arc<Transport>,
     pub disk: Arc<DiskWatch>,
+    pub cpu: parking_lot::Mutex<super::cpu::CpuUse>,
     pub backup_pages: Arc<RateLimiter>,
     pub data_dir: PathBuf,
     pub tracer: Option<Arc<Tracer>>,
@@ -219,11 +220,12 @@ impl Machine for RealMachine {
             }
         }
         let relayed = self.transport.relayed();
+        let worker_percent = self.mailbox.busy_percent.load(Ordering::Relaxed);
         Vitals {
             disk_used_bytes: self.disk.used_bytes(),
             disk_free_bytes: self.disk.free_bytes(),
             relays: relayed.into_iter().map(|(_, relay)| relay).collect(),
-            busy_percent: self.mailbox.busy_percent.load(Ordering::Relaxed),
+            busy_percent: worker_percent.max(self.cpu.lock().percent()),
             pace: self.mailbox.pacer.lock().pace(clock::mono_ns() / 1_000),
             ..Vitals::default()
         }

@@ -9,7 +9,7 @@ use crate::clocks;
 use crate::counted::CountedSpans;
 use crate::event::Now;
 use crate::journal::OpenJournals;
-use crate::measure::load::{self, Samples};
+use crate::measure::load::Samples;
 use crate::measure::meter::TransactionCounters;
 use crate::metrics::Metrics;
 use crate::moment::Marks;
@@ -154,7 +154,8 @@ impl RangeCell {
 
     /// Whether the key of the next request is to be sampled.
     pub fn is_sampled(&self) -> bool {
-        load::is_sampled(self.reads() + self.writes.load(Ordering::Relaxed))
+        let number = self.reads() + self.writes.load(Ordering::Relaxed);
+        self.samples.wants(number)
     }
 
     /// All reads since the start, by the worker and on other threads.

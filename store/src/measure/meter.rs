@@ -7,13 +7,10 @@
 use crate::measure::load::Samples;
 use crate::shared::RangeCell;
 use bytes::Bytes;
-use parking_lot::Mutex;
 use rangekv_model::eval::Evaluator;
 use rangekv_model::footprint::Footprint;
-use rangekv_model::keyspace::Keyspace;
 use rangekv_proto::internal::TransactionLoad;
-use rangekv_proto::RangeDescriptor;
-use std::collections::BTreeSet;
+use rangekv_proto::{LaneTag, RangeDescriptor};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Rates are averaged over at least this long.
@@ -35,8 +32,8 @@ pub struct TransactionCounters {
     /// Transactions across ranges whose first participant was prepared here.
     cross_range: AtomicU64,
     waited_ns: AtomicU64,
-    /// The keyspaces of all participants of those transactions, since a [`Meter`] took them.
-    keyspaces: Mutex<BTreeSet<Keyspace>>,
+    /// Commands that were sent while an earlier one of their connection was unanswered.
+    pipelined: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -64,15 +61,19 @@ impl TransactionCounters {
         self.parts.steps.fetch_add(MESSAGE_STEPS + steps, Relaxed);
     }
 
-    /// Counts a prepared participant. Only the first participant of a transaction knows the `anchors` of all participants.
-    pub fn prepared<'a>(&self, anchors: impl ExactSizeIterator<Item = &'a Bytes>) {
+    /// Counts a command if it is pipelined. Over several ranges, an ordered pipeline becomes a transaction.
+    #[inline]
+    pub fn in_lane(&self, lane: LaneTag) {
+        if !lane.is_first() && lane.connection().is_some() {
+            self.pipelined.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Counts a prepared participant that knows of so many `participants`. Only the first one of a transaction knows the others.
+    pub fn prepared(&self, participants: usize) {
         self.parts.requests.fetch_add(1, Relaxed);
-        if anchors.len() > 1 {
+        if participants > 1 {
             self.cross_range.fetch_add(1, Relaxed);
-            let of_clients =
-                anchors.filter(|anchor| !anchor.starts_with(rangekv_proto::IDEMPOTENCY_RECORDS));
-            let keyspaces = of_clients.filter_map(|anchor| Keyspace::of(anchor));
-            self.keyspaces.lock().extend(keyspaces);
         }
     }
 
@@ -93,13 +94,20 @@ pub struct Meter {
     pub transactions: Option<TransactionLoad>,
     /// Steps per second of the commands on several keys, and of the participants of transactions across ranges.
     work: (u64, u64),
+    /// Pipelined commands per second.
+    pipelined: u64,
+    /// The range's `version` at the last reading. No average spans a split or merge.
+    version: u64,
     /// The time and the counters of the last reading.
-    last: Option<(u64, [u64; 10])>,
+    last: Option<(u64, [u64; 11])>,
 }
 
 impl Meter {
     /// Reads the counters of `cell`, if that is due. `now_ms` is monotonic.
     pub fn read(&mut self, now_ms: u64, cell: &RangeCell) {
+        if self.version != cell.version() {
+            (self.version, self.last) = (cell.version(), None);
+        }
         if self.last.is_some_and(|(ms, _)| now_ms < ms + AVERAGE_MS) {
             return;
         }
@@ -115,19 +123,16 @@ impl Meter {
             counters.parts.steps.load(Relaxed),
             counters.cross_range.load(Relaxed) * 60,
             counters.waited_ns.load(Relaxed) / 1_000_000,
+            counters.pipelined.load(Relaxed),
         ];
-        let mut keyspaces = std::mem::take(&mut *counters.keyspaces.lock());
         let Some((began_ms, before)) = self.last.replace((now_ms, now)) else {
             return;
         };
         let elapsed_ms = now_ms - began_ms;
         let rate =
             |at: usize| (now[at].saturating_sub(before[at]) * 1_000 + elapsed_ms / 2) / elapsed_ms;
-        let [reads, writes, local_reads, read_work, local_writes, write_work, parts, participant_work, cross_range_per_minute, waiting_ms] =
+        let [reads, writes, local_reads, read_work, local_writes, write_work, parts, participant_work, cross_range_per_minute, waiting_ms, pipelined] =
             std::array::from_fn(rate);
-        if local_reads + local_writes > 0 {
-            keyspaces.extend(cell.samples.keyspaces());
-        }
         let load = TransactionLoad {
             local_reads,
             local_writes,
@@ -135,9 +140,8 @@ impl Meter {
             cross_range_per_minute,
             write_work: write_work + participant_work,
             waiting_ms,
-            keyspaces: keyspaces.iter().map(|keyspace| keyspace.0).collect(),
         };
-        (self.reads, self.writes) = (reads, writes);
+        (self.reads, self.writes, self.pipelined) = (reads, writes, pipelined);
         self.work = (read_work + write_work, participant_work);
         self.transactions = (load != TransactionLoad::default()).then_some(load);
     }
@@ -160,8 +164,9 @@ impl Meter {
         let several = load.map_or(0, |l| l.local_reads + l.local_writes + l.parts);
         let (local, parts) = self.work;
         let all = self.qps().saturating_sub(several) + local + parts;
-        let divided = local * cut.divided_percent + parts * 100;
-        Some((cut.key, divided / all.max(1)))
+        // Every second pipelined command would go to another range than the one before it.
+        let divided = local * cut.divided_percent + parts * 100 + self.pipelined * 50;
+        Some((cut.key, (divided / all.max(1)).min(100)))
     }
 }
 
@@ -209,7 +214,6 @@ mod tests {
         let load = meter.transactions.unwrap();
         assert_eq!((meter.writes, load.local_writes), (30_500, 500));
         assert_eq!((load.write_work, divided_percent), (15_000, 33));
-        assert_eq!(load.keyspaces, [Keyspace::REDIS.0]);
         assert_eq!(measure(60_000, 100, far_apart).1, 4);
     }
 
@@ -221,6 +225,16 @@ mod tests {
             (meter.transactions.unwrap().local_writes, divided_percent),
             (2_500, 0)
         );
+    }
+
+    #[test]
+    fn only_a_command_behind_another_is_pipelined() {
+        let counters = TransactionCounters::default();
+        let tag = |is_first| LaneTag::new(std::num::NonZeroU64::MIN, is_first);
+        for lane in [LaneTag::NONE, tag(true), tag(false)] {
+            counters.in_lane(lane);
+        }
+        assert_eq!(counters.pipelined.into_inner(), 1);
     }
 
     #[test]

@@ -392,6 +392,7 @@ impl Replica {
         let writes = !written.is_empty();
         ctx.metrics.activity.observe(&**model, seed, served(writes));
         self.cell.count_keys(footprint, steps, writes);
+        self.cell.transactions.in_lane(waiter.request.lane);
         let evaluation = Evaluation {
             reply,
             written,

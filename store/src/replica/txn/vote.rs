@@ -633,8 +633,7 @@ impl Replica {
                 self.clock_ms = self.clock_ms.max(latest_ms);
                 let prepare = prepare.expect("it was asked for");
                 let anchor = prepare.anchor;
-                let anchors = prepare.participants.iter().map(|it| &it.anchor);
-                self.cell.transactions.prepared(anchors);
+                self.cell.transactions.prepared(prepare.participants.len());
                 let queued_ns = prepare.queued_ms.saturating_mul(1_000_000);
                 self.cell.transactions.waited(queued_ns);
                 ctx.metrics.activity.waited(&anchor, queued_ns);

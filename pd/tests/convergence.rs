@@ -16,11 +16,11 @@ use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, Replica
 use std::collections::{BTreeMap, BTreeSet};
 
 const ROUNDS_MAX: usize = 3_000;
-const SPLIT_BYTES: u64 = 256 << 20;
+const SIZE_BYTES_MAX: u64 = 256 << 20;
 
 /// Stores 1 to n, and ranges with one or more voters on random stores.
 fn any_cluster() -> impl Strategy<Value = ClusterView> {
-    let one = (any::<u64>(), 0usize..5, 0..SPLIT_BYTES, 0u64..5_000);
+    let one = (any::<u64>(), 0usize..5, 0..SIZE_BYTES_MAX, 0u64..5_000);
     let stores = prop::collection::vec(0u8..10, 3..9);
     let factor = prop::sample::select(vec![
         ReplicationFactor::Auto,
@@ -29,9 +29,11 @@ fn any_cluster() -> impl Strategy<Value = ClusterView> {
         ReplicationFactor::Fixed(5),
     ]);
     let ranges = prop::collection::vec(one, 1..60);
-    (stores, ranges, factor).prop_map(|(kinds, ranges, factor)| {
+    (stores, ranges, factor, 0u64..2).prop_map(|(kinds, ranges, factor, load)| {
         let mut view = ClusterView::default();
         view.config.replication_factor = factor;
+        // This model changes no bounds. That of `loaded.rs` does.
+        view.config.off.extend(["range-split", "range-merge"]);
         let n = kinds.len() as u64;
         // At most one store in three is lost or draining, so that others can take its replicas.
         let mut troubles = n / 3;
@@ -50,7 +52,9 @@ fn any_cluster() -> impl Strategy<Value = ClusterView> {
         }
         view.ranges = (1..)
             .zip(ranges)
-            .map(|(id, (bits, leader, size, qps))| range(&view.stores, id, bits, leader, size, qps))
+            .map(|(id, (bits, leader, size, qps))| {
+                range(&view.stores, id, bits, leader, size, qps * load)
+            })
             .collect();
         view
     })
@@ -157,7 +161,7 @@ fn at_rest(view: &ClusterView) -> Result<(), TestCaseError> {
     let leaders = view.leaders();
     let counts = || able.iter().map(|s| leaders[&s.id]);
     let single = view.config.replication_factor == ReplicationFactor::Fixed(1);
-    if able.len() >= 3 && !single {
+    if able.len() >= 3 && !single && view.sum(RangeView::qps) == 0 {
         let spread = counts().max().unwrap() - counts().min().unwrap();
         prop_assert!(
             spread <= 2.max(view.ranges.len() as u64 / 20),
@@ -276,9 +280,6 @@ proptest! {
                 break;
             }
         }
-        // A split would be a real change, after which other ranges may move. So would another `range-split-size`:
-        // the weights of replicas depend on it.
-        view.config.off.insert("range-split");
         let was: Vec<_> = view.ranges.iter().map(|r| (r.size_bytes, r.reads)).collect();
         let places = view.ranges.iter();
         let mut places: BTreeMap<RangeId, BTreeSet<StoreId>> = places

@@ -3,11 +3,10 @@
 //! The model has what the simulation lacks: processors that fill up, gigabytes, and clients that slow down. It shares no
 //! formula with the placement driver's estimates.
 
-use crate::model::{apply, catch_up};
+use crate::model::apply;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn};
-use rangekv_model::keyspace::Keyspace;
 use rangekv_model::slots::{slot_at, slot_start, SLOTS};
 use rangekv_pd::bootstrap::{Bootstrap, Member};
 use rangekv_pd::config::{Config, ReplicationFactor};
@@ -23,7 +22,7 @@ use rangekv_proto::internal::{
 use rangekv_proto::{ClusterVersion, RangeId, ReplicaId, StoreId, PLACEMENT_RANGE};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What clients would do in a second if nothing slowed them down. Keys are uniform over all slots.
+/// What clients would do in a second if nothing slowed them down.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Demand {
     pub sets: f64,
@@ -34,9 +33,18 @@ pub struct Demand {
     pub crossing_max: Option<f64>,
     /// The same clients send the jobs and the single commands, so slow jobs slow those down.
     pub is_coupled: bool,
+    /// The part of the requests that goes to the first [`HOT_SLOTS`]. The rest is uniform over all slots.
+    pub skew: f64,
+    /// Over several ranges all requests take so much more work, as a part of their own, and no leader foresees it.
+    pub split_penalty: f64,
 }
 
 const JOB_WORK: f64 = 20.0;
+/// The work of a GET, in SETs.
+const GET_WORK: f64 = 0.3;
+const HOT_SLOTS: u16 = SLOTS / 20;
+/// A leader knows the load of a range after so many seconds.
+const MEASURED_AFTER: u64 = 3;
 
 /// How quick the stores are.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +57,10 @@ pub struct Machine {
     pub exponent: f64,
     /// All rates swing by this part.
     pub noise: f64,
+    /// Bytes of a snapshot that arrive in a second.
+    pub copy_rate: u64,
+    /// Stores lie in so many zones in turn; 0 = in none.
+    pub zones: u64,
 }
 
 impl Default for Machine {
@@ -58,6 +70,8 @@ impl Default for Machine {
             follower_share: 0.4,
             exponent: 0.7,
             noise: 0.03,
+            copy_rate: 1 << 30,
+            zones: 0,
         }
     }
 }
@@ -72,6 +86,13 @@ pub struct Cluster {
     /// The steps that were carried out, each with its second and its reason.
     pub steps: Vec<(u64, Step, String)>,
     pub second: u64,
+    /// The size of all snapshots that were begun.
+    pub copied_bytes: u64,
+    /// The second at which each new replica has its snapshot.
+    arrivals: BTreeMap<ReplicaId, u64>,
+    /// The second at which each range got its leader.
+    led_since: BTreeMap<RangeId, u64>,
+    down: BTreeSet<StoreId>,
     machine: Machine,
     stores: u64,
     records: BTreeMap<Bytes, Bytes>,
@@ -92,12 +113,29 @@ struct Served {
 impl Cluster {
     /// A new cluster with `ranges` data ranges.
     pub fn new(stores: u64, ranges: usize, machine: Machine) -> Cluster {
+        Cluster::with_factor(stores, ranges, machine, ReplicationFactor::Auto)
+    }
+
+    /// As [`new`](Self::new), with three replicas of each range.
+    pub fn of_three_replicas(stores: u64, ranges: usize, machine: Machine) -> Cluster {
+        let mut cluster =
+            Cluster::with_factor(stores, ranges, machine, ReplicationFactor::Fixed(3));
+        cluster.set("replication-factor", "3");
+        cluster
+    }
+
+    fn with_factor(
+        stores: u64,
+        ranges: usize,
+        machine: Machine,
+        factor: ReplicationFactor,
+    ) -> Cluster {
         let member = |n| Member {
             name: format!("n{n}"),
             grpc_address: format!("n{n}:1"),
         };
         let members: Vec<Member> = (1..=stores).map(member).collect();
-        let plan = Bootstrap::plan(&members, ranges, ReplicationFactor::Auto).unwrap();
+        let plan = Bootstrap::plan(&members, ranges, factor).unwrap();
         let ranges = plan.ranges.into_iter().map(|range| RangeView {
             leader: Some(range.replicas[0].store),
             range,
@@ -110,6 +148,10 @@ impl Cluster {
             leader: Leader::default(),
             steps: Vec::new(),
             second: 0,
+            copied_bytes: 0,
+            arrivals: BTreeMap::new(),
+            led_since: BTreeMap::new(),
+            down: BTreeSet::new(),
             machine,
             stores: 0,
             records: BTreeMap::new(),
@@ -125,6 +167,10 @@ impl Cluster {
             store: self.stores,
             name: format!("n{}", self.stores),
             incarnation: self.stores,
+            zone: self
+                .stores
+                .checked_rem(self.machine.zones)
+                .map_or(String::new(), |n| format!("z{n}")),
             grpc_address: format!("n{}:1", self.stores),
             ..StoreRecord::default()
         };
@@ -134,6 +180,72 @@ impl Cluster {
             supports: ClusterVersion::CURRENT.0,
             ..RegisterStore::default()
         }));
+    }
+
+    /// Stops the stores of a zone for good. Their ranges elect other leaders.
+    pub fn lose_zone(&mut self, zone: u64) {
+        let lost = (1..=self.stores).filter(|n| n % self.machine.zones == zone);
+        self.down.extend(lost.map(StoreId));
+        for range in &mut self.ranges {
+            let up = Vec::from_iter(
+                range
+                    .voters()
+                    .map(|r| r.store)
+                    .filter(|s| !self.down.contains(s)),
+            );
+            assert!(2 * up.len() > range.voters().count(), "{range:?}");
+            range.leader = range.leader.filter(|s| up.contains(s)).or(Some(up[0]));
+        }
+    }
+
+    fn live(&self) -> Vec<StoreId> {
+        (1..=self.stores)
+            .map(StoreId)
+            .filter(|s| !self.down.contains(s))
+            .collect()
+    }
+
+    /// The bytes on each live store.
+    pub fn held_bytes(&self) -> Vec<u64> {
+        let held = |store| {
+            self.data()
+                .iter()
+                .filter(|r| r.range.replica_on(store).is_some())
+                .map(|r| self.bytes(r))
+                .sum()
+        };
+        self.live().into_iter().map(held).collect()
+    }
+
+    fn bytes(&self, range: &RangeView) -> u64 {
+        (self.size_bytes as f64 * share(slots(range), 0.0)) as u64
+    }
+
+    fn load_share(&self, range: &RangeView) -> f64 {
+        share(slots(range), self.demand.skew)
+    }
+
+    /// SETs and GETs per second.
+    pub fn rate(&self) -> f64 {
+        let served = self.serve();
+        served.sets + served.gets
+    }
+
+    /// Runs until nothing has happened for longer than a leader's cooldown.
+    #[track_caller]
+    pub fn settle(&mut self, seconds_max: u64) {
+        let (began, mut active) = (self.second, self.second);
+        while self.second < active + 35 {
+            self.run(1);
+            if self.leader.operators().next().is_some() {
+                active = self.second;
+            }
+            assert!(
+                active <= began + seconds_max,
+                "no rest: {:?}",
+                Vec::from_iter(self.steps.iter().rev().take(30))
+            );
+        }
     }
 
     pub fn set(&mut self, name: &str, value: &str) {
@@ -182,18 +294,24 @@ impl Cluster {
             self.second += 1;
             let (state, served) = (self.state(), self.serve());
             let config = Config::of(&state);
-            for store in (1..=self.stores).map(StoreId) {
-                let heartbeat = self.heartbeat(store, &served, &config);
-                let reply =
-                    self.leader
-                        .heartbeat(self.second * 1_000, self.term, &heartbeat, &state);
-                assert_eq!(reply.error, "");
-                for order in &reply.orders {
-                    self.carry_out(&order.try_into().unwrap());
-                }
+            for range in &mut self.ranges {
+                range.lagging.retain(|id| self.second < self.arrivals[id]);
             }
-            if let Some(note) = self.leader.transactions_to_note() {
-                self.command(Kind::NoteTransactions(note));
+            for store in self.live() {
+                // A store reports at once when it has carried out an order.
+                for _ in 0..2 {
+                    let heartbeat = self.heartbeat(store, &served, &config);
+                    let reply =
+                        self.leader
+                            .heartbeat(self.second * 1_000, self.term, &heartbeat, &state);
+                    assert_eq!(reply.error, "");
+                    if reply.orders.is_empty() {
+                        break;
+                    }
+                    for order in &reply.orders {
+                        self.carry_out(&order.try_into().unwrap());
+                    }
+                }
             }
         }
     }
@@ -227,7 +345,12 @@ impl Cluster {
     fn serve(&self) -> Served {
         let (demand, machine) = (self.demand, self.machine);
         let swing = 1.0 + machine.noise * (self.second as f64 * 2.3).sin();
-        let crossing = 1.0 - self.data().iter().map(|r| share(r).powi(2)).sum::<f64>();
+        let crossing = 1.0
+            - self
+                .data()
+                .iter()
+                .map(|r| self.load_share(r).powi(2))
+                .sum::<f64>();
         let jobs_max = demand
             .crossing_max
             .map_or(f64::MAX, |most| most / crossing.max(1e-9));
@@ -238,30 +361,32 @@ impl Cluster {
             1.0
         };
         let work = demand.sets * slowed + jobs * JOB_WORK * (1.0 + 2.0 * crossing);
-        let of_store = |store: StoreId| {
-            let held = self
-                .data()
-                .iter()
-                .filter(|r| r.range.replica_on(store).is_some());
-            let cost = |r: &RangeView| {
-                if r.leader == Some(store) {
-                    1.0
-                } else {
-                    machine.follower_share
-                }
-            };
-            held.map(|r| share(r) * cost(r)).sum::<f64>() * work * swing / machine.sets_max
+        let penalty = if self.data().len() > 1 {
+            demand.split_penalty
+        } else {
+            0.0
         };
-        let stores = || (1..=self.stores).map(StoreId);
-        let rate = 1.0 / stores().map(of_store).fold(1.0, f64::max);
-        let busy = |store| (store, (of_store(store) * rate).powf(machine.exponent));
+        let mut used = BTreeMap::from_iter((1..=self.stores).map(|n| (StoreId(n), 0.0)));
+        for range in self.data() {
+            let part = self.load_share(range) * (1.0 + penalty) * swing / machine.sets_max;
+            for replica in &range.range.replicas {
+                let own = if range.leader == Some(replica.store) {
+                    work + demand.gets * slowed * GET_WORK
+                } else {
+                    work * machine.follower_share
+                };
+                *used.get_mut(&replica.store).unwrap() += own * part;
+            }
+        }
+        let rate = 1.0 / used.values().copied().fold(1.0, f64::max);
+        let busy = |(store, used): (StoreId, f64)| (store, (used * rate).powf(machine.exponent));
         Served {
             sets: demand.sets * slowed * rate * swing,
-            gets: demand.gets * slowed * swing,
+            gets: demand.gets * slowed * rate * swing,
             local_jobs: jobs * (1.0 - crossing) * rate * swing,
             crossing_jobs: jobs * crossing * rate * swing,
             do_jobs_wait: jobs < demand.jobs,
-            busy: stores().map(busy).collect(),
+            busy: used.into_iter().map(busy).collect(),
         }
     }
 
@@ -282,6 +407,8 @@ impl Cluster {
             incarnation: store.0,
             ranges,
             full: true,
+            routes_term: self.term,
+            routes_seen: self.leader.routes().seq(),
             supports: ClusterVersion::CURRENT.0,
             busy_percent,
             ..Heartbeat::default()
@@ -289,7 +416,13 @@ impl Cluster {
     }
 
     fn report(&self, range: &RangeView, served: &Served) -> RangeReport {
-        let part = share(range);
+        let since = self.led_since.get(&range.range.id);
+        let is_measured = since.is_none_or(|it| self.second >= it + MEASURED_AFTER);
+        let part = if is_measured {
+            self.load_share(range)
+        } else {
+            0.0
+        };
         let (local, parts) = (served.local_jobs * part, 2.0 * served.crossing_jobs * part);
         let (sets, gets) = (served.sets * part, served.gets * part);
         let work = (local + parts) * JOB_WORK;
@@ -304,19 +437,23 @@ impl Cluster {
             } else {
                 0
             },
-            keyspaces: vec![Keyspace::REDIS.0],
             local_reads: 0,
         };
         RangeReport {
             range: Some((&range.range).into()),
             leader_store: range.leader.unwrap().0,
             // It only has to grow with each transfer.
-            term: self.second,
-            size_bytes: (self.size_bytes as f64 * part) as u64,
+            term: 1 + self.second + self.steps.len() as u64,
+            size_bytes: self.bytes(range),
             reads: gets as u64,
             writes: sets as u64 + transactions.local_writes + transactions.parts,
             lagging: range.lagging.iter().map(|id| id.0).collect(),
-            load_key: middle(range),
+            // Samples miss the middle.
+            load_key: cut(
+                range,
+                self.demand.skew,
+                0.5 + 0.06 * (range.range.id.0 as f64).sin(),
+            ),
             divided_percent: ((local / 2.0 + parts) * JOB_WORK * 100.0
                 / (sets + gets + work).max(1.0)) as u64,
             transactions: (work > 0.0).then_some(transactions),
@@ -325,6 +462,9 @@ impl Cluster {
     }
 
     fn carry_out(&mut self, order: &Order) {
+        if matches!(order.step, Step::TransferLeader(to) if self.down.contains(&to)) {
+            return;
+        }
         let at = self
             .ranges
             .iter()
@@ -333,17 +473,24 @@ impl Cluster {
         assert_eq!(self.ranges[at].range.epoch, order.epoch);
         let ids = order.ids_needed(self.ranges[at].range.replicas.len());
         let first_id = ids.map_or(0, |ids| self.command(Kind::AllocateIds(ids)).first_id);
-        let stores = {
-            let state = self.state();
-            self.leader.view(self.second * 1_000, &state).stores
-        };
         apply(&mut self.ranges[at], &order.step, first_id);
-        catch_up(&mut self.ranges[at], &stores);
         match &order.step {
+            Step::TransferLeader(_) => {
+                self.led_since.insert(order.range, self.second);
+            }
+            Step::Change(_) if first_id > 0 => {
+                let bytes = self.bytes(&self.ranges[at]);
+                self.copied_bytes += bytes;
+                self.arrivals.insert(
+                    ReplicaId(first_id),
+                    self.second + bytes / self.machine.copy_rate,
+                );
+            }
             Step::Split(key) => {
+                self.led_since.insert(RangeId(first_id), self.second);
                 let left = &mut self.ranges[at];
                 let key = if key.is_empty() {
-                    middle(left)
+                    cut(left, 0.0, 0.5)
                 } else {
                     key.clone()
                 };
@@ -381,13 +528,27 @@ fn slots(range: &RangeView) -> (u16, u16) {
     }
 }
 
-/// The part of all keys that lie in `range`.
-fn share(range: &RangeView) -> f64 {
-    let (start, end) = slots(range);
-    f64::from(end - start) / f64::from(SLOTS)
+/// The part of all requests that go to these slots. Without skew it is also their part of the data.
+fn share((start, end): (u16, u16), skew: f64) -> f64 {
+    let of = |all: u16| f64::from(end.min(all) - start.min(all)) / f64::from(all);
+    skew * of(HOT_SLOTS) + (1.0 - skew) * of(SLOTS)
 }
 
-fn middle(range: &RangeView) -> Bytes {
+/// The key that has `part` of the range's share below it; empty = the range has one slot.
+fn cut(range: &RangeView, skew: f64, part: f64) -> Bytes {
     let (start, end) = slots(range);
-    slot_start(start.midpoint(end))
+    let (mut low, mut high, wanted) = (start, end, part * share((start, end), skew));
+    while high - low > 1 {
+        let middle = low.midpoint(high);
+        if share((start, middle), skew) <= wanted {
+            low = middle
+        } else {
+            high = middle
+        }
+    }
+    if low > start {
+        slot_start(low)
+    } else {
+        Bytes::new()
+    }
 }

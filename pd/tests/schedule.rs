@@ -9,7 +9,7 @@
 //! store ID NAME [@ZONE] [silent] [lost] [draining] [low] [full] [placement] [slow] [>SUCCESSOR]
 //! only SCHEDULER...      (shows only the results of these)
 //! range ID[-ID] on STORE... led-by STORE|nobody [moving-to STORE] [lagging STORE] [cooling]
-//!     [held] [backing-off] [hot] [reshaped] [going-to STORE... [for SCHEDULER]]
+//!     [held] [backing-off] [hot] [needed] [going-to STORE... [for SCHEDULER]]
 //!     [size BYTES] [reads QPS] [writes QPS] [load-key KEY]
 //! leaving ID             (shows in this block why the store can't be emptied)
 //! cooled                 (ends the cooldown of all ranges)
@@ -189,7 +189,7 @@ fn range(id: u64, words: &[&str]) -> RangeView {
             ("held", _) => range.held = true,
             ("backing-off", _) => range.backing_off = true,
             ("hot", _) => range.hot = true,
-            ("reshaped", _) => range.reshaped = true,
+            ("needed", _) => range.was_needed = true,
             (
                 "on" | "led-by" | "moving-to" | "lagging" | "going-to" | "for" | "size" | "reads"
                 | "writes" | "load-key",

@@ -25,14 +25,11 @@ fn what_sets_have_split_is_merged_for_a_queue() {
         })
     };
 
-    set("200");
+    set("20");
     let sets = |door: &mut Door, round: u64| {
-        let keys: Vec<String> = (0..100)
-            .map(|n| format!("key:{}", round % 50 * 100 + n))
-            .collect();
-        keys.iter()
-            .for_each(|key| door.send(&[b"SET", key.as_bytes(), b"v"]).unwrap());
-        keys.iter().for_each(|_| drop(door.receive().unwrap()));
+        // A pipeline would keep its range whole.
+        let key = format!("key:{}", round % 5_000);
+        door.call(&[b"SET", key.as_bytes(), b"v"]).unwrap();
     };
     under_load(&cluster, sets, || {
         wait_for_ranges(&cluster, "a split", |count| count > 1)
@@ -58,8 +55,6 @@ fn what_sets_have_split_is_merged_for_a_queue() {
     let length = cluster.nodes[0].door().call(&[b"LLEN", b"b"]).unwrap();
     assert_eq!(length, Reply::Integer(jobs.into_inner() as i64));
 
-    let range = wait_for_ranges(&cluster, "the range", |count| count == 1).remove(0);
-    assert_eq!(range["split_bytes"], 4u64 << 30, "{range}");
     let waits = cluster
         .nodes
         .iter()
@@ -93,13 +88,13 @@ fn under_load<T>(
     });
 }
 
-/// The data ranges, when their number is right.
-fn wait_for_ranges(cluster: &Cluster, what: &str, is_right: fn(usize) -> bool) -> Vec<Value> {
+/// Waits until the number of data ranges is right.
+fn wait_for_ranges(cluster: &Cluster, what: &str, is_right: fn(usize) -> bool) {
     until(what, || {
         let mut ranges: Vec<Value> =
             serde_json::from_value(ask(cluster, &["range", "list"])?).unwrap();
         ranges.retain(|range| range["id"] != 1);
         let why = || ask(cluster, &["schedulers"]).map_or_else(|e| e, |all| all.to_string());
-        is_right(ranges.len()).then_some(ranges).ok_or_else(why)
+        is_right(ranges.len()).then_some(()).ok_or_else(why)
     })
 }

@@ -179,7 +179,7 @@ fn the_number_of_replicas_changes_while_all_runs() {
     ledger.verify(&cluster.doors());
 }
 
-/// Ranges that were split merge again when they are small and unused, until one per store is left.
+/// Ranges that were split merge again when they are small and unused, until one is left.
 #[test]
 fn small_cold_ranges_merge() {
     let cluster = Cluster::serving(3);
@@ -194,20 +194,11 @@ fn small_cold_ranges_merge() {
     let ledger = writers.finish();
     set(&cluster, "range-merge-after", "1s");
     set(&cluster, "range-merge", "on");
-    // Four merges, one after the other. Each is prepared by moving a leader.
-    for _ in 0..4 {
-        let before = members(&cluster).map_or(usize::MAX, |ranges| ranges.len());
-        until("one range less", || match members(&cluster)?.len() {
-            n if n < before || n == 4 => Ok(()),
-            n => Err(format!("{n} ranges")),
-        });
-    }
+    until("range 1 and one more", || match members(&cluster)?.len() {
+        2 => Ok(()),
+        n => Err(format!("{n} ranges")),
+    });
     all_ranges(&cluster, "three voters each", |voters| voters.len() == 3);
-    assert_eq!(
-        members(&cluster).unwrap().len(),
-        4,
-        "range 1, and one for each store"
-    );
     cluster.wait_until_serving();
     ledger.verify(&cluster.doors());
 }

@@ -8,17 +8,19 @@ SETTLE_MAX = 60
 START = 3
 # A load gets this many seconds to cause the next split.
 SPLIT_MAX = 30
-LOAD = ["--keys", 10_000, "--key-prefix", "small:", "--clients", 20, "--pipeline", 16, "--warmup", "0s"]
+LOAD = ["--keys", 10_000, "--key-prefix", "small:", "--clients", 20, "--warmup", "0s"]
 # The default of `range-split-qps`.
 SPLIT_QPS = 50_000
 
 
 def grow(cluster, total_bytes):
-    """Loads other keys, and waits until the cluster has split itself."""
+    """Loads other keys, and waits until they are split into ranges of the size that release 0.1.0 made."""
     began = time.monotonic()
+    cluster.ctl("config", "set", "range-split-size", "256MiB")
     errors = cluster.fill(total_bytes)
     cluster.wait_until_at_rest()
     ranges = cluster.ranges()
+    cluster.ctl("config", "set", "range-split-size", "default")
     return {
         "system": cluster.name, "seconds": time.monotonic() - began, "ranges": len(ranges),
         "bytes": sum(one["size_bytes"] for one in ranges), "errors": dict(errors),

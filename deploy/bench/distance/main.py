@@ -5,7 +5,7 @@ are spread over all five. All systems sync every write:
 
   redis      one Redis with `appendfsync always`
   one        a new cluster with default settings: one range
-  grown      default settings; plain SETs load --other-mib of random values, so the cluster splits itself by size
+  grown      plain SETs load --other-mib of random values, which are split at 256 MiB; then default settings
   split      default settings; plain SETs on a small keyspace split it by load
   sixteen    `--initial-ranges 16` and `range-merge off`
   unordered  as `sixteen`, with `--redis-unordered-pipelines`. It gets only the loads `sets` and `gets`

@@ -4,8 +4,8 @@
 
 The cluster holds MIB of other keys (default 1024), and gets 300 MSETs of two keys and 700 GETs a second. It runs twice:
 
-  gathered  default settings, so the transactions keep the data in one large range
-  small     `range-split-size 256MiB` and `range-gather off`, so the ranges are those of a cluster without transactions
+  gathered  default settings, so the data begins in one large range
+  small     `range-split-size 256MiB` and `range-gather off`, so the ranges are those of release 0.1.0
 
 Latency counts from the moment at which a request was due.
 """

@@ -457,7 +457,7 @@ fn limp_in_each_way(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn ranges_are_colocated_for_queues_and_the_placement_comes_to_rest() {
+fn ranges_are_merged_for_queues_and_the_placement_comes_to_rest() {
     settle_under_each_load(1..2);
 }
 

@@ -208,7 +208,7 @@ pub(super) fn reserve<'a>(units: impl Iterator<Item = (&'a Bytes, bool)>) -> Vec
 mod tests {
     use super::*;
 
-    /// Otherwise no table whose transactions conflict would ever be gathered.
+    /// Otherwise the placement driver would count a table's transactions at the range of the idempotency records.
     #[test]
     fn an_item_ranks_before_an_idempotency_record_although_its_key_is_greater() {
         let [redis, item]: [&[u8]; 2] = [b"\x20\x00a", b"\x40a"];

@@ -1,4 +1,4 @@
-//! Shows that the placement driver undoes the splits that a steady load of transactions crosses, and then comes to rest.
+//! Shows that the placement driver merges ranges under a steady load that needs only one, and then comes to rest.
 //! Nothing fails meanwhile. There are five stores and three replicas of each range, so replicas must move too.
 //!
 //! Virtual time has no busy processors and no gigabytes. `pd/tests/steady.rs` has a model of both.
@@ -10,13 +10,14 @@ use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
 use rangekv_model_redis::layout::keys::record_key;
 use rangekv_pd::operator::Scheduler;
+use rangekv_proto::internal::placement_command::{Kind, SetConfig};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
 
 /// The placement is at rest after this time.
 const SETTLED_MAX: Time = 60 * SEC;
-/// It is at rest if it has begun no operator for so long. That is longer than a group stays co-located without reason.
-const REST: Time = 40 * SEC;
+/// It is at rest if it has begun no operator for so long.
+const REST: Time = 20 * SEC;
 
 /// A steady load, and what the placement driver may do about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,7 +26,7 @@ pub enum Steady {
     Queues,
     /// The same, but `range-merge` is off.
     QueuesWithoutMerges,
-    /// Only commands on single keys.
+    /// Only commands on single keys, which one store can serve.
     SingleKeys,
 }
 
@@ -34,13 +35,9 @@ pub enum Steady {
 pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
     let mut faults = Faults::none();
     faults.classes.push(Class::Placement);
-    if steady != Steady::QueuesWithoutMerges {
-        // This switches the setting on. The nemesis merges nothing, since it has no interval for that.
-        faults.classes.push(Class::Merge);
-    }
     (faults.stores, faults.sync_mean) = (5, MS / 2);
     (faults.duration, faults.idle) = (3_600 * SEC, 3_600 * SEC);
-    // Well above the 20 transactions a second at which ranges are co-located.
+    // Well above the 10 transactions a second from which on splits are undone.
     let mut workload = Workload::even(60, 8, 30 * MS);
     if steady != Steady::SingleKeys {
         workload.cross_range = Workload::cross_range(seed).cross_range;
@@ -66,6 +63,10 @@ pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
         cluster.reshape(Change::Split)?;
         cluster.run_until(cluster.schedule.now() + SEC / 2)?;
     }
+    if steady != Steady::QueuesWithoutMerges {
+        let (name, value) = ("range-merge".into(), "on".into());
+        cluster.administrate(Kind::SetConfig(SetConfig { name, value }));
+    }
     cluster.keeps_pace = true;
     let (mut proposed, mut changed) = (0, cluster.schedule.now());
     while cluster.schedule.now() < changed + REST {
@@ -84,12 +85,9 @@ pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
 impl Cluster {
     fn check_outcome(&self, steady: Steady) -> Result<(), String> {
         let leaders = self.data_leaders();
-        let stores: BTreeSet<StoreId> = leaders.iter().copied().collect();
-        let colocated = self.proposed(|scheduler| scheduler == Scheduler::ColocateRanges);
         let is_right = match steady {
-            Steady::Queues => leaders.len() == 1,
+            Steady::Queues | Steady::SingleKeys => leaders.len() == 1,
             Steady::QueuesWithoutMerges => leaders.len() >= 5,
-            Steady::SingleKeys => colocated == 0 && stores.len() >= 3,
         };
         let why = || self.placement_history() + &self.placement_reasons();
         is_right

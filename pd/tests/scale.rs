@@ -1,0 +1,143 @@
+//! Many stores and much data, in the [model of a loaded cluster](crate::loaded). `docs/design/scale.md` quotes what these tests print.
+
+use crate::loaded::{Cluster, Demand, Machine};
+use rangekv_proto::StoreId;
+
+const GIB: u64 = 1 << 30;
+
+impl Cluster {
+    /// Checks the number of ranges, the fullest store against the mean, and the bytes copied since the last check against those of all replicas.
+    #[track_caller]
+    fn check(&mut self, what: &str, ranges_max: usize, fullest_max: f64, copied_max: f64) {
+        let (held, ranges) = (self.held_bytes(), self.data().len());
+        let all = held.iter().sum::<u64>() as f64;
+        let [emptiest, fullest] = [held.iter().min(), held.iter().max()]
+            .map(|it| *it.unwrap() as f64 * held.len() as f64 / all);
+        let copied = std::mem::take(&mut self.copied_bytes) as f64 / all;
+        let (second, leading) = (self.second, self.leading().len());
+        println!("{what}, second {second}: {ranges} ranges, {leading} stores lead, {emptiest:.2} to {fullest:.2} of the mean, {copied:.3} copied");
+        assert!(
+            (all / self.size_bytes as f64 - 3.0).abs() < 0.001,
+            "three live replicas"
+        );
+        assert!(
+            ranges <= ranges_max
+                && fullest <= fullest_max
+                && emptiest >= 0.7
+                && copied <= copied_max
+        );
+    }
+}
+
+#[test]
+fn a_store_that_joins_gets_its_share_of_one_range_however_long_the_copies_take() {
+    for (gib, copy_rate) in [(10, GIB), (200, 16 << 20)] {
+        let mut cluster = Cluster::new(
+            3,
+            1,
+            Machine {
+                copy_rate,
+                ..Machine::default()
+            },
+        );
+        cluster.size_bytes = gib * GIB;
+        cluster.set("range-merge-after", "10s");
+        cluster.settle(10);
+        cluster.add_store();
+        cluster.settle(7_000);
+        cluster.check("a fourth store", 4, 1.01, 0.251);
+        assert!(cluster.leading().contains(&StoreId(4)));
+    }
+}
+
+#[test]
+fn each_store_of_a_growing_cluster_gets_its_share() {
+    let mut cluster = Cluster::of_three_replicas(3, 1, Machine::default());
+    cluster.size_bytes = 40 * GIB;
+    cluster.set("range-merge-after", "10s");
+    for stores in 4..=20 {
+        cluster.add_store();
+        cluster.settle(300);
+        cluster.check("one more", 2 * stores, 1.25, 2.0 / stores as f64);
+        assert!(cluster.leading().contains(&StoreId(stores as u64)));
+    }
+}
+
+#[test]
+fn the_small_ranges_of_an_earlier_release_are_merged() {
+    for (stores, ranges_max, copied_max) in [(3, 1, 0.0), (8, 16, 1.2)] {
+        let mut cluster = Cluster::of_three_replicas(stores, 200, Machine::default());
+        cluster.size_bytes = 50 * GIB;
+        cluster.set("range-merge-after", "10s");
+        cluster.settle(1_000);
+        cluster.check("upgraded", ranges_max, 1.2, copied_max);
+    }
+}
+
+#[test]
+fn twelve_small_machines_share_one_range_within_two_minutes() {
+    let machine = Machine {
+        sets_max: 1_500.0,
+        exponent: 1.0,
+        ..Machine::default()
+    };
+    let shares = [(1e5, 0.0), (0.0, 1e5)].map(|(sets, gets)| {
+        let [own, manual] = [1, 24].map(|ranges| {
+            let mut cluster = Cluster::of_three_replicas(12, ranges, machine);
+            cluster.set("range-split", if ranges == 1 { "on" } else { "off" });
+            cluster.demand = Demand {
+                sets,
+                gets,
+                ..Demand::default()
+            };
+            cluster.run(120);
+            let rate = cluster.rate();
+            cluster.settle(120);
+            println!(
+                "from {ranges} ranges: {rate:.0}/s, {} ranges, last step at {:?}",
+                cluster.data().len(),
+                cluster.steps.last().map(|it| it.0)
+            );
+            assert!(cluster.data().len() <= 24);
+            rate
+        });
+        own / manual
+    });
+    assert!(shares.iter().all(|it| *it >= 0.8), "{shares:?}");
+}
+
+/// A replica arrives within seconds here, so the test says nothing about time.
+#[test]
+fn a_hundred_stores_with_fifty_terabytes() {
+    let machine = Machine {
+        copy_rate: 200 * GIB,
+        zones: 5,
+        ..Machine::default()
+    };
+    let mut cluster = Cluster::of_three_replicas(90, 90, machine);
+    cluster.size_bytes = 50_000_000_000_000;
+    cluster.set("max-store-down-time", "10s");
+    cluster.settle(100);
+    cluster.check("90 stores", 180, 1.2, 0.01);
+    cluster.second += 3_600;
+
+    (0..10).for_each(|_| cluster.add_store());
+    cluster.settle(600);
+    cluster.check("ten join", 200, 1.2, 0.15);
+
+    cluster.demand = Demand {
+        gets: 4e6,
+        sets: 1e5,
+        skew: 0.5,
+        ..Demand::default()
+    };
+    let before = cluster.rate();
+    cluster.settle(900);
+    println!("skewed load: {before:.0}/s, then {:.0}/s", cluster.rate());
+    cluster.check("skewed load", 200, 1.25, 0.15);
+    assert!(cluster.rate() >= 3.0 * before);
+
+    cluster.lose_zone(0);
+    cluster.settle(900);
+    cluster.check("a zone is lost", 200, 1.25, 0.35);
+}

@@ -8,7 +8,7 @@ use crate::engine::StateEngine;
 use crate::event::Now;
 use crate::reader::LocalReader;
 use bytes::Bytes;
-use rangekv_model::eval::{give_up, Txn, View, Visitor};
+use rangekv_model::eval::{give_up, Txn, View, Visitor, WriteVisitor};
 use rangekv_model::memory::briefly;
 use rangekv_proto::{EvaluatorId, RangeId};
 use std::cell::Cell;
@@ -102,7 +102,7 @@ impl InMemory<'_> {
 
 impl View for InMemory<'_> {
     /// A dry run would not find out what such an evaluation reads.
-    fn bypass(&self, _: &[u8], _: &[u8], _: &mut dyn FnMut(&[u8])) {
+    fn bypass(&self, _: &[u8], _: &[u8], _: WriteVisitor<'_>) {
         give_up();
     }
 

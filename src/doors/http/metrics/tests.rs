@@ -4,6 +4,7 @@ use super::*;
 use rangekv_router_redis::metrics::{DoorMetrics, RESP_ERRORS};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
+use rangekv_store::engine::statistics::Statistics;
 use rangekv_store::engine::StateEngine;
 use rangekv_store::metrics::{Histogram, Metrics};
 use std::time::Duration;
@@ -40,6 +41,11 @@ fn markdown(families: &[Family]) -> String {
 fn all() -> Vec<Family> {
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksEngine::open(dir.path(), &RocksConfig::default()).unwrap();
+    let engine = Statistics::open(
+        std::sync::Arc::new(engine),
+        &rangekv_model_redis::RedisModel,
+        true,
+    );
     let engine = Cached::new(std::sync::Arc::new(engine), 1 << 16, 0);
     let stream = (rangekv_proto::StoreId(2), true);
     let facts = store::Facts {

@@ -53,7 +53,6 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
     let configure = async {
         let policy = ["volatile-random", "volatile-ttl"][door.draw(2) as usize];
         set(door, "maxmemory-policy", policy.into()).await;
-        // Else the sweep comes every ten seconds.
         set(door, "notify-keyspace-events", "Ex".into()).await;
         let limit = if clients.is_tight {
             1 + door.draw(80_000)

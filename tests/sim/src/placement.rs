@@ -10,7 +10,7 @@ use crate::bugs;
 use crate::cluster::Cluster;
 use crate::faults::Class;
 use crate::startup::address;
-use crate::world::schedule::SEC;
+use crate::world::schedule::{Time, SEC};
 use bytes::Bytes;
 use futures::future::abortable;
 use futures::FutureExt;
@@ -26,6 +26,10 @@ use rangekv_proto::internal::{PlacementCommand, PlacementReply};
 use rangekv_proto::{ClusterVersion, EvaluatorId, PeerCall, Response, StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
 use std::time::Duration;
+
+/// A node knows within this time that it is cut off. Its last heartbeat may be answered 2 s late, it trusts that answer for 1.5 s, and its
+/// clock may be a tenth slow.
+const CUT_OFF_WITHIN: Time = 4 * SEC;
 
 /// The cluster's settings: nearly as quick as their bounds allow.
 const SETTINGS: [(&str, &str); 10] = [
@@ -225,7 +229,7 @@ impl Cluster {
         if !is_alone || process.paused_until + SEC > now {
             process.reached_others_at = now;
         }
-        if now < process.reached_others_at + 3 * SEC || !process.is_registered() {
+        if now < process.reached_others_at + CUT_OFF_WITHIN || !process.is_registered() {
             return Ok(());
         }
         process.machine.world.set_clock(clock);

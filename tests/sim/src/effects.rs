@@ -289,7 +289,8 @@ impl Cluster {
     }
 
     fn send_rpc(&mut self, from: usize, to: usize, message: RpcMessage, sender: RpcSender) {
-        let delay = 20_000 + exponential(&mut self.rng, self.faults.delay_mean);
+        let mean_max = if self.healed { MS } else { u64::MAX };
+        let delay = 20_000 + exponential(&mut self.rng, self.faults.delay_mean.min(mean_max));
         self.schedule.after(
             delay,
             Event::Rpc {

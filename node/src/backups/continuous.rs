@@ -195,6 +195,7 @@ impl Continuous {
         requested: &Cell<u64>,
     ) -> Result<Infallible, Error> {
         let (id, last_object) = (next.borrow().archive, next.borrow().last_object);
+        let id = id * u64::from(!is_planted("lost_archive_begun_anew"));
         let archive = Rc::new(self.storage.archive("")?.expecting(id, last_object));
         let world = Rc::new(BackupWorld(node.world.clone()));
         let mut tailer = Tailer::open(source, archive, world, self.settings.clone()).await?;

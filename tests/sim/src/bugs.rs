@@ -14,7 +14,7 @@ use rangekv_store::bugs::Bug as StoreBug;
 use std::ops::ControlFlow;
 
 /// The bugs that the node and the simulation itself ask for by name, and the clients that find them.
-const NAMED: [(&str, Clients); 13] = [
+const NAMED: [(&str, Clients); 14] = [
     ("deposed_placement_leader", Clients::Plain),
     ("wiped_founder_founds_again", Clients::Plain),
     ("cut_off_founder_founds", Clients::Plain),
@@ -28,6 +28,7 @@ const NAMED: [(&str, Clients); 13] = [
     ("fenced_store_gets_data", Clients::Restore),
     ("restore_opens_early", Clients::Restore),
     ("requested_point_not_stored", Clients::TableJobs),
+    ("lost_archive_begun_anew", Clients::TableJobs),
 ];
 
 const SWEEP: &str = "sweep_removes_live_version";

@@ -2,13 +2,15 @@
 //!
 //! The tailer is asynchronous. Its tasks run here, in the simulation's thread, whenever one of their calls is answered. This file
 //! carries the calls, and holds workers at their barriers. `outside.rs` has the tailer's end of them, and a target that fails.
-//! `mischief.rs` harms the archive, and `judge.rs` replays it. `storage.rs` is for runs in which the nodes run the backup themselves.
+//! `mischief.rs` harms the archive, and `judge.rs` replays it. `storage.rs` is for runs in which the nodes run the backup themselves,
+//! and `target_faults.rs` takes their target away.
 
 mod deletions;
 mod judge;
 mod mischief;
 mod outside;
 pub(crate) mod storage;
+mod target_faults;
 
 use crate::admin::Led;
 use crate::cluster::{trace, Cluster, Event};
@@ -109,7 +111,7 @@ pub(crate) struct Backups {
 fn draw_settings(seed: u64) -> Settings {
     let rng = &mut stream(seed, "tailer");
     let keep_ms = [2_000, 5_000, 3_600_000][rng.random_range(0..3)];
-    Settings {
+    let mut settings = Settings {
         // Quick cuts fall between the chunks of a write, and into the first moments of a term.
         cut_every_us: if rng.random_bool(0.25) {
             4_000
@@ -124,7 +126,16 @@ fn draw_settings(seed: u64) -> Settings {
         tidy_every_us: 2_000_000,
         prove_every_us: Some((1_000_000, 2_000_000)),
         ..Settings::continuous(String::new(), keep_ms)
+    };
+    // A regular full backup would heal the archive even if the tailer ignored the harm.
+    let is_harmed = matches!(
+        Mischief::of(seed),
+        Some(Mischief::Damage | Mischief::DroppedKey)
+    );
+    if is_harmed && seed.is_multiple_of(2) {
+        (settings.keep_ms, settings.full_backup_after_bytes) = (Some(3_600_000), u64::MAX);
     }
+    settings
 }
 
 /// Runs one tailer after the other. While the faults last, each is killed within `life`. A `rival` runs only then, and seldom.

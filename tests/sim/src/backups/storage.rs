@@ -43,6 +43,9 @@ pub(crate) const DAMAGED: &str = "damaged";
 /// The id of the archive that a standby follows.
 pub(crate) const SOURCE: &str = "source";
 
+/// The id of the directory under the mount point.
+pub(super) const OWN_DISK: &str = "own disk";
+
 /// The item with this number.
 pub(crate) fn item(n: u64) -> Json {
     json!({ "pk": { "N": n.to_string() }, "g": { "N": (n % 3).to_string() } })
@@ -56,6 +59,12 @@ pub(crate) struct Archives {
     pub is_healed: bool,
     /// Nodes start without `--backup-to` from now on.
     pub is_ended: bool,
+    /// The addresses of the nodes that see their own disk in place of the target.
+    pub unmounted: BTreeSet<String>,
+    /// The address of the node that has last run a standby's job.
+    pub follower: String,
+    /// The target takes no new object.
+    pub is_full: bool,
 }
 
 #[derive(Clone)]
@@ -91,23 +100,6 @@ impl Cluster {
         let task = process.node.backup_task(storage, backup);
         process.machine.world.spawn(task.map(|why| panic!("{why}")));
     }
-
-    /// Restarts all nodes without `--backup-to`, so that the cluster comes to rest.
-    pub(crate) fn end_backup_tasks(&mut self) -> Result<(), String> {
-        let Some(archives) = &self.archives else {
-            return Ok(());
-        };
-        if std::mem::replace(&mut archives.lock().is_ended, true) {
-            return Ok(());
-        }
-        for node in 0..self.nodes.len() {
-            if self.nodes[node].process.is_some() {
-                self.crash_node(node, false);
-                self.start_node(node)?;
-            }
-        }
-        Ok(())
-    }
 }
 
 impl SimStorage {
@@ -140,6 +132,7 @@ impl ExternalStorage for SimStorage {
     }
 
     fn followed(&self, standby: &Standby) -> Result<Archive, Error> {
+        self.archives.lock().follower.clone_from(&self.address);
         self.archive(&standby.target)
     }
 
@@ -244,13 +237,22 @@ impl Destination for SimStorage {
 struct SimTarget(SimStorage, String);
 
 impl SimTarget {
+    fn is_mounted(&self) -> bool {
+        !self.0.archives.lock().unmounted.contains(&self.0.address)
+    }
+
     /// Does `work` after a while. The call may fail before that, or afterwards.
     fn later<T>(
         &self,
         name: &str,
         work: impl FnOnce(&mut BTreeMap<String, Bytes>, String) -> T + 'static,
     ) -> Call<T> {
-        let (storage, id, name) = (self.0.clone(), self.1.clone(), name.to_owned());
+        let id = if self.is_mounted() {
+            self.1.as_str()
+        } else {
+            OWN_DISK
+        };
+        let (storage, id, name) = (self.0.clone(), id.to_owned(), name.to_owned());
         Box::pin(async move {
             storage.rest(40).await;
             // A standby that is promoted does without a target that keeps failing.
@@ -270,9 +272,19 @@ impl Target for SimTarget {
     }
 
     fn create(&self, name: &str, bytes: Bytes) -> Call<bool> {
-        self.later(name, |all, name| {
-            !all.contains_key(&name) && all.insert(name, bytes).is_none()
-        })
+        let is_full = self.0.archives.lock().is_full;
+        let is_mounted = self.is_mounted();
+        let created = self.later(name, move |all, name| {
+            if is_full {
+                return Err("no space is left");
+            }
+            // The unmounting has met a write. A new archive begins with its marker.
+            if !is_mounted && all.is_empty() && name != "README" {
+                return Err("the file handle is stale");
+            }
+            Ok(!all.contains_key(&name) && all.insert(name, bytes).is_none())
+        });
+        Box::pin(async { created.await?.map_err(String::from) })
     }
 
     fn get(&self, name: &str) -> Call<Option<Bytes>> {

@@ -173,6 +173,8 @@ impl Cluster {
             "no-backup" | "replica-replaced" => true,
             // The backup has been stopped, so that it can be judged.
             "backup-old" | "backup-failing" => self.archives.is_some(),
+            // A listing may have missed the objects.
+            "backup-incident" => self.unmounts_target(),
             "clock" => self.faults.wall_jump_ms > 0 || self.faults.wrong_clock.is_some(),
             "over-maxmemory" => self.tasks.is_some(),
             "store-down" => has_lost_store,

@@ -269,7 +269,7 @@ impl Cluster {
 
     /// A client asks the door of a node that runs, as through a load balancer.
     pub(crate) fn ask_door(&mut self, caller: Caller, token: u64, request: DoorRequest) {
-        let now = self.schedule.now();
+        let (now, starved) = (self.schedule.now(), self.starved_node());
         let is_asked = |node: &usize| {
             let machine = &self.nodes[*node];
             machine
@@ -277,6 +277,7 @@ impl Cluster {
                 .as_ref()
                 .is_some_and(|process| match request {
                     DoorRequest::Work(Some(store), _) => machine.store == store,
+                    DoorRequest::Work(None, _) if starved == Some(*node) => false,
                     _ => process.paused_until <= now,
                 })
         };

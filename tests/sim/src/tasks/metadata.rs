@@ -8,6 +8,7 @@
 use super::clients::Notes;
 use super::door::Door;
 use crate::cluster::Cluster;
+use crate::run::Clients;
 use crate::world::schedule::SEC;
 use bytes::Buf;
 use rangekv_backup::closed::Records;
@@ -51,12 +52,25 @@ pub(super) async fn keep_changing(door: &Door, notes: &Notes) {
 }
 
 impl Cluster {
+    /// In one restore of five, this node gets no metadata and no orders for long, and so is fenced. That outlasts the faults, which hold many
+    /// restores up.
+    pub(crate) fn starved_node(&self) -> Option<usize> {
+        let tasks = self
+            .tasks
+            .as_ref()
+            .filter(|it| it.clients == Clients::Restore)?;
+        let lasts =
+            !tasks.notes.done.get() && self.schedule.now() < self.faults.duration + 10 * SEC;
+        (lasts && self.seed % 5 == 1).then_some(2)
+    }
+
     /// In one seed of three, one store after the other gets no metadata for seconds, while its replicas go on. That is so if its link to the
     /// leader of range 1 is dead, or its queue of messages is full.
     pub(crate) fn withholds_metadata(&self, [from, to]: [usize; 2], call: &PeerCall) -> bool {
-        let starved = (self.schedule.now() / (4 * SEC) + self.seed / 3) as usize % self.nodes.len();
-        self.faults.withholds_metadata
-            && !self.healed
+        let turn = (self.schedule.now() / (4 * SEC) + self.seed / 3) as usize % self.nodes.len();
+        let lasting = self.starved_node();
+        let starved = lasting.unwrap_or(turn);
+        (lasting.is_some() || self.faults.withholds_metadata && !self.healed)
             && match call {
                 PeerCall::Metadata(_) => [from, to].contains(&starved),
                 _ => {

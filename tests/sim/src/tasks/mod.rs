@@ -45,6 +45,7 @@ pub(crate) struct Tasks {
     pub clients: Clients,
     /// The applied states of range 1 whose tables were read.
     catalogs: BTreeSet<Bytes>,
+    fence: restore::FenceCheck,
     pool: LocalPool,
     door: Door,
     notes: Rc<Notes>,
@@ -96,6 +97,24 @@ impl Cluster {
         }
     }
 
+    /// Checks a store after its round, in a run with a restore.
+    pub(crate) fn check_fence(&mut self, node: usize) {
+        let starved = self.starved_node().filter(|it| *it != node);
+        if let Some(tasks) = self
+            .tasks
+            .as_mut()
+            .filter(|it| it.clients == Clients::Restore)
+        {
+            let had_begun = tasks.fence.has_begun;
+            tasks.fence.check(&self.nodes[node].process().node);
+            // It stands still at the closing, and so returns as a follower. A fenced leader would get no load.
+            let starved = starved.filter(|_| tasks.fence.has_begun && !had_begun);
+            if let Some(process) = starved.and_then(|it| self.nodes[it].process.as_mut()) {
+                process.paused_until = process.paused_until.max(self.schedule.now() + 4 * SEC);
+            }
+        }
+    }
+
     /// Adds `clients` to the run. What they find wrong ends the run with a panic.
     pub(crate) fn begin_tasks(&mut self, clients: Clients) {
         let (pool, door, notes) = (
@@ -114,6 +133,7 @@ impl Cluster {
         self.tasks = Some(Tasks {
             clients,
             catalogs: BTreeSet::new(),
+            fence: Default::default(),
             pool,
             door,
             notes,

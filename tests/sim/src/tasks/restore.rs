@@ -5,7 +5,7 @@
 //! seconds late. Clients read all the time, and write once they have seen data. The checks:
 //! - half a restore never serves: all that a client reads is of the point at which the restore ends.
 //! - At the end the cluster has exactly the records of that point, and what clients have written. No late load has overwritten either.
-//! - A standby has each point that was stored before its promotion. Without its archive, it still opens.
+//! - A standby has each point that was stored before its promotion, even if one node has lost its mount. Without its archive, it still opens.
 //! - No store has a loaded record before it has the closing on its disk.
 //! - A point in the middle of an import is refused.
 
@@ -26,6 +26,7 @@ use rangekv_model_redis::layout::{keys, value};
 use rangekv_node::backups::questions::describe;
 use rangekv_node::operator::Cluster;
 use rangekv_node::tables::Ranges;
+use rangekv_node::Node;
 use rangekv_proto::backup::{
     answer, load, order, question, Catalog, Description, Outcome, Standby,
 };
@@ -78,6 +79,31 @@ struct History {
     objects: Vec<(usize, u64)>,
 }
 
+/// Checks fenced-gets-no-data, from the first closing until a node hears of its end.
+#[derive(Default)]
+pub(super) struct FenceCheck {
+    pub has_begun: bool,
+    has_ended: bool,
+}
+
+impl FenceCheck {
+    /// For each round of a store, since a load may be the last step of a restore.
+    pub fn check(&mut self, node: &Node) {
+        self.has_ended |= closed::ended(&node.metadata.latest().records) > 0;
+        if self.has_ended {
+            return;
+        }
+        let is_aware = !closed::restores(&node.metadata.durable().records).is_empty();
+        self.has_begun |= is_aware;
+        let has_data = || (0..KEYS).any(|key| node.engine.get(&record_key(key)).is_some());
+        assert!(
+            is_aware || !self.has_begun || !has_data(),
+            "{} has loaded records, and knows of no closing",
+            node.identity.name
+        );
+    }
+}
+
 /// All tasks, up to their last checks.
 pub(super) async fn run(door: &Door, notes: &Notes) {
     let (cluster, database) = (
@@ -109,7 +135,6 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
         it.restore_keys(),
         it.keep_restoring(),
         it.promote(),
-        it.watch_stores(),
         it.use_data()
     );
     door.wait_for_late_writes().await;
@@ -209,33 +234,6 @@ impl Scenario<'_> {
             }
         }
         false
-    }
-
-    /// fenced-gets-no-data
-    async fn watch_stores(&self) {
-        while !self.is_restored.get() {
-            self.door.rest(40 * MS).await;
-            let look = |Ranges { node, .. }| async move {
-                let records = &node.metadata.durable().records;
-                let is_unaware =
-                    closed::restores(records).is_empty() && closed::ended(records) == 0;
-                let has_data = || (0..KEYS).any(|key| node.engine.get(&record_key(key)).is_some());
-                (is_unaware && has_data()).then(|| node.identity.name.clone())
-            };
-            // A store that is down must not hold the next look up.
-            let (look, rest) = (
-                pin!(self.door.on_node(None, look)),
-                pin!(self.door.rest(40 * MS)),
-            );
-            let Either::Left((Some(Some(store)), _)) = select(look, rest).await else {
-                continue;
-            };
-            let records = self.site().records().await.unwrap_or_default();
-            assert!(
-                records.values().all(|it| !it.is_checked),
-                "{store} has loaded records, and knows of no closing"
-            );
-        }
     }
 
     /// Stores an object with some changes, or with a new full backup. The source imports at its first point.
@@ -377,6 +375,9 @@ impl Scenario<'_> {
             return;
         }
         self.door.rest(20 * SEC).await;
+        if self.stored.get().is_multiple_of(3) {
+            self.unmount_follower().await;
+        }
         if !self.is_lost.get() {
             self.least.set(self.stored.get());
         }
@@ -386,6 +387,17 @@ impl Scenario<'_> {
                 .await;
             self.door.rest(SEC).await;
         }
+    }
+
+    /// Takes the archive from the one node that runs the job. It waits for the end of the faults, which could keep the others from trying.
+    async fn unmount_follower(&self) {
+        while !self.notes.stop.get() {
+            self.door.rest(SEC).await;
+        }
+        let archives = self.door.world().archives.clone();
+        let follower = archives.lock().follower.clone();
+        archives.lock().unmounted.insert(follower);
+        self.door.rest(3 * SEC).await;
     }
 
     /// Returns what reads have shown from the first value on, and the keys that were written, with whether that is certain.

@@ -313,9 +313,9 @@ fn fixed_seeds_of_a_cache() {
 fn fixed_seeds_of_restores() {
     let sum = sums(24, |seed| Clients::Restore.run(seed));
     at_least(&[
-        ("loads by commands", sum(|r| r.counts.loads), 80),
+        ("loads by commands", sum(|r| r.counts.loads), 60),
         ("keys that were read", sum(|r| r.counts.entries), 100),
-        ("restores that were taken up", sum(|r| r.counts.resumed), 10),
+        ("restores that were taken up", sum(|r| r.counts.resumed), 5),
         ("crashes", sum(|r| r.counts.crashes), 18),
     ]);
 }

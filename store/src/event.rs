@@ -167,7 +167,7 @@ pub struct SnapshotToSend {
 }
 
 impl SnapshotToSend {
-    /// False once the leadership is lost, or the receiver is removed or needs it no more. A failure is then not reported:
+    /// False once the leadership is lost, the snapshot is futile, or the receiver is removed or needs it no more. Its outcome is then not reported:
     /// it would be taken for that of the next snapshot.
     pub fn is_wanted(&self) -> bool {
         self.wanted.strong_count() > 0

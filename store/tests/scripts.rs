@@ -187,6 +187,18 @@ fn a_long_snapshot_under_writes_is_followed_by_entries_from_the_disk() {
 }
 
 #[test]
+fn a_snapshot_whose_entries_are_gone_begins_again_once() {
+    let cluster = &mut with_a_snapshot_under_way();
+    cluster.run("no-room-for-log s1");
+    for n in 0..22 {
+        cluster.run(&format!("s1 set a {n}{}", "v".repeat(1 << 20)));
+        run_all(cluster, "flush s1; flush s2; tick 20");
+    }
+    let snapshots = run_all(cluster, "tick 1000; snapshots");
+    assert_eq!(snapshots, "r2 s1 → s3: cancelled\nr2 s1 → s3: wanted\n");
+}
+
+#[test]
 fn a_snapshot_is_cancelled_when_its_sender_stops_leading_or_its_receiver_is_removed() {
     for lines in [
         "transfer s1 r2 s2",

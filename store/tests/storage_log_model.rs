@@ -386,8 +386,7 @@ fn retired_segments_stay_while_they_are_pinned_or_useful() {
                 );
                 log.compact(group, index, 1);
             }
-            log.trim_collected(&pins, &|it| it <= bytes(useful))
-                .unwrap();
+            log.trim_collected(&pins, bytes(useful)).unwrap();
             log.free_space(false).unwrap();
             log.write().unwrap();
             log.sync().unwrap();

@@ -25,7 +25,7 @@ use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Direction, Metrics};
-use rangekv_store::wire::{self, Envelope};
+use rangekv_store::wire::{self, Envelope, Payload};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,21 +55,21 @@ pub struct SnapshotReceiver {
     tracer: Option<Arc<Tracer>>,
     rate_limiter: Arc<RateLimiter>,
     disk_budget: DiskBudget,
-    /// Each writes a file: more at once would only slow each other down. For small snapshots, and for large ones.
-    slots: [Arc<Semaphore>; 2],
-    /// The latest snapshot of each range.
-    transfers: Mutex<BTreeMap<RangeId, Arc<Transfer>>>,
+    /// Each writes a file: more at once would only slow each other down. For small snapshots, for large ones, and for an urgent large one.
+    slots: [Arc<Semaphore>; 3],
+    /// The latest snapshot of each range, after the term of its sender.
+    transfers: Mutex<BTreeMap<RangeId, (u64, Arc<Transfer>)>>,
 }
 
 impl SnapshotReceiver {
-    /// Receives at most `options.snapshots_max` small snapshots at the same time, and as many large ones.
+    /// Receives at most `options.snapshots_max` small snapshots at the same time, as many large ones, and one more that is large and urgent.
     pub fn new(
         options: &NodeOptions,
         node: &Node,
         machine: &RealMachine,
         rate_limiter: Arc<RateLimiter>,
     ) -> Arc<Self> {
-        let path = machine.data_dir.clone();
+        let (path, turns) = (machine.data_dir.clone(), options.snapshots_max);
         Arc::new(SnapshotReceiver {
             engine: node.engine.clone(),
             mailbox: machine.mailbox.clone(),
@@ -77,7 +77,7 @@ impl SnapshotReceiver {
             tracer: machine.tracer.clone(),
             rate_limiter,
             disk_budget: DiskBudget::new(move || free_bytes(&path), options.disk_reserve_bytes),
-            slots: [(); 2].map(|()| Arc::new(Semaphore::new(options.snapshots_max))),
+            slots: [turns, turns, 1].map(|turns| Arc::new(Semaphore::new(turns))),
             transfers: Mutex::default(),
         })
     }
@@ -92,8 +92,9 @@ impl SnapshotReceiver {
             self.begin(&first).await
         } else {
             let transfers = self.transfers.lock();
-            let known = transfers.values().find(|it| it.id == first.transfer);
-            known.cloned().ok_or("the receiver has none of it".into())
+            let known = transfers.values().find(|(_, it)| it.id == first.transfer);
+            let known = known.map(|(_, it)| it.clone());
+            known.ok_or("the receiver has none of it".into())
         };
         match transfer {
             Ok(transfer) => transfer.take(first, chunks).await,
@@ -101,24 +102,34 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Starts the thread for a new snapshot, which replaces an earlier one of its range.
+    /// Starts the thread for a new snapshot, which replaces an earlier one of its range, unless a later leader sends that.
     async fn begin(self: &Arc<Self>, first: &SnapshotChunk) -> Result<Arc<Transfer>, String> {
         let (envelope, size_bytes) = (one_envelope(first)?, first.size_bytes);
+        let Payload::Raft(message) = &envelope.payload else {
+            return Err("the first chunk carries a raft message".into());
+        };
         let (range, (done, outcome)) = (envelope.range, watch::channel(None));
         let (transfer, chunks) = Transfer::new(first.transfer, outcome);
         let transfer = Arc::new(transfer);
         {
             let mut transfers = self.transfers.lock();
-            if transfers.len() >= REMEMBERED_MAX {
-                transfers.retain(|_, it| !it.is_over());
+            let latest = transfers.get(&range);
+            if latest.is_some_and(|(term, it)| *term > message.term && !it.is_over()) {
+                return Err("a later leader sends a snapshot of the range".into());
             }
-            if let Some(earlier) = transfers.insert(range, transfer.clone()) {
+            if transfers.len() >= REMEMBERED_MAX {
+                transfers.retain(|_, (_, it)| !it.is_over());
+            }
+            if let Some((_, earlier)) = transfers.insert(range, (message.term, transfer.clone())) {
                 earlier.cancel.notify_one();
             }
         }
-        let slots = self.slots[usize::from(is_large(size_bytes))].clone();
-        let Ok(Ok(slot)) = tokio::time::timeout(TURN_MAX, slots.acquire_owned()).await else {
-            return Err("other snapshots are being received".into());
+        let turn = |kind: usize| self.slots[kind].clone().acquire_owned();
+        let slot = tokio::select! {
+            biased;
+            Ok(slot) = turn(usize::from(is_large(size_bytes))) => slot,
+            Ok(slot) = turn(2), if is_large(size_bytes) && !first.may_wait => slot,
+            () = tokio::time::sleep(TURN_MAX) => return Err("other snapshots are being received".into()),
         };
         let (this, own, runtime) = (self.clone(), transfer.clone(), Handle::current());
         let work = self.tracer.as_ref().map(|it| it.begin("snapshot receive"));

@@ -159,7 +159,9 @@ impl Shared {
             }
             Err(error) => tracing::warn!(group, %to, %error, "snapshot not sent"),
         }
+        let snapshots = &node.shared.metrics.snapshots;
         match sent {
+            Ok(()) if !snapshot.is_wanted() => snapshots.of(SnapshotEvent::Sent).increment(),
             Err(NotSent::Refused(_)) => put_off(snapshot, node),
             sent => node.mailbox.push(outcome(snapshot, sent.is_ok())),
         }

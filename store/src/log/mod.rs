@@ -106,12 +106,8 @@ pub trait RaftLog: Send {
     /// entries can be read. [Pinned](Self::trim_collected) entries stay up to `pinned_bytes_max`, if that is more.
     fn keep_collected(&mut self, bytes_max: u64, pinned_bytes_max: u64);
     /// Pins each group's entries from its index on, until the next call. Then removes a few of the oldest other collected entries,
-    /// while they are too many or `is_useful` refuses their bytes. To be called about once a second. An error is final.
-    fn trim_collected(
-        &mut self,
-        pins: &[(RangeId, u64)],
-        is_useful: &dyn Fn(u64) -> bool,
-    ) -> io::Result<()>;
+    /// while they are too many or exceed `useful_bytes`. To be called about once a second. An error is final.
+    fn trim_collected(&mut self, pins: &[(RangeId, u64)], useful_bytes: u64) -> io::Result<()>;
     /// Entries of the group after this index can be read, whether they are collected or not.
     fn readable_after(&self, group: RangeId) -> u64;
     /// Bytes of the group's entries from `index` on, approximately.

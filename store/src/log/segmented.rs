@@ -382,7 +382,7 @@ impl<D: LogDisk> SegmentedLog<D> {
                     .map_err(|error| self.poison("retiring a segment", error))?;
             }
         }
-        self.remove_collected(self.collected.len() - before + TRIMMED_MAX, &|_| true)
+        self.remove_collected(self.collected.len() - before + TRIMMED_MAX, u64::MAX)
     }
 
     fn keeps_collected(&self) -> bool {
@@ -390,17 +390,13 @@ impl<D: LogDisk> SegmentedLog<D> {
     }
 
     /// Removes up to `count` of the oldest retired segments, until the others are pinned, or few enough and useful.
-    fn remove_collected(
-        &mut self,
-        count: usize,
-        is_useful: &dyn Fn(u64) -> bool,
-    ) -> io::Result<()> {
+    fn remove_collected(&mut self, count: usize, useful_bytes: u64) -> io::Result<()> {
         let mut bytes: u64 = self.collected.iter().map(|(_, bytes)| bytes).sum();
         for _ in 0..count.min(self.collected.len()) {
             let ((id, size), fits) = (self.collected[0], bytes <= self.config.collected_bytes_max);
             let stays = match self.pinned {
                 Some(pinned) if id >= pinned => fits || bytes <= self.pinned_bytes_max,
-                _ => fits && is_useful(bytes),
+                _ => fits && bytes <= useful_bytes,
             };
             if stays {
                 break;
@@ -673,7 +669,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
     fn free_space(&mut self, is_disk_full: bool) -> io::Result<bool> {
         self.check_poisoned()?;
         if is_disk_full {
-            self.remove_collected(usize::MAX, &|_| true)?;
+            self.remove_collected(usize::MAX, u64::MAX)?;
             self.disk
                 .trim_spares()
                 .map_err(|error| self.poison("removing a spare segment", error))?;
@@ -724,15 +720,11 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
         self.pinned_bytes_max = pinned_bytes_max;
     }
 
-    fn trim_collected(
-        &mut self,
-        pins: &[(RangeId, u64)],
-        is_useful: &dyn Fn(u64) -> bool,
-    ) -> io::Result<()> {
+    fn trim_collected(&mut self, pins: &[(RangeId, u64)], useful_bytes: u64) -> io::Result<()> {
         let segment =
             |(group, index): &(RangeId, u64)| self.groups.get(group)?.places.segment_of(*index);
         self.pinned = pins.iter().filter_map(segment).min();
-        self.remove_collected(TRIMMED_MAX, is_useful)
+        self.remove_collected(TRIMMED_MAX, useful_bytes)
     }
 
     fn readable_after(&self, group: RangeId) -> u64 {

@@ -8,6 +8,9 @@
 //! Invariant log-follows-snapshot: the entries behind a snapshot stay on disk until its receiver has caught up, and are sent even if
 //! they outweigh the range. Otherwise steady writes would make one long snapshot follow another. The pin ends early only if the
 //! disk runs short, or if the receiver has the snapshot and then stands still or loses ground.
+//!
+//! A snapshot keeps deleted records on disk. So it is given up when it is futile: the entries behind it are gone, and another one
+//! must follow anyway, or nearly all of the store's data has been deleted.
 
 use super::{Ctx, Replica};
 use crate::backlog::Wanted;
@@ -34,11 +37,17 @@ const LOST_NS: u64 = 1_000_000_000;
 /// A replica that has its snapshot loses its pin if it takes no entry for so long, ns.
 const PIN_IDLE_NS: u64 = 600_000_000_000;
 
+/// A futile snapshot runs at least so long, ns. This bounds how often one begins again.
+const FUTILE_NS: u64 = 30_000_000_000;
+
 /// The entries that a leader keeps for the receivers of its snapshots, by their ids in raft.
 #[derive(Default)]
 pub struct Pins(BTreeMap<u64, Pin>);
 
+#[derive(Default)]
 struct Pin {
+    /// When its snapshot began, monotonic ns, and the store's bytes of data then.
+    began: Option<(u64, u64)>,
     /// The receiver needs the entries after this index.
     after: u64,
     /// When its snapshot was last under way, or `after` last rose, monotonic ns.
@@ -102,8 +111,14 @@ enum ReadProgress {
 
 impl Replica {
     /// Cancels the snapshots that raft no longer waits for. Returns the first entry that the log must keep for the receivers of
-    /// snapshots (log-follows-snapshot). To be called whenever the log is collected.
-    pub(crate) fn review_snapshots(&mut self, now: Now, log: &dyn RaftLog) -> Option<u64> {
+    /// snapshots (log-follows-snapshot). The caller must fail those added to `futile`. To be called whenever the log is collected.
+    pub(crate) fn review_snapshots(
+        &mut self,
+        now: Now,
+        log: &SharedLog,
+        store_bytes: u64,
+        futile: &mut Vec<(RangeId, ReplicaId)>,
+    ) -> Option<u64> {
         let pins = &mut self.lead.as_mut()?.log_pins.0;
         let (all, store) = (self.raw.raft.prs(), self.raw.store());
         let waits = |id| {
@@ -113,25 +128,33 @@ impl Replica {
         store.retain_snapshots(|to| waits(to.0));
         pins.retain(|id, pin| {
             all.get(*id).is_some_and(|progress| {
+                if waits(*id) {
+                    return progress.pending_snapshot == pin.after;
+                }
                 if progress.matched > pin.after {
                     (pin.after, pin.progress_ns) = (progress.matched, now.mono_ns);
                 }
                 // After a failed snapshot raft goes back to what the replica had before.
-                progress.next_idx > pin.after
+                (store.backlog.after()..progress.next_idx).contains(&pin.after)
                     && progress.matched < store.truncated().0.max(pin.after)
                     && now.mono_ns < pin.progress_ns + PIN_IDLE_NS
             })
         });
         for (id, progress) in all.iter().filter(|(id, _)| waits(**id)) {
-            let pin = Pin {
-                after: progress.pending_snapshot,
-                progress_ns: now.mono_ns,
-                missed_bytes: log.bytes_from(self.range, progress.pending_snapshot + 1),
-            };
-            pins.insert(*id, pin);
+            let pin = pins.entry(*id).or_default();
+            (pin.after, pin.progress_ns) = (progress.pending_snapshot, now.mono_ns);
+            pin.missed_bytes = log.lock().bytes_from(self.range, pin.after + 1);
+            let (began_ns, had_bytes) = *pin.began.get_or_insert((now.mono_ns, store_bytes));
+            let is_cleared = had_bytes > BACKLOG_MIN + 16 * store_bytes;
+            let is_futile = is_cleared || pin.after < store.backlog.after();
+            if is_futile && now.mono_ns >= began_ns + FUTILE_NS {
+                tracing::warn!(group = self.range.0, is_cleared, "snapshot given up");
+                futile.push((self.range, ReplicaId(*id)));
+                pins.remove(id);
+            }
         }
-        pins.retain(|_, pin| pin.after >= store.backlog.after());
-        pins.values().map(|pin| pin.after + 1).min()
+        let needed = pins.values().map(|pin| pin.after + 1);
+        needed.filter(|index| *index > store.backlog.after()).min()
     }
 
     /// Has other threads read the entries that raft has wanted in this round.

@@ -13,7 +13,9 @@ use crate::replica::Replica;
 use rangekv_proto::StoreId;
 
 /// So much of the log may stay on disk however little data the store has, bytes.
-const HISTORY_MIN: u64 = 64 << 20;
+const HISTORY_MIN: u64 = 192 << 20;
+/// A larger log has its dead segments retired without waiting for writes, bytes.
+const IDLE_LOG_MAX: u64 = 64 << 20;
 
 impl Worker {
     /// Compacts logs, and moves small live logs off old segments.
@@ -82,17 +84,20 @@ impl Worker {
 
     /// Pins the entries behind snapshots, and removes collected entries that nobody would read.
     fn trim_history(&mut self, now: Now) {
-        let mut log = self.log.lock();
-        let pin = |r: &mut Replica| Some((r.range, r.review_snapshots(now, &**log)?));
+        // Seldom, because it moves the write buffer.
+        if self.ticks.is_multiple_of(200) {
+            let engine = &self.engine;
+            self.data_bytes = engine.approximate_size(meta::USER_START, meta::USER_END);
+        }
+        let (log, bytes, mut futile) = (&self.log, self.data_bytes, Vec::new());
+        let pin =
+            |r: &mut Replica| Some((r.range, r.review_snapshots(now, log, bytes, &mut futile)?));
         let pins = Vec::from_iter(self.replicas.values_mut().filter_map(pin));
-        let data_bytes = || {
-            self.engine
-                .approximate_size(meta::USER_START, meta::USER_END)
-        };
-        log.trim_collected(&pins, &|bytes| {
-            bytes <= HISTORY_MIN || bytes <= data_bytes()
-        })
-        .unwrap_or_else(|e| crate::fatal("collecting the raft log", &e));
+        let trimmed = log.lock().trim_collected(&pins, bytes.max(HISTORY_MIN));
+        trimmed.unwrap_or_else(|e| crate::fatal("collecting the raft log", &e));
+        for (range, to) in futile {
+            self.snapshot_sent(now, range, to, false);
+        }
     }
 
     /// Moves small live logs off old segments. If the log is large or the disk full, has segments removed without waiting for writes.
@@ -111,7 +116,7 @@ impl Worker {
                 }
             }
         }
-        if is_full || self.log.lock().total_bytes() > HISTORY_MIN {
+        if is_full || self.log.lock().total_bytes() > IDLE_LOG_MAX {
             let freed = self.log.lock().free_space(is_full);
             self.wants_sync = freed.unwrap_or_else(|e| crate::fatal("collecting the raft log", &e));
         }

@@ -217,6 +217,8 @@ pub struct Worker {
     orphans: Vec<Orphan>,
     draining: bool,
     durable_generation: Option<u64>,
+    /// The size of the store's data, as last measured.
+    data_bytes: u64,
     counter: u64,
     /// Replies that wait for no entry. They leave together, at the next half of a round.
     answers: Completions,

@@ -115,6 +115,7 @@ impl Worker {
             orphans: Vec::new(),
             draining: false,
             durable_generation: None,
+            data_bytes: 0,
             counter: 0,
             stopwatch: None,
             taken: Taken::default(),

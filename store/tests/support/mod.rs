@@ -208,6 +208,15 @@ impl Cluster {
                 let event = Event::DiskFull(state == "full");
                 worker.expect("a running store").handle(now, event);
             }
+            ["no-room-for-log", s] => {
+                let node = self.nodes.get_mut(&store(s)).expect("a store");
+                let event = Event::KeepLog {
+                    history_bytes: 0,
+                    pinned_bytes: 0,
+                };
+                let worker = node.worker.as_mut().expect("a running store");
+                worker.handle(self.now, event);
+            }
             ["election-timeout", ms] => {
                 let now = self.now;
                 for worker in self.nodes.values_mut().filter_map(|n| n.worker.as_mut()) {

@@ -154,7 +154,7 @@ impl Cluster {
     }
 
     fn snapshot_ends(&mut self, transfer: Transfer, ok: bool) {
-        if !ok && !transfer.snapshot.is_wanted() {
+        if !transfer.snapshot.is_wanted() {
             return;
         }
         let range = transfer.snapshot.range.id;

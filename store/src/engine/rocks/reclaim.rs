@@ -11,6 +11,7 @@
 //! further compactions until much more is free, and deletions free nothing. So only what fits is compacted here.
 
 use super::{view, RocksEngine};
+use crate::meta;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::continue_if;
@@ -96,7 +97,9 @@ impl RocksEngine {
         let oldest = self.property("rocksdb.oldest-snapshot-sequence");
         while let Some(Span { start, end, .. }) = self.cleared.take(oldest) {
             let (in_tables, in_blobs) = self.file_bytes(&start, &end);
-            if in_tables + in_blobs < WORTH_BYTES {
+            // `in_blobs` is an average: one block of user keys may refer to far more.
+            let may_hide_blobs = in_blobs > 0 && &end[..] > meta::USER_START;
+            if in_tables + in_blobs < WORTH_BYTES && !may_hide_blobs {
                 continue;
             }
             if self.cleared.is_fresh.swap(false, Ordering::Relaxed) {
@@ -138,9 +141,12 @@ impl RocksEngine {
     /// Compacts all files if that frees a quarter of them, and what is left fits into half of the `free` bytes. Overwritten
     /// records leave no tombstones. Blocks.
     pub(super) fn compact_overwritten(&self, free: u64) {
-        let bytes = self.property("rocksdb.live-sst-files-size");
+        let (tables, stats) = (self.property("rocksdb.live-sst-files-size"), self.stats());
+        let bytes = tables + stats.blob_bytes.saturating_sub(stats.blob_garbage_bytes);
+        // Blobs stay where they are.
+        let fitting = if tables <= free / 2 { bytes } else { free / 2 };
         if (WORTH_BYTES..=free.saturating_mul(SEARCHED_TIMES_FREE)).contains(&bytes)
-            && self.has_at_most((b"", b""), (free / 2).min(bytes - bytes / 4))
+            && self.has_at_most((b"", b""), fitting.min(bytes - bytes / 4))
         {
             self.compact_range(b"", b"");
         }

@@ -99,13 +99,18 @@ impl RocksEngine {
     }
 
     pub(super) fn tune(&self, tuning: &mut Tuning) -> io::Result<()> {
-        let usage = self.usage()?;
+        let plan = |usage: Usage| Ok((usage, usage.collection(|| self.blob_sizes())?));
+        let (usage, collection) = self.usage().and_then(plan).unwrap_or_else(|error| {
+            // With the last options, a collection might never end.
+            tracing::warn!(%error, "the state engine can't be measured, and collects no blobs");
+            (Usage::default(), (0.0, 1.0))
+        });
         let (ttl, (oldest, garbage_min)) = if self.damaged.is_known() {
             (None, (0.0, 1.0))
         } else {
-            (usage.ttl_seconds(), usage.collection(|| self.blob_sizes())?)
+            (usage.ttl_seconds(), collection)
         };
-        let is_overdue = oldest > 0.0 && usage.garbage > usage.total() / 3;
+        let is_overdue = oldest > 0.0 && usage.garbage > (usage.total() / 3).min(usage.free);
         let throttle = &self.compaction_throttle;
         throttle.is_overdue.store(is_overdue, Ordering::Relaxed);
         if ttl.is_some_and(|ttl| (tuning.seconds + PERIOD_SECONDS).is_multiple_of(ttl)) {

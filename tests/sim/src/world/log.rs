@@ -289,12 +289,8 @@ impl<L: RaftLog> RaftLog for ObservedLog<L> {
         self.log.keep_collected(bytes_max, pinned_bytes_max);
     }
 
-    fn trim_collected(
-        &mut self,
-        pins: &[(RangeId, u64)],
-        is_useful: &dyn Fn(u64) -> bool,
-    ) -> io::Result<()> {
-        if let Err(error) = self.log.trim_collected(pins, is_useful) {
+    fn trim_collected(&mut self, pins: &[(RangeId, u64)], useful_bytes: u64) -> io::Result<()> {
+        if let Err(error) = self.log.trim_collected(pins, useful_bytes) {
             std::panic::panic_any(DiskFailure(error.to_string()));
         }
         Ok(())

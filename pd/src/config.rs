@@ -93,6 +93,11 @@ impl Config {
     /// Reads pairs of name and value from `PlacementState::config` or `HeartbeatReply::config`. A
     /// setting that is absent, or has a value that this version doesn't know, gets its default.
     pub fn from_pairs<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Config {
+        let pairs = Vec::from_iter(pairs);
+        let stored = |name: &str| pairs.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
+        // Release 0.1.0 had this second way to switch merges off.
+        let never_merges =
+            stored("range-merge-size") == Some("0") && stored(RANGE_MERGE.name).is_none();
         let values = Values::default().with(pairs);
         let number = |setting: &Setting| values.number(setting) as u64;
         Config {
@@ -107,6 +112,7 @@ impl Config {
                 .settings()
                 .filter(|s| s.is_switch() && values.text(s) == "off")
                 .map(|s| s.name)
+                .chain(never_merges.then_some(RANGE_MERGE.name))
                 .collect(),
             placement_replicas: match values.text(&PLACEMENT_REPLICAS) {
                 "manual" => None,
@@ -217,6 +223,9 @@ mod tests {
         );
         let retired = "range-merge-size".to_owned();
         assert_eq!(Config::from_pairs([(&retired, &value)]), Config::default());
+        let [zero, merge, on] = ["0", "range-merge", "on"].map(String::from);
+        assert!(!Config::from_pairs([(&retired, &zero)]).is_on(&merge));
+        assert!(Config::from_pairs([(&retired, &zero), (&merge, &on)]).is_on(&merge));
         let three = "3".to_owned();
         let config = Config::from_pairs([(&name, &three)]);
         assert_eq!(config.replication_factor, ReplicationFactor::Fixed(3));

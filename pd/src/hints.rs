@@ -6,10 +6,14 @@
 //! The ranges that exist at the first registration count as manual too. They are those of `--initial-ranges`, or of a
 //! version that kept no hints.
 //!
+//! A manual boundary stays for `range-merge-after`. After that it stays while a range beside it is loaded or both are large, unless it
+//! slows the load down. That does not hold for the boundaries of a version without hints, whose entry begins at id 0.
+//!
 //! Times are milliseconds since the Unix epoch, by the clock of range 1.
 
 use crate::config::Config;
 use crate::keys;
+use crate::view::ClusterView;
 use prost::Message;
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::internal::layout_hints::ManualRanges;
@@ -20,8 +24,21 @@ use std::ops::Range;
 /// Every heartbeat reads the hints. Beyond so many manual splits, the oldest ones share an entry.
 const MANUAL_MAX: usize = 256;
 
+/// Marks the manual boundaries in `view` that stay.
+pub fn inform(hints: Option<&LayoutHints>, view: &mut ClusterView) {
+    for at in 1..view.ranges.len() {
+        let (left, right) = (&view.ranges[at - 1], &view.ranges[at]);
+        let is_used = left.was_needed || right.was_needed || left.is_large() && right.is_large();
+        let (id, is_useful) = (right.range.id, is_used && !right.is_split_harmful);
+        let has = |it: &ManualRanges| it.first_id > 0 && (it.first_id..it.end_id).contains(&id.0);
+        view.ranges[at].split_by_hand = hints.is_none_or(|it| {
+            is_manual(it, id, &view.config) || is_useful && it.manual.iter().any(has)
+        });
+    }
+}
+
 /// Whether a person has wanted `range` to begin where it does, less than `range-merge-after` ago.
-pub fn is_manual(hints: &LayoutHints, range: RangeId, config: &Config) -> bool {
+fn is_manual(hints: &LayoutHints, range: RangeId, config: &Config) -> bool {
     let has = |made: &ManualRanges| (made.first_id..made.end_id).contains(&range.0);
     let is_recent = |made: &ManualRanges| age_ms(hints, made.made_ms) < config.range_merge_after_ms;
     hints.manual.iter().any(|made| has(made) && is_recent(made))
@@ -56,25 +73,28 @@ impl Stored {
     }
 
     /// A store has registered. Before that, `next_id` was the next free id. `given` are the ids of the data ranges with
-    /// which the store begins.
+    /// which the store begins. `is_first`: the registry was empty, so the cluster is new.
     pub fn registered(
         self,
         next_id: u64,
         given: impl Iterator<Item = u64>,
-        config: &Config,
+        is_first: bool,
         txn: &mut Txn<'_>,
     ) {
         let end_id = given.max().map_or(0, |last| last + 1).max(next_id);
-        let first_id = if self.exists { next_id } else { 0 };
+        let first_id = if self.exists {
+            next_id
+        } else {
+            u64::from(is_first)
+        };
         if first_id < end_id {
-            self.note_manual(first_id..end_id, config, txn);
+            self.note_manual(first_id..end_id, txn);
         }
     }
 
     /// Notes that the ranges with these ids begin where a person wants it.
-    pub fn note_manual(mut self, ids: Range<u64>, config: &Config, txn: &mut Txn<'_>) {
+    pub fn note_manual(mut self, ids: Range<u64>, txn: &mut Txn<'_>) {
         let (now_ms, manual) = (self.hints.now_ms, &mut self.hints.manual);
-        manual.retain(|made| now_ms.saturating_sub(made.made_ms) < config.range_merge_after_ms);
         manual.push(ManualRanges {
             first_id: ids.start,
             end_id: ids.end,
@@ -122,22 +142,16 @@ mod tests {
 
     #[test]
     fn first_ranges_and_manual_splits_stay_for_an_hour_each() {
-        let (mut range, config) = (Range1::default(), Config::default());
+        let mut range = Range1::default();
         range.change(0, |hints, txn| {
-            hints.registered(100, [].into_iter(), &config, txn)
+            hints.registered(100, [].into_iter(), true, txn)
         });
         range.change(5, |hints, txn| {
-            hints.registered(110, [].into_iter(), &config, txn)
+            hints.registered(110, [].into_iter(), true, txn)
         });
-        range.change(6, |hints, txn| {
-            hints.registered(110, 111..113, &config, txn)
-        });
-        range.change(7, |hints, txn| {
-            hints.registered(120, 111..113, &config, txn)
-        });
-        range.change(HOUR / 2, |hints, txn| {
-            hints.note_manual(130..136, &config, txn)
-        });
+        range.change(6, |hints, txn| hints.registered(110, 111..113, true, txn));
+        range.change(7, |hints, txn| hints.registered(120, 111..113, true, txn));
+        range.change(HOUR / 2, |hints, txn| hints.note_manual(130..136, txn));
         let ids = [2, 100, 112, 119, 130, 136];
         assert_eq!(range.manual(HOUR - 1, ids), [2, 112, 130]);
         assert_eq!(range.manual(HOUR + 6, ids), [130]);
@@ -146,10 +160,10 @@ mod tests {
 
     #[test]
     fn many_manual_splits_take_bounded_space_and_none_is_lost() {
-        let (mut range, config) = (Range1::default(), Config::default());
+        let mut range = Range1::default();
         let ids = || (0..1_000).map(|n| n * 10);
         for id in ids() {
-            range.change(id, |hints, txn| hints.note_manual(id..id + 6, &config, txn));
+            range.change(id, |hints, txn| hints.note_manual(id..id + 6, txn));
         }
         assert_eq!(range.at(0).manual.len(), MANUAL_MAX);
         assert_eq!(range.manual(HOUR - 1, ids()).len(), 1_000);

@@ -55,7 +55,7 @@ use rangekv_proto::internal::{
     StoreRecord, TransactionLoad,
 };
 use rangekv_proto::{
-    ClusterVersion, LeaderHint, RangeDescriptor, RangeId, ReplicaId, Route, StoreId,
+    ClusterVersion, LeaderHint, RangeDescriptor, RangeId, ReplicaId, ReplicaRole, Route, StoreId,
     PLACEMENT_RANGE,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,6 +74,9 @@ pub const HELD_MS: u64 = 10 * 60_000;
 
 /// A range is split because of its load only after the load has lasted this long.
 pub const HOT_MS: u64 = 10_000;
+
+/// A store that reports so much is saturated.
+const SATURATED_PERCENT: u64 = 90;
 
 /// A store's state according to its heartbeats.
 #[derive(Clone, Debug, Default)]
@@ -104,6 +107,8 @@ pub struct StoreStatus {
     pub pace: Option<Pace>,
     /// As in [`Heartbeat`].
     pub busy_percent: u64,
+    /// Since when each heartbeat has said that the store is busy.
+    pub busy_since_ms: Option<u64>,
     /// Keys that its process has evicted.
     pub evicted_keys: u64,
 }
@@ -363,12 +368,10 @@ impl Leader {
                 .collect(),
             config,
             is_partial: !self.knows_all_ranges(state),
+            is_upgrading: version::of(state) < ClusterVersion::STATISTICS,
         };
-        for range in &mut view.ranges {
-            let is_manual = |all| hints::is_manual(all, range.range.id, &view.config);
-            range.split_by_hand = state.hints.as_ref().is_none_or(is_manual);
-            self.undo.inform(now_ms, range);
-        }
+        self.undo.inform(now_ms, &mut view.ranges);
+        hints::inform(state.hints.as_ref(), &mut view);
         // A range that is about to be absorbed is as busy as the range that absorbs it.
         for operator in self.operators.running() {
             if let Goal::Merge(right, _) = operator.goal {
@@ -403,6 +406,10 @@ impl Leader {
                 spare_bytes: status.map_or(u64::MAX, StoreStatus::spare_bytes),
                 disk: status.map_or(DiskSpace::Enough, |s| s.disk),
                 is_busy: status.is_some_and(|s| s.busy_percent >= BUSY_PERCENT),
+                busy_ms: status
+                    .and_then(|s| s.busy_since_ms)
+                    .map_or(0, |ms| heard_ms.saturating_sub(ms)),
+                is_saturated: status.is_some_and(|s| s.busy_percent >= SATURATED_PERCENT),
                 placement: StoreRole::of(s) == StoreRole::Placement,
                 slow: self.slow.of(id).map(|s| s.why.clone()),
                 is_slow_too: self.slow.of(id).is_none() && self.slow.is_next(id, now_ms),
@@ -464,6 +471,12 @@ impl Leader {
             reshaped: !is_measured(since(status.reshaped_ms), config),
             is_loaded,
             was_needed: is_loaded || since(status.needed_ms) < config.range_merge_after_ms,
+            has_abandoned_learner: route
+                .range
+                .replicas
+                .iter()
+                .any(|r| r.role == ReplicaRole::Learner)
+                && self.history().any(|o| o.range == id),
             lagging: status.lagging,
             size_bytes: status.size_bytes,
             reads,
@@ -491,6 +504,7 @@ impl Leader {
             .map_or(self.began_ms, |s| s.heard_ms);
         let is_steady = |s: &&StoreStatus| now_ms < s.heard_ms + 3_000;
         let steady = self.stores.get(&store).filter(is_steady);
+        let busy_since_ms = self.stores.get(&store).and_then(|s| s.busy_since_ms);
         let status = StoreStatus {
             heard_since_ms: steady.map_or(now_ms, |s| s.heard_since_ms),
             disk: disks::judge(heartbeat.disk_used_bytes, heartbeat.disk_free_bytes, before),
@@ -508,6 +522,8 @@ impl Leader {
             stopping: heartbeat.stopping || heartbeat.stuck,
             pace: heartbeat.pace,
             busy_percent: heartbeat.busy_percent,
+            busy_since_ms: (heartbeat.busy_percent >= BUSY_PERCENT)
+                .then(|| busy_since_ms.unwrap_or(now_ms)),
             evicted_keys: heartbeat.evicted_keys,
         };
         self.stores.insert(store, status);
@@ -617,7 +633,7 @@ impl Leader {
                     .collect(),
                 load_key: report.load_key.clone(),
                 divided_percent: report.divided_percent,
-                transactions: report.transactions.clone().unwrap_or_default(),
+                transactions: report.transactions.unwrap_or_default(),
                 reshaped_ms,
                 hot_since_ms: busy.then_some(hot_since_ms),
             };

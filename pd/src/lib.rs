@@ -14,10 +14,12 @@
 //!   operators of a term.
 //! - [`client`]: the other end of the heartbeat, on every store. [`pace`]: how quick the store is, by its own measure.
 //!   [`slow`]: which store is much slower than the others. [`undo`]: which splits have slowed the load down.
+//!   [`affinity`]: which ranges one store should lead.
 //!
 //! **Architecture invariant:** the placement driver never touches user data, and no client request
 //! waits for it.
 
+pub mod affinity;
 pub mod bootstrap;
 pub mod catching_up;
 pub mod client;

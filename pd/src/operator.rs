@@ -118,6 +118,8 @@ pub enum Scheduler {
     SplitRanges,
     /// Merges neighbours that have no reason to be apart.
     MergeRanges,
+    /// See [`colocate_ranges`](crate::schedule::colocate_ranges).
+    ColocateRanges,
     /// Evens out the number of leaders per store.
     BalanceLeaders,
     /// Spreads the leaders of busy ranges.
@@ -128,7 +130,7 @@ pub enum Scheduler {
 
 impl Scheduler {
     /// Every scheduler, in order of urgency.
-    pub const ALL: [Scheduler; 15] = [
+    pub const ALL: [Scheduler; 16] = [
         Self::FinishJoint,
         Self::RelieveFull,
         Self::ReplaceLost,
@@ -141,6 +143,7 @@ impl Scheduler {
         Self::PreferZone,
         Self::SplitRanges,
         Self::MergeRanges,
+        Self::ColocateRanges,
         Self::BalanceLeaders,
         Self::SpreadHotLeaders,
         Self::BalanceReplicas,
@@ -165,6 +168,7 @@ impl Scheduler {
             Self::BalanceReplicas => "balance-replicas",
             Self::SpreadHotLeaders => "spread-hot-leaders",
             Self::MergeRanges => "merge-ranges",
+            Self::ColocateRanges => "gather-ranges",
         }
     }
 
@@ -184,6 +188,7 @@ impl Scheduler {
             Self::BalanceReplicas => "replica-balance",
             Self::SpreadHotLeaders => "hot-leader-spread",
             Self::MergeRanges => "range-merge",
+            Self::ColocateRanges => "range-gather",
         })
     }
 
@@ -199,6 +204,7 @@ impl Scheduler {
                 | Self::BalanceReplicas
                 | Self::SpreadHotLeaders
                 | Self::MergeRanges
+                | Self::ColocateRanges
         )
     }
 }

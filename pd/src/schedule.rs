@@ -11,6 +11,7 @@
 //!   its maximum number of replicas already.
 //! - While a range needs repair, nothing is moved to even out.
 //! - The neighbours of a range that moves for a merge stay where they are, or the two would chase each other.
+//! - A large range whose replica catches up is not split, and keeps its leader unless a move is urgent. Either would restart a snapshot.
 //! - Only a repair or a drain makes a range lie worse in the [zones](crate::zones).
 //! - The same view always gives the same result. Ties go to the lower id.
 
@@ -31,6 +32,7 @@ pub mod relieve_slow;
 pub mod prefer_zone;
 pub mod spread_zones;
 
+pub mod colocate_ranges;
 pub mod merge_ranges;
 pub mod split_ranges;
 
@@ -70,6 +72,9 @@ pub struct Verdict {
 /// Runs all schedulers once, in order of urgency.
 pub fn schedule(view: &ClusterView) -> Vec<(Scheduler, Verdict)> {
     let mut view = view.clone();
+    for range in &mut view.ranges {
+        range.is_copying = range.may_send_large_snapshot(&view.stores);
+    }
     let mut round = Vec::new();
     for scheduler in Scheduler::ALL {
         let verdict = match scheduler.setting() {
@@ -103,6 +108,7 @@ fn run(scheduler: Scheduler, view: &ClusterView) -> Verdict {
         Scheduler::PreferZone => prefer_zone::schedule(view),
         Scheduler::SplitRanges => split_ranges::schedule(view),
         Scheduler::MergeRanges => merge_ranges::schedule(view),
+        Scheduler::ColocateRanges => colocate_ranges::schedule(view),
         Scheduler::BalanceLeaders => balance_leaders::schedule(view),
         Scheduler::BalanceReplicas => balance_replicas::schedule(view),
         Scheduler::SpreadHotLeaders => spread_hot_leaders::schedule(view),
@@ -159,6 +165,10 @@ pub enum Obstacle {
     NoVoter,
     /// The voter on the store lags or is down.
     Lagging,
+    /// A new leader would restart a large snapshot.
+    Copying,
+    /// The leader stays with those of the other ranges that its transactions use.
+    Colocated,
     /// The store would lead too many requests.
     Load,
     /// Range 1 isn't moved for balance, because its new leader would start without any soft state.
@@ -173,6 +183,8 @@ impl fmt::Display for Obstacle {
             Self::Cooling => "cooling down",
             Self::NoVoter => "without a voter there",
             Self::Lagging => "lagging there",
+            Self::Copying => "with a replica that catches up",
+            Self::Colocated => "co-located for transactions",
             Self::Load => "with too much load",
             Self::Placement => "the placement driver's own",
         })
@@ -185,7 +197,12 @@ impl RangeView {
     /// The store must be one that can lead.
     pub fn balance_obstacle(&self, store: StoreId) -> Option<Obstacle> {
         let cooling = (self.cooling || self.held).then_some(Obstacle::Cooling);
-        [self.obstacle(store), cooling].into_iter().flatten().min()
+        let copying = self.is_copying.then_some(Obstacle::Copying);
+        let colocated = self.is_colocated.then_some(Obstacle::Colocated);
+        [self.obstacle(store), cooling, copying, colocated]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// What prevents the leader from moving to `store`, however urgent the move is. The store must

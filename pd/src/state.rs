@@ -24,7 +24,6 @@ mod stop_leases;
 mod tables;
 
 use crate::bootstrap::FIRST_ALLOCATED_ID;
-use crate::config::Config;
 use crate::{config, data_founding, hints, keys, version};
 use bytes::Bytes;
 use prost::Message;
@@ -226,7 +225,7 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
             let hints = hints::Stored::read(txn, now_ms)?;
             let first_id = allocate_ids(&state, c.count, txn)?;
             if c.is_manual_split {
-                hints.note_manual(first_id..first_id + c.count, &Config::of(&state), txn);
+                hints.note_manual(first_id..first_id + c.count, txn);
             }
             return Ok(PlacementReply {
                 first_id,
@@ -237,7 +236,7 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
             let hints = hints::Stored::read(txn, now_ms)?;
             (first_id, ranges) = register_store(&state, c, txn)?;
             let given = ranges.iter().map(|range| range.id);
-            hints.registered(state.next_id, given, &Config::of(&state), txn);
+            hints.registered(state.next_id, given, state.stores.is_empty(), txn);
         }
         Kind::SetStoreState(c) => set_store_state(&state, c, now_ms, txn)?,
         Kind::GrantStopLease(c) => stop_leases::grant(&state, &c, now_ms, txn)?,

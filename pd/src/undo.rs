@@ -1,11 +1,13 @@
-//! Finds the splits that slow the load down, so that they are merged without waiting for `range-merge-after`. There are two signs:
+//! Finds the splits that slow the load down, so that they are merged without waiting for `range-merge-after`. There are three signs:
 //!
 //! - Splits by load are a *trial*. It fails if the cluster serves clearly fewer requests once they have settled. No range is then split by
 //!   load while that load goes on, for `range-merge-after` at most.
 //! - Most of the cluster's work is for transactions across ranges, as when a job queue starts in a keyspace that is split.
+//! - Such transactions wait for each other, and [one store can lead their ranges](crate::affinity).
 //!
-//! All of this is soft state of one term.
+//! The last two concern only the ranges that the transactions use. All of this is soft state of one term.
 
+use crate::affinity::{are_many, Affinity, CROSSING_MS};
 use crate::operator::{Goal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::RangeId;
@@ -14,10 +16,6 @@ use rangekv_proto::RangeId;
 const TRIAL_MS: u64 = 15_000;
 /// Rates are too high or too low for so long after a split or move.
 const UNSETTLED_MS: u64 = 5_000;
-/// Transactions across ranges count when they have lasted so long.
-const CROSSING_MS: u64 = 5_000;
-/// Fewer of them per second don't count, unless it is their waiting that keeps them few.
-const CROSSING_QPS_MIN: u64 = 10;
 /// The load of a failed trial is over when it has not been seen for so long. The merges that bring it back take a part of that.
 const LOAD_OVER_MS: u64 = 60_000;
 
@@ -25,14 +23,16 @@ const LOAD_OVER_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub struct Undo {
     trial: Option<Trial>,
+    affinity: Affinity,
     /// Since when transactions across ranges have been most of the work.
     crossing_since_ms: Option<u64>,
 }
 
 #[derive(Debug)]
 struct Trial {
-    /// Its splits have made the ranges with greater ids.
+    /// Its splits have made the ranges with greater ids, up to `newest`.
     newest_before: RangeId,
+    newest: RangeId,
     before_qps: u64,
     after_qps: u64,
     /// When it last split or moved a range. After a failure: when its load was last seen.
@@ -52,9 +52,12 @@ impl Undo {
         if !view.ranges.iter().any(|r| r.reshaped) {
             self.crossing_since_ms = (crossing_percent(view) >= percent_min).then_some(since_ms);
         }
+        self.affinity
+            .observe(now_ms, view, self.is_crossing(now_ms));
         let qps = view.sum(RangeView::local_qps)
             + view.sum(|r| r.transactions.cross_range_per_minute) / 60;
         if self.trial.is_none() && view.ranges.iter().any(is_split_by_load) {
+            self.affinity.note_overload(now_ms, qps);
             self.trial = view
                 .ranges
                 .iter()
@@ -62,13 +65,18 @@ impl Undo {
                 .max()
                 .map(|newest_before| Trial {
                     newest_before,
+                    newest: newest_before,
                     before_qps: qps,
                     after_qps: 0,
                     active_ms: now_ms,
                     failed_ms: None,
                 });
         }
-        let is_crossing = self.is_crossing(now_ms);
+        let is_new = |r: &&RangeView| self.trial.as_ref().is_some_and(|it| it.has_made(r));
+        let is_crossing = view
+            .data_ranges()
+            .filter(is_new)
+            .any(|r| self.is_crossed(now_ms, r));
         self.trial
             .take_if(|trial| !trial.goes_on(now_ms, view, qps, is_crossing));
     }
@@ -78,12 +86,23 @@ impl Undo {
         self.trial.as_ref().is_some_and(|it| it.failed_ms.is_none())
     }
 
-    /// Adds the findings to `range`.
-    pub fn inform(&self, now_ms: u64, range: &mut RangeView) {
+    /// Adds the findings to `ranges`, which are in key order.
+    pub fn inform(&self, now_ms: u64, ranges: &mut [RangeView]) {
         let failed = self.trial.as_ref().filter(|it| it.failed_ms.is_some());
-        range.is_kept_whole = self.is_crossing(now_ms) || failed.is_some();
-        range.is_split_harmful =
-            self.is_crossing(now_ms) || failed.is_some_and(|it| range.range.id > it.newest_before);
+        let mut is_left_crossed = false;
+        for range in ranges {
+            let is_crossed = self.is_crossed(now_ms, range);
+            range.is_colocated = is_crossed && self.affinity.is_colocated(now_ms);
+            range.is_kept_whole = is_crossed || failed.is_some();
+            range.is_split_failed = failed.is_some_and(|it| it.has_made(range));
+            range.is_split_harmful = range.is_split_failed || is_left_crossed && is_crossed;
+            is_left_crossed = is_crossed;
+        }
+    }
+
+    /// Whether `range` has transactions across ranges that are a reason to merge.
+    fn is_crossed(&self, now_ms: u64, range: &RangeView) -> bool {
+        self.affinity.has(range) && (self.is_crossing(now_ms) || self.affinity.is_colocated(now_ms))
     }
 
     fn is_crossing(&self, now_ms: u64) -> bool {
@@ -93,6 +112,10 @@ impl Undo {
 }
 
 impl Trial {
+    fn has_made(&self, range: &RangeView) -> bool {
+        self.newest_before < range.range.id && range.range.id <= self.newest
+    }
+
     /// Takes in that the cluster serves `qps`. Returns whether the trial must still be remembered.
     fn goes_on(&mut self, now_ms: u64, view: &ClusterView, qps: u64, is_crossing: bool) -> bool {
         let before = self.before_qps;
@@ -104,13 +127,22 @@ impl Trial {
             .filter_map(|r| r.goal.as_ref());
         let is_moving = goals.any(|it| !matches!(it, Goal::Lead(_)));
         if let Some(failed_ms) = self.failed_ms {
-            if is_moving || (before * 3 / 4..before * 3 / 2).contains(&qps) {
+            let is_merging = |r: &RangeView| r.goal_of == Some(Scheduler::MergeRanges);
+            if is_moving
+                || view.ranges.iter().any(is_merging)
+                || (before * 3 / 4..before * 3 / 2).contains(&qps)
+            {
                 self.active_ms = now_ms;
             }
             return now_ms
                 < (self.active_ms + LOAD_OVER_MS)
                     .min(failed_ms + view.config.range_merge_after_ms);
         }
+        self.newest = view
+            .ranges
+            .iter()
+            .map(|r| r.range.id)
+            .fold(self.newest, Ord::max);
         if is_moving || view.ranges.iter().any(is_split_by_load) {
             (self.active_ms, self.after_qps) = (now_ms, 0);
         } else if now_ms >= self.active_ms + UNSETTLED_MS {
@@ -133,8 +165,6 @@ fn is_split_by_load(range: &RangeView) -> bool {
 
 /// The part of the cluster's work that is for transactions across ranges; 0 if they are few.
 fn crossing_percent(view: &ClusterView) -> u64 {
-    let are_many = view.sum(|r| r.transactions.cross_range_per_minute) >= CROSSING_QPS_MIN * 60
-        || view.sum(|r| r.transactions.waiting_ms) >= 1_000;
     let crossing = view.sum(|r| {
         let load = &r.transactions;
         load.write_work * load.parts / (load.parts + load.local_writes).max(1)
@@ -142,7 +172,7 @@ fn crossing_percent(view: &ClusterView) -> u64 {
     let all = view.sum(|r| {
         r.local_qps().saturating_sub(r.transactions.local_writes) + r.transactions.write_work
     });
-    if are_many {
+    if are_many(view) {
         crossing * 100 / all.max(1)
     } else {
         0

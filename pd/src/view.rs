@@ -23,6 +23,8 @@ pub struct ClusterView {
     pub config: Config,
     /// Some keys lie in no known range, as after a split or an election. Sums over all ranges are then too low.
     pub is_partial: bool,
+    /// The cluster version still allows a placement driver of release 0.1.0.
+    pub is_upgrading: bool,
 }
 
 /// A store as a scheduler sees it.
@@ -50,6 +52,10 @@ pub struct StoreView {
     pub disk: DiskSpace,
     /// The store uses most of the processor time that it may use, or one of its workers most of a core.
     pub is_busy: bool,
+    /// For how long it has been busy without a break.
+    pub busy_ms: u64,
+    /// It uses nearly all of that time.
+    pub is_saturated: bool,
     /// The store is a placement node: it may hold range 1 and nothing else.
     pub placement: bool,
     /// Why the store counts as slow, and is to lead no data; `None` = it doesn't.
@@ -107,7 +113,7 @@ pub struct RangeView {
     pub is_loaded: bool,
     /// It was split or loaded less than `range-merge-after` ago.
     pub was_needed: bool,
-    /// A person wanted the range to begin where it does, less than `range-merge-after` ago.
+    /// A person wanted the range to begin where it does, and that [still counts](crate::hints).
     pub split_by_hand: bool,
     /// Replicas that lag or are down, according to the leader.
     pub lagging: BTreeSet<ReplicaId>,
@@ -130,6 +136,14 @@ pub struct RangeView {
     pub is_kept_whole: bool,
     /// The boundary at the range's start [slows the load down](crate::undo).
     pub is_split_harmful: bool,
+    /// A trial has made that boundary, and has failed.
+    pub is_split_failed: bool,
+    /// Its leader belongs on [one store with others](crate::affinity).
+    pub is_colocated: bool,
+    /// [`may_send_large_snapshot`](Self::may_send_large_snapshot), at the start of the round.
+    pub is_copying: bool,
+    /// It has a learner, and an operator on it has ended in this term. So the learner is no move of an earlier term.
+    pub has_abandoned_learner: bool,
 }
 
 impl ClusterView {
@@ -362,6 +376,22 @@ pub fn name(stores: &[StoreView], id: StoreId) -> String {
 }
 
 impl RangeView {
+    /// Whether a copy of the range takes long enough to matter.
+    pub fn is_large(&self) -> bool {
+        self.size_bytes > 64 << 20
+    }
+
+    /// Whether the range is large, and lags on a live store. A store with far too little space for a snapshot needs a split instead.
+    pub fn may_send_large_snapshot(&self, stores: &[StoreView]) -> bool {
+        let lagging = self
+            .range
+            .replicas
+            .iter()
+            .filter(|r| self.lagging.contains(&r.id));
+        let mut receivers = lagging.filter_map(|r| find(stores, r.store));
+        self.is_large() && receivers.any(|s| s.live && s.spare_bytes > self.size_bytes / 4)
+    }
+
     /// Requests per second.
     pub fn qps(&self) -> u64 {
         self.reads + self.writes

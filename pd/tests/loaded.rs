@@ -80,6 +80,10 @@ impl Default for Machine {
 pub struct Cluster {
     pub demand: Demand,
     pub size_bytes: u64,
+    /// What each store reports; 0 = not measured.
+    pub disk_free_bytes: u64,
+    /// Jobs use only the ranges that begin below this slot. Only the reports show that.
+    pub job_slots: u16,
     /// In key order, beginning with range 1. The descriptor, the leader and the lagging replicas count.
     pub ranges: Vec<RangeView>,
     pub leader: Leader,
@@ -144,6 +148,8 @@ impl Cluster {
         let mut cluster = Cluster {
             demand: Demand::default(),
             size_bytes: 0,
+            disk_free_bytes: 0,
+            job_slots: SLOTS,
             ranges: ranges.collect(),
             leader: Leader::default(),
             steps: Vec::new(),
@@ -177,9 +183,17 @@ impl Cluster {
         self.command(Kind::RegisterStore(RegisterStore {
             record: Some(record),
             cluster: 1,
+            cluster_version: ClusterVersion::CURRENT.0,
             supports: ClusterVersion::CURRENT.0,
             ..RegisterStore::default()
         }));
+    }
+
+    /// Makes the ranges those of a release that kept no hints. The last store registers again.
+    pub fn inherit_ranges(&mut self) {
+        self.records.remove(rangekv_pd::keys::LAYOUT_HINTS).unwrap();
+        self.stores -= 1;
+        self.add_store();
     }
 
     /// Stops the stores of a zone for good. Their ranges elect other leaders.
@@ -411,6 +425,7 @@ impl Cluster {
             routes_seen: self.leader.routes().seq(),
             supports: ClusterVersion::CURRENT.0,
             busy_percent,
+            disk_free_bytes: self.disk_free_bytes,
             ..Heartbeat::default()
         }
     }
@@ -456,7 +471,7 @@ impl Cluster {
             ),
             divided_percent: ((local / 2.0 + parts) * JOB_WORK * 100.0
                 / (sets + gets + work).max(1.0)) as u64,
-            transactions: (work > 0.0).then_some(transactions),
+            transactions: (work > 0.0 && slots(range).0 < self.job_slots).then_some(transactions),
             ..RangeReport::default()
         }
     }

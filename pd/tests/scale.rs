@@ -31,7 +31,7 @@ impl Cluster {
 
 #[test]
 fn a_store_that_joins_gets_its_share_of_one_range_however_long_the_copies_take() {
-    for (gib, copy_rate) in [(10, GIB), (200, 16 << 20)] {
+    for (gib, copy_rate) in [(3, GIB), (200, 16 << 20)] {
         let mut cluster = Cluster::new(
             3,
             1,
@@ -47,6 +47,55 @@ fn a_store_that_joins_gets_its_share_of_one_range_however_long_the_copies_take()
         cluster.settle(7_000);
         cluster.check("a fourth store", 4, 1.01, 0.251);
         assert!(cluster.leading().contains(&StoreId(4)));
+    }
+}
+
+#[test]
+fn a_new_placement_leader_finishes_the_moves_of_large_ranges() {
+    let mut cluster = Cluster::new(3, 1, Machine::default());
+    cluster.size_bytes = 400 * GIB;
+    cluster.add_store();
+    cluster.run(50);
+    let learners = Vec::from_iter(
+        cluster
+            .data()
+            .iter()
+            .flat_map(|r| r.learners())
+            .map(|r| r.id),
+    );
+    cluster.elect();
+    cluster.settle(600);
+    let voters = Vec::from_iter(cluster.data().iter().flat_map(|r| r.voters()).map(|r| r.id));
+    assert!(!learners.is_empty() && learners.iter().all(|it| voters.contains(it)));
+    cluster.check("a new leader", 4, 1.01, 0.34);
+}
+
+#[test]
+fn only_lasting_load_copies_a_large_range() {
+    let mut cluster = Cluster::of_three_replicas(7, 1, Machine::default());
+    cluster.set("range-spread-size", "1000GiB");
+    cluster.set("replica-balance-tolerance", "1000");
+    (cluster.size_bytes, cluster.demand.gets) = (100 * GIB, 1e6);
+    cluster.run(55);
+    assert_eq!(cluster.copied_bytes, 0);
+    cluster.run(60);
+    assert!(cluster.copied_bytes > 0);
+}
+
+#[test]
+fn ranges_stay_small_enough_for_a_second_copy() {
+    let mut cluster = Cluster::new(3, 1, Machine::default());
+    cluster.set("range-merge-after", "10s");
+    for (gib, free_gib, ranges) in [
+        (10, 20, 1),
+        (60, 50, 2),
+        (60, 100, 2),
+        (60, 1, 16),
+        (60, 200, 1),
+    ] {
+        (cluster.size_bytes, cluster.disk_free_bytes) = (gib * GIB, free_gib * GIB);
+        cluster.settle(200);
+        assert_eq!(cluster.data().len(), ranges, "{free_gib} GiB free");
     }
 }
 
@@ -67,6 +116,7 @@ fn each_store_of_a_growing_cluster_gets_its_share() {
 fn the_small_ranges_of_an_earlier_release_are_merged() {
     for (stores, ranges_max, copied_max) in [(3, 1, 0.0), (8, 16, 1.2)] {
         let mut cluster = Cluster::of_three_replicas(stores, 200, Machine::default());
+        cluster.inherit_ranges();
         cluster.size_bytes = 50 * GIB;
         cluster.set("range-merge-after", "10s");
         cluster.settle(1_000);
@@ -115,6 +165,7 @@ fn a_hundred_stores_with_fifty_terabytes() {
         ..Machine::default()
     };
     let mut cluster = Cluster::of_three_replicas(90, 90, machine);
+    cluster.inherit_ranges();
     cluster.size_bytes = 50_000_000_000_000;
     cluster.set("max-store-down-time", "10s");
     cluster.settle(100);
@@ -132,6 +183,7 @@ fn a_hundred_stores_with_fifty_terabytes() {
         ..Demand::default()
     };
     let before = cluster.rate();
+    cluster.run(60);
     cluster.settle(900);
     println!("skewed load: {before:.0}/s, then {:.0}/s", cluster.rate());
     cluster.check("skewed load", 200, 1.25, 0.15);

@@ -101,7 +101,7 @@ fn what_sets_have_split_is_merged_for_a_queue_and_split_again_for_sets() {
 fn replicas_move_for_a_merge_where_stores_are_many() {
     let mut cluster = Cluster::new(7, 1, Machine::default());
     cluster.set("replication-factor", "3");
-    cluster.size_bytes = 3 * GIB / 2;
+    cluster.size_bytes = GIB / 3;
     assert!(cluster.shape_after(sets(90_000.0), 300).1 >= 6);
     assert_eq!(cluster.shape_after(QUEUE, 60), (1, 1));
 }
@@ -143,6 +143,82 @@ fn a_split_that_slows_its_clients_down_is_undone_and_then_left_out() {
         cluster.assert_why("splits have slowed this load down");
         cluster.shape_after(sets(10.0), 70);
         assert!(cluster.shape_after(sets(38_000.0), 30).0 > 1);
+    }
+}
+
+#[test]
+fn one_store_leads_a_queue_that_may_not_merge_unless_it_is_overloaded() {
+    let mut cluster = Cluster::new(5, 16, Machine::default());
+    let both = Demand {
+        sets: 30_000.0,
+        crossing_max: Some(20.0),
+        ..QUEUE
+    };
+    for (demand, leading) in [(QUEUE, 1), (both, 5), (QUEUE, 1), (sets(10.0), 5)] {
+        assert_eq!(cluster.shape_after(demand, 80), (16, leading));
+        let steps = cluster.steps.len();
+        cluster.run(100);
+        assert_eq!(cluster.steps.len(), steps);
+    }
+}
+
+#[test]
+fn a_queue_beside_reads_that_one_store_can_serve_is_merged() {
+    let mut cluster = after(sets(60_000.0), 0);
+    let both = Demand {
+        gets: 20_000.0,
+        jobs: 100.0,
+        ..QUEUE
+    };
+    assert_eq!(cluster.shape_after(both, 60), (1, 1));
+}
+
+#[test]
+fn transactions_merge_only_the_ranges_that_they_use() {
+    let mut cluster = after(sets(60_000.0), 0);
+    cluster.job_slots = 8_000;
+    let others = cluster
+        .data()
+        .iter()
+        .filter(|r| r.range.start >= slot_start(8_000))
+        .count();
+    assert_eq!(cluster.shape_after(QUEUE, 60).0, 1 + others);
+}
+
+#[test]
+fn a_failed_trial_is_undone_although_large_halves_have_moved() {
+    let mut cluster = Cluster::of_three_replicas(7, 1, Machine::default());
+    cluster.size_bytes = 900 << 20;
+    let pipelined = Demand {
+        split_penalty: 5.0,
+        ..sets(60_000.0)
+    };
+    assert_eq!(cluster.shape_after(pipelined, 300), (1, 1));
+    assert!(cluster.copied_bytes > 0);
+}
+
+#[test]
+fn load_splits_a_range_among_many_that_must_stay() {
+    for (name, value) in [("range-split-size", "100MiB"), ("range-merge", "off")] {
+        let mut cluster = Cluster::new(3, 16, Machine::default());
+        cluster.inherit_ranges();
+        cluster.set(name, value);
+        (cluster.size_bytes, cluster.second) = (GIB, HOUR);
+        let skewed = Demand {
+            skew: 0.9,
+            ..sets(60_000.0)
+        };
+        assert!(cluster.shape_after(skewed, 60).0 > 16, "{name}");
+    }
+}
+
+#[test]
+fn boundaries_that_a_person_has_made_stay_while_they_are_loaded_or_large() {
+    let mut cluster = Cluster::new(3, 32, Machine::default());
+    cluster.set("range-merge-after", "10s");
+    for (qps, gib, ranges) in [(30_000.0, 0, 32), (0.0, 10, 32), (0.0, 0, 1)] {
+        cluster.size_bytes = gib * GIB;
+        assert_eq!(cluster.shape_after(sets(qps), 120).0, ranges);
     }
 }
 

@@ -87,18 +87,18 @@ settings! {
     PLACEMENT_REPLICAS = Placement, "placement-replicas", "auto", Word(&["auto", "manual", "1", "3", "5"]),
         "voters of the placement driver's own range; auto = the largest odd number ≤ min(stores, 5); manual = whoever was put there by hand";
     RANGE_GATHER = Placement, "range-gather", "on", Word(ON_OFF),
-        "whether splits that slow the load down are undone at once";
+        "whether splits that slow the load down are undone at once, and one store leads the ranges of a job queue";
     RANGE_MERGE = Placement, "range-merge", "on", Word(ON_OFF),
         "whether neighbours are merged when neither their size nor their load needs two ranges";
     RANGE_MERGE_AFTER = Placement, "range-merge-after", "3600000", Millis(SECOND, 30 * 24 * HOUR),
-        "how long a range stays after it was split off or last had much load, and how long a manual split stays";
+        "how long a range stays after it was split off or last had much load, and how long a manual split stays at least";
     RANGE_SPLIT = Placement, "range-split", "on", Word(ON_OFF),
         "whether ranges are split so that stores can share data and load";
     RANGE_SPLIT_QPS = Placement, "range-split-qps", "50000", Count(10, 100_000_000),
         "requests per second from which on, if they last, a range is split although its leader is not busy";
     RANGE_SPLIT_SIZE = Placement, "range-split-size", "0", Bytes(0, 1 << 50),
         "size from which on a range is split in any case, at least 1MiB; 0 = no limit";
-    RANGE_SPREAD_SIZE = Placement, "range-spread-size", "4294967296", Bytes(MIB, 1 << 50),
+    RANGE_SPREAD_SIZE = Placement, "range-spread-size", "1073741824", Bytes(MIB, 1 << 50),
         "size of all data from which on it is split among the stores, if there are more stores than replicas";
     REPLICA_BALANCE = Placement, "replica-balance", "on", Word(ON_OFF),
         "whether the placement driver evens out the replicas and bytes per store";

@@ -14,7 +14,10 @@ SPLIT_QPS = 50_000
 
 
 def grow(cluster, total_bytes):
-    """Loads other keys, and waits until they are split into ranges of the size that release 0.1.0 made."""
+    """Loads other keys, and waits until they are split into ranges of the size that release 0.1.0 made.
+
+    The setting is taken back at the end, so that a queue can merge them. Ranges beyond two for each store then merge without any queue.
+    """
     began = time.monotonic()
     cluster.ctl("config", "set", "range-split-size", "256MiB")
     errors = cluster.fill(total_bytes)
@@ -30,8 +33,11 @@ def grow(cluster, total_bytes):
 def split_by_load(cluster, ranges):
     """Sends plain SETs until the cluster has this many data ranges, or until it stops splitting.
 
+    Load makes two ranges for each store at most.
+
     Some versions sample only keys that a command reads, so SETs alone never split a range. Then GETs are added.
     """
+    ranges = min(ranges, 2 * len(cluster.doors))
     began, command, qps = time.monotonic(), None, None
     for attempt in ("set", "mixed"):
         if len(cluster.ranges()) < ranges:

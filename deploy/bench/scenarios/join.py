@@ -4,7 +4,7 @@
 
 The cluster holds MIB of other keys (default 1024), and gets 300 MSETs of two keys and 700 GETs a second. It runs twice:
 
-  gathered  default settings, so the data begins in one large range
+  gathered  default settings, so the data lies in one range, or from 1 GiB on in about one for each store
   small     `range-split-size 256MiB` and `range-gather off`, so the ranges are those of release 0.1.0
 
 Latency counts from the moment at which a request was due.
@@ -45,7 +45,7 @@ def measure(name, total_bytes):
         for setting, value in LAYOUTS[name].items():
             cluster.ctl("config", "set", setting, value)
         doors = cluster.doors
-        # The placement driver sees the transactions before the data comes.
+        # Warms the stores up, and writes the keys that the GETs read.
         window(cluster, doors, 6)
         cluster.fill(total_bytes)
         cluster.wait_until_at_rest(quiet_seconds=5)

@@ -473,7 +473,7 @@ impl Node {
                 keys: metrics.keys,
                 reads: meter.reads,
                 writes: meter.writes,
-                transactions: meter.transactions.clone(),
+                transactions: meter.transactions,
                 lagging: self.lagging(&d),
                 missed: self.missed(&d),
                 load_key,

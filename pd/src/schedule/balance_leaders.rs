@@ -177,7 +177,9 @@ fn obstacle(
     if range.range.id == PLACEMENT_RANGE {
         Some(Obstacle::Placement)
     } else {
-        let qps_max = loads.fair_qps.max(loads.qps[&from]).max(loads.qps[&to]);
+        // The margin is that of spread_hot_leaders.rs. Without it, noise lets the two undo each other.
+        let relieved_qps = loads.qps[&from].saturating_sub(range.qps() / 4);
+        let qps_max = loads.fair_qps.max(relieved_qps).max(loads.qps[&to]);
         let load = (loads.qps[&to] + range.qps() > qps_max).then_some(Obstacle::Load);
         range.balance_obstacle(to).or(load)
     }

@@ -13,7 +13,7 @@
 //!
 //! Load doesn't matter here. It is spread by splits, and by moving leaders (spread_hot_leaders.rs),
 //! which costs nothing. Range 1 counts but stays, because its members are not chosen for balance.
-//! Placement nodes take no part. A range with much load keeps the replica of its leader.
+//! Placement nodes take no part. A range that has much load or is co-located keeps the replica of its leader.
 
 use super::members::Chooser;
 use super::shares::Shares;
@@ -210,7 +210,8 @@ fn best_move<'a>(
     targets.sort_by_key(|s| (held[s], *s));
     for &from in &sources {
         let may_leave = |r: &&RangeView| {
-            let leads_load = r.is_loaded && r.leader == Some(from) && r.voters().count() > 1;
+            let leads_load =
+                (r.is_loaded || r.is_colocated) && r.leader == Some(from) && r.voters().count() > 1;
             r.voters().any(|it| it.store == from) && !leads_load && is_movable(view, r)
         };
         let own = view.ranges.iter().filter(may_leave);

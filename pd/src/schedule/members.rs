@@ -230,6 +230,25 @@ impl<'a> Chooser<'a> {
         voters
     }
 
+    /// The voters of `range` after each learner has replaced one of them; `None` = the learners are not fit for that.
+    pub fn finish_move(&mut self, range: &RangeView) -> Option<BTreeSet<StoreId>> {
+        let (old, mut voters) = (range.expected_voters(), range.expected_replicas());
+        for learner in range.learners() {
+            self.refusal(range, &old, learner.store)
+                .is_none()
+                .then_some(())?;
+            let from = *old
+                .intersection(&voters)
+                .max_by_key(|s| self.dispensable(range, &voters, **s))?;
+            voters.remove(&from);
+        }
+        self.view.fits_as_well(range, &voters).then_some(())?;
+        for from in old.difference(&voters) {
+            *self.weights.get_mut(from)? -= weight(range.size_bytes);
+        }
+        Some(voters)
+    }
+
     /// The store that a person has named for the voter of `range` on `store`. An error: the voter waits for that store, so
     /// that it is copied once. `None`: any store will do. The repair of a lost store waits only for its turn.
     fn successor(

@@ -5,7 +5,8 @@
 //! - Their boundary [slows the load down](crate::undo), and little must be copied.
 //! - There are too many ranges, or another one needs a split and there may be no more. Then they must not have more than a share of the load.
 //!
-//! Splits begin well above these bounds, so a merge causes none. A boundary that a person has made stays for `range-merge-after`.
+//! Splits begin well above these bounds, so a merge causes none. The splits of a failed trial are undone whatever must be copied,
+//! unless the data needs them. Some boundaries [stay in any case](Shares::must_stay).
 //!
 //! The left range absorbs the right one. Before that, the smaller range moves to the stores of the larger one: first its replicas,
 //! then its leader. Each of these is a separate operator, and each round decides anew which is next.
@@ -29,7 +30,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     }
     let under_way = view.sum(|r| u64::from(r.goal_of == Some(ME)));
     let mut rules = Rules::of(view);
-    let all = (1..view.ranges.len()).filter_map(|at| Pair::at(view, at));
+    let all = (1..view.ranges.len()).filter_map(|at| Pair::at(view, &rules.shares, at));
     let mut pairs = Vec::from_iter(all);
     if rules.shares.ranges_left < 0 && pairs.iter().all(|it| rules.reason(it).is_none()) {
         // Among more than two ranges for each store, some pair has at most two shares of both data and load.
@@ -96,7 +97,7 @@ fn near_merges(view: &ClusterView) -> Vec<usize> {
         .collect()
 }
 
-/// Two neighbours whose boundary no person wants.
+/// Two neighbours whose boundary may go.
 struct Pair<'a> {
     /// The index of `right` in the view.
     at: usize,
@@ -108,7 +109,7 @@ struct Pair<'a> {
 }
 
 impl<'a> Pair<'a> {
-    fn at(view: &'a ClusterView, at: usize) -> Option<Self> {
+    fn at(view: &'a ClusterView, shares: &Shares, at: usize) -> Option<Self> {
         let (left, right) = (&view.ranges[at - 1], &view.ranges[at]);
         let is_left_smaller = left.size_bytes >> 20 < right.size_bytes >> 20;
         let (stays, moves) = if is_left_smaller {
@@ -123,8 +124,7 @@ impl<'a> Pair<'a> {
             stays,
             moves,
         };
-        let is_wanted =
-            right.split_by_hand || pair.size_bytes() >= view.config.range_split_bytes / 2;
+        let is_wanted = shares.must_stay(view, left, right);
         (left.range.id != PLACEMENT_RANGE && left.range.end == right.range.start && !is_wanted)
             .then_some(pair)
     }
@@ -160,8 +160,6 @@ struct Rules {
     shares: Shares,
     /// The most that a merged range has of one share.
     tenths_max: u64,
-    /// A range of this size is little to copy.
-    small_bytes: u64,
     /// Some range has much more than a share, and can be split.
     is_split_due: bool,
 }
@@ -170,12 +168,12 @@ impl Rules {
     fn of(view: &ClusterView) -> Rules {
         let shares = Shares::of(view);
         let is_due = |r: &RangeView| {
-            r.goal.is_none() && (shares.is_too_large(r) || is_too_busy(r, shares.qps * 3 / 2))
+            r.goal.is_none()
+                && (shares.is_too_large(r.size_bytes) || is_too_busy(r, shares.qps * 3 / 2))
         };
         Rules {
             shares,
             tenths_max: 11,
-            small_bytes: view.config.range_spread_bytes / 64,
             is_split_due: view.config.is_on("range-split") && view.data_ranges().any(is_due),
         }
     }
@@ -184,15 +182,17 @@ impl Rules {
     fn reason(&self, pair: &Pair<'_>) -> Option<&'static str> {
         let (shares, both) = (&self.shares, [pair.left, pair.right]);
         let fits = |sum: u64, share: u64| sum * 10 <= share * self.tenths_max;
+        let mut after = *shares;
+        after.add_ranges(-1);
+        if pair.right.is_split_failed && !after.is_too_large(pair.size_bytes()) {
+            return Some("their split has slowed the load down");
+        }
         let is_spare = shares.ranges > shares.stores || pair.size_bytes() <= shares.bytes / 2;
         if shares.keeps_data_split && !(is_spare && fits(pair.size_bytes(), shares.bytes)) {
             return None;
         }
-        let is_cheap = || {
-            !shares.keeps_data_split
-                || pair.moves.size_bytes <= self.small_bytes
-                || pair.new_stores().is_empty()
-        };
+        let is_cheap =
+            || !shares.keeps_data_split || !pair.moves.is_large() || pair.new_stores().is_empty();
         if pair.right.is_split_harmful && is_cheap() {
             return Some("their boundary slows the load down");
         }

@@ -41,7 +41,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             )
         });
         let to = *best.expect("there are some");
-        match obstacle(to) {
+        match obstacle(to).or(range.is_copying.then_some(Obstacle::Copying)) {
             _ if range.held || range.led_by_hand => verdict.because_of(
                 ME,
                 id,

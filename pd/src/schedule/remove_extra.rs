@@ -1,4 +1,5 @@
-//! Removes voters beyond the target, and learners that no operator will promote.
+//! Removes voters beyond the target, and learners that no operator will promote. The move of a large range that an earlier
+//! leader of range 1 has begun is finished instead.
 //!
 //! The least useful voter goes first: one that is lost, silent, draining or lagging. The leader
 //! goes last. A range keeps three voters when only two stores are left (see
@@ -20,7 +21,7 @@ const AT_ONCE_MAX: usize = 8;
 /// Keeps at most `AT_ONCE_MAX` of its operators running.
 pub fn schedule(view: &ClusterView) -> Verdict {
     let mut verdict = Verdict::default();
-    let chooser = Chooser::new(view);
+    let mut chooser = Chooser::new(view);
     let under_way = view.ranges.iter().filter(|r| r.goal_of == Some(ME));
     let proposals_max = AT_ONCE_MAX.saturating_sub(under_way.count());
     let (mut affected, mut kept) = (0, 0);
@@ -47,6 +48,23 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         }
         affected += 1;
         if !is_free(range) || verdict.proposals.len() >= proposals_max {
+            continue;
+        }
+        let is_moving = !shrink
+            && range.is_large()
+            && !range.has_abandoned_learner
+            && range.learners().any(|r| range.lagging.contains(&r.id));
+        if is_moving && range.reshaped {
+            // The range has just been reported, and some of its stores may not have been heard yet.
+            continue;
+        }
+        if let Some(voters) = is_moving.then(|| chooser.finish_move(range)).flatten() {
+            // As the balancer's operator, it gives way to a repair.
+            let (goal, reason) = (
+                Goal::only_voters(voters),
+                "a move was left half done".into(),
+            );
+            verdict.propose(Scheduler::BalanceReplicas, range.range.id, goal, reason);
             continue;
         }
         let voters = if shrink {

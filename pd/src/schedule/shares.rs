@@ -2,7 +2,7 @@
 //! follows the number of stores.
 //!
 //! Invariant two-ranges-a-store: the schedulers split no range if there are two for each store, and merge ranges while there are more.
-//! Boundaries that a person has made don't count, and `range-split-size` overrides the limit.
+//! Boundaries that [must stay](Shares::must_stay) don't count. `range-split-size` and a lack of disk space override the limit.
 
 use crate::operator::Goal;
 use crate::view::{ClusterView, RangeView};
@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 
 /// Unless a store is busy, so many requests per second are never too many for one.
 const LIGHT_QPS_MAX: u64 = 1_000;
+
+/// The default of `range-split-size` in release 0.1.0.
+const OLD_SPLIT_BYTES: u64 = 256 << 20;
 
 /// See the module's documentation. Running splits count as finished.
 #[derive(Clone, Copy, Debug)]
@@ -37,30 +40,59 @@ impl Shares {
         let staying = || view.data_stores().filter(|s| !s.draining);
         let stores = staying().filter(|s| !s.lost).count().max(1);
         let ranges = view.sum(|r| 1 + u64::from(matches!(r.goal, Some(Goal::Split(_))))) as usize;
-        let manual = view
-            .data_ranges()
-            .skip(1)
-            .filter(|r| r.split_by_hand)
-            .count();
-        let replicas = view.config.replication_factor.replicas(stores).max(2);
+        let largest = view.data_ranges().max_by_key(|r| r.size_bytes);
+        let replicas = largest.map_or(0, |r| view.target(r)).max(2);
         let (all_bytes, spread_bytes) =
             (view.sum(|r| r.size_bytes), view.config.range_spread_bytes);
-        Shares {
+        let mut shares = Shares {
             stores,
             ranges,
             // Lost stores count until they are removed, so that an outage causes no merges.
-            ranges_left: (2 * staying().count() + manual) as isize - ranges as isize,
+            ranges_left: (2 * staying().count()) as isize - ranges as isize,
             bytes: (all_bytes / stores as u64).max(spread_bytes / 16),
             qps: view.sum(RangeView::qps) / stores as u64,
             splits_data: stores > replicas && all_bytes >= spread_bytes,
             keeps_data_split: staying().count() > replicas && all_bytes >= spread_bytes / 2,
-        }
+        };
+        let pairs = view.data_ranges().zip(view.data_ranges().skip(1));
+        // While merges are off, the light neighbours that would make way for a split don't count either.
+        let is_kept = |qps: u64| !view.config.is_on("range-merge") && qps <= shares.qps / 4;
+        shares.ranges_left += pairs
+            .filter(|(left, right)| {
+                shares.must_stay(view, left, right) || is_kept(left.qps() + right.qps())
+            })
+            .count() as isize;
+        shares
     }
 
-    /// Whether `range` holds too much of the data. The bound is lower while some store has no range to lead.
-    pub fn is_too_large(&self, range: &RangeView) -> bool {
+    /// Whether a range of this size holds too much of the data. The bound is lower while some store has no range to lead.
+    pub fn is_too_large(&self, size_bytes: u64) -> bool {
         let tenths = if self.ranges < self.stores { 10 } else { 14 };
-        self.splits_data && range.size_bytes > self.bytes / 10 * tenths
+        self.splits_data && size_bytes > self.bytes / 10 * tenths
+    }
+
+    /// The size up to which each store of `range` has ample space for a second copy, which a snapshot needs. The lower bounds keep a
+    /// full disk from causing splits without end.
+    pub fn copy_bytes_max(&self, view: &ClusterView, range: &RangeView) -> u64 {
+        let stores = range.voters().filter_map(|r| view.store(r.store));
+        let spare = stores.filter(|s| !s.lost).map(|s| s.spare_bytes).min();
+        (spare.unwrap_or(u64::MAX) / 4 * 3)
+            .max(view.config.range_spread_bytes)
+            .max(self.bytes / 4)
+    }
+
+    /// Whether two neighbours stay apart however many ranges there are: a person wants it, or their union might soon be split again.
+    pub fn must_stay(&self, view: &ClusterView, left: &RangeView, right: &RangeView) -> bool {
+        let split_bytes = match view.config.range_split_bytes {
+            u64::MAX if view.is_upgrading => OLD_SPLIT_BYTES,
+            bytes => bytes,
+        };
+        let copy_bytes = self
+            .copy_bytes_max(view, left)
+            .min(self.copy_bytes_max(view, right));
+        let tenths = if right.is_split_harmful { 9 } else { 5 };
+        right.split_by_hand
+            || left.size_bytes + right.size_bytes >= (split_bytes / 2).min(copy_bytes / 10 * tenths)
     }
 
     /// Counts `more` ranges, or fewer.

@@ -1,9 +1,10 @@
-//! Splits a range so that stores can share it. There are three reasons:
+//! Splits a range so that stores can share it. There are four reasons:
 //!
 //! - It holds more than one store's [share](Shares) of the data. Its leader finds the middle of its bytes.
 //! - Its load has been a [burden](is_burden) to its leader for a while, or at least `range-split-qps`, and is more than half of
 //!   one store's share. The leader's samples give a key that divides the load. A single hot key is no reason.
 //! - It has reached `range-split-size`, if a person has set that.
+//! - One of its stores will soon lack the [disk space for a snapshot](Shares::copy_bytes_max) of it.
 //!
 //! Keys lie in hash order, so a cut divides most pipelines and requests on several keys, and each of them then takes more round trips.
 //! A range is therefore not split by load if they are much of that load.
@@ -111,8 +112,9 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let mut waiting = 0;
     for range in ranges {
         let id = range.range.id;
-        let is_over_limit = range.size_bytes >= view.config.range_split_bytes;
-        let (key, reason, kept) = if is_over_limit || shares.is_too_large(range) {
+        let is_over_limit = range.size_bytes >= view.config.range_split_bytes
+            || range.size_bytes > shares.copy_bytes_max(view, range);
+        let (key, reason, kept) = if is_over_limit || shares.is_too_large(range.size_bytes) {
             (
                 Bytes::new(),
                 format!("it holds {} bytes", range.size_bytes),
@@ -139,6 +141,13 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         if shares.ranges_left <= kept as isize && !is_over_limit {
             let text = format!("{reason}, and not split: two ranges for each store are the limit");
             verdict.because_of(ME, id, text);
+        } else if free && range.is_copying {
+            verdict.because_of(
+                ME,
+                id,
+                format!("{reason}, and not split while a replica catches up"),
+            );
+            waiting += 1;
         } else if !free
             || range.backing_off
             || range.held

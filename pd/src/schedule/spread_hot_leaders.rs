@@ -14,6 +14,10 @@ use std::cmp::Reverse;
 
 const ME: Scheduler = Scheduler::SpreadHotLeaders;
 
+/// Before a large range is copied, its leader must have been busy for as long as the copy takes at this rate, or for [`LASTING_MS`].
+const COPIED_BYTES_PER_MS: u64 = (64 << 20) / 1_000;
+const LASTING_MS: u64 = 60_000;
+
 /// Proposes at most one operator for each store that leads too much.
 pub fn schedule(view: &ClusterView) -> Verdict {
     let mut loads = LeaderLoads::of(view);
@@ -89,8 +93,10 @@ fn with_follower_on(
     to: StoreId,
 ) -> Option<Goal> {
     let voters = range.expected_voters();
+    let busy_ms = view.store(range.leader?)?.busy_ms;
     let may_move = balance_replicas::is_movable(view, range)
-        && !range.cooling
+        && (!range.is_large() || busy_ms >= LASTING_MS.min(range.size_bytes / COPIED_BYTES_PER_MS))
+        && !(range.cooling || range.is_colocated)
         && !chooser.is_receiving(to)
         && chooser.refusal(range, &voters, to).is_none()
         && chooser.has_ample_space(range, to);

@@ -83,7 +83,7 @@ impl Extent {
 }
 
 /// What the statistics need of one record. The default stands for no record.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Its part in the sums.
     pub counts: Counts,

@@ -11,7 +11,7 @@ use futures::future::{join4, join_all};
 use rangekv_model_redis::internal::sweep::{command_for, Page};
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::{EvaluatorId, RangeDescriptor};
-use rangekv_store::engine::statistics::{Found, Statistics};
+use rangekv_store::engine::statistics::Found;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,19 +45,19 @@ pub async fn run(node: Arc<Node>) {
 }
 
 /// Runs `work` on a thread that may wait for the disk. `None` = the process is ending.
-async fn with_statistics<T: Send + 'static>(
-    node: &Node,
-    work: impl FnOnce(&Statistics) -> T + Send + 'static,
+async fn blocking<T: Send + 'static>(
+    node: &Arc<Node>,
+    work: impl FnOnce(&Node) -> T + Send + 'static,
 ) -> Option<T> {
-    let statistics = node.statistics.clone();
-    node.world.blocking(move || work(&statistics)).await.ok()
+    let own = node.clone();
+    node.world.blocking(move || work(&own)).await.ok()
 }
 
-async fn read_deferred(node: &Node) {
+async fn read_deferred(node: &Arc<Node>) {
     let mut readers = 1;
     loop {
         let reads =
-            (0..readers).map(|_| with_statistics(node, |it| it.read_deferred(PAGE_RECORDS)));
+            (0..readers).map(|_| blocking(node, |it| it.statistics.read_deferred(PAGE_RECORDS)));
         let keys: usize = join_all(reads).await.into_iter().flatten().sum();
         if keys == readers * PAGE_RECORDS {
             readers = READERS.min(readers + 1);
@@ -71,10 +71,10 @@ async fn read_deferred(node: &Node) {
 }
 
 /// Takes at most a third of a thread's time.
-async fn recount(node: &Node) {
+async fn recount(node: &Arc<Node>) {
     loop {
         let began = node.world.uptime();
-        let pause = match with_statistics(node, |it| it.recount(RECOUNT_BYTES)).await {
+        let pause = match blocking(node, |it| it.statistics.recount(RECOUNT_BYTES)).await {
             Some(Ok(true)) => 2 * node.world.since(began),
             Some(Ok(false)) | None => IDLE,
             Some(Err(error)) => {
@@ -95,7 +95,7 @@ struct Scope {
 }
 
 impl Scope {
-    fn of(node: &Node) -> Arc<Scope> {
+    fn of(node: &Arc<Node>) -> Arc<Scope> {
         let (mut led, closed) = (node.led_data(), node.backups.closed.redis());
         led.sort_unstable_by(|a, b| a.0.start.cmp(&b.0.start));
         Arc::new(Scope { led, closed })
@@ -115,24 +115,25 @@ impl Scope {
     }
 }
 
-async fn expire(node: &Node) {
+async fn expire(node: &Arc<Node>) {
     let (mut pause, mut tidied) = (IDLE, node.world.uptime());
     loop {
         node.world.sleep(pause).await;
-        // The statistics learn of a write when it leaves the write buffer.
-        let engine = node.engine.clone();
-        with_statistics(node, move |_| drop(engine.snapshot())).await;
         let now_ms = node.time_ms();
         pause = pass(node, move |it, scope, start| {
-            it.due(start, now_ms, PAGE_RECORDS, &|key| {
-                scope.find(key).is_some()
-            })
+            it.statistics
+                .due(&*it.engine, start, now_ms, PAGE_RECORDS, &|key| {
+                    scope.find(key).is_some()
+                })
         })
         .await;
         if node.world.since(tidied) >= FOLLOWER_EVERY && !pause.is_zero() {
             let then_ms = now_ms.saturating_sub(FOLLOWER_EVERY.as_millis() as u64);
             pass(node, move |it, scope, start| {
-                it.due(start, then_ms, PAGE_RECORDS, &|key| scope.is_open(key))
+                it.statistics
+                    .due(&*it.engine, start, then_ms, PAGE_RECORDS, &|key| {
+                        scope.is_open(key)
+                    })
             })
             .await;
             tidied = node.world.uptime();
@@ -140,25 +141,34 @@ async fn expire(node: &Node) {
     }
 }
 
-async fn collect(node: &Node) {
+async fn collect(node: &Arc<Node>) {
     let mut pause = IDLE;
     loop {
         node.world.sleep(pause).await;
-        pause = pass(node, |it, _, start| it.garbage(start, PAGE_RECORDS)).await;
+        pause = pass(node, |it, _, start| {
+            it.statistics.garbage(start, PAGE_RECORDS)
+        })
+        .await;
     }
 }
 
 /// Goes through an index once, and sweeps the keys that it names. Returns the pause until the next pass.
 async fn pass(
-    node: &Node,
-    find: impl Fn(&Statistics, &Scope, &[u8]) -> Found + Copy + Send + 'static,
+    node: &Arc<Node>,
+    find: impl Fn(&Node, &Scope, &[u8]) -> Found + Copy + Send + 'static,
 ) -> Duration {
     let (mut next, mut removed) = (Some(Bytes::new()), 0);
     // A read of a damaged file would end the process (damage-is-noted).
     while let Some(start) = next.filter(|_| node.engine.damage().is_none()) {
         let (scope, began, before) = (Scope::of(node), node.world.uptime(), removed);
         let own = scope.clone();
-        let Some(found) = with_statistics(node, move |it| find(it, &own, &start)).await else {
+        let Some(found) = blocking(node, move |node| {
+            // The statistics learn of a write when it leaves the write buffer. Else the worker might have to move the last page's deletions.
+            drop(node.engine.snapshot());
+            find(node, &own, &start)
+        })
+        .await
+        else {
             break;
         };
         for owners in found.keys.chunk_by(|a, b| scope.find(a) == scope.find(b)) {
@@ -183,7 +193,7 @@ async fn pass(
 /// Removes garbage of these keys of one range, which are in order. Returns the number of records. It stops early if the range has
 /// changed: the next pass finds the rest.
 pub(crate) async fn sweep(
-    node: &Node,
+    node: &Arc<Node>,
     range: &RangeDescriptor,
     term: u64,
     mut owners: &[Bytes],
@@ -197,14 +207,9 @@ pub(crate) async fn sweep(
         let command = command_for(owners, &start, PAGE_RECORDS as u32);
         if !start.is_empty() {
             // The elements of a large value may be on disk only. This read brings them into the cache for the worker.
-            let (stores, id, version, read) = (
-                node.stores.clone(),
-                range.id,
-                range.epoch.version,
-                command.clone(),
-            );
-            with_statistics(node, move |_| {
-                stores.read_local(id, version, EvaluatorId::REDIS, &read)
+            let (id, version, read) = (range.id, range.epoch.version, command.clone());
+            blocking(node, move |it| {
+                it.stores.read_local(id, version, EvaluatorId::REDIS, &read)
             })
             .await;
         }

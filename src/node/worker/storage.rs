@@ -16,7 +16,7 @@ use rangekv_proto::{ClusterVersion, EvaluatorId, StoreId};
 use rangekv_store::config::{Config, DrawElectionTicks};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
-use rangekv_store::engine::statistics::Statistics;
+use rangekv_store::engine::statistics::{RecentWrites, Statistics};
 use rangekv_store::engine::write_buffer::{Bounds, Buffered};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::journal::StoreJournals;
@@ -64,15 +64,17 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     let (state, log) = membership.with_data(|data| (data.state(), data.log()));
     // First: it locks its directory, the log does not.
     let records_bytes = (memory.cache / 4).min(RECORDS_BYTES_MAX);
+    let recent_bytes = records_bytes / 8;
     let config = RocksConfig {
-        block_cache_bytes: usize::try_from(memory.cache - records_bytes)?,
+        block_cache_bytes: usize::try_from(memory.cache - records_bytes - recent_bytes)?,
         memtable_bytes: usize::try_from(memory.memtable)?,
         ..RocksConfig::default()
     };
     let rocks = Arc::new(RocksEngine::open(&state, &config)?);
     membership.with_data(|data| data.check_state(&*rocks))?;
     let is_sealed = membership.versions().sealed >= ClusterVersion::STATISTICS;
-    let statistics = Arc::new(Statistics::open(rocks, &RedisModel, is_sealed));
+    let recent = RecentWrites::new(usize::try_from(recent_bytes)?, rand::random());
+    let statistics = Arc::new(Statistics::open(rocks, &RedisModel, is_sealed).with_cache(recent));
     let engine = with_write_buffer(statistics.clone())?;
     let engine: Arc<dyn StateEngine> = Arc::new(Cached::new(engine, records_bytes, rand::random()));
     let (log, recovered) = SegmentedLog::open(FileDisk::open(&log)?, LogConfig::default())?;

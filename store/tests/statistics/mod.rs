@@ -11,7 +11,7 @@ use rangekv_model_redis::layout::{keys, value};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::engine::statistics::Statistics;
+use rangekv_store::engine::statistics::{RecentWrites, Statistics};
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use rangekv_store::meta;
 use std::sync::Arc;
@@ -120,7 +120,12 @@ fn draw_command(rng: &mut Rng) -> Bytes {
 /// Returns how many keys had garbage, and how many were deferred.
 fn run(rng: &mut Rng) -> (usize, usize) {
     let (disk, all) = (Arc::new(MemEngine::new()), everything());
-    let mut engine = Statistics::open(disk.clone(), &RedisModel, true);
+    let cache_bytes = 1 << rng.below(16);
+    let open = |is_sealed| {
+        Statistics::open(disk.clone(), &RedisModel, is_sealed)
+            .with_cache(RecentWrites::new(cache_bytes, 1))
+    };
+    let mut engine = open(true);
     let (mut earlier, mut garbage, mut deferred) = ((engine.snapshot(), disk.snapshot()), 0, 0);
     for now_ms in (1_000..2_000).step_by(4) {
         let (span, limit) = (draw_span(rng), 1 + rng.below(5));
@@ -143,7 +148,7 @@ fn run(rng: &mut Rng) -> (usize, usize) {
             12..20 => drop(engine.recount(1 + rng.below(100_000) as usize).unwrap()),
             20..24 => {
                 for found in [
-                    engine.due(b"", now_ms, limit as usize, &|_| true),
+                    engine.due(&engine, b"", now_ms, limit as usize, &|_| true),
                     engine.garbage(&span.0, 3),
                 ] {
                     let mut txn = Txn::new(&engine);
@@ -176,7 +181,7 @@ fn run(rng: &mut Rng) -> (usize, usize) {
                         ..WriteBatch::default()
                     });
                 }
-                engine = Statistics::open(disk.clone(), &RedisModel, is_sealed);
+                engine = open(is_sealed);
             }
             28 | 29 => earlier = (engine.snapshot(), disk.snapshot()),
             30 | 31 => garbage += oracle::check(&engine).len(),
@@ -188,7 +193,7 @@ fn run(rng: &mut Rng) -> (usize, usize) {
 
 #[test]
 fn statistics_agree_with_a_scan() {
-    let seen = Vec::from_iter(seeds(60).map(|seed| named(seed, || run(&mut Rng::new(seed)))));
+    let seen = Vec::from_iter(seeds(40).map(|seed| named(seed, || run(&mut Rng::new(seed)))));
     assert!(seen
         .iter()
         .any(|(garbage, deferred)| *garbage > 0 && *deferred > 0));

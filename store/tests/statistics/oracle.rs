@@ -38,7 +38,9 @@ pub fn check(engine: &Statistics) -> Vec<Bytes> {
         "the statistics differ from the records"
     );
     assert_eq!(
-        engine.due(b"", u64::MAX - 1, usize::MAX, &|_| true).keys,
+        engine
+            .due(engine, b"", u64::MAX - 1, usize::MAX, &|_| true)
+            .keys,
         due,
         "the expiry index"
     );

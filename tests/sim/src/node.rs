@@ -36,7 +36,7 @@ use rangekv_router_redis::session::Config as DoorConfig;
 use rangekv_store::config::{Config, DrawElectionTicks};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::engine::statistics::Statistics;
+use rangekv_store::engine::statistics::{RecentWrites, Statistics};
 use rangekv_store::engine::write_buffer::{Bounds, Buffered};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::{Event, Now, Offloaded, Outbox};
@@ -289,11 +289,9 @@ impl Node {
             bytes: 8 << 10,
         };
         // Some starts count everything anew, as after an upgrade.
-        let statistics = Arc::new(Statistics::open(
-            self.engine.clone(),
-            &RedisModel,
-            !seed.is_multiple_of(5),
-        ));
+        let statistics =
+            Statistics::open(self.engine.clone(), &RedisModel, !seed.is_multiple_of(5));
+        let statistics = Arc::new(statistics.with_cache(RecentWrites::new(400, seed)));
         // The nemesis stands for the thread that moves the write buffer's records to the engine.
         let state = Arc::new(Buffered::new(statistics.clone(), bounds, seed, || {}));
         let engine = Arc::new(Cached::new(state.clone(), CACHE_BYTES, seed));

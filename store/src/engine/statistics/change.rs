@@ -68,6 +68,7 @@ impl Change<'_> {
 
     /// All records of `[start, end)` are removed.
     pub fn clear(&mut self, (start, end): &(Bytes, Bytes)) {
+        self.state.recent.clear();
         let (inside, mut has_expiries) = (table::inside(start, end), false);
         for id in self.listed(table::touched(start, end)) {
             let bucket = self.bucket(id);
@@ -94,6 +95,8 @@ impl Change<'_> {
     }
 
     pub fn index_garbage(&mut self, owner: &[u8]) {
+        // The journal must move on, so that the next entry has another value.
+        self.changed.extend(table::bucket_of(owner));
         self.batch
             .put(garbage_key(owner), self.state.journal.position());
     }
@@ -124,19 +127,27 @@ impl Change<'_> {
             let new = record
                 .as_ref()
                 .map_or_else(Summary::default, |it| model.summarize(key, it));
+            if let Some(owner) = owners.suspect(*model, key, new.extent) {
+                self.index_garbage(owner);
+            }
+            let recent = self.state.recent.replace(key, &new);
+            if recent == Some(new) {
+                continue;
+            }
             let is_cleared = batch
                 .delete_ranges
                 .iter()
                 .any(|(start, end)| start <= key && key < end);
             let has_room = self.state.deferred_bytes < DEFERRED_BYTES_MAX;
-            let (bucket, mut old) = (self.bucket(id), Summary::default());
+            let (bucket, mut old) = (self.bucket(id), recent.unwrap_or_default());
             let is_known = match bucket.deferred.get_mut(key) {
                 Some(deferred) => {
                     old = std::mem::replace(&mut deferred.latest, new);
                     true
                 }
                 None => {
-                    is_cleared
+                    recent.is_some()
+                        || is_cleared
                         || engine.peek_in_memory(key, &mut |it| old = model.summarize(key, it))
                 }
             };
@@ -161,9 +172,6 @@ impl Change<'_> {
             self.retire(id, key, &old, &new);
             if let Some(due_ms) = new.due_ms.filter(|_| old.due_ms != new.due_ms) {
                 self.index_expiry(id, key, due_ms);
-            }
-            if let Some(owner) = owners.suspect(*model, key, new.extent) {
-                self.index_garbage(owner);
             }
         }
     }

@@ -94,8 +94,11 @@ pub struct Found {
 impl Statistics {
     /// Keys that are due at `now_ms`, in the buckets from `start` on. It reads about `reads_max` entries, and leaves the rest of a bucket
     /// with more to the next pass. `wants` selects by a key or its prefix. Blocks; for one thread at a time.
+    ///
+    /// It reads their records through `top`, the uppermost layer of the engine, in whose cache the worker then finds them.
     pub fn due(
         &self,
+        top: &dyn View,
         start: &[u8],
         now_ms: u64,
         reads_max: usize,
@@ -127,19 +130,19 @@ impl Statistics {
         }
         drop(frozen);
         entries.sort_unstable();
-        let is_current = |(key, _, due_ms): &(Bytes, u64, u64)| {
-            summary_at(self.model, &*self.engine, key).due_ms == Some(*due_ms)
+        let is_current = |view: &dyn View, (key, _, due_ms): &(Bytes, u64, u64)| {
+            summary_at(self.model, view, key).due_ms == Some(*due_ms)
         };
-        let (current, stale): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_current);
+        let is_full = entries.len() >= reads_max;
+        let (current, mut stale): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|it| is_current(top, it));
+        stale.retain(|it| !is_current(self, it));
         // Stale entries must not use up a bucket's turn.
-        if let Some((_, id, _)) = stale
-            .last()
-            .filter(|_| current.len() + stale.len() >= reads_max)
-        {
+        if let Some((_, id, _)) = stale.last().filter(|_| is_full) {
             next = Some(table::prefix(*id));
         }
         self.change(|change| {
-            for (key, id, due_ms) in stale.iter().filter(|it| !is_current(it)) {
+            for (key, id, due_ms) in stale.iter().filter(|it| !is_current(self, it)) {
                 change.batch.delete(expiry_key(*id, *due_ms, key));
             }
             let since = change.state.indexed.take().unwrap_or_default();

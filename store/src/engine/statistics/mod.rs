@@ -14,11 +14,13 @@ mod change;
 mod frozen;
 mod indexes;
 mod journal;
+mod recent;
 mod recount;
 mod staging;
 mod table;
 
 pub use indexes::Found;
+pub use recent::RecentWrites;
 
 use super::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
 use crate::meta;
@@ -57,6 +59,7 @@ pub struct Statistics {
 struct State {
     table: Arc<Table>,
     journal: Journal,
+    recent: RecentWrites,
     /// The deferred keys, the oldest first, and their memory.
     deferred: VecDeque<Bytes>,
     deferred_bytes: usize,
@@ -111,6 +114,12 @@ impl Statistics {
             tracing::warn!(error, "the records can't be counted yet");
         }
         it
+    }
+
+    /// Adds a cache for keys that are written again and again.
+    pub fn with_cache(self, recent: RecentWrites) -> Statistics {
+        self.state.lock().recent = recent;
+        self
     }
 
     /// Removes all derived records.

@@ -325,9 +325,8 @@ impl Replica {
         let below: &dyn View = if heeds { &touching } else { &view };
         let (first, is_sampled) = (FirstKey::of(below), self.cell.is_sampled());
         let txn = Txn::new(if is_sampled { &first } else { below });
-        let remembered = lead
-            .memory
-            .over(self.range, descriptor.epoch.version, lead.term);
+        let version = descriptor.epoch.version;
+        let remembered = lead.memory.over(self.range, version, lead.term);
         let held = |from: &[u8]| lead.table.first_from(from).cloned();
         let clearing = may_clear.then_some(Clearing {
             records_min: ctx.config.clear_records_min,

@@ -284,16 +284,7 @@ impl Node {
         shared.raise_cluster_version(membership.versions().cluster);
         let closed = Arc::<Closed>::default();
         let seed = self.seed ^ self.incarnation;
-        let bounds = Bounds {
-            records: MEMTABLE_RECORDS[(self.seed / 3 % 3) as usize],
-            bytes: 8 << 10,
-        };
-        // Some starts count everything anew, as after an upgrade.
-        let statistics =
-            Statistics::open(self.engine.clone(), &RedisModel, !seed.is_multiple_of(5));
-        let statistics = Arc::new(statistics.with_cache(RecentWrites::new(400, seed)));
-        // The nemesis stands for the thread that moves the write buffer's records to the engine.
-        let state = Arc::new(Buffered::new(statistics.clone(), bounds, seed, || {}));
+        let (statistics, state) = self.open_engine(seed);
         let engine = Arc::new(Cached::new(state.clone(), CACHE_BYTES, seed));
         let indexes = self.indexes(shared.clone(), engine.clone());
         let search = SearchModel {
@@ -378,6 +369,20 @@ impl Node {
             self.process().start_monitor();
         }
         Ok(())
+    }
+
+    fn open_engine(&self, seed: u64) -> (Arc<Statistics>, Arc<Buffered<Statistics>>) {
+        let bounds = Bounds {
+            records: MEMTABLE_RECORDS[(self.seed / 3 % 3) as usize],
+            bytes: 8 << 10,
+        };
+        // Some starts count everything anew, as after an upgrade.
+        let statistics =
+            Statistics::open(self.engine.clone(), &RedisModel, !seed.is_multiple_of(5));
+        let statistics = Arc::new(statistics.with_cache(RecentWrites::new(400, seed)));
+        // The nemesis stands for the thread that moves the write buffer's records to the engine.
+        let state = Arc::new(Buffered::new(statistics.clone(), bounds, seed, || {}));
+        (statistics, state)
     }
 
     fn draw_election_ticks(&self) -> DrawElectionTicks {

@@ -343,6 +343,7 @@ mod tests {
     use super::*;
     use crate::harness::Keyspace;
     use crate::internal::Internal;
+    use std::collections::BTreeMap;
     use std::collections::BTreeSet;
 
     /// 300 keys in database 0, every third of them also in databases 2 and 5; one has

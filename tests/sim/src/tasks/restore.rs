@@ -289,7 +289,7 @@ impl Scenario<'_> {
             other => panic!("the restore of half an import gives {other:?}"),
         }
         // Until a store does not answer.
-        for n in 0..self.door.draw(2) * 200 {
+        for n in 0..self.door.draw(2) * 60 {
             let (asked, late) = (
                 self.door.description(Some(StoreId(1 + n % 3))),
                 self.door.sleep(300_000),

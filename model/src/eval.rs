@@ -72,6 +72,11 @@ pub trait View {
         Ok(())
     }
 
+    /// As [`get`](Self::get). In an engine's snapshot, a file that it can't read is an error instead of the end of the process.
+    fn try_get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
+        Ok(self.get(key))
+    }
+
     /// [`scan_reverse`](Self::scan_reverse) if `reverse`, otherwise [`scan`](Self::scan).
     fn scan_directed(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
         if reverse {

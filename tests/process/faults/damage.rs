@@ -130,12 +130,18 @@ fn a_leader_that_differs_and_a_damaged_file_are_replaced_from_the_majority() {
     let file = damage(&cluster.nodes[2], "sst");
     cluster.nodes[2].start();
     cluster.wait_until_serving();
-    assert_eq!(check(&cluster), [json!([3, "damaged", "replaced"])]);
+    // The probes have overwritten keys, so the statistics may have met the damage before this check.
+    let checked = command(&cluster, &["range", "check"]).output().unwrap();
+    assert!(matches!(checked.status.code(), Some(0 | 6)), "{checked:?}");
     let is_gone = || (!file.exists()).then_some(()).ok_or_else(String::new);
     until("the file is gone", is_gone);
     assert_has_all(&cluster, 2, &written);
     let status = until("the status", || ask(&cluster, &["status"]));
-    assert_eq!(findings(&status).len(), 2, "{status}");
+    let found = findings(&status);
+    assert!(
+        found.len() == 2 && found.contains(&json!([3, "damaged", "replaced"])),
+        "{status}"
+    );
 }
 
 #[test]

@@ -177,12 +177,15 @@ impl Damaged {
         {
             iterator.next();
         }
-        iterator.status().map_err(|error| {
-            if write_note(db, &error) && self.add(error.as_ref()) && self.has_table() {
-                set_compactions(db, false);
-            }
-            error.into_string()
-        })
+        iterator.status().map_err(|error| self.note(db, error))
+    }
+
+    /// Takes in the error of a read, and returns its text.
+    pub fn note(&self, db: &DB, error: rocksdb::Error) -> String {
+        if write_note(db, &error) && self.add(error.as_ref()) && self.has_table() {
+            set_compactions(db, false);
+        }
+        error.into_string()
     }
 }
 

@@ -257,6 +257,13 @@ impl View for RocksSnapshot {
         self.scan_either(start, end, false, visit);
     }
 
+    fn try_get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
+        let found = self.db.get_pinned_opt(key, &self.options());
+        let value = found.map_err(|error| self.damaged.note(&self.db, error))?;
+        self.count(key, value.as_deref().unwrap_or_default());
+        Ok(value.as_deref().map(Bytes::copy_from_slice))
+    }
+
     fn try_scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) -> Result<(), String> {
         if is_empty(start, end) {
             return Ok(());

@@ -94,6 +94,10 @@ impl View for Frozen {
         self.records.scan_reverse(start, end, visit);
     }
 
+    fn try_get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
+        self.records.try_get(key)
+    }
+
     fn try_scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) -> Result<(), String> {
         self.records.try_scan(start, end, visit)
     }

@@ -3,7 +3,7 @@
 use super::change::DEFERRED_BYTES;
 use super::indexes::Owners;
 use super::table::{self, Accuracy, END};
-use super::{summary_at, Statistics};
+use super::Statistics;
 use crate::engine::Snapshot;
 use crate::meta;
 use bytes::Bytes;
@@ -44,10 +44,14 @@ impl Statistics {
             });
             (taken, Vec::from_iter(keys))
         });
-        // A read of a damaged file would end the process (damage-is-noted).
-        if self.engine.damage().is_none() {
-            for (_, before, key, old) in &mut keys {
-                *old = Some(summary_at(self.model, &**before, key));
+        for (_, before, key, old) in &mut keys {
+            // The engine reports a damaged file, and the recount any other error that lasts.
+            if let Ok(record) = before.try_get(key) {
+                *old = Some(
+                    record
+                        .map(|it| self.model.summarize(key, &it))
+                        .unwrap_or_default(),
+                );
             }
         }
         self.change(|change| {

@@ -302,6 +302,25 @@ fn a_write_buffer_calls_for_help_once_and_stays_bounded_without_it() {
 }
 
 #[test]
+fn a_scan_moves_the_write_buffer_only_for_its_own_keyspace() {
+    for (written, start, end, moves) in [
+        (0x20, &[1][..], &[0x10][..], false),
+        (0, &[1], &[], false),
+        (0x20, &[1], &[0x20, 9], true),
+        (0x20, &[0x20], &[0x21], true),
+        (0, &[], &[1], true),
+        (0xfe, &[0x41], &[], true),
+    ] {
+        let (engine, mut batch) = (Arc::new(MemEngine::new()), WriteBatch::default());
+        let buffer = Buffered::new(engine.clone(), Bounds::default(), 7, || {});
+        batch.put(vec![written, 5], "value");
+        buffer.write(&batch);
+        let is_found = buffer.first_key(start, end).is_some();
+        assert_eq!((is_found, engine.unflushed_batches() == 1), (moves, moves));
+    }
+}
+
+#[test]
 fn staged_records_ascend() {
     let engine = MemEngine::new();
     let mut stager = engine.stage().unwrap();

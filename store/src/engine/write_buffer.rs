@@ -7,7 +7,8 @@
 //!
 //! The buffer answers for single records. Whatever needs records in order, or durable, first *settles* it: the caller
 //! moves the buffer to the engine, and then asks the engine. So scans are never merged, and a store that scans all the
-//! time does what it would do without the buffer. Nobody moves more than [`Bounds`] allow.
+//! time does what it would do without the buffer. Nobody moves more than [`Bounds`] allow. A scan moves nothing if its
+//! keyspace has no record here, so that the placement driver's reads don't make the worker wait for users' writes.
 //!
 //! Invariants:
 //! - The engine gets each memtable as one batch, and in their order (memtables-whole). Overwritten values are missing from
@@ -58,6 +59,11 @@ impl Bounds {
     }
 }
 
+/// One bit for the first byte of a key, ascending with it. All bytes from 63 on share one.
+fn keyspace_bit(key: &[u8]) -> u64 {
+    1 << key.first().map_or(0, |byte| 63.min(*byte))
+}
+
 /// The last value of each key; `None` = removed.
 type Memtable = HashMap<Bytes, Option<Bytes>, FixedState>;
 
@@ -66,6 +72,8 @@ struct Memtables {
     /// Takes the writes.
     active: Memtable,
     active_bytes: usize,
+    /// The bits of its keys, by [`keyspace_bit`].
+    active_keyspaces: u64,
     /// On its way to the engine.
     immutable: Option<Arc<Memtable>>,
     /// Space for the next records.
@@ -96,8 +104,8 @@ pub struct Buffered<E> {
     moving: Mutex<()>,
     /// Held for one batch or one lookup, never while the engine works.
     memtables: Mutex<Memtables>,
-    /// 0 = both memtables are empty, and readers need no lock. Changes under the lock of `memtables`.
-    has_records: AtomicU64,
+    /// The bits of the keys of both memtables. With none, readers need no lock. Changes under the lock of `memtables`.
+    keyspaces: AtomicU64,
     on_full: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -118,7 +126,7 @@ impl<E: StateEngine> Buffered<E> {
             bounds,
             moving: Mutex::default(),
             memtables,
-            has_records: AtomicU64::new(0),
+            keyspaces: AtomicU64::new(0),
             on_full: Box::new(on_full),
         }
     }
@@ -126,17 +134,27 @@ impl<E: StateEngine> Buffered<E> {
     /// Moves all that was written before this call to the engine, and returns the engine. Blocks for as long as the engine
     /// needs for that, and for a memtable that another thread is moving.
     pub fn settle(&self) -> &E {
-        if self.has_records.load(Ordering::Acquire) != 0 {
+        if self.keyspaces.load(Ordering::Acquire) != 0 {
             let _moving = self.moving.lock();
             if let Some(memtable) = self.seal() {
                 self.move_memtable(&memtable);
                 let mut memtables = self.memtables.lock();
                 memtables.immutable = None;
-                let has_records = u64::from(!memtables.active.is_empty());
-                self.has_records.store(has_records, Ordering::Release);
+                self.keyspaces
+                    .store(memtables.active_keyspaces, Ordering::Release);
             }
         }
         &self.engine
+    }
+
+    /// As [`settle`](Self::settle), if a record of `[start, end)` may be here. An empty `end` is unbounded.
+    fn settle_span(&self, start: &[u8], end: &[u8]) -> &E {
+        let last = keyspace_bit(if end.is_empty() { &[u8::MAX] } else { end });
+        let bits = (last | (last - 1)) & !(keyspace_bit(start) - 1);
+        match self.keyspaces.load(Ordering::Acquire) & bits {
+            0 => &self.engine,
+            _ => self.settle(),
+        }
     }
 
     /// Needs the lock of `moving`.
@@ -150,7 +168,7 @@ impl<E: StateEngine> Buffered<E> {
             memtables.active.hasher().clone(),
         );
         let memtable = Arc::new(std::mem::replace(&mut memtables.active, next));
-        memtables.active_bytes = 0;
+        (memtables.active_bytes, memtables.active_keyspaces) = (0, 0);
         memtables.immutable = Some(memtable.clone());
         Some(memtable)
     }
@@ -180,7 +198,7 @@ impl<E: StateEngine> View for Buffered<E> {
     }
 
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        if self.has_records.load(Ordering::Acquire) != 0 {
+        if self.keyspaces.load(Ordering::Acquire) != 0 {
             if let Some(value) = self.memtables.lock().get(key) {
                 return value.as_deref().map(Bytes::copy_from_slice);
             }
@@ -189,11 +207,11 @@ impl<E: StateEngine> View for Buffered<E> {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.settle().scan(start, end, visit);
+        self.settle_span(start, end).scan(start, end, visit);
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.settle().scan_reverse(start, end, visit);
+        self.settle_span(start, end).scan_reverse(start, end, visit);
     }
 }
 
@@ -215,11 +233,13 @@ impl<E: StateEngine> StateEngine for Buffered<E> {
             .bounds
             .memtables_in(memtables.active.len(), memtables.active_bytes);
         for (key, value) in &batch.puts {
+            memtables.active_keyspaces |= keyspace_bit(key);
             let key = memtables.copy(key);
             let value = value.as_ref().map(|value| memtables.copy(value));
             memtables.active.insert(key, value);
         }
-        self.has_records.store(1, Ordering::Release);
+        self.keyspaces
+            .fetch_or(memtables.active_keyspaces, Ordering::Release);
         let after = self
             .bounds
             .memtables_in(memtables.active.len(), memtables.active_bytes);

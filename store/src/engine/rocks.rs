@@ -67,6 +67,10 @@ pub struct RocksEngine {
     /// Directory of received snapshots that are not installed yet.
     staging: PathBuf,
     next_staged: AtomicU64,
+    /// Held while files are ingested, or `level0_extra` changes.
+    ingesting: parking_lot::Mutex<()>,
+    /// So many more files than usual may be in level 0 (install-stalls-no-write).
+    level0_extra: AtomicU64,
     tombstone_spans: Arc<TombstoneSpans>,
     span_cache: SpanCache,
     _shrinker: Shrinker,
@@ -99,12 +103,14 @@ impl RocksEngine {
         durable_options.set_read_tier(ReadTier::Persisted);
         let mut memory_options = ReadOptions::default();
         memory_options.set_read_tier(ReadTier::BlockCache);
-        Ok(RocksEngine {
+        let engine = RocksEngine {
             db: Arc::new(db),
             compactions,
             compaction_throttle,
             staging,
             next_staged: AtomicU64::new(0),
+            ingesting: Default::default(),
+            level0_extra: AtomicU64::new(0),
             tombstone_spans: Arc::default(),
             span_cache: SpanCache::default(),
             _shrinker: shrinker,
@@ -117,7 +123,9 @@ impl RocksEngine {
             read_options: ReadOptions::default(),
             durable_options,
             memory_options,
-        })
+        };
+        engine.admit_level0(&[]);
+        Ok(engine)
     }
 
     /// Compacts `[start, end)` (empty = unbounded) down to the last level. Deleted records then
@@ -139,6 +147,10 @@ impl RocksEngine {
             Ok(None) => panic!("RocksDB has no property {name:?}"),
             Err(error) => fatal("reading a property of the state engine", &error),
         }
+    }
+
+    fn level0_files(&self) -> u64 {
+        self.property(&properties::num_files_at_level(0))
     }
 
     fn flush_and_wait(&self) {
@@ -304,9 +316,9 @@ impl StateEngine for RocksEngine {
 
     fn flush_in_background(&self) {
         // RocksDB lets the caller wait until a flush would stall no writes.
-        let level0_files = self.property(&properties::num_files_at_level(0));
+        let level0_files = self.level0_files();
         if self.property(properties::NUM_IMMUTABLE_MEM_TABLE) > 0
-            || level0_files + 2 >= open::SLOWDOWN_FILES
+            || level0_files + 2 >= open::SLOWDOWN_FILES + self.level0_extra.load(Ordering::Relaxed)
         {
             return;
         }
@@ -348,7 +360,11 @@ impl StateEngine for RocksEngine {
     }
 
     fn keep_pace(&self) {
-        let level0_files = self.property(&properties::num_files_at_level(0));
+        let is_raised = || self.level0_extra.load(Ordering::Relaxed) > 0;
+        if let Some(_ingesting) = self.ingesting.try_lock().filter(|_| is_raised()) {
+            self.admit_level0(&[]);
+        }
+        let level0_files = self.level0_files();
         self.compactions.keep_pace(level0_files);
         self.compaction_throttle
             .level0_files
@@ -366,8 +382,7 @@ impl StateEngine for RocksEngine {
 
     fn has_backlog(&self) -> bool {
         // Compactions may be waiting for this very installation.
-        !self.damaged.is_known()
-            && self.property(&properties::num_files_at_level(0)) > COMPACTED_FILES
+        !self.damaged.is_known() && self.level0_files() > COMPACTED_FILES
     }
 
     fn throttle_compactions(&self, throttle: Throttle) {

@@ -7,8 +7,12 @@
 //!
 //! A file that overlaps nothing goes to a deep level, and is not compacted again. Otherwise it goes to level 0, and
 //! writes stop for a flush. So no file reaches over other ranges' keys, and an empty span gets no tombstone.
+//!
+//! Invariant install-stalls-no-write: a large snapshot may add a hundred files to level 0, which one compaction of many minutes then
+//! rewrites. RocksDB's limits for that level are raised until it is done, also after a restart.
 
-use super::open::table_options;
+use super::open::{table_options, SLOWDOWN_FILES, STOP_FILES};
+use super::threads::BEHIND_FILES;
 use super::{damage, RocksEngine};
 use crate::engine::{assert_installable, check_ascending, Staged, Stager, StateEngine, WriteBatch};
 use crate::fatal;
@@ -24,8 +28,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::OnceLock;
 
-/// A snapshot file that has reached this size is followed by a new one, bytes.
-const FILE_BYTES_MAX: u64 = 64 << 20;
+/// The size of a snapshot's files, bytes. It doubles with every second file, because each scan opens all files of level 0. A writer keeps
+/// its file's index and filter in memory: up to a twentieth of that size.
+const FILE_BYTES_MIN: u64 = 64 << 20;
+const FILE_DOUBLINGS_MAX: usize = 4;
 
 /// Options of table writers. A writer borrows them for as long as it lives.
 fn writer_options() -> &'static Options {
@@ -92,7 +98,8 @@ impl Stager for RocksStager {
         if self.first.is_some() {
             check_ascending(&self.last, key)?;
         }
-        let is_full = |file: &TableFile| file.writer.file_size() >= FILE_BYTES_MAX;
+        let bytes_max = FILE_BYTES_MIN << FILE_DOUBLINGS_MAX.min(self.files.paths.len() / 2);
+        let is_full = |file: &TableFile| file.writer.file_size() >= bytes_max;
         if self.current.as_ref().is_some_and(is_full) || is_user_key(&self.last) != is_user_key(key)
         {
             self.finish_file()?;
@@ -205,6 +212,40 @@ impl RocksEngine {
         });
     }
 
+    /// Sets the limits of level 0 for its files and the `coming` ones (install-stalls-no-write). Needs the lock `ingesting`.
+    pub(super) fn admit_level0(&self, coming: &[PathBuf]) {
+        let present = match self.db.live_files() {
+            Ok(files) => files
+                .into_iter()
+                .filter(|it| it.level == 0)
+                .map(|it| it.size as u64),
+            Err(error) => {
+                return tracing::warn!(%error, "the files of the state engine are unknown")
+            }
+        };
+        let sizes = present.chain(coming.iter().flat_map(fs::metadata).map(|it| it.len()));
+        // A large file counts as many: more flushes come during its compaction.
+        let files: u64 = sizes.map(|bytes| (bytes / FILE_BYTES_MIN).max(1)).sum();
+        let extra = match self.level0_extra.load(Ordering::Relaxed) {
+            _ if files < BEHIND_FILES => 0,
+            // Flushes alone raise nothing, or no limit would ever be reached.
+            before @ 1.. if coming.is_empty() => before,
+            _ => 2 * files,
+        };
+        if self.level0_extra.swap(extra, Ordering::Relaxed) == extra {
+            return;
+        }
+        let [slowdown, stop] = [SLOWDOWN_FILES, STOP_FILES].map(|it| (it + extra).to_string());
+        let options = [
+            ("level0_slowdown_writes_trigger", &*slowdown),
+            ("level0_stop_writes_trigger", &*stop),
+        ];
+        // They are set even if they can't be written to RocksDB's file of options.
+        if let Err(error) = self.db.set_options(&options) {
+            tracing::warn!(%error, "setting the limits of level 0");
+        }
+    }
+
     fn has_records(&self, start: &[u8], end: &[u8]) -> bool {
         // A look could meet the damaged file.
         self.damaged.is_known() || self.first_key(start, end).is_some()
@@ -250,6 +291,8 @@ impl RocksEngine {
             .span
             .as_ref()
             .map(|(first, last)| (&first[..], &last[..]));
+        let _ingesting = self.ingesting.lock();
+        self.admit_level0(&files.paths);
         let _writing = self.tombstone_spans.writing(puts, span);
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
@@ -294,6 +337,48 @@ mod tests {
         compacts(true);
         engine.compact_range(b"", b"");
         assert!(!engine.has_backlog());
+    }
+
+    #[test]
+    fn many_files_over_a_stale_replica_stall_no_write_before_or_after_a_restart() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = || RocksEngine::open(dir.path(), &RocksConfig::default()).expect("it opens");
+        let is_stalled = |engine: &RocksEngine| {
+            engine.keep_pace();
+            engine.write_stop().is_some()
+                || engine.property("rocksdb.actual-delayed-write-rate") > 0
+        };
+        let (engine, mut stale) = (open(), WriteBatch::default());
+        stale.put("m", "stale");
+        engine.write(&stale);
+        let mut stager = Box::new(engine.new_stager());
+        // Their compaction takes far longer than a look at the engine.
+        for n in 0..60 * 4_000u32 {
+            stager
+                .add(&[&b"m"[..], &n.to_be_bytes()].concat(), &[7; 900])
+                .expect("there is room");
+            if n % 4_000 == 0 {
+                stager.finish_file().expect("there is room");
+            }
+        }
+        engine.install(
+            &[("m".into(), "z".into())],
+            stager.finish().expect("it ends"),
+            &WriteBatch::default(),
+        );
+        assert!(!is_stalled(&engine));
+        drop(engine);
+        let engine = open();
+        assert!(!is_stalled(&engine));
+        engine.compact_range(b"", b"");
+        engine.keep_pace();
+        assert_eq!(
+            (
+                engine.level0_extra.load(Ordering::Relaxed),
+                engine.get(b"m")
+            ),
+            (0, None)
+        );
     }
 
     #[test]

@@ -106,6 +106,8 @@ impl OpenError {
 
 /// From so many files in level 0 on, RocksDB slows writes down.
 pub(super) const SLOWDOWN_FILES: u64 = 32;
+/// From so many on, it stops them.
+pub(super) const STOP_FILES: u64 = 48;
 
 /// A file is compacted soon if half of this many consecutive records are tombstones.
 const TOMBSTONES_WINDOW: usize = 2048;
@@ -161,7 +163,10 @@ fn options(config: &RocksConfig, cache: &Cache) -> Result<Options, rocksdb::Erro
     options.set_max_background_jobs(3);
     // A stall stops the worker. Compactions have all means long before that.
     options.set_level_zero_slowdown_writes_trigger(SLOWDOWN_FILES as i32);
-    options.set_level_zero_stop_writes_trigger(48);
+    options.set_level_zero_stop_writes_trigger(STOP_FILES as i32);
+    // One installed snapshot may exceed any such limit.
+    options.set_soft_pending_compaction_bytes_limit(0);
+    options.set_hard_pending_compaction_bytes_limit(0);
     // With a bound, files are opened when they are first read, and not at the start.
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     options.set_max_open_files(open_files_max(limit) as i32);

@@ -31,6 +31,9 @@ use std::ops::{Bound, ControlFlow};
 /// Called with the key and value of each record that a scan meets, until it breaks.
 pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
+/// Gets the position of a key in a list, and its record if it has one.
+pub type KeyedVisitor<'a> = &'a mut dyn FnMut(usize, Option<&[u8]>);
+
 /// Called with the key and the value of a write; `None` deletes.
 pub type WriteVisitor<'a> = &'a mut dyn FnMut(&[u8], &Option<Bytes>);
 
@@ -72,9 +75,11 @@ pub trait View {
         Ok(())
     }
 
-    /// As [`get`](Self::get). In an engine's snapshot, a file that it can't read is an error instead of the end of the process.
-    fn try_get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
-        Ok(self.get(key))
+    /// Visits each of `keys`, which are in ascending order. In an engine's snapshot that is quicker than a [`get`](Self::get) for each, and a
+    /// file that it can't read is an error instead of the end of the process.
+    fn try_get_sorted(&self, keys: &[Bytes], visit: KeyedVisitor<'_>) -> Result<(), String> {
+        (0..keys.len()).for_each(|at| visit(at, self.get(&keys[at]).as_deref()));
+        Ok(())
     }
 
     /// [`scan_reverse`](Self::scan_reverse) if `reverse`, otherwise [`scan`](Self::scan).

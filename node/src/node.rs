@@ -35,6 +35,7 @@ use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::Worker;
 use std::collections::BTreeMap;
 use std::future::{pending, Future};
+use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
@@ -101,6 +102,8 @@ pub struct Node {
     pub eviction: Arc<Eviction>,
     /// Which keys are used, and the history of the cluster.
     pub activity: Activity,
+    /// How long ago the keys that the [sweep] is removing have expired.
+    pub expiry_lag_ms: AtomicU64,
     /// What is wrong with this store.
     pub health: OwnHealth,
     /// Whether this node has access keys of its own, from `--dynamo-credentials-file`.
@@ -149,6 +152,7 @@ impl Node {
             jobs: Jobs::new(parts.placement_writes),
             consistency: Consistency::default(),
             activity: Activity::default(),
+            expiry_lag_ms: AtomicU64::default(),
             health: OwnHealth::default(),
             book: membership.book.clone(),
             shared: parts.shared,

@@ -12,6 +12,7 @@ use rangekv_model_redis::internal::sweep::{command_for, Page};
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::{EvaluatorId, RangeDescriptor};
 use rangekv_store::engine::statistics::Found;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ const BUSY: Duration = Duration::from_millis(50);
 
 /// Keys and records of one command: about half a millisecond of the worker.
 const PAGE_RECORDS: usize = 256;
+/// Entries of the expiry index that are read at a time. The more of a slot's keys go together, the closer they lie.
+const DUE_KEYS: usize = 2_048;
 /// A page without garbage is followed by a pause of so many times its own duration.
 const PAUSE_FACTOR: u32 = 10;
 
@@ -121,10 +124,15 @@ async fn expire(node: &Arc<Node>) {
         node.world.sleep(pause).await;
         let now_ms = node.time_ms();
         pause = pass(node, move |it, scope, start| {
-            it.statistics
-                .due(&*it.engine, start, now_ms, PAGE_RECORDS, &|key| {
-                    scope.find(key).is_some()
-                })
+            let is_led = |key: &[u8]| scope.find(key).is_some();
+            let found = it
+                .statistics
+                .due(&*it.engine, start, now_ms, DUE_KEYS, &is_led)?;
+            let lag_ms = found
+                .oldest_ms
+                .map_or(0, |ms| it.time_ms().saturating_sub(ms));
+            it.expiry_lag_ms.store(lag_ms, Relaxed);
+            Ok(found)
         })
         .await;
         if node.world.since(tidied) >= FOLLOWER_EVERY && !pause.is_zero() {
@@ -146,7 +154,7 @@ async fn collect(node: &Arc<Node>) {
     loop {
         node.world.sleep(pause).await;
         pause = pass(node, |it, _, start| {
-            it.statistics.garbage(start, PAGE_RECORDS)
+            Ok(it.statistics.garbage(start, PAGE_RECORDS))
         })
         .await;
     }
@@ -155,23 +163,25 @@ async fn collect(node: &Arc<Node>) {
 /// Goes through an index once, and sweeps the keys that it names. Returns the pause until the next pass.
 async fn pass(
     node: &Arc<Node>,
-    find: impl Fn(&Node, &Scope, &[u8]) -> Found + Copy + Send + 'static,
+    find: impl Fn(&Node, &Scope, &[u8]) -> Result<Found, String> + Copy + Send + 'static,
 ) -> Duration {
     let (mut next, mut removed) = (Some(Bytes::new()), 0);
     // A read of a damaged file would end the process (damage-is-noted).
     while let Some(start) = next.filter(|_| node.engine.damage().is_none()) {
         let (scope, began, before) = (Scope::of(node), node.world.uptime(), removed);
         let own = scope.clone();
-        let Some(found) = blocking(node, move |node| {
+        let Some(Ok(found)) = blocking(node, move |node| {
             // The statistics learn of a write when it leaves the write buffer. Else the worker might have to move the last page's deletions.
             drop(node.engine.snapshot());
             find(node, &own, &start)
+                .inspect_err(|error| tracing::warn!(error, "garbage can't be read"))
         })
         .await
         else {
             break;
         };
-        for owners in found.keys.chunk_by(|a, b| scope.find(a) == scope.find(b)) {
+        let of_ranges = found.keys.chunk_by(|a, b| scope.find(a) == scope.find(b));
+        for owners in of_ranges.flat_map(|it| it.chunks(PAGE_RECORDS)) {
             if let Some((range, term)) = scope.find(&owners[0]).map(|at| &scope.led[at]) {
                 removed += sweep(node, range, *term, owners).await;
             }
@@ -213,8 +223,11 @@ pub(crate) async fn sweep(
             })
             .await;
         }
-        let reply = node.write_redis(range, term, command).await;
-        let Some(page) = reply.as_ref().and_then(Page::parse) else {
+        let Some(reply) = node.write_redis(range, term, command).await else {
+            break;
+        };
+        let Some(page) = Page::parse(&reply) else {
+            tracing::warn!(range = range.id.0, ?reply, "garbage can't be removed");
             break;
         };
         (start, removed) = (page.next, removed + page.removed);

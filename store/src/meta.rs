@@ -27,7 +27,7 @@ pub const USER_END: &[u8] = &[0xff];
 pub const LOCKS_START: &[u8] = &[0x00, 0xff];
 
 /// The span of the [statistics](crate::engine::statistics) and their indexes. The store can make them again from its data.
-pub const DERIVED: (&[u8], &[u8]) = (&[0x00, 0xfc], LOCKS_START);
+pub const DERIVED: (&[u8], &[u8]) = (&[0x00, 0xfb], LOCKS_START);
 
 /// Whether `key` belongs to a user, not to the store itself.
 pub fn is_user_key(key: &[u8]) -> bool {

@@ -201,6 +201,10 @@ checks! {
         "a hundredth of a node's requests take more than half a second. Blocking commands don't count",
         "requests are slow",
         "mend the other checks. `rangekv ctl hot-keys` and `redis-cli SLOWLOG GET` show the load";
+    SWEEP_BEHIND = "sweep-behind", Warning,
+        "for an hour, a store has removed expired keys more than five minutes late, or has been counting its keys anew",
+        "`DBSIZE` is slow, and expired keys take disk space",
+        "wait, if the store was just upgraded or added. Otherwise read its log, write less, or use a faster disk";
     CLOCK = "clock", Warning,
         "a store's clock is more than half a second off the majority's",
         "nothing: keys expire by the majority's clocks",

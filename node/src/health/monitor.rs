@@ -5,7 +5,7 @@
 use super::checks::{
     CheckKind, CERTIFICATE_ENDED, CERTIFICATE_ENDING, CLIENTS_WAIT, CLIENT_ERRORS, CLIENT_LATENCY,
     DEAD_LINK, DISK_FILLING, DISK_FULL, DISK_FULL_SOON, ELECTIONS, HOT_KEYS, MEMORY_SHORT, NO_LINK,
-    OLD_LOCKS, SLOW_DISK, TOO_MANY_CLIENTS, WORKER_STUCK, WRITES_STOPPED,
+    OLD_LOCKS, SLOW_DISK, SWEEP_BEHIND, TOO_MANY_CLIENTS, WORKER_STUCK, WRITES_STOPPED,
 };
 use super::forecast::Forecast;
 use super::{Finding, UNHEARD};
@@ -18,6 +18,7 @@ use rangekv_proto::StoreId;
 use rangekv_router_redis::metrics::LATENCY_BOUNDS_US;
 use rangekv_store::metrics::{Histogram, Refusal};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -126,13 +127,15 @@ pub(super) struct Sample {
     pub readings: Readings,
 }
 
-/// From the worker's metrics.
+/// From the metrics of the worker and the sweep.
 #[derive(Clone, Default)]
 pub(super) struct Counters {
     pub old_locks: u64,
     pub held_up: u64,
     pub refused_for_memory: u64,
     pub elections: u64,
+    pub expiry_lag_ms: u64,
+    pub recount_backlog: u64,
     pub syncs: Timings,
     pub lock_waits: Timings,
 }
@@ -145,6 +148,8 @@ impl Counters {
             old_locks: metrics.old_transactions.get(),
             refused_for_memory: metrics.refused.of(Refusal::Memory).get(),
             elections: node.activity.elections.get(),
+            expiry_lag_ms: node.expiry_lag_ms.load(Relaxed),
+            recount_backlog: node.statistics.recount_backlog(),
             syncs: Timings::of(&metrics.fsync, 100),
             lock_waits: Timings::of(&metrics.transaction_waits, 20),
         }
@@ -241,6 +246,7 @@ impl Monitor {
         self.judge_process(&sample);
         self.judge_worker(&sample, &before.counters);
         self.judge_clients(&sample.readings, &before.readings);
+        self.judge_sweep(&sample.counters);
         self.last = sample;
         let mut findings = Vec::new();
         for streak in self.streaks.values().filter(|it| it.seen_ms >= it.fails_ms) {
@@ -359,6 +365,19 @@ impl Monitor {
             )
         });
         self.note(&HOT_KEYS, STEADY, waits);
+    }
+
+    fn judge_sweep(&mut self, now: &Counters) {
+        let (lag_ms, slots) = (now.expiry_lag_ms, now.recount_backlog);
+        let late = (lag_ms > 300_000)
+            .then(|| format!("it removes keys {} after their expiry", duration(lag_ms)));
+        let uncounted =
+            (slots > 0).then(|| format!("it has yet to count the keys of {slots} slots"));
+        self.note(
+            &SWEEP_BEHIND,
+            lasting(3_600, 30),
+            late.into_iter().chain(uncounted),
+        );
     }
 
     fn judge_clients(&mut self, now: &Readings, before: &Readings) {

@@ -326,6 +326,25 @@ fn each_lasting_sign_fails_its_check() {
 }
 
 #[test]
+fn a_sweep_may_be_behind_for_an_hour() {
+    for (lag_ms, slots, expected) in [(299_000, 0, 0), (301_000, 0, 10), (0, 1, 10)] {
+        let minutes = monitored(70, 60_000, |_, sample| {
+            (
+                sample.counters.expiry_lag_ms,
+                sample.counters.recount_backlog,
+            ) = (lag_ms, slots);
+        });
+        assert_eq!(
+            minutes
+                .iter()
+                .filter(|it| it.starts_with("sweep-behind"))
+                .count(),
+            expected
+        );
+    }
+}
+
+#[test]
 fn a_certificate_is_announced_for_thirty_days() {
     let daily = monitored(41, 24 * HOUR_MS, |_, sample| {
         sample.readings.certificate_ends_ms = Some(40 * 24 * HOUR_MS);

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
-use rangekv_model::eval::{View, Visitor};
+use rangekv_model::eval::{KeyedVisitor, View, Visitor};
 use rangekv_model::statistics::StatisticsView;
 use std::borrow::Borrow;
 use std::hash::{BuildHasher, Hash, Hasher};
@@ -267,13 +267,18 @@ impl<E: StateEngine> Cached<E> {
         }
         let before = *self.stripe(key).lock();
         let value = self.engine.get(key);
-        if before.writing == 0 {
+        self.keep_if_unwritten(before, key, value.as_deref());
+        value
+    }
+
+    /// Keeps a record that was read from the engine. `before` is its stripe from before that read.
+    fn keep_if_unwritten(&self, before: Stripe, key: &[u8], value: Option<&[u8]>) {
+        if before.writing == 0 && is_kept(key) {
             let stripe = self.stripe(key).lock();
             if stripe.begun == before.begun {
-                self.keep(key, value.as_deref());
+                self.keep(key, value);
             }
         }
-        value
     }
 
     /// Removes the records whose spans were cleared. Walks through the whole cache if there are any.
@@ -338,6 +343,20 @@ impl<E: StateEngine> View for Cached<E> {
             Some(known) => known.iter().for_each(|value| look(value.as_ref())),
             None => self.fetch(key).iter().for_each(|value| look(value)),
         }
+    }
+
+    fn try_get_sorted(&self, keys: &[Bytes], visit: KeyedVisitor<'_>) -> Result<(), String> {
+        // The longer a read takes, the more stripes change meanwhile.
+        for (first, keys) in (0..).step_by(STRIPES / 2).zip(keys.chunks(STRIPES / 2)) {
+            let before = Vec::from_iter(keys.iter().map(|key| *self.stripe(key).lock()));
+            self.engine
+                .snapshot()
+                .try_get_sorted(keys, &mut |at, record| {
+                    self.keep_if_unwritten(before[at], &keys[at], record);
+                    visit(first + at, record);
+                })?;
+        }
+        Ok(())
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {

@@ -14,6 +14,7 @@ mod metrics;
 mod open;
 mod reclaim;
 mod shrink;
+mod sorted_reads;
 mod span_cache;
 pub mod threads;
 mod tuning;

@@ -16,11 +16,13 @@ use rangekv_store::engine::{StateEngine, WriteBatch};
 use rangekv_store::meta;
 use std::sync::Arc;
 
-/// `K` is a key, `N` a small number, `MANY` are 150 pairs, and `LONG` is a string in pieces.
-const COMMANDS: [&str; 20] = [
+/// `K` is a key, `N` a small number, `MANY` are 150 pairs, `BLOB` is about 1 KiB, and `LONG` is a string in pieces.
+const COMMANDS: [&str; 22] = [
     "SET K N",
     "SET K v PX N",
     "SET K LONG",
+    "SET K BLOB",
+    "SET K BLOB PX N",
     "SET K v KEEPTTL",
     "DEL K",
     "PEXPIRE K N",
@@ -104,12 +106,13 @@ fn draw_span(rng: &mut Rng) -> Span {
 }
 
 fn draw_command(rng: &mut Rng) -> Bytes {
-    let words = COMMANDS[rng.below(20) as usize]
+    let words = COMMANDS[rng.below(COMMANDS.len() as u64) as usize]
         .split(' ')
         .flat_map(|word| match word {
             "K" => vec![draw_key(rng)],
             "N" => vec![(1 + rng.below(60)).to_string()],
             "MANY" => (0..300).map(|n| n.to_string()).collect(),
+            "BLOB" => vec!["x".repeat(990 + rng.below(200) as usize)],
             "LONG" => vec!["x".repeat(300_000)],
             _ => vec![word.into()],
         });
@@ -148,7 +151,9 @@ fn run(rng: &mut Rng) -> (usize, usize) {
             12..20 => drop(engine.recount(1 + rng.below(100_000) as usize).unwrap()),
             20..24 => {
                 for found in [
-                    engine.due(&engine, b"", now_ms, limit as usize, &|_| true),
+                    engine
+                        .due(&engine, b"", now_ms, limit as usize, &|_| true)
+                        .unwrap(),
                     engine.garbage(&span.0, 3),
                 ] {
                     let mut txn = Txn::new(&engine);
@@ -197,6 +202,24 @@ fn statistics_agree_with_a_scan() {
     assert!(seen
         .iter()
         .any(|(garbage, deferred)| *garbage > 0 && *deferred > 0));
+}
+
+#[test]
+fn a_stored_summary_spares_the_read_of_a_large_record() {
+    let (disk, key) = (Arc::new(MemEngine::new()), keys::record_key(0, b"k"));
+    let set = |engine: &dyn StateEngine, bytes| {
+        let mut batch = WriteBatch::default();
+        batch.put(key.clone(), value::string(0, None, &[&vec![0; bytes]]));
+        engine.write(&batch);
+        engine.flush();
+    };
+    let open = || Statistics::open(disk.clone(), &RedisModel, true);
+    set(&open(), 2_000);
+    // Whoever reads this record counts wrongly.
+    set(&*disk, 9_000);
+    let engine = open();
+    set(&engine, 10);
+    oracle::check(&engine);
 }
 
 #[test]

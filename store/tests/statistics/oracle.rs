@@ -40,10 +40,23 @@ pub fn check(engine: &Statistics) -> Vec<Bytes> {
     assert_eq!(
         engine
             .due(engine, b"", u64::MAX - 1, usize::MAX, &|_| true)
+            .expect("no damage")
             .keys,
         due,
         "the expiry index"
     );
+    let mut summarized = Vec::new();
+    // summary-is-current, as far as the counts don't show it.
+    engine.scan(&[0, 0xfb], &[0, 0xfc], &mut |stored, _| {
+        summarized.push(stored[2..stored.len() - 1].to_vec());
+        continue_if(true)
+    });
+    summarized.retain(|key| {
+        engine
+            .get(key)
+            .is_none_or(|it| key.len() + it.len() < 1 << 10)
+    });
+    assert!(summarized.is_empty(), "summaries outlive {summarized:?}");
     let garbage = Vec::from_iter(
         owners
             .into_iter()

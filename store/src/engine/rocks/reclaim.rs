@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// RocksDB itself compacts what lies under a tombstone if its tables have more bytes. It does not count their blobs.
 const LEFT_TO_ROCKSDB: u64 = 256 << 20;
-/// If more spans were cleared, one takes their place, from the first start to the last end.
+/// If more spans were cleared, one takes their place, from the first start to the last end. The store's own keys get another one.
 const SPANS_MAX: usize = 64;
 
 /// A span with fewer bytes is not worth a flush and a compaction of level 0. Most spans of locks are empty.
@@ -63,8 +63,13 @@ impl Cleared {
             let all = std::mem::take(&mut *spans)
                 .into_iter()
                 .map(|span| (span.start, span.end));
-            let hull = all.reduce(|(start, end), other| (start.min(other.0), end.max(other.1)));
-            spans.extend(hull.map(span));
+            let (of_users, own): (Vec<_>, _) = all.partition(|it| &it.1[..] > meta::USER_START);
+            for side in [of_users, own] {
+                let hull = side
+                    .into_iter()
+                    .reduce(|(start, end), other| (start.min(other.0), end.max(other.1)));
+                spans.extend(hull.map(span));
+            }
         }
     }
 

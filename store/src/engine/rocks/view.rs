@@ -3,7 +3,7 @@
 use super::damage::{fatal, Damaged};
 use crate::engine::tombstone_spans::{OnRecord, Records, TombstoneSpans};
 use bytes::Bytes;
-use rangekv_model::eval::{View, Visitor};
+use rangekv_model::eval::{KeyedVisitor, View, Visitor};
 use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::{DBRawIterator, ReadOptions, ReadTier, DB};
 use std::ops::ControlFlow;
@@ -257,11 +257,12 @@ impl View for RocksSnapshot {
         self.scan_either(start, end, false, visit);
     }
 
-    fn try_get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
-        let found = self.db.get_pinned_opt(key, &self.options());
-        let value = found.map_err(|error| self.damaged.note(&self.db, error))?;
-        self.count(key, value.as_deref().unwrap_or_default());
-        Ok(value.as_deref().map(Bytes::copy_from_slice))
+    fn try_get_sorted(&self, keys: &[Bytes], visit: KeyedVisitor<'_>) -> Result<(), String> {
+        super::sorted_reads::read(&self.db, || self.options(), keys, &mut |at, record| {
+            self.count(&keys[at], record.unwrap_or_default());
+            visit(at, record);
+        })
+        .map_err(|error| self.damaged.note(&self.db, error))
     }
 
     fn try_scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) -> Result<(), String> {

@@ -2,8 +2,8 @@
 
 use super::indexes::{expiry_key, garbage_key, Owners};
 use super::table::{self, Accuracy, Bucket, Deferred, Table};
-use super::{State, Statistics};
-use crate::engine::WriteBatch;
+use super::{summaries, State, Statistics};
+use crate::engine::{Snapshot, WriteBatch};
 use bytes::Bytes;
 use rangekv_model::statistics::{Counts, Summary};
 use std::cell::LazyCell;
@@ -15,6 +15,10 @@ const DEFERRED_BYTES_MAX: usize = 16 << 20;
 
 /// The memory of a deferred key beside its bytes.
 pub(super) const DEFERRED_BYTES: usize = 384;
+
+/// Deletions in one bucket are dense if they take an eighth of its records, but at least and at most so many. They are deferred even if
+/// their records are in memory: one scan reads them for less than their lookups.
+const DENSE_DELETIONS: (i64, i64) = (8, 64);
 
 pub(super) struct Change<'a> {
     pub state: &'a mut State,
@@ -44,8 +48,28 @@ impl Statistics {
             let (key, record) = change.state.journal.append(table, &change.changed);
             change.batch.put(key, record);
         }
+        // RocksDB takes sorted records much faster. The writes of one key keep their order.
+        change.batch.puts.sort_by(|a, b| a.0.cmp(&b.0));
         self.engine.write(&change.batch);
         result
+    }
+
+    /// The summary of the present record of `key`; `None` = that takes a look at a file.
+    fn peek_summary(&self, key: &[u8], bucket: &Bucket) -> Option<Summary> {
+        let mut found = None;
+        if self
+            .engine
+            .peek_in_memory(key, &mut |it| found = Some(self.model.summarize(key, it)))
+        {
+            return Some(found.unwrap_or_default());
+        }
+        if bucket.has_summaries {
+            self.engine
+                .peek_in_memory(&summaries::stored_key(key), &mut |it| {
+                    found = summaries::decode(it)
+                });
+        }
+        found
     }
 }
 
@@ -67,7 +91,8 @@ impl Change<'_> {
     }
 
     /// All records of `[start, end)` are removed.
-    pub fn clear(&mut self, (start, end): &(Bytes, Bytes)) {
+    pub fn clear(&mut self, span @ (start, end): &(Bytes, Bytes)) {
+        self.clear_summaries(span);
         self.state.recent.clear();
         let (inside, mut has_expiries) = (table::inside(start, end), false);
         for id in self.listed(table::touched(start, end)) {
@@ -81,6 +106,20 @@ impl Change<'_> {
         if has_expiries {
             let bounds = [inside.start, inside.end].map(|id| expiry_key(id, 0, b""));
             self.batch.delete_ranges.push(bounds.into());
+        }
+    }
+
+    /// summary-is-current
+    pub fn clear_summaries(&mut self, (start, end): &(Bytes, Bytes)) {
+        if self
+            .state
+            .table
+            .range(table::touched(start, end))
+            .any(|it| it.1.has_summaries)
+        {
+            self.batch
+                .delete_ranges
+                .push([start, end].map(|it| summaries::stored_key(it)).into());
         }
     }
 
@@ -112,67 +151,87 @@ impl Change<'_> {
     }
 
     /// Takes in the writes of `batch`, which the engine does not have yet (writes-read-no-file).
-    pub fn write(&mut self, Statistics { engine, model, .. }: &Statistics, batch: &WriteBatch) {
+    pub fn write(&mut self, statistics: &Statistics, batch: &WriteBatch) {
+        let Statistics { engine, model, .. } = statistics;
         self.batch = batch.clone();
         batch.delete_ranges.iter().for_each(|span| self.clear(span));
         // The last write of a key counts.
-        let mut writes = Vec::from_iter(batch.puts.iter().rev());
-        writes.sort_by_key(|(key, _)| key);
-        writes.dedup_by(|a, b| a.0 == b.0);
+        let writes = batch.puts.iter().rev();
+        let mut writes = Vec::from_iter(
+            writes.filter_map(|(key, record)| Some((table::bucket_of(key)?, key, record))),
+        );
+        writes.sort_by_key(|&(id, key, _)| (id, key));
+        writes.dedup_by(|a, b| a.1 == b.1);
         let (before, mut owners) = (LazyCell::new(|| engine.snapshot()), Owners::default());
-        for (key, record) in writes {
-            let Some(id) = table::bucket_of(key) else {
-                continue;
-            };
-            let new = record
-                .as_ref()
-                .map_or_else(Summary::default, |it| model.summarize(key, it));
-            if let Some(owner) = owners.suspect(*model, key, new.extent) {
-                self.index_garbage(owner);
-            }
-            let recent = self.state.recent.replace(key, &new);
-            if recent == Some(new) {
-                continue;
-            }
-            let is_cleared = batch
-                .delete_ranges
-                .iter()
-                .any(|(start, end)| start <= key && key < end);
-            let has_room = self.state.deferred_bytes < DEFERRED_BYTES_MAX;
-            let (bucket, mut old) = (self.bucket(id), recent.unwrap_or_default());
-            let is_known = match bucket.deferred.get_mut(key) {
-                Some(deferred) => {
-                    old = std::mem::replace(&mut deferred.latest, new);
-                    true
+        for of_bucket in writes.chunk_by(|a, b| a.0 == b.0) {
+            let (least, most) = DENSE_DELETIONS;
+            let deletions = of_bucket.iter().filter(|it| it.2.is_none()).count() as i64;
+            let is_dense = deletions >= least
+                && deletions >= most.min(self.bucket(of_bucket[0].0).counts.records / 8);
+            for &(id, key, record) in of_bucket {
+                let new = record
+                    .as_ref()
+                    .map_or_else(Summary::default, |it| model.summarize(key, it));
+                if let Some(owner) = owners.suspect(*model, key, new.extent) {
+                    self.index_garbage(owner);
                 }
-                None => {
-                    recent.is_some()
-                        || is_cleared
-                        || engine.peek_in_memory(key, &mut |it| old = model.summarize(key, it))
+                let recent = self.state.recent.replace(key, &new);
+                if recent == Some(new) {
+                    continue;
                 }
-            };
-            bucket.counts += new.counts;
-            bucket.counts -= old.counts;
-            if !is_known && has_room {
-                let (key, before) = (Bytes::copy_from_slice(key), Arc::clone(&before));
-                bucket.deferred.insert(
-                    key.clone(),
-                    Box::new(Deferred {
-                        before,
-                        latest: new,
-                    }),
-                );
-                self.state.deferred_bytes += key.len() + DEFERRED_BYTES;
-                self.state.deferred.push_back(key);
-            } else if !is_known {
-                // The old record was probably like the new one.
-                bucket.counts -= new.counts;
-                bucket.accuracy = Accuracy::Estimated;
-            }
-            self.retire(id, key, &old, &new);
-            if let Some(due_ms) = new.due_ms.filter(|_| old.due_ms != new.due_ms) {
-                self.index_expiry(id, key, due_ms);
+                let is_cleared = batch
+                    .delete_ranges
+                    .iter()
+                    .any(|(start, end)| start <= key && key < end);
+                let is_scanned = is_dense
+                    && record.is_none()
+                    && self.state.deferred_bytes < DEFERRED_BYTES_MAX / 2;
+                let bucket = self.bucket(id);
+                let old = match bucket.deferred.get_mut(key) {
+                    Some(deferred) => Some(std::mem::replace(&mut deferred.latest, new)),
+                    None if recent.is_some() || is_cleared => Some(recent.unwrap_or_default()),
+                    None if is_scanned => None,
+                    None => statistics.peek_summary(key, bucket),
+                };
+                bucket.counts += new.counts;
+                bucket.counts -= old.unwrap_or_default().counts;
+                // summary-is-current
+                if let Some(stored) = summaries::encode(&new) {
+                    bucket.has_summaries = true;
+                    self.batch.put(summaries::stored_key(key), stored);
+                } else if bucket.has_summaries
+                    && old.is_none_or(|it| it.counts.bytes >= summaries::LARGE_BYTES)
+                {
+                    self.batch.delete(summaries::stored_key(key));
+                }
+                match &old {
+                    Some(old) => self.retire(id, key, old, &new),
+                    None => self.defer(id, key, &before, new),
+                }
+                if let Some(due_ms) = new
+                    .due_ms
+                    .filter(|_| old.is_none_or(|it| it.due_ms != new.due_ms))
+                {
+                    self.index_expiry(id, key, due_ms);
+                }
             }
         }
+    }
+
+    /// Leaves the old record of `key` to a later read, or its bucket to a recount.
+    fn defer(&mut self, id: u64, key: &[u8], before: &Snapshot, latest: Summary) {
+        if self.state.deferred_bytes >= DEFERRED_BYTES_MAX {
+            let bucket = self.bucket(id);
+            // The old record was probably like the new one.
+            bucket.counts -= latest.counts;
+            bucket.accuracy = Accuracy::Estimated;
+            return;
+        }
+        let (key, before) = (Bytes::copy_from_slice(key), before.clone());
+        self.bucket(id)
+            .deferred
+            .insert(key.clone(), Box::new(Deferred { before, latest }));
+        self.state.deferred_bytes += key.len() + DEFERRED_BYTES;
+        self.state.deferred.push_back(key);
     }
 }

@@ -8,7 +8,7 @@
 //! An entry may be stale. So whoever finds one looks at the records, and removes it if it is.
 
 use super::table::{self, Bucket, END};
-use super::{summary_at, Statistics};
+use super::{summaries, summary_at, Statistics};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
 use rangekv_model::statistics::{Extent, RecordModel};
@@ -89,11 +89,13 @@ pub struct Found {
     pub keys: Vec<Bytes>,
     /// Where the next page begins; `None` = this is the last one.
     pub next: Option<Bytes>,
+    /// The earliest time at which one of `keys` was due, ms since the Unix epoch; `None` in the garbage index.
+    pub oldest_ms: Option<u64>,
 }
 
 impl Statistics {
-    /// Keys that are due at `now_ms`, in the buckets from `start` on. It reads about `reads_max` entries, and leaves the rest of a bucket
-    /// with more to the next pass. `wants` selects by a key or its prefix. Blocks; for one thread at a time.
+    /// Keys that are due at `now_ms`, in the buckets from `start` on. It reads up to twice `reads_max` entries, and leaves the rest of a bucket
+    /// with more to the next pass. `wants` selects by a key or its prefix. Blocks, and fails at a damaged file; for one thread at a time.
     ///
     /// It reads their records through `top`, the uppermost layer of the engine, in whose cache the worker then finds them.
     pub fn due(
@@ -103,11 +105,11 @@ impl Statistics {
         now_ms: u64,
         reads_max: usize,
         wants: &dyn Fn(&[u8]) -> bool,
-    ) -> Found {
+    ) -> Result<Found, String> {
         self.state.lock().indexed = Some(BTreeMap::new());
-        let frozen = self.freeze();
+        let snapshot = self.counted_snapshot();
         let (mut entries, mut earliest, mut next) = (Vec::new(), Vec::new(), None);
-        for (id, bucket) in frozen
+        for (id, bucket) in snapshot
             .table
             .range(table::bucket_of(start).unwrap_or(0)..END)
         {
@@ -118,40 +120,56 @@ impl Statistics {
                 next = Some(table::prefix(id));
                 break;
             }
-            let mut first_ms = u64::MAX;
-            scan_expiries(&frozen, (id, bucket), |due_ms, key| {
+            let (mut first_ms, before) = (u64::MAX, entries.len());
+            scan_expiries(&snapshot, (id, bucket), |due_ms, key| {
                 first_ms = first_ms.min(due_ms);
-                if due_ms <= now_ms && wants(key) {
+                // The entry of a deferred key goes when its old record is read.
+                let is_replaced = || {
+                    bucket
+                        .deferred
+                        .get(key)
+                        .is_some_and(|it| it.latest.due_ms != Some(due_ms))
+                };
+                if due_ms <= now_ms && wants(key) && !is_replaced() {
                     entries.push((Bytes::copy_from_slice(key), id, due_ms));
                 }
-                due_ms <= now_ms && entries.len() < reads_max
+                due_ms <= now_ms && entries.len() - before < reads_max
             });
             earliest.push((id, first_ms));
         }
-        drop(frozen);
+        drop(snapshot);
         entries.sort_unstable();
-        let is_current = |view: &dyn View, (key, _, due_ms): &(Bytes, u64, u64)| {
-            summary_at(self.model, view, key).due_ms == Some(*due_ms)
+        let is_stale = |(key, _, due_ms): &(Bytes, u64, u64)| {
+            summary_at(self.model, self, key).due_ms != Some(*due_ms)
         };
+        let keys = Vec::from_iter(entries.iter().map(|it| it.0.clone()));
+        let mut records = summaries::read(self.model, top, &keys, false)?.into_iter();
         let is_full = entries.len() >= reads_max;
-        let (current, mut stale): (Vec<_>, Vec<_>) =
-            entries.into_iter().partition(|it| is_current(top, it));
-        stale.retain(|it| !is_current(self, it));
+        let (current, mut stale): (Vec<_>, Vec<_>) = entries
+            .into_iter()
+            .partition(|it| records.next().and_then(|it| it.due_ms) == Some(it.2));
+        // So nothing is read from disk under the lock.
+        stale.retain(is_stale);
         // Stale entries must not use up a bucket's turn.
         if let Some((_, id, _)) = stale.last().filter(|_| is_full) {
             next = Some(table::prefix(*id));
         }
         self.change(|change| {
-            for (key, id, due_ms) in stale.iter().filter(|it| !is_current(self, it)) {
-                change.batch.delete(expiry_key(*id, *due_ms, key));
+            for (key, id, due_ms) in stale.into_iter().filter(is_stale) {
+                change.batch.delete(expiry_key(id, due_ms, &key));
             }
             let since = change.state.indexed.take().unwrap_or_default();
             for (id, first_ms) in earliest {
                 change.bucket(id).due_ms = since.get(&id).map_or(first_ms, |ms| first_ms.min(*ms));
             }
         });
+        let oldest_ms = current.iter().map(|it| it.2).min();
         let keys = current.into_iter().map(|it| it.0).collect();
-        Found { keys, next }
+        Ok(Found {
+            keys,
+            next,
+            oldest_ms,
+        })
     }
 
     /// Own records from `start` on with dead sub-records, among the next `reads_max` that may have some. Blocks.
@@ -178,6 +196,10 @@ impl Statistics {
             }
         });
         let keys = found.into_iter().map(|[owner, _]| owner).collect();
-        Found { keys, next }
+        Found {
+            keys,
+            next,
+            oldest_ms: None,
+        }
     }
 }

@@ -21,6 +21,8 @@ const RECORD_BYTES: usize = 64;
 const EMPTY: u64 = 0;
 const EXACT: u64 = 1;
 const ESTIMATED: u64 = 2;
+/// Added to the kind.
+const HAS_SUMMARIES: u64 = 4;
 
 /// The end of the journal. The default has no records.
 #[derive(Default)]
@@ -68,7 +70,8 @@ impl Journal {
                 continue;
             }
             let bucket = table.entry(id);
-            *bucket = Bucket::new(kind == EXACT);
+            *bucket = Bucket::new(kind & EXACT != 0);
+            bucket.has_summaries = kind & HAS_SUMMARIES != 0;
             bucket.due_ms = get_varint(&mut record)?.wrapping_sub(1);
             for count in bucket.counts.fields() {
                 *count = get_varint(&mut record)? as i64;
@@ -121,14 +124,12 @@ fn encode(out: &mut Vec<u8>, id: u64, bucket: Option<&Bucket>) {
         return put_varint(out, EMPTY);
     };
     // A crash loses the snapshots of deferred keys.
-    put_varint(
-        out,
-        if bucket.is_settled() {
-            EXACT
-        } else {
-            ESTIMATED
-        },
-    );
+    let kind = if bucket.is_settled() {
+        EXACT
+    } else {
+        ESTIMATED
+    };
+    put_varint(out, kind + HAS_SUMMARIES * u64::from(bucket.has_summaries));
     put_varint(out, bucket.due_ms.wrapping_add(1));
     for count in { bucket.counts }.fields() {
         put_varint(out, *count as u64);

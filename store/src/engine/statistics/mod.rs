@@ -11,27 +11,27 @@
 //!   reads it from a snapshot.
 
 mod change;
-mod frozen;
 mod indexes;
 mod journal;
-mod recent;
 mod recount;
+mod snapshot;
 mod staging;
+mod summaries;
 mod table;
 
 pub use indexes::Found;
-pub use recent::RecentWrites;
+pub use summaries::RecentWrites;
 
 use super::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
 use crate::meta;
 use crate::metrics::{Family, MetricKind, Unit};
 use bytes::Bytes;
-use frozen::Frozen;
 use journal::Journal;
 use parking_lot::Mutex;
 use rangekv_model::eval::{View, Visitor};
 use rangekv_model::statistics::{RecordModel, StatisticsView, Summary};
 use recount::Recount;
+use snapshot::CountedSnapshot;
 use staging::CountingStager;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -133,9 +133,9 @@ impl Statistics {
         });
     }
 
-    fn freeze(&self) -> Frozen {
+    fn counted_snapshot(&self) -> CountedSnapshot {
         let state = self.state.lock();
-        Frozen {
+        CountedSnapshot {
             records: self.engine.snapshot(),
             table: state.table.clone(),
             model: self.model,
@@ -149,6 +149,11 @@ impl Statistics {
             .range(0..END)
             .filter(|it| it.1.accuracy != Accuracy::Exact);
         estimated.count() + usize::from(table.listed_until < END)
+    }
+
+    /// As [`estimated_buckets`](Self::estimated_buckets), about a second ago. It never blocks.
+    pub fn recount_backlog(&self) -> u64 {
+        self.backlog.load(Relaxed)
     }
 
     /// About how many records `[start, end)` has, and their bytes after compression. It reads none of them.
@@ -199,7 +204,7 @@ impl Statistics {
 
 impl View for Statistics {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
-        Some(Box::new(self.freeze()))
+        Some(Box::new(self.counted_snapshot()))
     }
 
     fn get(&self, key: &[u8]) -> Option<Bytes> {
@@ -241,7 +246,7 @@ impl StateEngine for Statistics {
     }
 
     fn snapshot(&self) -> Snapshot {
-        Arc::new(self.freeze())
+        Arc::new(self.counted_snapshot())
     }
 
     fn stage(&self) -> std::io::Result<Box<dyn Stager>> {
@@ -263,7 +268,7 @@ impl StateEngine for Statistics {
             Unit::Count,
             "rangekv_recount_backlog",
             help,
-            self.backlog.load(Relaxed),
+            self.recount_backlog(),
         ));
         families
     }

@@ -3,12 +3,12 @@
 use super::change::DEFERRED_BYTES;
 use super::indexes::Owners;
 use super::table::{self, Accuracy, END};
-use super::Statistics;
+use super::{summaries, Statistics};
 use crate::engine::Snapshot;
 use crate::meta;
 use bytes::Bytes;
 use rangekv_model::eval::continue_if;
-use rangekv_model::statistics::Counts;
+use rangekv_model::statistics::{Counts, Summary};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
@@ -26,36 +26,56 @@ pub(super) struct Recount {
     owners: Owners,
 }
 
+/// The read of a deferred key's old record.
+struct Read {
+    id: u64,
+    key: Bytes,
+    before: Snapshot,
+    may_be_stored: bool,
+    /// `None` = it has failed.
+    old: Option<Summary>,
+}
+
 impl Statistics {
     /// Reads the old records of up to `keys_max` deferred keys, and returns how many. Blocks; several threads may call it.
     pub fn read_deferred(&self, keys_max: usize) -> usize {
-        let (taken, mut keys) = self.change(|change| {
+        let (taken, mut reads) = self.change(|change| {
             let state = &mut *change.state;
             let taken = keys_max.min(state.deferred.len());
-            let keys = state.deferred.drain(..taken).filter_map(|key| {
+            let reads = state.deferred.drain(..taken).filter_map(|key| {
                 state.deferred_bytes -= key.len() + DEFERRED_BYTES;
                 let id = table::bucket_of(&key)?;
-                Some((
+                let bucket = state.table.get(id)?;
+                let before = bucket.deferred.get(&key)?.before.clone();
+                Some(Read {
                     id,
-                    state.table.get(id)?.deferred.get(&key)?.before.clone(),
                     key,
-                    None,
-                ))
+                    before,
+                    may_be_stored: bucket.has_summaries,
+                    old: None,
+                })
             });
-            (taken, Vec::from_iter(keys))
+            (taken, Vec::from_iter(reads))
         });
-        for (_, before, key, old) in &mut keys {
+        for run in reads.chunk_by_mut(|a, b| Arc::ptr_eq(&a.before, &b.before) && a.key < b.key) {
+            let keys = Vec::from_iter(run.iter().map(|it| it.key.clone()));
+            let are_stored = run.iter().any(|it| it.may_be_stored);
             // The engine reports a damaged file, and the recount any other error that lasts.
-            if let Ok(record) = before.try_get(key) {
-                *old = Some(
-                    record
-                        .map(|it| self.model.summarize(key, &it))
-                        .unwrap_or_default(),
-                );
+            if let Ok(found) = summaries::read(self.model, &*run[0].before, &keys, are_stored) {
+                run.iter_mut()
+                    .zip(found)
+                    .for_each(|(it, old)| it.old = Some(old));
             }
         }
         self.change(|change| {
-            for (id, before, key, old) in &keys {
+            for Read {
+                id,
+                before,
+                key,
+                old,
+                ..
+            } in &reads
+            {
                 let bucket = change.bucket(*id);
                 let deferred = bucket
                     .deferred

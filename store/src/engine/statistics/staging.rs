@@ -77,6 +77,7 @@ impl Statistics {
             .expect("staged by another engine");
         self.change(|change| {
             change.state.installations += 1;
+            clear.iter().for_each(|span| change.clear_summaries(span));
             let old = clear
                 .iter()
                 .flat_map(|(start, end)| change.listed(table::touched(start, end)));

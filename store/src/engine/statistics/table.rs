@@ -103,6 +103,8 @@ pub(super) struct Bucket {
     pub accuracy: Accuracy,
     /// No record is due before this time, ms since the Unix epoch.
     pub due_ms: u64,
+    /// Some of its records may have a [stored summary](super::summaries).
+    pub has_summaries: bool,
     pub deferred: BTreeMap<Bytes, Box<Deferred>>,
 }
 
@@ -116,6 +118,7 @@ impl Bucket {
                 Accuracy::Estimated
             },
             due_ms: u64::MAX,
+            has_summaries: false,
             deferred: BTreeMap::new(),
         }
     }

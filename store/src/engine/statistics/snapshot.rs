@@ -1,11 +1,11 @@
 //! A snapshot of the records, with the statistics of the same moment.
 
 use super::indexes::scan_expiries;
-use super::summary_at;
 use super::table::{self, Accuracy, Bucket, Table};
+use super::{summaries, summary_at};
 use crate::engine::Snapshot;
 use bytes::Bytes;
-use rangekv_model::eval::{View, Visitor};
+use rangekv_model::eval::{KeyedVisitor, View, Visitor};
 use rangekv_model::statistics::{Counts, RecordModel, StatisticsView, Sum};
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use std::sync::Arc;
 const READS_MAX: usize = 4_096;
 
 #[derive(Clone)]
-pub(super) struct Frozen {
+pub(super) struct CountedSnapshot {
     pub records: Snapshot,
     pub table: Arc<Table>,
     pub model: &'static dyn RecordModel,
 }
 
-impl Frozen {
+impl CountedSnapshot {
     /// The counts of a bucket without the keys that have expired by `now_ms`; `None` = they take a scan.
     fn exact(
         &self,
@@ -31,6 +31,14 @@ impl Frozen {
             return None;
         }
         let mut counts = bucket.counts;
+        let read = |view: &dyn View, key: &[u8]| {
+            let stored = bucket
+                .has_summaries
+                .then(|| summaries::decode(&view.get(&summaries::stored_key(key))?));
+            stored
+                .flatten()
+                .unwrap_or_else(|| summary_at(self.model, view, key))
+        };
         if now_ms > 0 && bucket.due_ms <= now_ms {
             let mut due = Vec::new();
             on_read();
@@ -40,7 +48,7 @@ impl Frozen {
             });
             for (key, due_ms) in Some(due).filter(|it| it.len() <= READS_MAX)? {
                 on_read();
-                let record = summary_at(self.model, self, &key);
+                let record = read(self, &key);
                 if record.due_ms == Some(due_ms) && record.counts.is_expired(now_ms) {
                     counts -= record.counts;
                 }
@@ -48,13 +56,13 @@ impl Frozen {
         }
         for (key, deferred) in &bucket.deferred {
             on_read();
-            counts -= summary_at(self.model, &*deferred.before, key).counts;
+            counts -= read(&*deferred.before, key).counts;
         }
         Some(counts)
     }
 }
 
-impl StatisticsView for Frozen {
+impl StatisticsView for CountedSnapshot {
     fn sum(&self, start: &Bytes, end: &Bytes, sum: Sum<'_>) -> (Bytes, Bytes) {
         let listed_end = table::prefix(self.table.listed_until)
             .min(end.clone())
@@ -77,7 +85,7 @@ impl StatisticsView for Frozen {
     }
 }
 
-impl View for Frozen {
+impl View for CountedSnapshot {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         Some(Box::new(self.clone()))
     }
@@ -94,8 +102,8 @@ impl View for Frozen {
         self.records.scan_reverse(start, end, visit);
     }
 
-    fn try_get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
-        self.records.try_get(key)
+    fn try_get_sorted(&self, keys: &[Bytes], visit: KeyedVisitor<'_>) -> Result<(), String> {
+        self.records.try_get_sorted(keys, visit)
     }
 
     fn try_scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) -> Result<(), String> {

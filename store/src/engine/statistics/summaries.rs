@@ -1,0 +1,119 @@
+//! Two caches of summaries, which spare a write the read of the record that it replaces.
+//!
+//! [`RecentWrites`] is in memory. The other one is on disk, and has the summaries of large records. These lie in blob files, which are far
+//! larger than memory, while their summaries are not.
+//!
+//! ```text
+//! 00 FB | key | 00    two varints, as in `Packed`
+//! ```
+//!
+//! Invariant summary-is-current: a stored summary is that of its key's present record, and its bucket is marked. A large record may lack one.
+
+use crate::codec::{get_varint, put_varint};
+use bytes::Bytes;
+use rangekv_model::eval::View;
+use rangekv_model::statistics::{Counts, Extent, RecordModel, Summary};
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
+/// From this size on, a record's summary is stored, bytes.
+pub(super) const LARGE_BYTES: i64 = 1 << 10;
+
+/// The bytes, with a bit each for `keys` and `expiring`; the expiry. Of a sub-record it keeps only the counts.
+type Packed = [u64; 2];
+
+/// With 64 bits of the key's hash. All zeros = unused.
+type Entry = (u64, Packed);
+
+/// A direct-mapped cache of the summaries that were written last. The default holds nothing.
+#[derive(Default)]
+pub struct RecentWrites {
+    entries: Vec<Entry>,
+    seed: u64,
+}
+
+impl RecentWrites {
+    /// Takes `bytes` of memory. `seed` should be secret.
+    pub fn new(bytes: usize, seed: u64) -> RecentWrites {
+        let entries = vec![Entry::default(); bytes / size_of::<Entry>()];
+        RecentWrites { entries, seed }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.seed = self.seed.wrapping_add(1);
+    }
+
+    /// Notes a write, and returns the summary of the one before it, if that is known.
+    pub(super) fn replace(&mut self, key: &[u8], new: &Summary) -> Option<Summary> {
+        let hash = xxh3_128_with_seed(key, self.seed);
+        let (at, hash) = (
+            (hash as usize).checked_rem(self.entries.len())?,
+            (hash >> 64) as u64,
+        );
+        let entry = pack(new).map(|it| (hash, it)).unwrap_or_default();
+        let old = std::mem::replace(&mut self.entries[at], entry);
+        (old.0 == hash).then(|| unpack(old.1))
+    }
+}
+
+pub(super) fn stored_key(key: &[u8]) -> Bytes {
+    [&[0, 0xfb], key, &[0]].concat().into()
+}
+
+/// `None` = such a summary is not stored.
+pub(super) fn encode(summary: &Summary) -> Option<Vec<u8>> {
+    let packed = (summary.counts.bytes >= LARGE_BYTES).then(|| pack(summary))??;
+    let mut value = Vec::new();
+    packed.into_iter().for_each(|it| put_varint(&mut value, it));
+    Some(value)
+}
+
+pub(super) fn decode(value: &[u8]) -> Option<Summary> {
+    let mut value = Bytes::copy_from_slice(value);
+    Some(unpack([
+        get_varint(&mut value).ok()?,
+        get_varint(&mut value).ok()?,
+    ]))
+}
+
+/// The summaries of `keys`, which are in order. It reads the records of all keys, or if `are_stored`, of those without a stored summary.
+pub(super) fn read(
+    model: &dyn RecordModel,
+    view: &dyn View,
+    keys: &[Bytes],
+    are_stored: bool,
+) -> Result<Vec<Summary>, String> {
+    let mut found = vec![None; keys.len()];
+    if are_stored {
+        let stored = Vec::from_iter(keys.iter().map(|key| stored_key(key)));
+        view.try_get_sorted(&stored, &mut |at, value| found[at] = value.and_then(decode))?;
+    }
+    let missing = found.iter_mut().zip(keys.iter().cloned());
+    let (mut missing, keys): (Vec<_>, Vec<_>) = missing.filter(|it| it.0.is_none()).unzip();
+    view.try_get_sorted(&keys, &mut |at, record| {
+        *missing[at] = record.map(|it| model.summarize(&keys[at], it));
+    })?;
+    Ok(found.into_iter().map(Option::unwrap_or_default).collect())
+}
+
+/// `None` = it does not fit.
+fn pack(summary: &Summary) -> Option<Packed> {
+    let it = summary.counts;
+    let packed = [it.bytes << 2 | it.keys << 1 | it.expiring, it.expiry_sum_ms].map(|it| it as u64);
+    (it.keys == 0 || unpack(packed) == *summary).then_some(packed)
+}
+
+fn unpack([bits, expiry_ms]: Packed) -> Summary {
+    let bits = bits as i64;
+    Summary {
+        counts: Counts {
+            records: (bits != 0).into(),
+            bytes: bits >> 2,
+            keys: bits >> 1 & 1,
+            expiring: bits & 1,
+            expiry_sum_ms: expiry_ms as i64,
+            with_expiring_fields: 0,
+        },
+        due_ms: (bits & 1 == 1).then_some(expiry_ms),
+        extent: Extent::Empty,
+    }
+}

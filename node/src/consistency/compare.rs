@@ -20,6 +20,10 @@ use std::time::Duration;
 
 /// A span has at most so many bytes, and no more than the rate allows in a second.
 const SPAN_BYTES_MAX: u64 = 4 << 20;
+/// After so many bytes, a span is repeated for a store that does not answer, up to so many times. A comparison may take hours, and one
+/// restart should not leave a replica out of it.
+const AWAITED_BYTES: u64 = 64 << 20;
+const MISSES_MAX: u32 = 20;
 /// In the background, a range takes at least this long. So a sweep over idle ranges wakes few of them at a time.
 const RANGE_TIME_MIN: Duration = Duration::from_millis(250);
 /// A replica has this long to apply the entry and to read the span. It keeps its state for longer.
@@ -84,6 +88,8 @@ pub async fn answer(node: &Arc<Node>, range: RangeId, index: u64, sweep: u64) ->
 /// What the spans of a range have shown so far.
 #[derive(Default)]
 pub(super) struct Comparison {
+    /// How often the present span was repeated for a silent store.
+    misses: u32,
     pub range: RangeDescriptor,
     /// Of one replica.
     pub bytes: u64,
@@ -258,10 +264,15 @@ pub(super) async fn range(
             match answer {
                 Ok(answer) if answer.epoch != epoch => return Err(changes()),
                 Ok(answer) => drop(answers.insert(store, answer)),
+                Err(why) if comparison.bytes > AWAITED_BYTES && comparison.misses < MISSES_MAX => {
+                    comparison.misses += 1;
+                    return Err(why);
+                }
                 Err(why) => drop(comparison.silent.insert(store, why.to_string())),
             }
         }
         let before = comparison.bytes;
+        comparison.misses = 0;
         comparison.add(&answers);
         // bounded-rate
         if sweep.id == BACKGROUND {

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// Transactions across ranges count when they have lasted so long.
 pub const CROSSING_MS: u64 = 5_000;
 /// Fewer of them per second don't count, unless it is their waiting that keeps them few.
-const CROSSING_QPS_MIN: u64 = 10;
+pub const CROSSING_QPS_MIN: u64 = 10;
 /// Leaders are co-located if transactions wait so long in each second, in sum. A quarter of it keeps them there.
 const WAITING_MS_MIN: u64 = 200;
 /// Findings outlast their transactions by so long. Reports have gaps while leaders move.
@@ -32,7 +32,7 @@ pub struct Affinity {
 }
 
 impl Affinity {
-    /// Takes in a round. If transactions are most of the work, other leaders would help little, so only a saturated store is overloaded.
+    /// Takes in a round. If transactions are most of the work, other leaders would help little, so no store counts as overloaded.
     pub fn observe(&mut self, now_ms: u64, view: &ClusterView, are_most_work: bool) {
         self.find_members(now_ms, view);
         self.overload
@@ -41,7 +41,7 @@ impl Affinity {
         let qps = members().map(RangeView::qps).sum();
         let is_overloaded = members()
             .filter_map(|r| view.store(r.leader?))
-            .any(|s| s.is_saturated || s.is_busy && !are_most_work);
+            .any(|s| s.is_busy && !are_most_work);
         let wait = |ms| are_many(view) && view.sum(|r| r.transactions.waiting_ms) >= ms;
         if self.is_colocated(now_ms) {
             if self.has_lasted(now_ms, is_overloaded, HOT_MS) {

@@ -60,6 +60,8 @@ pub struct Vitals {
     pub pace: Pace,
     /// As in [`Heartbeat`].
     pub busy_percent: u64,
+    /// As in [`Heartbeat`].
+    pub is_staging: bool,
     /// Keys that the process has evicted.
     pub evicted_keys: u64,
     /// Clients use the nodes as sentinels.
@@ -235,6 +237,7 @@ impl HeartbeatState {
             pace: Some(vitals.pace),
             slow: self.slow.clone(),
             busy_percent: vitals.busy_percent,
+            is_staging: vitals.is_staging,
             evicted_keys: vitals.evicted_keys,
             has_sentinel_clients: vitals.has_sentinel_clients,
             announced_gateway: vitals.announced_gateway,

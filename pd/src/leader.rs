@@ -40,7 +40,7 @@ use crate::gateway::Gateway;
 use crate::hints;
 use crate::moves::{MoveProgress, Moves};
 use crate::operator::{Goal, Operator, OperatorId, Order, Proposal, Scheduler};
-use crate::operators::Operators;
+use crate::operators::{BackOff, Operators};
 use crate::routes::ReportedRoutes;
 use crate::schedule::split_ranges::{is_loaded, BURDEN_QPS_MIN, BUSY_PERCENT, DIVIDED_PERCENT_MAX};
 use crate::schedule::{self, Reason};
@@ -75,9 +75,6 @@ pub const HELD_MS: u64 = 10 * 60_000;
 /// A range is split because of its load only after the load has lasted this long.
 pub const HOT_MS: u64 = 10_000;
 
-/// A store that reports so much is saturated.
-const SATURATED_PERCENT: u64 = 90;
-
 /// A store's state according to its heartbeats.
 #[derive(Clone, Debug, Default)]
 pub struct StoreStatus {
@@ -107,6 +104,8 @@ pub struct StoreStatus {
     pub pace: Option<Pace>,
     /// As in [`Heartbeat`].
     pub busy_percent: u64,
+    /// As in [`Heartbeat`].
+    pub is_staging: bool,
     /// Since when each heartbeat has said that the store is busy.
     pub busy_since_ms: Option<u64>,
     /// Keys that its process has evicted.
@@ -409,7 +408,7 @@ impl Leader {
                 busy_ms: status
                     .and_then(|s| s.busy_since_ms)
                     .map_or(0, |ms| heard_ms.saturating_sub(ms)),
-                is_saturated: status.is_some_and(|s| s.busy_percent >= SATURATED_PERCENT),
+                is_staging: status.is_some_and(|s| s.is_staging),
                 placement: StoreRole::of(s) == StoreRole::Placement,
                 slow: self.slow.of(id).map(|s| s.why.clone()),
                 is_slow_too: self.slow.of(id).is_none() && self.slow.is_next(id, now_ms),
@@ -465,7 +464,8 @@ impl Leader {
             goal_of: operator.map(|o| o.scheduler),
             cooling: moved.is_some(),
             led_by_hand: moved.is_some_and(|(_, by)| by == Scheduler::Manual),
-            backing_off: self.operators.is_backing_off(now_ms, id),
+            backing_off: self.operators.back_off(now_ms, id) == Some(BackOff::All),
+            is_unsplittable: self.operators.back_off(now_ms, id) == Some(BackOff::Splits),
             held: self.held.get(&id).is_some_and(|until| now_ms < *until)
                 || self.awaits_neighbour(id),
             reshaped: !is_measured(since(status.reshaped_ms), config),
@@ -477,6 +477,7 @@ impl Leader {
                 .iter()
                 .any(|r| r.role == ReplicaRole::Learner)
                 && self.history().any(|o| o.range == id),
+            lag_ms: status.lagging_since_ms.map_or(0, since),
             lagging: status.lagging,
             size_bytes: status.size_bytes,
             reads,
@@ -522,6 +523,7 @@ impl Leader {
             stopping: heartbeat.stopping || heartbeat.stuck,
             pace: heartbeat.pace,
             busy_percent: heartbeat.busy_percent,
+            is_staging: heartbeat.is_staging,
             busy_since_ms: (heartbeat.busy_percent >= BUSY_PERCENT)
                 .then(|| busy_since_ms.unwrap_or(now_ms)),
             evicted_keys: heartbeat.evicted_keys,

@@ -49,6 +49,16 @@ pub struct Operators {
 struct Failures {
     count: u32,
     until_ms: u64,
+    back_off: BackOff,
+}
+
+/// What is not tried on a range for a while after a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackOff {
+    /// Any operator.
+    All,
+    /// A split for size has failed. It always will if the range is one large key, and that must not hold up repairs.
+    Splits,
 }
 
 impl Operators {
@@ -76,10 +86,9 @@ impl Operators {
     }
 
     /// Whether `range` is left alone because an operator on it failed.
-    pub fn is_backing_off(&self, now_ms: u64, range: RangeId) -> bool {
-        self.failures
-            .get(&range)
-            .is_some_and(|f| now_ms < f.until_ms)
+    pub fn back_off(&self, now_ms: u64, range: RangeId) -> Option<BackOff> {
+        let failures = self.failures.get(&range)?;
+        (now_ms < failures.until_ms).then_some(failures.back_off)
     }
 
     /// When the last leader transfer of `range` ended, successfully or not, and who had wanted it.
@@ -211,11 +220,23 @@ impl Operators {
                 }
             }
             Progress::Failed(_) | Progress::TimedOut(_) => {
-                let count = self.failures.get(&range).map_or(0, |f| f.count);
+                let back_off = match &operator.goal {
+                    Goal::Split(key) if key.is_empty() => BackOff::Splits,
+                    _ => BackOff::All,
+                };
+                let alike = self.failures.get(&range).filter(|f| f.back_off == back_off);
+                let count = alike.map_or(0, |f| f.count);
                 let wait_ms = (BACKOFF_MS << count.min(16)).min(BACKOFF_MAX_MS);
                 let until_ms = now_ms.saturating_add(wait_ms);
                 let count = count + 1;
-                self.failures.insert(range, Failures { count, until_ms });
+                self.failures.insert(
+                    range,
+                    Failures {
+                        count,
+                        until_ms,
+                        back_off,
+                    },
+                );
             }
             Progress::Cancelled(_) | Progress::StoppedByHand | Progress::Running(_) => {}
         }

@@ -100,8 +100,13 @@ fn place(
         .collect();
     for learner in &promoted {
         let there = name(stores, learner.store);
-        if !find(stores, learner.store).is_some_and(|s| s.live) {
-            return Next::Fail(format!("{there} fell silent before it had caught up"));
+        match find(stores, learner.store) {
+            Some(store) if store.live => {}
+            // Its snapshot resumes when it is back.
+            Some(store) if !store.lost && range.is_large() => {
+                return Next::Wait(format!("{there} is silent"))
+            }
+            _ => return Next::Fail(format!("{there} fell silent before it had caught up")),
         }
         if range.lagging.contains(&learner.id) {
             return Next::Wait(format!("the replica on {there} catches up"));

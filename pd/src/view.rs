@@ -54,8 +54,8 @@ pub struct StoreView {
     pub is_busy: bool,
     /// For how long it has been busy without a break.
     pub busy_ms: u64,
-    /// It uses nearly all of that time.
-    pub is_saturated: bool,
+    /// A large snapshot is arriving, and takes a part of its usual `spare_bytes`.
+    pub is_staging: bool,
     /// The store is a placement node: it may hold range 1 and nothing else.
     pub placement: bool,
     /// Why the store counts as slow, and is to lead no data; `None` = it doesn't.
@@ -105,6 +105,8 @@ pub struct RangeView {
     pub led_by_hand: bool,
     /// An operator on the range failed not long ago. The range is left alone.
     pub backing_off: bool,
+    /// A split for its size failed not long ago.
+    pub is_unsplittable: bool,
     /// A person changed the range not long ago. It is only repaired.
     pub held: bool,
     /// The range's bounds have just changed, and its load has not been measured since.
@@ -117,6 +119,8 @@ pub struct RangeView {
     pub split_by_hand: bool,
     /// Replicas that lag or are down, according to the leader.
     pub lagging: BTreeSet<ReplicaId>,
+    /// For how long one of them has lagged.
+    pub lag_ms: u64,
     /// Approximate size.
     pub size_bytes: u64,
     /// Reads per second, averaged.
@@ -136,6 +140,8 @@ pub struct RangeView {
     pub is_kept_whole: bool,
     /// The boundary at the range's start [slows the load down](crate::undo).
     pub is_split_harmful: bool,
+    /// Ranges were merged for the sake of a load that may come back.
+    pub was_gathered: bool,
     /// A trial has made that boundary, and has failed.
     pub is_split_failed: bool,
     /// Its leader belongs on [one store with others](crate::affinity).
@@ -375,21 +381,29 @@ pub fn name(stores: &[StoreView], id: StoreId) -> String {
     }
 }
 
+/// The disk space that a store needs for a snapshot of this size. A compaction rewrites the snapshot before it frees anything. For a small
+/// one, the disk's reserve covers that.
+pub fn snapshot_disk_bytes(size_bytes: u64) -> u64 {
+    size_bytes.saturating_add(size_bytes.saturating_sub(256 << 20))
+}
+
 impl RangeView {
     /// Whether a copy of the range takes long enough to matter.
     pub fn is_large(&self) -> bool {
         self.size_bytes > 64 << 20
     }
 
-    /// Whether the range is large, and lags on a live store. A store with far too little space for a snapshot needs a split instead.
+    /// Whether the range is large, and lags on a live store. A store with too little space for a snapshot needs a split instead.
     pub fn may_send_large_snapshot(&self, stores: &[StoreView]) -> bool {
+        let takes =
+            |s: &StoreView| s.is_staging || s.spare_bytes > snapshot_disk_bytes(self.size_bytes);
         let lagging = self
             .range
             .replicas
             .iter()
             .filter(|r| self.lagging.contains(&r.id));
         let mut receivers = lagging.filter_map(|r| find(stores, r.store));
-        self.is_large() && receivers.any(|s| s.live && s.spare_bytes > self.size_bytes / 4)
+        self.is_large() && receivers.any(|s| s.live && takes(s))
     }
 
     /// Requests per second.

@@ -96,7 +96,12 @@ pub struct Cluster {
     arrivals: BTreeMap<ReplicaId, u64>,
     /// The second at which each range got its leader.
     led_since: BTreeMap<RangeId, u64>,
-    down: BTreeSet<StoreId>,
+    /// These stores send no heartbeats.
+    pub down: BTreeSet<StoreId>,
+    /// Splits for size find no key.
+    pub is_one_key: bool,
+    /// What each store reports.
+    pub is_staging: bool,
     machine: Machine,
     stores: u64,
     records: BTreeMap<Bytes, Bytes>,
@@ -158,6 +163,8 @@ impl Cluster {
             arrivals: BTreeMap::new(),
             led_since: BTreeMap::new(),
             down: BTreeSet::new(),
+            is_one_key: false,
+            is_staging: false,
             machine,
             stores: 0,
             records: BTreeMap::new(),
@@ -210,6 +217,18 @@ impl Cluster {
             assert!(2 * up.len() > range.voters().count(), "{range:?}");
             range.leader = range.leader.filter(|s| up.contains(s)).or(Some(up[0]));
         }
+    }
+
+    /// A follower of the first data range lags for so many seconds.
+    pub fn lag(&mut self, seconds: u64) {
+        let range = &mut self.ranges[1];
+        let follower = range
+            .voters()
+            .find(|it| Some(it.store) != range.leader)
+            .unwrap()
+            .id;
+        range.lagging.insert(follower);
+        self.arrivals.insert(follower, self.second + seconds);
     }
 
     fn live(&self) -> Vec<StoreId> {
@@ -412,7 +431,8 @@ impl Cluster {
         for report in &mut ranges {
             let qps = report.reads + report.writes;
             report.is_burden = is_burden(qps, led_qps, busy_percent);
-            if !report.is_burden && qps < config.range_split_qps {
+            let is_large = report.size_bytes >= config.range_spread_bytes / 4 && qps >= 100;
+            if !report.is_burden && qps < config.range_split_qps && !is_large {
                 (report.load_key, report.divided_percent) = (Bytes::new(), 0);
             }
         }
@@ -425,6 +445,7 @@ impl Cluster {
             routes_seen: self.leader.routes().seq(),
             supports: ClusterVersion::CURRENT.0,
             busy_percent,
+            is_staging: self.is_staging,
             disk_free_bytes: self.disk_free_bytes,
             ..Heartbeat::default()
         }
@@ -477,7 +498,9 @@ impl Cluster {
     }
 
     fn carry_out(&mut self, order: &Order) {
-        if matches!(order.step, Step::TransferLeader(to) if self.down.contains(&to)) {
+        if matches!(order.step, Step::TransferLeader(to) if self.down.contains(&to))
+            || self.is_one_key && matches!(order.step, Step::Split(_))
+        {
             return;
         }
         let at = self

@@ -83,19 +83,81 @@ fn only_lasting_load_copies_a_large_range() {
 }
 
 #[test]
-fn ranges_stay_small_enough_for_a_second_copy() {
+fn ranges_stay_small_enough_for_a_snapshot() {
     let mut cluster = Cluster::new(3, 1, Machine::default());
     cluster.set("range-merge-after", "10s");
     for (gib, free_gib, ranges) in [
-        (10, 20, 1),
-        (60, 50, 2),
+        (10, 30, 1),
         (60, 100, 2),
-        (60, 1, 16),
-        (60, 200, 1),
+        (60, 200, 2),
+        (60, 1, 4),
+        (60, 400, 1),
     ] {
         (cluster.size_bytes, cluster.disk_free_bytes) = (gib * GIB, free_gib * GIB);
         cluster.settle(200);
         assert_eq!(cluster.data().len(), ranges, "{free_gib} GiB free");
+    }
+}
+
+#[test]
+fn a_lagging_range_is_split_for_space_unless_its_snapshot_has_taken_that_space() {
+    for (is_staging, is_split) in [(true, false), (false, true)] {
+        let mut cluster = Cluster::new(3, 1, Machine::default());
+        (cluster.size_bytes, cluster.disk_free_bytes) = (100 * GIB, 60 * GIB);
+        cluster.is_staging = is_staging;
+        cluster.lag(1_000);
+        cluster.run(60);
+        assert_eq!(cluster.data().len() > 1, is_split);
+    }
+}
+
+#[test]
+fn a_large_move_outlasts_a_minute_of_silence() {
+    let mut cluster = Cluster::new(3, 1, Machine::default());
+    cluster.size_bytes = 400 * GIB;
+    cluster.add_store();
+    cluster.run(30);
+    cluster.down.insert(StoreId(4));
+    cluster.run(60);
+    cluster.down.clear();
+    cluster.settle(600);
+    cluster.check("a silent receiver", 4, 1.01, 0.251);
+}
+
+#[test]
+fn a_range_that_no_key_divides_is_repaired_at_once() {
+    let mut cluster = Cluster::new(4, 1, Machine::default());
+    (cluster.size_bytes, cluster.is_one_key) = (5 * GIB, true);
+    cluster.set("max-store-down-time", "10s");
+    cluster.run(500);
+    let range = &cluster.data()[0];
+    let lost = range
+        .voters()
+        .map(|it| it.store)
+        .filter(|it| Some(*it) != range.leader)
+        .max()
+        .unwrap();
+    cluster.down.insert(lost);
+    cluster.run(50);
+    assert!(cluster.data()[0].range.replica_on(lost).is_none());
+}
+
+#[test]
+fn stores_that_join_with_default_settings_all_get_leaders() {
+    for (gib, joins) in [(2, [1, 1, 1]), (50, [1, 1, 1]), (50, [2, 0, 2])] {
+        let (mut cluster, mut stores) = (Cluster::new(3, 1, Machine::default()), 3);
+        cluster.size_bytes = gib * GIB;
+        cluster.set("range-merge-after", "10s");
+        for count in joins {
+            (0..count).for_each(|_| cluster.add_store());
+            cluster.settle(600);
+            stores += count;
+            assert!(
+                (4..=stores).all(|it| cluster.leading().contains(&StoreId(it))),
+                "{gib} GiB on {stores}"
+            );
+            assert!(cluster.data().len() as u64 <= 2 * stores);
+        }
     }
 }
 

@@ -72,13 +72,37 @@ fn a_queue_is_not_split_by_its_own_load() {
 }
 
 #[test]
-fn size_splits_nothing_while_all_stores_hold_all_data() {
-    assert_eq!(after(sets(10.0), 500 * GIB).data().len(), 1);
+fn five_stores_share_the_leaders_of_large_data_unless_a_queue_would_suffer() {
+    let mut cluster = after(sets(10.0), 500 * GIB);
+    // The fifth store may lead only range 1.
+    assert!(cluster.data().len() == 5 && cluster.leading().len() >= 4);
+    let light = Demand {
+        jobs: 60.0,
+        crossing_max: Some(20.0),
+        ..QUEUE
+    };
+    assert_eq!(cluster.shape_after(light, 60), (1, 1));
+    let steps = cluster.steps.len();
+    cluster.run(HOUR + 60);
+    cluster.shape_after(sets(10.0), HOUR - 60);
+    assert_eq!(cluster.steps.len(), steps);
+    assert_eq!(cluster.shape_after(sets(10.0), 180).0, 5);
+    assert_eq!(cluster.copied_bytes, 0);
+    assert_eq!(after(QUEUE, 500 * GIB).data().len(), 1);
+}
+
+#[test]
+fn a_queue_on_four_stores_stays_whole_until_the_space_is_needed() {
+    let mut cluster = Cluster::new(4, 1, Machine::default());
+    for (gib, ranges) in [(3, 1), (5, 4)] {
+        cluster.size_bytes = gib * GIB;
+        assert_eq!(cluster.shape_after(QUEUE, 120).0, ranges);
+    }
 }
 
 #[test]
 fn ranges_are_merged_an_hour_after_their_load() {
-    let mut cluster = after(sets(60_000.0), 50 * GIB);
+    let mut cluster = after(sets(60_000.0), GIB / 3);
     assert!(cluster.shape_after(sets(10.0), HOUR - 60).0 >= 5);
     assert_eq!(cluster.shape_after(sets(10.0), 120), (1, 1));
     assert_eq!(cluster.copied_bytes, 0);
@@ -232,7 +256,7 @@ fn few_transactions_merge_nothing() {
 #[test]
 fn boundaries_that_a_person_has_made_stay_for_their_time_under_any_leader() {
     let mut cluster = Cluster::new(5, 2, Machine::default());
-    cluster.size_bytes = GIB;
+    cluster.size_bytes = GIB / 2;
     cluster.run(HOUR / 2);
     let (range, key) = (cluster.data()[0].range.id, slot_start(1_000));
     cluster.order(ManualOperator::Split { range, key });

@@ -99,7 +99,7 @@ settings! {
     RANGE_SPLIT_SIZE = Placement, "range-split-size", "0", Bytes(0, 1 << 50),
         "size from which on a range is split in any case, at least 1MiB; 0 = no limit";
     RANGE_SPREAD_SIZE = Placement, "range-spread-size", "1073741824", Bytes(MIB, 1 << 50),
-        "size of all data from which on it is split among the stores, if there are more stores than replicas";
+        "size of all data from which on it is split among the stores, if these are more than three or more than the replicas";
     REPLICA_BALANCE = Placement, "replica-balance", "on", Word(ON_OFF),
         "whether the placement driver evens out the replicas and bytes per store";
     REPLICA_BALANCE_TOLERANCE = Placement, "replica-balance-tolerance", "1", Count(1, 1_000),

@@ -56,13 +56,15 @@ impl Reading {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let files = procfs::group_files(&groups, "cpu", ["cpu.cfs_quota_us", "cpu.max"]);
         let quotas = files.iter().filter_map(|file| Limit::read(file));
-        let limit = match quotas.min_by(|a, b| a.cores.total_cmp(&b.cores)) {
-            Some(least) => least,
-            None => Limit {
-                cores: std::thread::available_parallelism().ok()?.get() as f64,
+        // This rounds a quota down. A quota above the machine's cores is never reached.
+        let cores = std::thread::available_parallelism().ok()?.get() as f64;
+        let limit = quotas
+            .filter(|it| it.cores < cores + 1.0)
+            .min_by(|a, b| a.cores.total_cmp(&b.cores))
+            .unwrap_or(Limit {
+                cores,
                 throttled_us: 0,
-            },
-        };
+            });
         Some(Reading {
             at_us,
             used_seconds: stat.user_seconds + stat.system_seconds,

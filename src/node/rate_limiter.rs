@@ -24,6 +24,8 @@ const PAUSE: Duration = Duration::from_secs(2);
 const DELAY_MAX: Duration = Duration::from_secs(1);
 /// The time between two changes of the rate.
 const STEP: Duration = Duration::from_millis(200);
+/// The growth of the log is measured over this time, or more, ns.
+const MEASURE_NS: u64 = 1_000_000_000;
 
 /// The least rate of a snapshot, bytes per second. It may wait unless its range is at risk.
 pub fn least_rate(may_wait: bool) -> u64 {
@@ -123,6 +125,26 @@ impl Pace {
     }
 }
 
+/// How quickly the log grows.
+#[derive(Default)]
+pub struct LogGrowth {
+    /// When it was last measured, monotonic ns, and the bytes written until then.
+    measured: (u64, u64),
+    rate: u64,
+}
+
+impl LogGrowth {
+    /// Bytes per second, if `bytes` have been written until `now_ns`.
+    pub fn rate(&mut self, now_ns: u64, bytes: u64) -> u64 {
+        let (then_ns, before) = self.measured;
+        if now_ns >= then_ns + MEASURE_NS {
+            self.rate = (bytes - before) * 1_000 / ((now_ns - then_ns) / 1_000_000);
+            self.measured = (now_ns, bytes);
+        }
+        self.rate
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -186,5 +208,13 @@ mod tests {
         assert_eq!(after(100, false), 256);
         pace.follow(false, now + 2 * PAUSE);
         assert!(pace.rate < 40 * MB, "after a pause");
+    }
+
+    #[test]
+    fn the_rate_is_that_of_the_last_whole_measurement() {
+        let mut growth = LogGrowth::default();
+        assert_eq!(growth.rate(100 * MEASURE_NS, 5_000), 50);
+        assert_eq!(growth.rate(100 * MEASURE_NS + 1, 6_000), 50);
+        assert_eq!(growth.rate(102 * MEASURE_NS, 9_000), 2_000);
     }
 }

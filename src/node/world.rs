@@ -224,6 +224,7 @@ impl Machine for RealMachine {
         Vitals {
             disk_used_bytes: self.disk.used_bytes(),
             disk_free_bytes: self.disk.free_bytes(),
+            is_staging: self.disk.is_staging(),
             relays: relayed.into_iter().map(|(_, relay)| relay).collect(),
             busy_percent: worker_percent.max(self.cpu.lock().percent()),
             pace: self.mailbox.pacer.lock().pace(clock::mono_ns() / 1_000),

@@ -113,6 +113,8 @@ def away(results, flags):
     with Lab() as lab:
         data = Values(lab, results, flags, flags.away_gib)
         cluster, store = data.cluster, data.cluster.nodes[2]
+        # A snapshot over a stale replica costs more than one into an empty store.
+        Load(cluster, data.keys // 25, sets(flags.value_size))
         store.kill()
         results.row("keys", str(Load(cluster, data.keys, sets(flags.value_size))))
         before, watch = data.at_rest(), Watch(cluster, data.flags_of_keys)
@@ -121,6 +123,7 @@ def away(results, flags):
         results.row("the store has caught up", watch.outcome)
         results.row("p99 before; meanwhile", f"{before}; {watch}")
         results.row("snapshots that it has received", size(store.metric("rangekv_snapshot_bytes_total", direction="received")))
+        results.row("its snapshots are compacted", watch.until(lambda: store.metric("rangekv_rocksdb_level0_files") < 8, flags.wait).outcome)
         for one in cluster.ranges():
             cluster.ctl("range", "transfer-leader", one["id"], seen(cluster, store)["id"])
         results.row("`DBSIZE` when it leads", data.dbsize(store))
@@ -183,6 +186,7 @@ class Values:
     def overwrite(self):
         """The first keys of the load are the coldest, and their hashes scatter them."""
         self.row("overwrites of cold keys", str(Load(self.cluster, self.keys, sets(self.flags.value_size), seconds=self.flags.seconds)))
+        self.row("`DBSIZE` right after them", self.dbsize(self.cluster.nodes[0]))
 
     def crash(self):
         door = self.cluster.leader_door()

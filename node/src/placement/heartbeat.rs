@@ -19,7 +19,7 @@ use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
 use rangekv_pd::client::{Behind, HeartbeatState, News, Vitals, GAP_MS};
 use rangekv_pd::operator::{Order, Step};
-use rangekv_pd::schedule::split_ranges::is_burden;
+use rangekv_pd::schedule::split_ranges::{is_burden, BURDEN_QPS_MIN};
 use rangekv_pd::state::StoreState;
 use rangekv_pd::version::StoreVersions;
 use rangekv_proto::internal::{
@@ -457,13 +457,18 @@ impl Node {
         let led_qps = metrics.values().map(|f| f.meter.qps()).sum();
         let of_machine = self.machine.vitals(self.heartbeats.is_slow() && !stuck);
         let busy_percent = of_machine.busy_percent;
-        let split_qps = self.heartbeats.state.lock().config().range_split_qps;
+        let config = self.heartbeats.state.lock().config().clone();
         let report = |(d, term): (RangeDescriptor, u64)| {
             let metrics = &metrics[&d.id];
             let meter = &metrics.meter;
             let is_burden = is_burden(meter.qps(), led_qps, busy_percent);
-            let is_hot = is_burden || meter.qps() >= split_qps;
-            let cut = is_hot.then(|| self.load_key(&d, meter)).flatten();
+            let is_hot = is_burden || meter.qps() >= config.range_split_qps;
+            // A split for size must know what it would divide, too.
+            let is_large = metrics.size_bytes >= config.range_spread_bytes / 4
+                && meter.qps() >= BURDEN_QPS_MIN;
+            let cut = (is_hot || is_large)
+                .then(|| self.load_key(&d, meter))
+                .flatten();
             let (load_key, divided_percent) = cut.unwrap_or_default();
             RangeReport {
                 range: Some((&d).into()),

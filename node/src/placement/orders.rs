@@ -51,7 +51,8 @@ impl Node {
     /// A key that divides the range's bytes; found by reading, so not on this thread.
     async fn middle(&self, range: &RangeDescriptor) -> Result<Bytes, String> {
         let (engine, range) = (self.engine.clone(), range.clone());
-        let find = move || split_key(&*engine, &range, &[&RedisModel, &DynamoModel], 0);
+        // Redis's model would answer a table's key with the end of its slots, and cut off nothing.
+        let find = move || split_key(&*engine, &range, &[&DynamoModel, &RedisModel], 0);
         let found = self.world.blocking(find).await;
         let key = found.map_err(|e| e.to_string())?;
         key.ok_or_else(|| "no key divides the range".into())

@@ -252,7 +252,9 @@ fn vacant(range: &RangeView, view: &ClusterView, store: StoreId) -> Result<(), S
         () if !to.live => Err(format!("{name} is silent")),
         () if to.draining => Err(format!("{name} is draining")),
         () if to.has_stop_lease => Err(format!("{name} has been allowed to stop")),
-        () if to.spare_bytes <= range.size_bytes => Err(format!("{name} is short of disk")),
+        () if to.spare_bytes <= crate::view::snapshot_disk_bytes(range.size_bytes) => {
+            Err(format!("{name} is short of disk"))
+        }
         () => Ok(()),
     }
 }

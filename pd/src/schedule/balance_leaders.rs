@@ -112,9 +112,11 @@ fn best_move<'a>(
                 .iter()
                 .copied()
                 .filter(|r| obstacle(loads, r, from, to).is_none());
-            // Take the least busy range: spread_hot_leaders.rs balances load.
+            // Take the least busy range, and rather one with data: spread_hot_leaders.rs balances load.
             let busy = |r: &&RangeView| r.qps() / 100;
-            if let Some(range) = movable.min_by_key(|r| (busy(r), r.range.id)) {
+            if let Some(range) =
+                movable.min_by_key(|r| (busy(r), r.size_bytes < 1 << 20, r.range.id))
+            {
                 return Some((range, from, to));
             }
         }

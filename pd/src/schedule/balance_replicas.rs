@@ -126,7 +126,9 @@ fn split(view: &ClusterView, held: &BTreeMap<StoreId, u64>, tolerance: u64) -> O
             .ranges
             .iter()
             .all(|r| r.goal.is_none() && r.lagging.is_empty());
-    let half = |r: &RangeView| (r.size_bytes >= shares.bytes * 2 / 3).then_some(r.size_bytes / 2);
+    let half = |r: &RangeView| {
+        (r.size_bytes >= shares.bytes * 2 / 3 && !r.is_unsplittable).then_some(r.size_bytes / 2)
+    };
     let Move { range, from, to } = may_split.then(|| best_move(view, held, tolerance, half))??;
     Some(Proposal {
         range: range.range.id,

@@ -2,7 +2,7 @@
 
 use super::balance_replicas::weight;
 use crate::leader::BALANCE_SPARE_BYTES;
-use crate::view::{ClusterView, DiskSpace, RangeView};
+use crate::view::{snapshot_disk_bytes, ClusterView, DiskSpace, RangeView};
 use rangekv_proto::{ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -92,7 +92,9 @@ impl<'a> Chooser<'a> {
             _ if s.draining => Some(Refusal::Draining),
             _ if s.has_stop_lease => Some(Refusal::Stopping),
             _ if learner => None,
-            _ if s.spare_bytes <= arriving_bytes + range.size_bytes => Some(Refusal::Full),
+            _ if s.spare_bytes <= snapshot_disk_bytes(arriving_bytes + range.size_bytes) => {
+                Some(Refusal::Full)
+            }
             _ if arriving >= self.view.config.store_snapshots_max => Some(Refusal::Busy),
             _ => None,
         }
@@ -101,7 +103,8 @@ impl<'a> Chooser<'a> {
     /// Whether `store` would still have enough disk space to lead with a replica of `range`.
     pub fn has_ample_space(&self, range: &RangeView, store: StoreId) -> bool {
         let arriving_bytes = self.arriving_bytes.get(&store).copied().unwrap_or(0);
-        let needed_bytes = arriving_bytes + range.size_bytes + BALANCE_SPARE_BYTES;
+        let needed_bytes =
+            snapshot_disk_bytes(arriving_bytes + range.size_bytes) + BALANCE_SPARE_BYTES;
         let store = self.view.store(store);
         store.is_some_and(|s| s.disk == DiskSpace::Enough && s.spare_bytes > needed_bytes)
     }

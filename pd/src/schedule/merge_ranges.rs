@@ -169,6 +169,7 @@ impl Rules {
         let shares = Shares::of(view);
         let is_due = |r: &RangeView| {
             r.goal.is_none()
+                && !r.is_unsplittable
                 && (shares.is_too_large(r.size_bytes) || is_too_busy(r, shares.qps * 3 / 2))
         };
         Rules {
@@ -240,7 +241,7 @@ fn is_ready(view: &ClusterView, range: &RangeView) -> bool {
     range.leader.is_some()
         && range.goal.is_none()
         && !range.range.is_joint()
-        && !(range.reshaped || range.held || range.backing_off)
+        && !(range.reshaped && !range.is_kept_whole || range.held || range.backing_off)
         && range.learners().next().is_none()
         && voters.len() == view.target(range)
         && voters.iter().all(|s| {

@@ -2,8 +2,10 @@
 //! follows the number of stores.
 //!
 //! Invariant two-ranges-a-store: the schedulers split no range if there are two for each store, and merge ranges while there are more.
-//! Boundaries that [must stay](Shares::must_stay) don't count. `range-split-size` and a lack of disk space override the limit.
+//! Boundaries that [must stay](Shares::must_stay) don't count. `range-split-size` and a lack of disk space for a snapshot override the limit.
 
+use super::split_ranges::DIVIDED_PERCENT_MAX;
+use crate::affinity::CROSSING_QPS_MIN;
 use crate::operator::Goal;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::StoreId;
@@ -11,6 +13,12 @@ use std::collections::BTreeMap;
 
 /// Unless a store is busy, so many requests per second are never too many for one.
 const LIGHT_QPS_MAX: u64 = 1_000;
+
+/// From so many times `range-spread-size` on, further stores must add space, even if that slows the load down.
+const SPACE_FIRST_FACTOR: u64 = 4;
+
+/// A replica that has lagged for less time probably needs only the log.
+const LASTING_LAG_MS: u64 = 300_000;
 
 /// The default of `range-split-size` in release 0.1.0.
 const OLD_SPLIT_BYTES: u64 = 256 << 20;
@@ -28,7 +36,8 @@ pub struct Shares {
     pub bytes: u64,
     /// All requests per second divided by the stores.
     pub qps: u64,
-    /// Ranges are split for their size: there are more stores than replicas, and `range-spread-size` of data.
+    /// Ranges are split for their size: there is `range-spread-size` of data, and there are more stores than replicas, or than three.
+    /// Stores that hold all data then share the leaders, and so their caches and disks. Unless the data needs the space, the load has a veto.
     pub splits_data: bool,
     /// Such splits stay. That takes only half as much data.
     pub keeps_data_split: bool,
@@ -44,6 +53,12 @@ impl Shares {
         let replicas = largest.map_or(0, |r| view.target(r)).max(2);
         let (all_bytes, spread_bytes) =
             (view.sum(|r| r.size_bytes), view.config.range_spread_bytes);
+        let is_spread = |stores: usize, least_bytes: u64, is_vetoed: fn(&RangeView) -> bool| {
+            stores > replicas && all_bytes >= SPACE_FIRST_FACTOR * least_bytes
+                || stores > replicas.min(3)
+                    && all_bytes >= least_bytes
+                    && !view.data_ranges().any(is_vetoed)
+        };
         let mut shares = Shares {
             stores,
             ranges,
@@ -51,8 +66,10 @@ impl Shares {
             ranges_left: (2 * staying().count()) as isize - ranges as isize,
             bytes: (all_bytes / stores as u64).max(spread_bytes / 16),
             qps: view.sum(RangeView::qps) / stores as u64,
-            splits_data: stores > replicas && all_bytes >= spread_bytes,
-            keeps_data_split: staying().count() > replicas && all_bytes >= spread_bytes / 2,
+            splits_data: is_spread(stores, spread_bytes, would_suffer),
+            keeps_data_split: is_spread(staying().count(), spread_bytes / 2, |r| {
+                r.is_split_harmful && !r.is_split_failed
+            }),
         };
         let pairs = view.data_ranges().zip(view.data_ranges().skip(1));
         // While merges are off, the light neighbours that would make way for a split don't count either.
@@ -71,14 +88,26 @@ impl Shares {
         self.splits_data && size_bytes > self.bytes / 10 * tenths
     }
 
-    /// The size up to which each store of `range` has ample space for a second copy, which a snapshot needs. The lower bounds keep a
-    /// full disk from causing splits without end.
-    pub fn copy_bytes_max(&self, view: &ClusterView, range: &RangeView) -> u64 {
+    /// The size up to which each store of `range` has ample [space for a snapshot](crate::view::snapshot_disk_bytes). The lower bounds keep
+    /// a full disk from causing splits without end.
+    fn copy_bytes_max(&self, view: &ClusterView, range: &RangeView) -> u64 {
         let stores = range.voters().filter_map(|r| view.store(r.store));
         let spare = stores.filter(|s| !s.lost).map(|s| s.spare_bytes).min();
-        (spare.unwrap_or(u64::MAX) / 4 * 3)
+        (spare.unwrap_or(u64::MAX) / 5 * 2)
             .max(view.config.range_spread_bytes)
-            .max(self.bytes / 4)
+            .max(self.bytes / 8)
+    }
+
+    /// Whether `range` should be split so that its snapshots fit on the disks. One of at most a share waits until it may need a snapshot.
+    pub fn is_too_large_to_copy(&self, view: &ClusterView, range: &RangeView) -> bool {
+        let staying = range
+            .voters()
+            .filter_map(|r| view.store(r.store))
+            .filter(|s| !s.lost && !s.draining);
+        let may_need_copy = range.lag_ms >= LASTING_LAG_MS
+            || staying.count() < view.target(range).max(range.voters().count());
+        range.size_bytes > self.copy_bytes_max(view, range)
+            && (range.size_bytes > self.bytes || may_need_copy)
     }
 
     /// Whether two neighbours stay apart however many ranges there are: a person wants it, or their union might soon be split again.
@@ -100,6 +129,14 @@ impl Shares {
         self.ranges = self.ranges.saturating_add_signed(more);
         self.ranges_left -= more;
     }
+}
+
+/// Whether a split of `range` is likely to slow its load down.
+fn would_suffer(range: &RangeView) -> bool {
+    range.is_kept_whole
+        || range.was_gathered
+        || range.divided_percent > DIVIDED_PERCENT_MAX
+        || range.load_key.is_empty() && range.multi_key_qps() >= CROSSING_QPS_MIN
 }
 
 /// The requests per second that each store leads, among the stores that can lead data.

@@ -4,7 +4,7 @@
 //! - Its load has been a [burden](is_burden) to its leader for a while, or at least `range-split-qps`, and is more than half of
 //!   one store's share. The leader's samples give a key that divides the load. A single hot key is no reason.
 //! - It has reached `range-split-size`, if a person has set that.
-//! - One of its stores will soon lack the [disk space for a snapshot](Shares::copy_bytes_max) of it.
+//! - One of its stores will soon lack the [disk space for a snapshot](Shares::is_too_large_to_copy) of it.
 //!
 //! Keys lie in hash order, so a cut divides most pipelines and requests on several keys, and each of them then takes more round trips.
 //! A range is therefore not split by load if they are much of that load.
@@ -57,7 +57,7 @@ impl SplitVeto {
     /// All reasons.
     pub const ALL: [SplitVeto; 3] = [Self::WouldDivide, Self::KeptWhole, Self::HotKey];
 
-    /// The reason for `range`; `None` = it is to be split, or is not busy.
+    /// The reason for `range`; `None` = it is to be split, or is neither busy nor large.
     pub fn of(range: &RangeView) -> Option<SplitVeto> {
         match range {
             _ if range.range.id == PLACEMENT_RANGE => None,
@@ -113,7 +113,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     for range in ranges {
         let id = range.range.id;
         let is_over_limit = range.size_bytes >= view.config.range_split_bytes
-            || range.size_bytes > shares.copy_bytes_max(view, range);
+            || shares.is_too_large_to_copy(view, range);
         let (key, reason, kept) = if is_over_limit || shares.is_too_large(range.size_bytes) {
             (
                 Bytes::new(),
@@ -150,6 +150,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             waiting += 1;
         } else if !free
             || range.backing_off
+            || range.is_unsplittable
             || range.held
             || verdict.proposals.len() >= proposals_max
         {

@@ -8,17 +8,18 @@
 //! must stop. So a snapshot is refused at its first chunk if the disk has no space for it.
 
 use super::chunks::Decoder;
-use super::disk_budget::DiskBudget;
+use super::disk_budget::{DiskBudget, DiskReservation};
 use super::is_large;
 use super::resume::{next_chunk, refused, resume_time, Transfer, STALL_MAX};
 use crate::node::options::NodeOptions;
 use crate::node::rate_limiter::{least_rate, RateLimiter};
-use crate::node::worker::disk::free_bytes;
+use crate::node::worker::disk::{free_bytes, DiskWatch};
 use crate::node::worker::mailbox::Mailbox;
 use crate::node::world::RealMachine;
 use crate::trace::Tracer;
 use parking_lot::Mutex;
 use rangekv_node::Node;
+use rangekv_pd::view::snapshot_disk_bytes;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_proto::RangeId;
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
@@ -44,6 +45,10 @@ const TURN_MAX: Duration = Duration::from_secs(10);
 /// If they came sooner than they are compacted, compactions would get the priority of clients, and no throttle.
 const RATE_WITH_BACKLOG: f64 = (1 << 20) as f64;
 
+/// After a large snapshot, its thread looks this often whether it is compacted, for an hour at most.
+const COMPACTION_LOOK: Duration = Duration::from_secs(10);
+const COMPACTION_LOOKS_MAX: u32 = 360;
+
 /// Name of the threads. A panic there ends the snapshot, not the process.
 pub const THREADS: &str = "snapshot-in";
 
@@ -54,6 +59,7 @@ pub struct SnapshotReceiver {
     metrics: Arc<Metrics>,
     tracer: Option<Arc<Tracer>>,
     rate_limiter: Arc<RateLimiter>,
+    disk: Arc<DiskWatch>,
     disk_budget: DiskBudget,
     /// Each writes a file: more at once would only slow each other down. For small snapshots, for large ones, and for an urgent large one.
     slots: [Arc<Semaphore>; 3],
@@ -76,6 +82,7 @@ impl SnapshotReceiver {
             metrics: node.shared.metrics.clone(),
             tracer: machine.tracer.clone(),
             rate_limiter,
+            disk: machine.disk.clone(),
             disk_budget: DiskBudget::new(move || free_bytes(&path), options.disk_reserve_bytes),
             slots: [turns, turns, 1].map(|turns| Arc::new(Semaphore::new(turns))),
             transfers: Mutex::default(),
@@ -134,9 +141,14 @@ impl SnapshotReceiver {
         let (this, own, runtime) = (self.clone(), transfer.clone(), Handle::current());
         let work = self.tracer.as_ref().map(|it| it.begin("snapshot receive"));
         let receive = move || {
-            let _slot = slot;
             lower_priority(BACKGROUND);
-            let staged = this.stage(&runtime, &own, chunks, envelope, size_bytes);
+            let mut reservation = this.disk_budget.reserve(snapshot_disk_bytes(size_bytes));
+            let staging =
+                (reservation.is_ok() && is_large(size_bytes)).then(|| this.disk.begin_staging());
+            let staged = reservation
+                .as_mut()
+                .map_err(|error| error.clone())
+                .and_then(|it| this.stage(&runtime, &own, chunks, envelope, size_bytes, it));
             if let Some(mut work) = work {
                 if let Ok(records) = &staged {
                     work = work
@@ -152,7 +164,16 @@ impl SnapshotReceiver {
                 accepted: true,
                 ..SnapshotAck::default()
             };
+            let is_rewritten = staged.is_ok() && staging.is_some();
             done.send_replace(Some(staged.map_or_else(refused, |_| accepted)));
+            drop((slot, done));
+            // The rest of the reservation is for the compaction that follows.
+            for _ in (0..COMPACTION_LOOKS_MAX).filter(|_| is_rewritten) {
+                std::thread::sleep(COMPACTION_LOOK);
+                if !this.engine.has_backlog() {
+                    break;
+                }
+            }
         };
         crate::node::spawn_thread(THREADS, receive)
             .map_err(|error| format!("no thread for it: {error}"))?;
@@ -167,6 +188,7 @@ impl SnapshotReceiver {
         mut chunks: mpsc::Receiver<SnapshotChunk>,
         envelope: Envelope,
         size_bytes: u64,
+        reservation: &mut DiskReservation<'_>,
     ) -> Result<u64, String> {
         let wait = match transfer.id {
             0 => STALL_MAX,
@@ -174,7 +196,6 @@ impl SnapshotReceiver {
         };
         let received = self.metrics.snapshot_bytes.of(Direction::Received);
         let mut decoder = Decoder::default();
-        let mut reservation = self.disk_budget.reserve(size_bytes)?;
         let mut stager = self.engine.stage().map_err(|e| e.to_string())?;
         while !decoder.is_complete() {
             let chunk = runtime.block_on(async {
@@ -189,8 +210,10 @@ impl SnapshotReceiver {
             }
             received.add(chunk.records.len() as u64);
             // Several senders may each keep their own pace. This store's clients count as well.
-            self.rate_limiter
-                .wait(chunk.records.len() as u64, least_rate(chunk.may_wait));
+            self.rate_limiter.wait(
+                chunk.records.len() as u64,
+                least_rate(chunk.may_wait).max(chunk.rate_min),
+            );
             if chunk.may_wait && self.engine.has_backlog() {
                 let seconds = chunk.records.len() as f64 / RATE_WITH_BACKLOG;
                 std::thread::sleep(Duration::from_secs_f64(seconds));

@@ -9,7 +9,8 @@ use super::chunks::Encoder;
 use super::is_large;
 use super::queue::Queue;
 use super::resume::{deliver, resume_time, Link, NotSent, STALL_MAX};
-use crate::node::rate_limiter::{least_rate, RateLimiter};
+use crate::clock;
+use crate::node::rate_limiter::{least_rate, LogGrowth, RateLimiter};
 use crate::node::running::Running;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
@@ -24,7 +25,9 @@ use tokio_stream::wrappers::ReceiverStream;
 /// The pause before each attempt to resume.
 const RESUME_PAUSE: Duration = Duration::from_millis(250);
 /// A snapshot that has taken so long keeps the rate of an urgent one, because the log behind it grows meanwhile.
-const SLOW_MAX: Duration = Duration::from_secs(300);
+const SLOW_MAX: Duration = Duration::from_secs(60);
+/// Such a snapshot is also so many times as quick as the writes to this store's log.
+const LEAD: u64 = 2;
 /// Small snapshots that wait, per thread. Each holds a view of the whole state, which keeps old
 /// versions of records alive.
 const WAITING_PER_THREAD: usize = 2;
@@ -140,6 +143,7 @@ impl Shared {
             transfer: rand::random::<u64>().max(1),
             began: Instant::now(),
             bytes: 0,
+            growth: LogGrowth::default(),
         };
         let sent = deliver(
             Encoder::new(&|from, visit| snapshot.scan(from, visit)),
@@ -177,6 +181,7 @@ struct GrpcLink<'a> {
     began: Instant,
     /// Of the records that were sent so far.
     bytes: u64,
+    growth: LogGrowth,
 }
 
 impl GrpcLink<'_> {
@@ -201,7 +206,11 @@ impl GrpcLink<'_> {
         self.bytes += bytes;
         let sent = node.shared.metrics.snapshot_bytes.of(Direction::Sent);
         sent.add(bytes);
-        rate_limiter.wait(bytes, least_rate(chunk.may_wait));
+        let writes = self
+            .growth
+            .rate(clock::mono_ns(), node.shared.metrics.log_bytes.get());
+        chunk.rate_min = if chunk.may_wait { 0 } else { LEAD * writes };
+        rate_limiter.wait(bytes, least_rate(chunk.may_wait).max(chunk.rate_min));
     }
 }
 

@@ -8,7 +8,7 @@
 
 use super::mailbox::Mailbox;
 use crate::clock;
-use crate::node::rate_limiter::{RateLimiter, RATE_MAX};
+use crate::node::rate_limiter::{LogGrowth, RateLimiter, RATE_MAX};
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::Metrics;
@@ -23,30 +23,9 @@ use std::thread::Builder;
 const ALIVE: &str = "the thread lives as long as its sender";
 /// The least rate of the reads, bytes per second.
 const RATE_MIN: u64 = 1 << 20;
-/// The reads are at least so many times as quick as the writes to this store's log, for each replica that lags.
-const LEAD: u64 = 2;
-/// The rate of those writes is measured over this time, or more, ns.
-const MEASURE_NS: u64 = 1_000_000_000;
-
-/// How quickly the log grows.
-#[derive(Default)]
-struct Growth {
-    /// When it was last measured, monotonic ns, and the bytes written until then.
-    measured: (u64, u64),
-    rate: u64,
-}
-
-impl Growth {
-    /// Bytes per second, if `bytes` have been written until `now_ns`.
-    fn rate(&mut self, now_ns: u64, bytes: u64) -> u64 {
-        let (then_ns, before) = self.measured;
-        if now_ns >= then_ns + MEASURE_NS {
-            self.rate = (bytes - before) * 1_000 / ((now_ns - then_ns) / 1_000_000);
-            self.measured = (now_ns, bytes);
-        }
-        self.rate
-    }
-}
+/// The reads are at least so many times as quick as the writes to this store's log, for each replica that lags. It then makes up for an hour
+/// in 20 minutes.
+const LEAD: u64 = 4;
 
 /// The threads end when this is dropped.
 pub struct CatchUp {
@@ -63,7 +42,7 @@ impl CatchUp {
         let rate_limiter = RateLimiter::new(RATE_MIN..=RATE_MAX, mailbox.clone());
         let urgent = Arc::<AtomicUsize>::default();
         let waiting = urgent.clone();
-        let (mut growth, results) = (Growth::default(), mailbox.clone());
+        let (mut growth, results) = (LogGrowth::default(), mailbox.clone());
         Builder::new().name("catch-up".into()).spawn(move || {
             lower_priority(BACKGROUND);
             for read in to_read {
@@ -102,18 +81,5 @@ impl CatchUp {
     /// Has a snapshot installed. Never blocks.
     pub fn install(&self, installation: Installation) {
         self.installations.send(installation).expect(ALIVE);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_rate_is_that_of_the_last_whole_measurement() {
-        let mut growth = Growth::default();
-        assert_eq!(growth.rate(100 * MEASURE_NS, 5_000), 50);
-        assert_eq!(growth.rate(100 * MEASURE_NS + 1, 6_000), 50);
-        assert_eq!(growth.rate(102 * MEASURE_NS, 9_000), 2_000);
     }
 }

@@ -32,6 +32,7 @@ pub struct DiskWatch {
     used_percent: AtomicU64,
     full: AtomicBool,
     write_stop: Mutex<Option<&'static str>>,
+    staging: Arc<()>,
 }
 
 impl DiskWatch {
@@ -44,6 +45,7 @@ impl DiskWatch {
             used_percent: AtomicU64::new(0),
             full: AtomicBool::new(false),
             write_stop: Mutex::default(),
+            staging: Arc::default(),
         };
         Ok(Arc::new(watch))
     }
@@ -66,6 +68,16 @@ impl DiskWatch {
     /// As [`StateEngine::write_stop`], at the last look.
     pub fn write_stop(&self) -> Option<&'static str> {
         *self.write_stop.lock()
+    }
+
+    /// A large snapshot arrives, until the result is dropped.
+    pub fn begin_staging(&self) -> Arc<()> {
+        self.staging.clone()
+    }
+
+    /// Whether a large snapshot is arriving.
+    pub fn is_staging(&self) -> bool {
+        Arc::strong_count(&self.staging) > 1
     }
 
     /// Whether so little is free that only what frees space is written.

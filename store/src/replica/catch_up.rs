@@ -1,8 +1,8 @@
 //! Sends replicas what they missed while they were away, from the log on disk.
 //!
 //! Raft asks for entries that are no longer in memory, and waits ([`crate::backlog`]). Another thread reads about one
-//! message's worth. The next read begins when the replica has that much, so neither this store's memory nor the links
-//! carry more than one message for each replica that lags. A replica that missed more than its range holds gets a
+//! message's worth. The next read begins while fewer than four messages are unacknowledged, so neither this store's memory nor the links
+//! carry more than that for each replica that lags. A replica that missed more than its range holds gets a
 //! snapshot instead, as does one whose entries are gone.
 //!
 //! Invariant log-follows-snapshot: the entries behind a snapshot stay on disk until its receiver has caught up, and are sent even if
@@ -26,6 +26,9 @@ use std::io;
 
 /// Bytes of entries that one read returns.
 pub(crate) const READ_BYTES: u64 = 1 << 20;
+
+/// Messages that may be under way to one replica. With one, a round trip of 50 ms would limit it to 20 MB/s.
+const WINDOW: usize = 4;
 
 /// Entries of this size are sent even if the range is smaller.
 const BACKLOG_MIN: u64 = 32 << 20;
@@ -186,8 +189,8 @@ impl Replica {
 
     fn is_time_to_read(&mut self, now: Now, index: u64) -> bool {
         let progress = self.raw.raft.prs().iter();
-        let has_all_before = progress.into_iter().any(|(_, p)| {
-            p.next_idx == index && (p.state != ProgressState::Replicate || p.matched + 1 == index)
+        let has_room = progress.into_iter().any(|(_, p)| {
+            p.next_idx == index && (p.state != ProgressState::Replicate || p.ins.count() < WINDOW)
         });
         let Some(lead) = self.lead.as_mut() else {
             return false;
@@ -197,7 +200,7 @@ impl Replica {
         let ReadProgress::Waits(since_ns) = *state else {
             return false;
         };
-        let is_time = has_all_before || now.mono_ns >= since_ns + LOST_NS;
+        let is_time = has_room || now.mono_ns >= since_ns + LOST_NS;
         if is_time {
             *state = ReadProgress::UnderWay;
         }

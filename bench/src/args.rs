@@ -118,6 +118,13 @@ pub struct BenchArgs {
     /// Print one JSON object instead of text.
     #[arg(long)]
     pub json: bool,
+
+    /// Redis only: send these words instead of a --command. Each word may contain one placeholder:
+    /// `__key__` for the twelve digits of the request's key, `__other__` for those of another random
+    /// key, or `__value__` for a value. The word ';' separates commands. They count as one request,
+    /// whose result is the last reply.
+    #[arg(last = true, value_name = "WORD", conflicts_with_all = ["command", "cluster", "preload", "key_prefix"])]
+    pub words: Vec<String>,
 }
 
 /// Protocol of the servers.
@@ -158,6 +165,7 @@ impl BenchArgs {
     pub fn load(&self) -> Result<Load, String> {
         self.check()?;
         let mix = match self.command {
+            _ if !self.words.is_empty() => Mix::Only(Op::Custom),
             Some(op) => Mix::Only(op),
             None => Mix::Mixed {
                 reads: self.reads.unwrap_or(0.5),
@@ -174,8 +182,13 @@ impl BenchArgs {
             Spread::Sequential => Distribution::Sequential,
         };
         let key_prefix = self.command.map_or("key:", Op::key_prefix);
+        let commands = self.words.split(|word| word == ";");
         Ok(Load {
             mix,
+            custom: commands
+                .filter(|words| !words.is_empty())
+                .map(<[String]>::to_vec)
+                .collect(),
             distribution,
             keys: self.keys,
             collections: self.collections,
@@ -221,6 +234,9 @@ impl BenchArgs {
         }
         if self.cluster && self.protocol != Protocol::Resp {
             return Err("--cluster has a meaning with --protocol resp only".into());
+        }
+        if !self.words.is_empty() && self.protocol != Protocol::Resp {
+            return Err("words after -- have a meaning with --protocol resp only".into());
         }
         if self.threads > self.clients {
             return Err(format!(
@@ -338,10 +354,25 @@ mod tests {
             ("--protocol etcd --command incr", "--command incr"),
             ("--protocol dynamodb --command zadd", "--command zadd"),
             ("--collections 0", "--collections"),
+            ("--protocol etcd -- PING", "--protocol resp"),
+            ("--command get -- PING", "--command"),
         ] {
             let error = parse(flags).map(|_| ()).unwrap_err();
             assert!(error.contains(named), "{flags}: {error}");
         }
+    }
+
+    #[test]
+    fn custom_words_become_one_request() {
+        let flags = "-k 2 -d 0 --distribution sequential -- A {__key__}x ; B __other__ v__value__";
+        let mut requests = crate::load::Requests::new(&parse(flags).unwrap(), 0, 1);
+        let (drawn, mut out) = (requests.draw(), Vec::new());
+        requests.encode_resp(drawn, &mut out);
+        assert_eq!(
+            String::from_utf8(out).unwrap().replace("\r\n", " "),
+            "*2 $1 A $15 {000000000000}x *3 $1 B $12 000000000001 $1 v "
+        );
+        assert_eq!(requests.replies, 2);
     }
 
     #[test]

@@ -88,6 +88,7 @@ enum Link {
 
 struct InFlight {
     op: Op,
+    replies_left: usize,
     request: Admitted,
     sent_at: u64,
 }
@@ -237,6 +238,7 @@ impl Run {
         self.driver.requests.encode_resp(drawn, &mut connection.out);
         connection.in_flight.push_back(InFlight {
             op: drawn.op,
+            replies_left: self.driver.requests.replies,
             request,
             sent_at,
         });
@@ -350,6 +352,10 @@ impl Run {
             connection
                 .scanner
                 .feed(&buffer[..received], |reply| match in_flight.pop_front() {
+                    Some(mut sent) if sent.replies_left > 1 => {
+                        sent.replies_left -= 1;
+                        in_flight.push_front(sent);
+                    }
                     Some(sent) => {
                         *client_in_flight -= 1;
                         record(tally, &sent, reply, now);
@@ -606,6 +612,7 @@ mod tests {
     fn load(distribution: Distribution) -> Load {
         Load {
             mix: Mix::Only(Op::Get),
+            custom: Vec::new(),
             collections: 1,
             distribution,
             keys: 10,

@@ -250,6 +250,7 @@ fn cpu_time() -> Duration {
 
 fn describe(args: &BenchArgs) -> String {
     let command = match args.command {
+        _ if !args.words.is_empty() => args.words.join(" "),
         None => format!("{:.0} % GET, else SET", args.reads.unwrap_or(0.5) * 100.0),
         Some(op) => op.name().into(),
     };

@@ -26,6 +26,8 @@ const VALUE_BLOCK_BYTES: usize = 64 * 1024;
 pub struct Load {
     /// The commands to send.
     pub mix: Mix,
+    /// The words of each command of [`Op::Custom`]. Empty in other loads.
+    pub custom: Vec<Vec<String>>,
     /// How requests spread over the keys or elements.
     pub distribution: Distribution,
     /// Number of different keys or elements, 1 to [`KEYS_MAX`].
@@ -89,6 +91,9 @@ pub enum Op {
     Mset10,
     /// A script that moves 1 between two random accounts. --keys is the number of accounts
     Bank,
+    /// The commands of [`Load::custom`].
+    #[value(skip)]
+    Custom,
 }
 
 /// Moves 1 from one account to another, which may lie in another range.
@@ -114,7 +119,7 @@ enum Word {
 
 impl Op {
     /// All commands, in the order of their discriminants.
-    pub const ALL: [Op; 17] = [
+    pub const ALL: [Op; 18] = [
         Op::Set,
         Op::Get,
         Op::Incr,
@@ -132,6 +137,7 @@ impl Op {
         Op::Mset2,
         Op::Mset10,
         Op::Bank,
+        Op::Custom,
     ];
 
     /// The command's name in Redis.
@@ -174,6 +180,7 @@ impl Op {
                 Other, Value, Other, Value, Other, Value, Other, Value, Other, Value,
             ],
             Op::Bank => &[Text("EVAL"), Text(TRANSFER), Text("2"), Key, Other],
+            Op::Custom => &[Text("custom")],
         }
     }
 
@@ -253,6 +260,34 @@ fn template(op: Op, key_prefix: &str, value_bytes: usize) -> Vec<Segment> {
     segments
 }
 
+fn custom_template(commands: &[Vec<String>], value_bytes: usize) -> Vec<Segment> {
+    let (mut segments, mut text) = (Vec::new(), String::new());
+    for words in commands {
+        text += &format!("*{}\r\n", words.len());
+        for word in words {
+            let placeholders = [
+                ("__key__", KEY_DIGITS, Segment::KeyDigits),
+                ("__other__", KEY_DIGITS, Segment::OtherDigits),
+                ("__value__", value_bytes, Segment::Value),
+            ];
+            let found = placeholders
+                .into_iter()
+                .find_map(|(name, length, segment)| {
+                    Some((word.split_once(name)?, length, segment))
+                });
+            if let Some(((before, after), length, segment)) = found {
+                text += &format!("${}\r\n{before}", before.len() + length + after.len());
+                segments.extend([Segment::Bytes(text.into_bytes()), segment]);
+                text = format!("{after}\r\n");
+            } else {
+                text += &format!("${}\r\n{word}\r\n", word.len());
+            }
+        }
+    }
+    segments.push(Segment::Bytes(text.into_bytes()));
+    segments
+}
+
 /// A request whose value has not been drawn yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Drawn {
@@ -263,6 +298,8 @@ pub struct Drawn {
 
 /// Generates the requests of one thread.
 pub struct Requests {
+    /// Number of replies to each request.
+    pub replies: usize,
     mix: Mix,
     keys: KeyChooser,
     key_count: u64,
@@ -285,8 +322,12 @@ impl Requests {
         let letters: Vec<u8> = (0..VALUE_BLOCK_BYTES + load.value_bytes)
             .map(|_| rng.random_range(b'!'..=b'~'))
             .collect();
-        let template = |op: &Op| template(*op, &load.key_prefix, load.value_bytes);
+        let template = |op: &Op| match op {
+            Op::Custom => custom_template(&load.custom, load.value_bytes),
+            _ => template(*op, &load.key_prefix, load.value_bytes),
+        };
         Self {
+            replies: load.custom.len().max(1),
             mix: load.mix,
             keys: KeyChooser::new(load.distribution, load.keys, first),
             key_count: load.keys,
@@ -378,6 +419,7 @@ mod tests {
     fn load(mix: Mix) -> Load {
         Load {
             mix,
+            custom: Vec::new(),
             distribution: Distribution::Sequential,
             keys: 100,
             collections: 3,

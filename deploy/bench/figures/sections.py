@@ -151,4 +151,5 @@ SECTIONS = {
     "round-trips": RoundTrips(with_delay("trips", "--workloads", "")),
     "large": Long(),
     "machines": Long(),
+    "sharding": Long(),
 }

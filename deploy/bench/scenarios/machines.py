@@ -9,6 +9,7 @@ it would otherwise depend on the number of stores. They need root. All parts tog
 """
 import collections
 import concurrent.futures
+import math
 import statistics
 import time
 
@@ -58,22 +59,27 @@ def start(lab, flags, ranges):
     cluster = lab.cluster("machines", flags.stores, ["--initial-ranges", ranges], divides_cores=False, limits={"cores": flags.cores})
     for scheduler in ("range-merge", "range-split") if ranges > 1 else ():
         cluster.ctl("config", "set", scheduler, "off")
-    cluster.ctl("config", "set", "replication-factor", flags.replicas)
-    cluster.wait("each range has its replicas", lambda: all(len(one["replicas"]) == flags.replicas for one in cluster.ranges()), 300)
+    replicate(cluster, flags.replicas)
     cluster.bench("--preload", "--command", "get", "--keys", KEYS, "--warmup", "0s", "--requests", 1)
     cluster.wait_until_at_rest(quiet_seconds=5 if ranges > 1 else 0)
     parts.say(f"at rest: {layout(cluster)[1]}")
     return cluster
 
 
+def replicate(cluster, replicas):
+    cluster.ctl("config", "set", "replication-factor", replicas)
+    cluster.wait("each range has its replicas", lambda: all(len(one["replicas"]) == replicas for one in cluster.ranges()), 300)
+
+
 def spread_leaders(cluster):
-    """Makes each store lead exactly two ranges, by a bipartite matching. The placement driver tolerates a difference."""
+    """Makes each store lead an equal share of the ranges, by a bipartite matching. The placement driver tolerates a difference."""
     for scheduler in "leader-balance", "hot-leader-spread", "replica-balance", "slow-store-relief":
         cluster.ctl("config", "set", scheduler, "off")
-    matched = {}
+    ranges, matched = cluster.ranges(), {}
+    share = math.ceil(len(ranges) / len(cluster.nodes))
 
     def match(one, tried):
-        for place in ((replica["store"], n) for replica in one["replicas"] for n in range(2)):
+        for place in ((replica["store"], n) for replica in one["replicas"] for n in range(share)):
             if place not in tried:
                 tried.add(place)
                 if place not in matched or match(matched[place], tried):
@@ -81,7 +87,7 @@ def spread_leaders(cluster):
                     return True
         return False
 
-    if not all(match(one, set()) for one in cluster.ranges()):
+    if not all(match(one, set()) for one in ranges):
         raise Failure(f"the replicas are too uneven: {layout(cluster)[1]}")
     for (store, _), one in matched.items():
         if store != one["leader"]:

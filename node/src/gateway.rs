@@ -1,7 +1,7 @@
 //! Which nodes clients may use, as this one sees them, and to which one sentinels send them.
 //!
-//! That is the [gateway](rangekv_pd::gateway) of the placement driver. A node does not wait for the driver to notice that the gateway is
-//! gone: it then names the usable store with the lowest id, as the others do.
+//! Each master name has a [gateway](rangekv_pd::gateway) from the placement driver. A node does not wait for the driver to notice that one is
+//! gone: it then gives the nth name the first usable store from the nth on, as the others do.
 //!
 //! Clients that subscribe to `+switch-master` cut their connections when they learn of another master, by that message or by asking, and
 //! send their unanswered commands again. So while a node has such subscribers, it names the same store for as long as that one serves.
@@ -43,9 +43,21 @@ impl Node {
         2 * stores.iter().filter(|it| self.reaches(**it)).count() > stores.len()
     }
 
-    /// The placement driver's choice, as it was last heard.
-    fn chosen_gateway(&self) -> StoreId {
-        StoreId(self.heartbeats.standing.gateway.load(Relaxed))
+    /// The placement driver's choice for the name at `index`, as it was last heard.
+    fn chosen_gateway(&self, index: usize) -> StoreId {
+        let all = self.heartbeats.standing.gateways.lock();
+        StoreId(index.checked_rem(all.len()).map_or(0, |it| all[it]))
+    }
+
+    /// For each master name, the store that this node's subscribers take for the master; 0 = it has none.
+    pub(crate) fn announced_gateways(&self) -> Vec<u64> {
+        let is_heard = self.heartbeats.standing.has_subscribers.load(Relaxed);
+        let masters = self.heartbeats.standing.masters.lock();
+        Vec::from_iter(
+            masters
+                .iter()
+                .map(|(_, it)| if is_heard { it.0 } else { 0 }),
+        )
     }
 
     /// Whether this node reaches neither a majority of the stores nor the placement driver.
@@ -53,10 +65,10 @@ impl Node {
         !self.reaches_majority() && self.heartbeats.silence() > ANSWERED_WITHIN
     }
 
-    /// Whether this node may tell subscribers to move to `store`. A node that is being cut off loses its peers one by one, and takes itself
+    /// Whether this node may tell subscribers of the name at `index` to move to `store`. A node that is being cut off loses its peers one by one, and takes itself
     /// for the last. Nobody would call those clients back. So it names itself only once the placement driver has chosen a store that it reaches.
-    pub fn may_announce(&self, store: StoreId) -> bool {
-        let chosen = self.chosen_gateway();
+    pub fn may_announce(&self, index: usize, store: StoreId) -> bool {
+        let chosen = self.chosen_gateway(index);
         let is_sure = store != self.identity.store_id() || self.serves(chosen);
         store == chosen || is_sure && self.reaches_majority()
     }
@@ -83,15 +95,23 @@ impl Node {
         self.reaches(store) && !is_leaving
     }
 
-    /// The store that clients should use; `None` = this node is cut off.
-    pub fn gateway(&self) -> Option<StoreId> {
-        let (chosen, standing) = (self.chosen_gateway(), &self.heartbeats.standing);
-        let announced = StoreId(standing.announced_gateway.load(Relaxed));
-        let stays = |store| store == announced && self.serves(store);
-        self.stores_for_clients()
-            .into_iter()
-            .filter(|it| self.reaches(*it))
-            .min_by_key(|it| (!stays(*it), !self.is_usable(*it), *it != chosen, *it))
-            .filter(|_| !self.is_cut_off())
+    /// Each of `names`, and the store that its clients should use; empty = this node is cut off.
+    pub fn gateways(&self, names: &[String]) -> Vec<(String, StoreId)> {
+        let standing = &self.heartbeats.standing;
+        let mut kept = standing.masters.lock().clone();
+        kept.retain(|it| standing.has_subscribers.load(Relaxed) && self.serves(it.1));
+        let (all, is_cut_off) = (self.stores_for_clients(), self.is_cut_off());
+        let reached = all.iter().filter(|it| !is_cut_off && self.reaches(**it));
+        let reached = Vec::from_iter(reached.map(|it| (*it, self.is_usable(*it))));
+        let choose = |(index, name): (usize, &String)| {
+            let chosen = self.chosen_gateway(index);
+            let kept = kept.iter().find(|it| it.0 == *name).map(|it| it.1);
+            let from = all[index.checked_rem(all.len())?];
+            let best = reached.iter().copied().min_by_key(|&(it, is_usable)| {
+                (Some(it) != kept, !is_usable, it != chosen, it < from, it)
+            });
+            Some((name.clone(), best?.0))
+        };
+        names.iter().enumerate().filter_map(choose).collect()
     }
 }

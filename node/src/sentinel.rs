@@ -9,6 +9,7 @@
 
 use crate::Node;
 use rangekv_router_redis::session::{ClusterView, Door, SentinelView, StoreView};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,54 +24,54 @@ const CUT_OFF_FOR: Duration = Duration::from_millis(1_500);
 const DRAINED_FOR: Duration = Duration::from_millis(2_500);
 
 /// What `node` tells a client that asks it as a sentinel.
-pub fn answer(node: &Node) -> SentinelView {
+pub fn answer(node: &Node, names: &[String]) -> SentinelView {
     let standing = &node.heartbeats.standing;
     if !standing.has_sentinel_clients.swap(true, Relaxed) {
         node.heartbeats.report_soon();
     }
-    view(node)
+    view(node, names)
 }
 
-fn view(node: &Node) -> SentinelView {
+fn view(node: &Node, names: &[String]) -> SentinelView {
     let mut cluster = cluster_view(node);
     for store in &mut cluster.stores {
         store.is_up = node.is_usable(store.id);
     }
-    let master = node.gateway();
+    let masters = node.gateways(names);
     // Subscribers also learn of a master by asking, and so before it is announced.
-    let keep = |kept| master.filter(|_| kept != 0).map(|it| it.0);
-    let kept = &node.heartbeats.standing.announced_gateway;
-    _ = kept.fetch_update(Relaxed, Relaxed, keep);
-    SentinelView { cluster, master }
+    node.heartbeats.standing.masters.lock().clone_from(&masters);
+    SentinelView { cluster, masters }
 }
 
 /// Runs until the process ends.
 pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
-    let (me, mut master) = (node.identity.store_id(), None::<StoreView>);
+    let me = node.identity.store_id();
+    let mut announced = BTreeMap::<String, StoreView>::new();
     let (mut fit, mut has_closed) = (node.world.uptime(), false);
     let mut waits_kept_since = fit;
     loop {
         let standing = &node.heartbeats.standing;
         let is_used = standing.has_sentinel_clients.load(Relaxed);
-        let now = view(&node);
+        let names = door.master_names();
+        let now = view(&node, &names);
         let is_heard = is_used && door.pubsub.has_switch_master_subscribers();
-        let kept = now.master.filter(|_| is_heard).map_or(0, |it| it.0);
-        standing.announced_gateway.store(kept, Relaxed);
-        let new = now.master();
-        if let Some(new) = new.filter(|it| master.is_none() || node.may_announce(it.id)) {
-            let old = master.replace(new.clone());
-            if let Some(old) = old.filter(|old| is_used && old.id != new.id) {
-                tracing::info!(
-                    from = %old.id,
-                    to = %new.id,
-                    "sentinels send clients to another store"
-                );
-                door.switch_master(&old, new);
+        standing.has_subscribers.store(is_heard, Relaxed);
+        announced.retain(|name, _| names.contains(name));
+        for (index, name) in names.iter().enumerate() {
+            let may =
+                |it: &&StoreView| !announced.contains_key(name) || node.may_announce(index, it.id);
+            if let Some(new) = now.master(name).filter(may) {
+                let old = announced.insert(name.clone(), new.clone());
+                if let Some(old) = old.filter(|old| is_used && old.id != new.id) {
+                    tracing::info!(%name, from = %old.id, to = %new.id, "sentinels send clients to another store");
+                    door.switch_master(name, &old, new);
+                }
             }
         }
-        let unfit_max = now.master.map_or(CUT_OFF_FOR, |_| DRAINED_FOR);
-        let keeps_clients = |master| master == me || !node.is_draining(me);
-        if !is_used || now.master.is_some_and(keeps_clients) {
+        let has_masters = !now.masters.is_empty();
+        let unfit_max = now.masters.first().map_or(CUT_OFF_FOR, |_| DRAINED_FOR);
+        let is_master = now.masters.iter().any(|it| it.1 == me);
+        if !is_used || is_master || has_masters && !node.is_draining(me) {
             (fit, has_closed) = (node.world.uptime(), false);
         } else if node.world.since(fit) >= unfit_max && !std::mem::replace(&mut has_closed, true) {
             tracing::info!(
@@ -79,7 +80,7 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
             );
             door.clients.all().iter().for_each(|client| client.finish());
         }
-        if now.master.is_some() {
+        if has_masters {
             waits_kept_since = node.world.uptime();
         } else if node.world.since(waits_kept_since) >= CUT_OFF_FOR {
             waits_kept_since = node.world.uptime();

@@ -66,8 +66,8 @@ pub struct Vitals {
     pub evicted_keys: u64,
     /// Clients use the nodes as sentinels.
     pub has_sentinel_clients: bool,
-    /// The store that this node's subscribers of `+switch-master` take for the master; 0 = it has none.
-    pub announced_gateway: u64,
+    /// For each master name, the store that this node's subscribers of `+switch-master` take for the master; 0 = it has none.
+    pub announced_gateways: Vec<u64>,
 }
 
 /// The contents of a reply.
@@ -240,7 +240,7 @@ impl HeartbeatState {
             is_staging: vitals.is_staging,
             evicted_keys: vitals.evicted_keys,
             has_sentinel_clients: vitals.has_sentinel_clients,
-            announced_gateway: vitals.announced_gateway,
+            announced_gateways: vitals.announced_gateways,
         };
         self.ticket += 1;
         self.urgent = false;

@@ -36,7 +36,7 @@ pub use status::{DrainProgress, SchedulerStatus, UnderReplicated};
 
 use crate::catching_up::{CatchUpProgress, CatchingUp};
 use crate::config::Config;
-use crate::gateway::Gateway;
+use crate::gateway::Gateways;
 use crate::hints;
 use crate::moves::{MoveProgress, Moves};
 use crate::operator::{Goal, Operator, OperatorId, Order, Proposal, Scheduler};
@@ -168,7 +168,7 @@ pub struct Leader {
     ranges: BTreeMap<RangeId, RangeStatus>,
     slow: SlowStores,
     undo: Undo,
-    gateway: Gateway,
+    gateways: Gateways,
     /// Some store has said that clients use the nodes as sentinels.
     has_sentinel_clients: bool,
     /// The last round, if it found the cluster idle and no range has been reported since: its time, stores and settings.
@@ -530,7 +530,7 @@ impl Leader {
         };
         self.stores.insert(store, status);
         self.has_sentinel_clients |= heartbeat.has_sentinel_clients;
-        self.gateway.hear(now_ms, heartbeat.announced_gateway);
+        self.gateways.hear(now_ms, &heartbeat.announced_gateways);
         if let Some(said) = &heartbeat.slow {
             self.slow.adopt(store, said);
         }
@@ -733,7 +733,7 @@ impl Leader {
             }
         }
         self.undo.observe(now_ms, &view);
-        self.gateway.judge(now_ms, &view);
+        self.gateways.judge(now_ms, &view);
         self.moves.observe(now_ms, &view);
         let mut missed = self.entries_behind();
         missed.retain(|store, _| view.store(*store).is_some_and(|store| store.live));
@@ -792,7 +792,7 @@ impl Leader {
             redis_bytes: self.redis_bytes(),
             evicted_keys: self.stores.values().map(|it| it.evicted_keys).sum(),
             has_sentinel_clients: self.has_sentinel_clients,
-            gateway: self.gateway.store.map_or(0, |it| it.0),
+            gateways: self.gateways.stores().collect(),
         }
     }
 

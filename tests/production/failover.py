@@ -225,9 +225,9 @@ class Site(Cluster):
         for node in self.nodes:
             until(f"{node.name} is ready", lambda: is_ready(node) and self.redis(node).exists(*range(16)) == 0)
 
-    def master(self, sentinel):
+    def master(self, sentinel, name="mymaster"):
         """The node that `sentinel` names, or None."""
-        address = self.redis(sentinel).sentinel_get_master_addr_by_name("mymaster", return_responses=True)
+        address = self.redis(sentinel).sentinel_get_master_addr_by_name(name, return_responses=True)
         return address and next(node for node in self.nodes if node.host.encode() == address[0] and node.ports["Redis"] == int(address[1]))
 
     def databases_at(self, node):
@@ -515,6 +515,42 @@ def check_announcement(site):
     site.wait_until_whole()
 
 
+def check_names(site):
+    """Names are spread over the nodes. When a node stops, only its names move."""
+    names, sentinel = [f"app{n}" for n in range(12)], site.nodes[0]
+    client = site.redis(sentinel)
+
+    def masters(node):
+        return {name: site.master(node, name) for name in names}
+
+    def agreed():
+        first, *others = map(masters, site.nodes)
+        return all(first.values()) and len(set(first.values())) > 1 and all(it == first for it in others) and first
+
+    client.config_set("sentinel-master-name", ",".join(names))
+    until("all sentinels name the same masters", agreed)
+    with client.pubsub() as subscriber:
+        subscriber.subscribe("+switch-master")
+        until("the subscription", lambda: subscriber.get_message(timeout=1))
+        while subscriber.get_message(timeout=1):
+            pass
+        before = masters(sentinel)
+        for name, master in before.items():
+            assert client.sentinel_master(name, return_responses=True)["ip"] == master.host
+            replicas = client.sentinel_slaves(name)
+            assert {(it["ip"], it["master-host"]) for it in replicas} == {(it.host, master.host) for it in site.nodes if it is not master}
+        old = next(it for it in before.values() if it is not sentinel)
+        old.stop()
+        moved, announced = {name for name in names if before[name] is old}, set()
+        while announced < moved:
+            announced.add(until("+switch-master", lambda: subscriber.get_message(timeout=1))["data"].decode().split()[0])
+        assert announced == moved == {name for name, it in masters(sentinel).items() if it is not before[name]}, (announced, moved)
+    site.start(old)
+    site.wait_until_whole()
+    client.config_set("sentinel-master-name", "mymaster")
+    until("all nodes know the usual name", lambda: all(map(site.master, site.nodes)))
+
+
 class Resending:
     """Fails over as go-redis does: it cuts all connections when a sentinel names another master, and sends unanswered commands again."""
 
@@ -604,6 +640,7 @@ def check_planned_changes():
 def check_plain():
     site = Site("n", 4, is_secure=False)
     check_answers(site)
+    check_names(site)
     check_load(site, [drain, stop, kill, cut_off], Proxy(site))
     site.end()
 

@@ -100,10 +100,12 @@ pub struct Standing {
     pub stopping: AtomicBool,
     /// The placement driver knows that it is about to stop.
     pub stop_is_known: AtomicBool,
-    /// The store to which sentinels send clients, as the placement driver last said; 0 = it has not yet.
-    pub gateway: AtomicU64,
-    /// The store that this node's subscribers of `+switch-master` take for the master; 0 = it has none.
-    pub announced_gateway: AtomicU64,
+    /// The stores to which sentinels send clients, as the placement driver last said; empty = it has not yet.
+    pub gateways: Mutex<Vec<u64>>,
+    /// Each master name, and the store that this node has last named for it.
+    pub masters: Mutex<Vec<(String, StoreId)>>,
+    /// This node has subscribers of `+switch-master`.
+    pub has_subscribers: AtomicBool,
     /// A client has asked this node or another one as a sentinel.
     pub has_sentinel_clients: AtomicBool,
     /// The `election-timeout` that the worker has been told, ms; 0 = none.
@@ -310,8 +312,8 @@ impl Node {
                 standing
                     .has_sentinel_clients
                     .fetch_or(reply.has_sentinel_clients, Relaxed);
-                if reply.gateway != 0 {
-                    standing.gateway.store(reply.gateway, Relaxed);
+                if !reply.gateways.is_empty() {
+                    *standing.gateways.lock() = reply.gateways;
                 }
             }
             // Registration finds out whether that is final; one attempt at a time is enough.
@@ -503,7 +505,7 @@ impl Node {
                 || self.engine.damage().is_some_and(|it| it.is_permanent),
             stuck,
             has_sentinel_clients: standing.has_sentinel_clients.load(Relaxed),
-            announced_gateway: standing.announced_gateway.load(Relaxed),
+            announced_gateways: self.announced_gateways(),
             ..of_machine
         }
     }

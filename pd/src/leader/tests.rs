@@ -711,11 +711,11 @@ fn a_store_that_is_low_on_disk_space_loses_its_leader_and_is_no_gateway() {
         }
         let heartbeat = with_free_mib(1, &[2], mib);
         let reply = leader.heartbeat(second * 1_000, 7, &heartbeat, &state);
-        (transfers(&reply), reply.gateway)
+        (transfers(&reply), reply.gateways.first().copied())
     };
     second(0, 9_000);
-    assert_eq!(second(1, 400), (vec![], 1), "the round came first");
-    assert_eq!(second(2, 400), (vec![(2, 2)], 2));
+    assert_eq!(second(1, 400), (vec![], Some(1)), "the round came first");
+    assert_eq!(second(2, 400), (vec![(2, 2)], Some(2)));
 }
 
 /// Range 1 with `n` stores, and a leader of `term` that has heard them all. Each has a voter of the only range.

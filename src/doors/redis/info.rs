@@ -41,8 +41,8 @@ impl Node for NodeInfo {
         cluster_view(&self.node)
     }
 
-    fn sentinel(&self) -> SentinelView {
-        sentinel::answer(&self.node)
+    fn sentinel(&self, names: &[String]) -> SentinelView {
+        sentinel::answer(&self.node, names)
     }
 
     fn cluster_version(&self) -> ClusterVersion {

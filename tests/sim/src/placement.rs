@@ -233,7 +233,7 @@ impl Cluster {
             return Ok(());
         }
         process.machine.world.set_clock(clock);
-        match process.node.gateway() {
+        match masters(&process.node).first() {
             Some(master) => Err(format!(
                 "n{node} is cut off, and names store {master} as the master"
             )),
@@ -267,7 +267,8 @@ impl Cluster {
                 .iter()
                 .filter_map(|it| Some(&it.process.as_ref()?.node))
         };
-        let masters = BTreeSet::from_iter(all().map(|it| it.gateway()));
+        // Only the first name is configured. The gateways of the others may change in each round.
+        let masters = BTreeSet::from_iter(all().map(|it| masters(it).first().copied()));
         if masters.len() > 1 || masters.contains(&None) || masters.contains(&self.draining) {
             return Some(format!("sentinels name {masters:?} as the master"));
         }
@@ -316,4 +317,10 @@ impl Cluster {
             self.set_store_state(store, 1);
         }
     }
+}
+
+/// The masters of three names, as `node` would name them; empty = it is cut off.
+pub(crate) fn masters(node: &rangekv_node::Node) -> Vec<StoreId> {
+    let masters = node.gateways(&["mymaster", "jobs", "cache"].map(String::from));
+    masters.into_iter().map(|it| it.1).collect()
 }

@@ -144,12 +144,10 @@ pub trait Node: Send + Sync {
     }
 
     /// What to tell a client that asks this node as a sentinel. Never blocks.
-    fn sentinel(&self) -> SentinelView {
+    fn sentinel(&self, names: &[String]) -> SentinelView {
         let cluster = self.cluster();
-        SentinelView {
-            master: Some(cluster.me),
-            cluster,
-        }
+        let masters = names.iter().map(|it| (it.clone(), cluster.me)).collect();
+        SentinelView { cluster, masters }
     }
 
     /// The version that all nodes understand, as far as this node knows.

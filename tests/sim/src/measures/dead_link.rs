@@ -5,6 +5,7 @@
 
 use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
+use crate::placement::masters;
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
 use rangekv_store::shared::Presence;
@@ -64,7 +65,7 @@ pub fn kill_link(seed: u64, is_relayed: bool) -> Result<Time, String> {
         return Err(format!("the longest wait was {} ms", longest / MS));
     }
     let mut processes = cluster.nodes.iter().filter_map(|it| it.process.as_ref());
-    if processes.any(|it| it.node.gateway().is_none()) {
+    if processes.any(|it| masters(&it.node).is_empty()) {
         return Err("a sentinel names no master".into());
     }
     cluster.faults.duration = cluster.schedule.now();

@@ -5,6 +5,7 @@
 
 use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
+use crate::placement::masters;
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
 use rangekv_pd::view::DiskSpace;
@@ -28,7 +29,7 @@ pub fn fill_disks(seed: u64) -> Result<Time, String> {
     let node = cluster.node_of(victim).expect("a store of the cluster");
     let is_in_use = |cluster: &Cluster| {
         let mut processes = cluster.nodes.iter().filter_map(|it| it.process.as_ref());
-        processes.any(|it| it.node.gateway() == Some(victim))
+        processes.any(|it| masters(&it.node).contains(&victim))
             || cluster.led().iter().any(|(_, hint)| hint.store == victim)
     };
     // In even seeds the store still takes writes.

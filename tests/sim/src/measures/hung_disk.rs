@@ -5,6 +5,7 @@
 
 use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
+use crate::placement::masters;
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
 
@@ -44,7 +45,7 @@ pub fn hang_disk(seed: u64) -> Result<Time, String> {
         return Err(format!("n{node} hangs, and {}", waiting.show()));
     }
     let mut processes = cluster.nodes.iter().filter_map(|it| it.process.as_ref());
-    if processes.any(|it| it.node.gateway() == Some(victim)) {
+    if processes.any(|it| masters(&it.node).contains(&victim)) {
         return Err(format!("n{node} hangs, and is the sentinels' master"));
     }
     cluster.run_until(end + WAIT_MAX)?;

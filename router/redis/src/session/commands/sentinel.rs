@@ -1,6 +1,6 @@
 //! `SENTINEL`: every node answers as a sentinel, on its usual port, so that clients fail over without a load balancer.
 //!
-//! The *master* is the node that clients should use, and all others are its replicas. Every node takes writes, so sentinels that disagree
+//! The *master* of a name is the node that its clients should use, and all others are its replicas. Every node takes writes, so sentinels that disagree
 //! do no harm, and they need no vote. A node that is cut off names no master. Its clients then ask the next sentinel.
 
 use super::connection::unknown_subcommand;
@@ -20,11 +20,11 @@ const HELP: &[&str] = &[
     "MASTER <name>",
     "    Describes that node.",
     "MASTERS",
-    "    Describes it under each name of sentinel-master-name.",
+    "    Describes the master of each name of sentinel-master-name.",
     "MYID",
     "    Answers the id of this node.",
     "REPLICAS <name>",
-    "    Describes all nodes but that one. They take writes, too.",
+    "    Describes all nodes but the master. They take writes, too.",
     "SENTINELS <name>",
     "    Describes all nodes but this one.",
     "HELP",
@@ -36,20 +36,18 @@ const HELP: &[&str] = &[
 pub struct SentinelView {
     /// The stores. One counts as up if clients may use it.
     pub cluster: ClusterView,
-    /// The store that clients should use; `None` = this node is cut off.
-    pub master: Option<StoreId>,
+    /// Each master name, and the store that its clients should use; empty = this node is cut off.
+    pub masters: Vec<(String, StoreId)>,
 }
 
 /// The fields of one node.
 type Fields = Vec<(&'static str, String)>;
 
 impl SentinelView {
-    /// The store that clients should use.
-    pub fn master(&self) -> Option<&StoreView> {
-        self.cluster
-            .stores
-            .iter()
-            .find(|it| Some(it.id) == self.master)
+    /// The store that the clients of `name` should use.
+    pub fn master(&self, name: &str) -> Option<&StoreView> {
+        let (_, master) = self.masters.iter().find(|it| it.0 == name)?;
+        self.cluster.stores.iter().find(|it| it.id == *master)
     }
 
     fn all_but(&self, store: Option<StoreId>) -> impl Iterator<Item = &StoreView> {
@@ -82,7 +80,7 @@ impl SentinelView {
             .iter()
             .find(|it| it.id == self.cluster.me);
         let (store, flags) = self
-            .master()
+            .master(name)
             .map(|it| (it, "master"))
             .or(me.map(|it| (it, "s_down,o_down,master")))?;
         let (mut fields, others) = (
@@ -99,7 +97,7 @@ impl SentinelView {
         Some(fields)
     }
 
-    fn describe_replica(&self, here: &str, store: &StoreView) -> Fields {
+    fn describe_replica(&self, here: &str, name: &str, store: &StoreView) -> Fields {
         let (flags, link) = if store.is_up {
             ("slave", "ok")
         } else {
@@ -115,7 +113,7 @@ impl SentinelView {
             ("role-reported", "slave".into()),
             ("master-link-status", link.into()),
         ]);
-        if let Some(master) = self.master() {
+        if let Some(master) = self.master(name) {
             fields.extend([
                 ("master-host", master.host(here).into()),
                 ("master-port", master.port.to_string()),
@@ -148,7 +146,8 @@ fn put_all(reply: &mut Reply, all: impl Iterator<Item = Fields>) {
 }
 
 impl Door {
-    pub(super) fn master_names(&self) -> Vec<String> {
+    /// The names in `sentinel-master-name`, in its order.
+    pub fn master_names(&self) -> Vec<String> {
         self.settings
             .text(&MASTER_NAMES)
             .split(',')
@@ -157,32 +156,21 @@ impl Door {
     }
 
     /// Publishes `+switch-master` to this node's subscribers.
-    pub fn switch_master(&self, from: &StoreView, to: &StoreView) {
-        const HERE: &str = "127.0.0.1";
-        for name in self.master_names() {
-            let payload = format!(
-                "{name} {} {} {} {}",
-                from.host(HERE),
-                from.port,
-                to.host(HERE),
-                to.port
-            )
-            .into();
-            self.pubsub.switch_master(&payload);
-        }
+    pub fn switch_master(&self, name: &str, from: &StoreView, to: &StoreView) {
+        let [from, to] = [from, to].map(|it| format!("{} {}", it.host("127.0.0.1"), it.port));
+        let payload = format!("{name} {from} {to}").into();
+        self.pubsub.switch_master(&payload);
     }
 }
 
 impl Session {
     pub(crate) fn sentinel_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
-        let (view, names, here) = (
-            self.door.node.sentinel(),
-            self.door.master_names(),
-            &self.here(),
-        );
+        let names = self.door.master_names();
+        let (view, here) = (self.door.node.sentinel(&names), &self.here());
         let typed = args
             .get(2)
             .map_or("".into(), |it| String::from_utf8_lossy(it));
+        let master = view.master(&typed);
         let known = names.iter().find(|name| **name == typed);
         let name = known.ok_or_else(|| {
             let names = names.join(", ");
@@ -198,14 +186,14 @@ impl Session {
                 put(&mut reply, &fields.ok_or_else(|| reply::error("ERR this process is no part of a cluster"))?);
             }
             b"get-master-addr-by-name" | b"get-primary-addr-by-name" => {
-let Some(master) = known.and(view.master()) else { return Ok(reply::nil_array(self.state.protocol)); };
-reply.array(2).bulk(master.host(here).as_bytes()).bulk(master.port.to_string().as_bytes());
-}
-            b"replicas" | b"slaves" => put_all(&mut reply, name.map(|_| view.all_but(view.master))?.map(|it| view.describe_replica(here, it))),
+                let Some(master) = master else { return Ok(reply::nil_array(self.state.protocol)); };
+                reply.array(2).bulk(master.host(here).as_bytes()).bulk(master.port.to_string().as_bytes());
+            }
+            b"replicas" | b"slaves" => put_all(&mut reply, name.map(|_| view.all_but(master.map(|it| it.id)))?.map(|it| view.describe_replica(here, &typed, it))),
             b"sentinels" => put_all(&mut reply, name.map(|_| view.all_but(Some(view.cluster.me)))?.map(|it| view.describe_sentinel(here, it))),
             b"ckquorum" => {
                 let usable = name.map(|_| view.all_but(None))?.filter(|it| it.is_up).count();
-                return match view.master {
+                return match master {
                     Some(_) => Ok(format!("+OK {usable} usable Sentinels. This node can name a master\r\n").into()),
                     None => Err(reply::error(&format!("NOQUORUM {usable} usable Sentinels. This node is cut off from the majority"))),
                 };

@@ -7,6 +7,7 @@
 
 use crate::eval::View;
 use bytes::Bytes;
+use rangekv_proto::RangeId;
 use std::sync::Arc;
 
 /// `[start, end)`, as in [`Context`](crate::eval::Context).
@@ -19,6 +20,10 @@ pub type Filter = Box<dyn Fn(&[u8]) -> Option<&[u8]> + Send + Sync>;
 pub trait Journals: Send + Sync {
     /// The ranges that the store leads.
     fn led(&self) -> Vec<Bounds>;
+
+    /// Calls `read` with the range's bounds. Returns whether the applied state had all visible writes of the range meanwhile: the store
+    /// held its lease, and no unit was locked or half written at the start.
+    fn read_under_lease(&self, range: RangeId, read: &mut dyn FnMut(&Bounds)) -> bool;
 
     /// Begins a journal. `None` if the store has no replica with exactly these bounds.
     fn open(&self, bounds: &Bounds, filter: Filter) -> Option<Box<dyn Journal>>;

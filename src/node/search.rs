@@ -7,7 +7,9 @@ use rangekv_backup::closed::Closed;
 use rangekv_model_redis::search::Command;
 use rangekv_model_search::door::{self, Door, SearchNode};
 use rangekv_model_search::{Indexes, SearchModel};
+use rangekv_node::client::Target;
 use rangekv_proto::reservation::Reservation;
+use rangekv_proto::{RangeId, StoreId};
 use rangekv_router::client::ClusterClient;
 use rangekv_router_redis::session::door_error;
 use rangekv_store::engine::rocks::threads::lower_priority;
@@ -92,6 +94,11 @@ pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
 impl SearchNode for Running {
     fn client(&self) -> &impl ClusterClient {
         &self.client
+    }
+
+    fn leader_of(&self, key: &[u8]) -> Option<(StoreId, RangeId)> {
+        let route = self.client.route(Target::Key(key))?;
+        Some((route.leader?.store, route.range.id))
     }
 
     fn reservation(&self) -> Reservation {

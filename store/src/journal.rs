@@ -103,6 +103,8 @@ pub struct StoreJournals {
     pub shared: Arc<StoreShared>,
     /// What its replicas have applied.
     pub engine: Arc<dyn StateEngine>,
+    /// The monotonic clock of its leases, ns.
+    pub clock: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
 fn bounds_of(range: &RangeDescriptor) -> Bounds {
@@ -117,6 +119,21 @@ impl Journals for StoreJournals {
         let routes = self.shared.routes().into_iter();
         let led = routes.filter(|route| route.leader.is_some_and(|hint| hint.store == self.store));
         led.map(|route| bounds_of(&route.range)).collect()
+    }
+
+    // read-then-validate, as in `crate::reader`.
+    fn read_under_lease(&self, range: RangeId, read: &mut dyn FnMut(&Bounds)) -> bool {
+        self.shared.cell(range).is_some_and(|cell| {
+            let generation = cell.generation();
+            let is_led = || (self.clock)() < cell.lease_until_ns();
+            let is_readable = is_led() && !self.shared.marks.is_any_held();
+            let Some(route) = cell.route().filter(|_| is_readable) else {
+                return false;
+            };
+            read(&bounds_of(&route.range));
+            cell.read_locally(Default::default());
+            cell.generation() == generation && is_led()
+        })
     }
 
     fn open(&self, bounds: &Bounds, filter: Filter) -> Option<Box<dyn Journal>> {

@@ -100,6 +100,10 @@ impl Marks {
         self.look(Marks::of(unit)) & HELD_BITS != 0
     }
 
+    pub(crate) fn is_any_held(&self) -> bool {
+        self.holds.load(Ordering::Acquire) & HELD_BITS != 0
+    }
+
     fn look(&self, mark: u16) -> u64 {
         self.marks[usize::from(mark)].load(Ordering::Acquire)
     }
@@ -301,7 +305,7 @@ impl View for Moment<'_> {
 
     /// Only the worker knows which units are held.
     fn bypass(&self, _: &[u8], _: &[u8], _: WriteVisitor<'_>) {
-        if self.marks.holds.load(Ordering::Acquire) & HELD_BITS != 0 {
+        if self.marks.is_any_held() {
             give_up();
         }
     }

@@ -17,7 +17,7 @@ use crate::wire::{Catalog, Cell, Hit, Request, Response, Statistics, Task};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn, REPLY_BYTES_MAX};
-use rangekv_model::{memory, quarantine};
+use rangekv_model::{memory, quarantine, time_budget};
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::table::action::Search;
@@ -31,6 +31,9 @@ const PAGE_BYTES: usize = 4 << 20;
 
 /// A plan compares the names in its arguments with each other, and can't be interrupted.
 const ARGUMENTS_MAX: usize = 10_000;
+
+/// An evaluation begins no further range after this time. The door asks the rest, which then search in parallel.
+const OTHER_RANGES_NS: u64 = 10_000_000;
 
 /// Evaluates the requests of the [door](crate::door).
 pub struct SearchModel {
@@ -130,12 +133,13 @@ impl SearchModel {
             .try_for_each(|rights| request.rules.iter().try_for_each(|rule| rights.apply(rule)))?;
         let (txn, statistics) = (&*txn, request.statistics.unwrap_or_default());
         let spend = |steps| txn.spend(steps);
+        let until_ns = time_budget::now_ns() + OTHER_RANGES_NS;
         let corpus = Corpus::new(
             &self.indexes,
             index.clone(),
             (context, txn, &spend),
             (request.start, request.end),
-            rights,
+            rights.as_ref(),
         );
         let search = RangeSearch {
             corpus: &corpus,
@@ -144,19 +148,23 @@ impl SearchModel {
                 query: &plan.query,
                 schema,
             },
-            statistics,
+            statistics: &statistics,
         };
-        let response = Response {
-            end: corpus.end().clone(),
-            ..Response::default()
-        };
-        match task {
-            Task::Search => search.hits(response),
-            _ => Ok(Response {
-                statistics: Some(search.count(task == Task::Describe)?),
-                ..response
-            }),
+        let others = (0..)
+            .zip(request.others)
+            .take_while(|_| time_budget::now_ns() < until_ns)
+            .filter_map(|(at, span)| Some((at, corpus.of_other(&self.indexes, span)?)));
+        if task == Task::Search {
+            return search.hits(others);
         }
+        let mut response = Response::default();
+        let mut counts = search.count(task == Task::Describe)?;
+        for (at, other) in others {
+            counts.add(search.over(&other).count(task == Task::Describe)?);
+            response.covered.push(at);
+        }
+        (response.end, response.statistics) = (corpus.end().clone(), Some(counts));
+        Ok(response)
     }
 }
 
@@ -180,17 +188,22 @@ fn catalog(
     }
 }
 
+#[derive(Clone, Copy)]
 struct RangeSearch<'a> {
     corpus: &'a Corpus<'a>,
     plan: &'a Plan,
     matcher: Matcher<'a>,
-    statistics: Statistics,
+    statistics: &'a Statistics,
 }
 
 /// A key's value, which is read when a column first needs it.
 type Lazy<'a> = OnceCell<Option<Source<'a>>>;
 
 impl<'a> RangeSearch<'a> {
+    fn over(self, corpus: &'a Corpus<'a>) -> Self {
+        RangeSearch { corpus, ..self }
+    }
+
     /// With `is_exact`, it looks at every document.
     fn count(&self, is_exact: bool) -> Result<Statistics> {
         let terms = &self.plan.query.terms;
@@ -234,10 +247,10 @@ impl<'a> RangeSearch<'a> {
         Ok(counts)
     }
 
-    fn hits(&self, mut response: Response) -> Result<Response> {
-        let (plan, query) = (self.plan, &self.plan.query);
-        let (ranked, direction, count) = plan.selection();
-        let (mut top, is_paged) = (Top::new(count, direction), ranked.is_none());
+    /// Offers the matches to `top`, each with the number `of` its corpus. Returns their count.
+    fn select(&self, top: &mut Top<(usize, Arc<Document>)>, of: usize) -> Result<u64> {
+        let (plan, query, mut total) = (self.plan, &self.plan.query, 0);
+        let (ranked, _, count) = plan.selection();
         // A graph knows nothing of `INKEYS`.
         let nearest = query.nearest.as_ref().filter(|_| plan.keys.is_none());
         self.corpus.visit(
@@ -269,17 +282,42 @@ impl<'a> RangeSearch<'a> {
                     (None, Some(column)) if count > 0 => self.rank(column, document, &Lazy::new()),
                     (None, _) => Value::Null,
                 };
-                response.total += 1;
-                top.offer(rank, &document.key, || document.clone());
+                total += 1;
+                top.offer(rank, &document.key, || (of, document.clone()));
                 Ok(())
             },
         )?;
+        Ok(total)
+    }
+
+    /// The first hits of its own range and the `others` together. It reads the content of these hits only.
+    fn hits<'c>(&self, others: impl Iterator<Item = (u32, Corpus<'c>)>) -> Result<Response> {
+        let (ranked, direction, count) = self.plan.selection();
+        let (mut top, is_paged) = (Top::new(count, direction), ranked.is_none());
+        let mut response = Response {
+            end: self.corpus.end().clone(),
+            total: self.select(&mut top, 0)?,
+            ..Response::default()
+        };
+        let mut corpora = Vec::new();
+        for (at, other) in others {
+            response.total += self.over(&other).select(&mut top, corpora.len() + 1)?;
+            response.covered.push(at);
+            corpora.push(other);
+        }
         let (mut bytes, selected) = (0, top.into_sorted());
         for Ranked { rank, item, .. } in selected {
-            let hit = self.hit(rank, &item)?;
+            let hit = match item {
+                (0, document) => self.hit(rank, &document)?,
+                (of, document) => self.over(&corpora[of - 1]).hit(rank, &document)?,
+            };
             bytes += hit.encoded_len();
             memory::make(hit.encoded_len());
             response.hits.push(hit);
+            if bytes > REPLY_BYTES_MAX && !corpora.is_empty() {
+                drop(response);
+                return self.hits(std::iter::empty());
+            }
             if bytes > REPLY_BYTES_MAX {
                 return Err("ERR the documents of one range have more than 200 MiB; take a smaller LIMIT, or RETURN fewer fields".into());
             }
@@ -336,7 +374,7 @@ impl<'a> RangeSearch<'a> {
     fn score(&self, document: &Document) -> f64 {
         self.plan
             .scorer
-            .score(self.matcher, &self.statistics, document)
+            .score(self.matcher, self.statistics, document)
     }
 
     fn source<'s>(&self, document: &Document, source: &'s Lazy<'a>) -> Option<&'s Source<'a>> {

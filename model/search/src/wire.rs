@@ -45,6 +45,20 @@ pub(crate) struct Request {
     /// Of all ranges, if scores are needed.
     #[prost(message, optional, tag = "8")]
     pub statistics: Option<Statistics>,
+    /// Keys of other ranges that the same store seems to lead. The response may cover them too.
+    #[prost(message, repeated, tag = "9")]
+    pub others: Vec<Span>,
+}
+
+/// The record keys `[start, end)` of a range.
+#[derive(Clone, Message)]
+pub(crate) struct Span {
+    #[prost(uint64, tag = "1")]
+    pub range: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub start: Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub end: Bytes,
 }
 
 #[derive(Clone, Message)]
@@ -64,6 +78,9 @@ pub(crate) struct Response {
     pub total: u64,
     #[prost(message, repeated, tag = "6")]
     pub hits: Vec<Hit>,
+    /// The positions in [`Request::others`] of the spans that it covers, ascending.
+    #[prost(uint32, repeated, tag = "7")]
+    pub covered: Vec<u32>,
 }
 
 /// The record of a database's indexes.

@@ -14,8 +14,8 @@ use rangekv_model_redis::RedisModel;
 use rangekv_model_search::door::{self, Door};
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_proto::reservation::{Pool, Reservation};
-use rangekv_proto::RangeId;
 use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_proto::{RangeId, StoreId};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::{Destination, RangeCommand};
 use rangekv_router::retry::DoorError;
@@ -36,6 +36,12 @@ pub struct StoreState {
     pub known_cuts: BTreeSet<u16>,
     pub now_ms: u64,
     seed: u64,
+    /// The range that has no lease. An id is a position among the ranges.
+    pub without_lease: Option<RangeId>,
+    pub requests: usize,
+    pub snapshots: usize,
+    /// How often responses have had the word `content`.
+    pub contents: usize,
 }
 
 #[derive(Clone, Default)]
@@ -54,6 +60,13 @@ impl Journals for Store {
             .windows(2)
             .map(|pair| (pair[0].clone(), pair[1].clone()))
             .collect()
+    }
+
+    fn read_under_lease(&self, range: RangeId, read: &mut dyn FnMut(&Bounds)) -> bool {
+        if let Some(bounds) = self.led().get(range.0 as usize) {
+            read(bounds);
+        }
+        self.0.lock().without_lease != Some(range)
     }
 
     fn open(&self, (start, end): &Bounds, filter: Filter) -> Option<Box<dyn Journal>> {
@@ -76,6 +89,7 @@ impl Journal for Open {
 
     /// A few keys never settle.
     fn changes(&self) -> Option<Changes> {
+        self.0 .0.lock().snapshots += 1;
         let (unsettled, settled) = self
             .1
              .1
@@ -292,7 +306,7 @@ impl ClusterClient for Cluster {
             .into_iter()
             .find(|(_, end)| at < *end)
             .unwrap();
-        Ok(self.evaluate_in(
+        let response = self.evaluate_in(
             &range,
             if evaluator == EvaluatorId::REDIS {
                 &RedisModel
@@ -300,7 +314,11 @@ impl ClusterClient for Cluster {
                 &self.model
             },
             &command,
-        ))
+        );
+        let mut state = self.store.0.lock();
+        state.requests += 1;
+        state.contents += response.windows(7).filter(|it| *it == b"content").count();
+        Ok(response)
     }
 
     async fn transact(&self, _: Box<dyn Work>) -> Ended {
@@ -326,6 +344,12 @@ impl ClusterClient for Cluster {
 impl door::SearchNode for Cluster {
     fn client(&self) -> &impl ClusterClient {
         self
+    }
+
+    /// Three stores, each with every third pair of ranges.
+    fn leader_of(&self, key: &[u8]) -> Option<(StoreId, RangeId)> {
+        let at = self.store.led().iter().position(|it| key < &it.1[..])? as u64;
+        Some((StoreId(1 + at / 2 % 3), RangeId(at)))
     }
 
     fn reservation(&self) -> Reservation {

@@ -4,6 +4,8 @@ use crate::cluster::Cluster;
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_search::door::{forget_dropped, Door};
+use rangekv_proto::RangeId;
+use std::mem::take;
 use std::sync::atomic::Ordering::Relaxed;
 
 fn check(cluster: &Cluster, script: &str) {
@@ -143,6 +145,34 @@ fn definitions_change() {
         ),
         ("[]".into(), 0)
     );
+}
+
+#[test]
+fn a_search_pays_for_each_store_and_not_for_each_range() {
+    let cluster = Cluster::new(1 << 30);
+    check(&cluster, "FT.CREATE i SCHEMA tag TAG → OK");
+    for n in 0..600 {
+        cluster.run(&format!("HSET {n}:d tag a body content"));
+    }
+    let search = "FT.SEARCH i @tag:{a}";
+    let (expected, state) = (cluster.run(search), || cluster.store.0.lock());
+    assert!(expected.starts_with("[600 "), "{expected}");
+    state().cuts = (1..32).map(|it| it * 512).collect();
+    state().known_cuts = (1..32).map(|it| it * 512).collect();
+    let counts = || {
+        assert_eq!(cluster.run(search), expected);
+        let it = &mut *state();
+        [&mut it.requests, &mut it.snapshots, &mut it.contents].map(take)
+    };
+    counts();
+    // One request reads the definition.
+    assert_eq!(counts(), [1 + 3, 0, 3 * 10]);
+
+    cluster.run("HSET other tag b");
+    assert_eq!(counts(), [1 + 3, 1, 3 * 10]);
+
+    state().without_lease = Some(RangeId(1));
+    assert_eq!(counts()[0], 1 + 3 + 1);
 }
 
 #[test]

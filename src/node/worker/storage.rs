@@ -84,6 +84,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
         store: me.store_id(),
         shared: shared.clone(),
         engine: engine.clone(),
+        clock: Arc::new(clock::mono_ns),
     };
     let search = Search::new(journals, usize::try_from(memory.search)?);
     let evaluators = Evaluators::new([

@@ -28,6 +28,7 @@ use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_node::identity::{Contacts, FirstStart};
 use rangekv_node::placement::writes::WatchedPlacement;
 use rangekv_node::placement::Placement;
+use rangekv_node::world::World;
 use rangekv_node::{create_initial_ranges, NodeParts};
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, RangeId, ReplySink, RequestError, Response, StoreId,
@@ -444,7 +445,10 @@ impl Node {
 
     /// In some seeds, shards soon run out of memory.
     fn indexes(&self, shared: Arc<StoreShared>, engine: Arc<dyn StateEngine>) -> Arc<Indexes> {
+        let program = self.program.as_ref().expect("it runs");
+        let world = program.runtime.world.clone();
         let journals = StoreJournals {
+            clock: Arc::new(move || world.now().mono_ns),
             store: self.store,
             shared,
             engine,
@@ -768,6 +772,7 @@ impl Process {
         else {
             return false;
         };
+        self.machine.world.set_clock(now);
         let pending =
             self.machine
                 .reader

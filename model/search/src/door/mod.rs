@@ -32,11 +32,11 @@ use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::Search;
 use rangekv_proto::reservation::Reservation;
-use rangekv_proto::EvaluatorId;
+use rangekv_proto::{EvaluatorId, RangeId, StoreId};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::DoorError;
-use ranges::{ask, ask_all};
+use ranges::{ask, ask_all, ask_stores};
 
 /// `DROPINDEX DD` deletes so many keys with one command.
 const DELETED_AT_ONCE: usize = 500;
@@ -45,6 +45,9 @@ const DELETED_AT_ONCE: usize = 500;
 pub trait SearchNode {
     /// The way to the ranges.
     fn client(&self) -> &impl ClusterClient;
+
+    /// The range that holds `key`, and the store that leads it. Both may be out of date.
+    fn leader_of(&self, key: &[u8]) -> Option<(StoreId, RangeId)>;
 
     /// A reservation of no memory yet.
     fn reservation(&self) -> Reservation;
@@ -137,7 +140,7 @@ async fn catalog(
         start: keys::indexes(db),
         ..Request::default()
     };
-    Ok(ask(cluster, request).await?.entries)
+    Ok(ask(cluster, &request).await?.entries)
 }
 
 fn reserve(reservation: &Reservation, bytes: usize) -> crate::args::Result<()> {
@@ -267,7 +270,7 @@ impl<C: SearchNode> Running<'_, C> {
             all.add(response.statistics.unwrap_or_default());
             Ok(())
         };
-        ask_all(self.cluster, request, add).await?;
+        ask_stores(self.cluster, request, add).await?;
         Ok(all)
     }
 
@@ -364,7 +367,7 @@ impl<C: SearchNode> Running<'_, C> {
                 Ok(reserve(memory, top.kept().map(Hit::encoded_len).sum())?)
             })
         };
-        ask_all(self.cluster, request, take).await?;
+        ask_stores(self.cluster, request, take).await?;
         Ok((
             total,
             self.compute(count, || {

@@ -1,24 +1,26 @@
 //! Asks all ranges that hold Redis's keys.
 
 use super::{Failure, Result, SearchNode};
-use crate::wire::{Request, Response, Task};
+use crate::wire::{Request, Response, Span, Task};
 use futures::stream::{FuturesOrdered, StreamExt};
 use prost::Message;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::EvaluatorId;
 use rangekv_router::client::{each_range, ClusterClient, RangeIterator};
 use rangekv_router::dispatch::RangeCommand;
+use std::collections::{BTreeMap, VecDeque};
 
 /// Requests of one command at the same time.
 const IN_FLIGHT_MAX: usize = 64;
 
 /// Asks the range that holds the request's start.
-pub(super) async fn ask(cluster: &impl SearchNode, request: Request) -> Result<Response> {
+pub(super) async fn ask(cluster: &impl SearchNode, request: &Request) -> Result<Response> {
     let (read_only, command) = (
         request.task() != Task::Change,
         request.encode_to_vec().into(),
     );
-    let command = RangeCommand::at(request.start, EvaluatorId::SEARCH, read_only, command);
+    let start = request.start.clone();
+    let command = RangeCommand::at(start, EvaluatorId::SEARCH, read_only, command);
     let response = cluster.client().command(command).await;
     let response = Response::decode(response.map_err(Failure::Cluster)?)
         .map_err(|why| format!("ERR the answer of a range can't be read: {why}"))?;
@@ -33,32 +35,72 @@ pub(super) async fn ask(cluster: &impl SearchNode, request: Request) -> Result<R
 pub(super) async fn ask_all(
     cluster: &impl SearchNode,
     request: Request,
+    take: impl FnMut(Response) -> Result<()>,
+) -> Result<()> {
+    let due = VecDeque::from_iter(known_ranges(cluster).into_iter().map(|it| (it, Vec::new())));
+    ask_each(cluster, request, due, take).await
+}
+
+/// As [`ask_all`], with one request for each store, and in any order.
+pub(super) async fn ask_stores(
+    cluster: &impl SearchNode,
+    request: Request,
+    take: impl FnMut(Response) -> Result<()>,
+) -> Result<()> {
+    let (mut due, mut stores) = (VecDeque::new(), BTreeMap::<_, Vec<Span>>::new());
+    for known in known_ranges(cluster) {
+        if let Some((store, range)) = cluster.leader_of(&known.rest.start) {
+            let (range, start, end) = (range.0, known.rest.start, known.rest.end);
+            let spans = stores.entry(store).or_default();
+            spans.push(Span { range, start, end });
+        } else {
+            due.push_back((known, Vec::new()));
+        }
+    }
+    for mut spans in stores.into_values() {
+        // The ranges take turns, since all the work counts as load of the one that is asked.
+        let asked = spans.swap_remove(cluster.now_ms() as usize % spans.len());
+        due.push_back((each_range(asked.start..asked.end), spans));
+    }
+    ask_each(cluster, request, due, take).await
+}
+
+fn known_ranges(cluster: &impl SearchNode) -> Vec<RangeIterator> {
+    each_range(keys::slot_start(0)..keys::slot_start(keys::SLOTS)).split(cluster.client())
+}
+
+async fn ask_each(
+    cluster: &impl SearchNode,
+    request: Request,
+    mut due: VecDeque<(RangeIterator, Vec<Span>)>,
     mut take: impl FnMut(Response) -> Result<()>,
 ) -> Result<()> {
-    let all = each_range(keys::slot_start(0)..keys::slot_start(keys::SLOTS));
-    let (mut due, mut in_flight) = (
-        all.split(cluster.client()).into_iter(),
-        FuturesOrdered::new(),
-    );
-    let ask_next = |mut ranges: RangeIterator| {
+    let mut in_flight = FuturesOrdered::new();
+    let ask_next = |(mut ranges, others): (RangeIterator, Vec<Span>)| {
         let mut request = request.clone();
         (request.start, request.end) = (ranges.rest.start.clone(), ranges.rest.end.clone());
+        request.others = others;
         async move {
-            let response = ask(cluster, request).await?;
+            let response = ask(cluster, &request).await?;
             ranges
                 .advance(response.end.clone())
                 .map_err(|why| format!("ERR {why}"))?;
-            Ok::<_, Failure>((response, ranges))
+            Ok::<_, Failure>((response, ranges, request.others))
         }
     };
     loop {
-        let room = IN_FLIGHT_MAX - in_flight.len();
-        in_flight.extend(due.by_ref().take(room).map(ask_next));
-        let Some((response, ranges)) = in_flight.next().await.transpose()? else {
+        let count = due.len().min(IN_FLIGHT_MAX - in_flight.len());
+        in_flight.extend(due.drain(..count).map(ask_next));
+        let Some((response, ranges, others)) = in_flight.next().await.transpose()? else {
             return Ok(());
         };
         if !ranges.is_done() {
-            in_flight.push_front(ask_next(ranges));
+            in_flight.push_front(ask_next((ranges, Vec::new())));
+        }
+        for (at, span) in (0..).zip(others) {
+            if response.covered.binary_search(&at).is_err() {
+                due.push_back((each_range(span.start..span.end), Vec::new()));
+            }
         }
         take(response)?;
     }

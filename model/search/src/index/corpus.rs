@@ -11,12 +11,13 @@ use crate::document::{user_key, Document};
 use crate::query::matching::Matcher;
 use crate::query::{Nearest, Node};
 use crate::source::Reader;
-use crate::wire::Statistics;
+use crate::wire::{Span, Statistics};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn, View};
 use rangekv_model::journal::Bounds;
 use rangekv_model::time_budget;
 use rangekv_model_redis::acl::Rights;
+use rangekv_proto::RangeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -46,9 +47,9 @@ pub(crate) struct Corpus<'a> {
     is_whole: bool,
     /// They include its first key.
     is_first: bool,
-    rights: Option<Rights>,
+    rights: Option<&'a Rights>,
     /// `None` = the range is scanned.
-    version: Option<Version>,
+    version: Option<Arc<Version>>,
     /// The keys that are read from the evaluation's view.
     ahead: BTreeSet<Bytes>,
 }
@@ -60,7 +61,7 @@ impl<'a> Corpus<'a> {
         index: Arc<Index>,
         (context, txn, spend): (&Context<'_>, &'a Txn<'a>, &'a dyn Fn(u64)),
         asked: Bounds,
-        rights: Option<Rights>,
+        rights: Option<&'a Rights>,
     ) -> Corpus<'a> {
         let range = (
             Bytes::copy_from_slice(context.start),
@@ -85,6 +86,26 @@ impl<'a> Corpus<'a> {
             version,
             ahead,
         }
+    }
+
+    /// The documents of another range of this store. `None` unless `span` is that whole range, and its shard is right about all keys:
+    /// the evaluation's view shows only its own range.
+    pub fn of_other(&self, indexes: &Indexes, span: Span) -> Option<Corpus<'a>> {
+        let (range, bounds, mut version) = (RangeId(span.range), (span.start, span.end), None);
+        let is_current = indexes.journals.read_under_lease(range, &mut |led| {
+            if clip(led) == bounds {
+                version = indexes.version(&self.index, led, self.txn);
+            }
+        });
+        Some(Corpus {
+            version: Some(version.filter(|it| is_current && it.unsettled.is_empty())?),
+            index: self.index.clone(),
+            bounds,
+            is_whole: true,
+            is_first: true,
+            ahead: BTreeSet::new(),
+            ..*self
+        })
     }
 
     /// The key behind the last one that it covers.
@@ -112,10 +133,7 @@ impl<'a> Corpus<'a> {
 
     fn is_asked(&self, key: &Bytes) -> bool {
         (self.is_whole || (&self.bounds.0..&self.bounds.1).contains(&key))
-            && self
-                .rights
-                .as_ref()
-                .is_none_or(|it| it.may_read(&user_key(key)))
+            && self.rights.is_none_or(|it| it.may_read(&user_key(key)))
     }
 
     /// Whether a document of a segment counts.
@@ -140,7 +158,7 @@ impl<'a> Corpus<'a> {
         if !self.is_first {
             return Statistics::default();
         }
-        let Some(Version { contents, .. }) = &self.version else {
+        let Some(Version { contents, .. }) = self.version.as_deref() else {
             return Statistics {
                 scanned_ranges: 1,
                 ..Statistics::default()
@@ -183,7 +201,7 @@ impl<'a> Corpus<'a> {
             }
             visit(document)
         };
-        let Some(version) = &self.version else {
+        let Some(version) = self.version.as_deref() else {
             let mut result = Ok(());
             self.index
                 .scan(self.reader(&[]), &self.bounds, &mut |key, document| {

@@ -20,7 +20,7 @@ use rangekv_model_redis::layout::keys;
 use shard::{Shard, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// An index's database and definition.
 type Name = (u8, Vec<Bytes>);
@@ -90,15 +90,10 @@ impl Index {
 
 /// The part of a range that may have Redis's keys. It may be empty.
 pub(crate) fn clip((start, end): &Bounds) -> Bounds {
-    let last = keys::slot_start(keys::SLOTS);
-    (
-        keys::slot_start(0).max(start.clone()),
-        if end.is_empty() {
-            last
-        } else {
-            last.min(end.clone())
-        },
-    )
+    static ALL: LazyLock<[Bytes; 2]> = LazyLock::new(|| [0, keys::SLOTS].map(keys::slot_start));
+    let [first, last] = &*ALL;
+    let end = if end.is_empty() { last } else { last.min(end) };
+    (first.max(start).clone(), end.clone())
 }
 
 impl Indexes {
@@ -215,7 +210,7 @@ impl Indexes {
     }
 
     /// See [`Shard::version`].
-    fn version(&self, index: &Arc<Index>, bounds: &Bounds, txn: &Txn<'_>) -> Option<Version> {
+    fn version(&self, index: &Arc<Index>, bounds: &Bounds, txn: &Txn<'_>) -> Option<Arc<Version>> {
         let shard = self
             .known
             .lock()

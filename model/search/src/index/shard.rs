@@ -47,6 +47,8 @@ struct State {
     current: HashMap<Bytes, Arc<Document>, FixedState>,
     contents: Contents,
     reservation: Reservation,
+    /// The result of the last refresh. It is right while the journal is empty. Each tick drops it, to release its snapshot.
+    latest: Option<Arc<Version>>,
 }
 
 #[derive(Clone, Default)]
@@ -83,7 +85,7 @@ impl Shard {
     }
 
     /// Builds or refreshes it. `txn` bounds the work. `None` = there is no memory for it, or the range has changed.
-    pub fn version(&self, journals: &dyn Journals, txn: &Txn<'_>) -> Option<Version> {
+    pub fn version(&self, journals: &dyn Journals, txn: &Txn<'_>) -> Option<Arc<Version>> {
         let mut built = self.built.try_lock().unwrap_or_else(|| {
             be_slow(txn);
             self.built.lock()
@@ -92,6 +94,7 @@ impl Shard {
             return None;
         }
         match built.as_ref().and_then(|it| it.journal.backlog()) {
+            Some(0) if built.as_ref()?.latest.is_some() => return built.as_ref()?.latest.clone(),
             Some(backlog) => txn.foresee(backlog * DOCUMENT_STEPS),
             None => {
                 be_slow(txn);
@@ -136,6 +139,7 @@ impl Shard {
             current: HashMap::default(),
             contents: Contents::default(),
             reservation: Reservation::new(&self.memory),
+            latest: None,
         };
         let (mut documents, mut bytes) = (Vec::new(), 0);
         self.index.scan(
@@ -152,7 +156,7 @@ impl Shard {
         Some(built)
     }
 
-    fn refresh(&self, built: &mut State, txn: &Txn<'_>) -> Option<Version> {
+    fn refresh(&self, built: &mut State, txn: &Txn<'_>) -> Option<Arc<Version>> {
         let (changes, spend) = (built.journal.changes()?, |steps| txn.spend(steps));
         if !changes.settled.is_empty() {
             let (reader, mut documents, mut bytes) = (
@@ -173,11 +177,12 @@ impl Shard {
             built.journal.forget(&changes);
         }
         self.reserve(built, built.contents.bytes())?;
-        Some(Version {
+        built.latest = Some(Arc::new(Version {
             contents: built.contents.clone(),
             state: changes.state,
             unsettled: changes.unsettled,
-        })
+        }));
+        built.latest.clone()
     }
 
     /// Brings it up to date, and merges small segments. Blocks.
@@ -189,13 +194,11 @@ impl Shard {
         {
             return;
         }
-        if self
-            .built
-            .lock()
-            .as_ref()
-            .and_then(|it| it.journal.backlog())
-            != Some(0)
-        {
+        let backlog = self.built.lock().as_mut().and_then(|built| {
+            built.latest = None;
+            built.journal.backlog()
+        });
+        if backlog != Some(0) {
             self.version(journals, &Txn::new(&std::collections::BTreeMap::new()));
         }
         self.merge(
@@ -294,6 +297,7 @@ impl Shard {
                 .contents
                 .segments
                 .extend((!merged.documents.is_empty()).then(|| Arc::new(merged)));
+            built.latest = None;
             built.reservation.force(built.contents.bytes());
         }
     }

@@ -19,7 +19,7 @@ use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::Search;
 use rangekv_model_search::door;
 use rangekv_proto::reservation::Reservation;
-use rangekv_proto::{EvaluatorId, RequestError};
+use rangekv_proto::{EvaluatorId, RangeId, RequestError, StoreId};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::{Destination, RangeCommand};
 use rangekv_router::txn::work::Ask;
@@ -317,6 +317,11 @@ fn single(hash: usize, args: Vec<Bytes>) -> DoorRequest {
 impl door::SearchNode for Door {
     fn client(&self) -> &impl ClusterClient {
         self
+    }
+
+    /// It is often wrong, so that stores are asked for ranges that they don't lead.
+    fn leader_of(&self, key: &[u8]) -> Option<(StoreId, RangeId)> {
+        Some((StoreId(1 + self.draw(2)), self.range_of(key)?))
     }
 
     fn reservation(&self) -> Reservation {

@@ -90,6 +90,17 @@ pub trait Member: Work {
     /// must be short. It [gives way](Next::GiveWay) if it needs more than steps and a commit.
     fn begin_in_batch(&mut self);
 
+    /// Begins to read the replies to `asks` as of one moment, without holding anything; `None` if it can't. [`Work::next`] goes on,
+    /// up to a [`Next::Reply`] without meaning.
+    fn begin_read(&mut self, _asks: &[Ask], _routes: &Routes) -> Option<Next> {
+        None
+    }
+
+    /// The replies of that read; `None` if a range has refused it.
+    fn end_read(&mut self) -> Option<Vec<Bytes>> {
+        None
+    }
+
     /// Hashes that a command of the last step shares with commands whose replies are like its own: first a close likeness, then a
     /// loose one. `None`: its reply is not predicted.
     fn fingerprints(&self, _ask: &Ask) -> Option<[u64; 2]> {

@@ -21,8 +21,9 @@
 //! | `EVAL` | the pieces of each command that the [script](Rerun) calls |
 //!
 //! Invariant: a command that answers an error has written nothing. So everything that may fail is asked before the last
-//! round.
+//! round. An [eager](Execution::eager) move gives up its transaction instead.
 
+use super::schedule::Access;
 use super::Origin;
 use crate::reply as parse;
 use crate::session::jobs::gather::{self, Gather, Merge};
@@ -98,6 +99,8 @@ pub struct Execution {
     is_alone: bool,
     /// The replies to its pieces may be predictions.
     is_speculative: bool,
+    /// See [`eager`](Self::eager).
+    is_eager: bool,
     /// What follows the replies to the pieces.
     pub(super) then: Then,
     gather: Option<Box<Gather>>,
@@ -151,6 +154,7 @@ impl Execution {
             args,
             is_alone,
             is_speculative: false,
+            is_eager: false,
             then: Execution::begin,
             gather: None,
             fetched: BTreeMap::new(),
@@ -171,6 +175,37 @@ impl Execution {
     pub(super) fn speculative(mut self) -> Self {
         self.is_speculative = true;
         self
+    }
+
+    /// Lets `LMOVE` or `SMOVE` remove its element in the first round, so that the next command on the source need not wait. It
+    /// [gives up](Round::GiveUp) if the destination has the wrong type.
+    pub(super) fn eager(mut self) -> Self {
+        self.is_eager = true;
+        self
+    }
+
+    /// Whether it may use keys that it does not name. All other commands take two rounds at most.
+    pub(super) fn is_barrier(&self) -> bool {
+        match self.spec.plan {
+            Plan::Script => true,
+            Plan::Sort => self.args.iter().any(|arg| arg.contains(&b'*')),
+            _ => self.keys.is_empty(),
+        }
+    }
+
+    /// Its record keys, and when it uses them.
+    pub(super) fn accesses(&self, has_two_rounds: bool) -> impl Iterator<Item = (&Bytes, Access)> {
+        let plan = self.spec.plan;
+        let moves = [Plan::MoveElement, Plan::MoveLastElement, Plan::MoveMember].contains(&plan);
+        let access = move |key: usize| match plan {
+            _ if !has_two_rounds => Access::FirstRound,
+            Plan::Transfer(Transfer::Copy) if key == 0 => Access::FirstRound,
+            Plan::Store(_) if key != self.destination() => Access::FirstRound,
+            _ if moves && key == 1 => Access::Adds(plan),
+            _ if moves && self.is_eager => Access::FirstRound,
+            _ => Access::BothRounds,
+        };
+        self.keys.iter().zip((0..).map(access))
     }
 
     /// Begins, or goes on with the replies to its pieces.
@@ -218,7 +253,7 @@ impl Execution {
             Plan::Script => self.begin_script(routes),
             Plan::UnknownScript => Round::Reply(CommandError::NoScript.to_reply()),
             // The keys that a pattern names are known only later.
-            Plan::Sort if self.args.iter().any(|arg| arg.contains(&b'*')) => self.begin_sort(),
+            Plan::Sort if self.is_barrier() => self.begin_sort(),
             Plan::OneKey | Plan::BySession => self.whole(),
             _ if groups.len() <= 1 => self.whole(),
             Plan::JoinArrays => self.gather(Merge::Array, groups),
@@ -285,7 +320,8 @@ impl Execution {
         rest: &[Bytes],
     ) -> Piece {
         let user_key = self.args[self.positions[key]].clone();
-        let mut args = vec![Bytes::from_static(name), user_key];
+        let mut args = Vec::with_capacity(2 + rest.len());
+        args.extend([Bytes::from_static(name), user_key]);
         args.extend_from_slice(rest);
         let units = vec![(self.keys[key].clone(), write)];
         // The destination of a COPY may lie in another database.
@@ -646,12 +682,19 @@ impl Execution {
         (is_left(3), is_left(4))
     }
 
+    fn pop(&mut self) -> Piece {
+        self.on(0, true, if self.ends().0 { b"LPOP" } else { b"RPOP" }, &[])
+    }
+
+    fn wrong_destination(&self) -> Round {
+        let error = CommandError::WrongType.to_reply();
+        if self.is_eager {
+            return Round::GiveUp(error);
+        }
+        Round::Reply(error)
+    }
+
     fn look_at_ends(&mut self, _: Bytes) -> Round {
-        let index = if self.ends().0 {
-            Bytes::from_static(b"0")
-        } else {
-            Bytes::from_static(b"-1")
-        };
         self.then = |this, replies, _| {
             if let Some(error) = first_error(&replies[..1]) {
                 return Round::Reply(error);
@@ -660,22 +703,20 @@ impl Execution {
                 return Round::Reply(reply::nil(this.protocol));
             };
             if !is_type(&replies[1], b"list") {
-                return Round::Reply(CommandError::WrongType.to_reply());
+                return this.wrong_destination();
             }
-            let (from_left, to_left) = this.ends();
-            let pop: &[u8] = if from_left { b"LPOP" } else { b"RPOP" };
-            let push: &[u8] = if to_left { b"LPUSH" } else { b"RPUSH" };
-            let answer = reply::bulk(&element);
-            let pieces = vec![
-                this.on(0, true, pop, &[]),
-                this.on(1, true, push, &[element]),
-            ];
-            this.last(answer, pieces)
+            let push: &[u8] = if this.ends().1 { b"LPUSH" } else { b"RPUSH" };
+            let mut pieces = Vec::from_iter((!this.is_eager).then(|| this.pop()));
+            pieces.push(this.on(1, true, push, &[element]));
+            this.last(replies[0].clone(), pieces)
         };
-        Round::More(vec![
-            self.on(0, true, b"LINDEX", &[index]),
-            self.on(1, true, b"TYPE", &[]),
-        ])
+        let source = if self.is_eager {
+            self.pop()
+        } else {
+            let index = if self.ends().0 { "0" } else { "-1" };
+            self.on(0, true, b"LINDEX", &[index.into()])
+        };
+        Round::More(vec![source, self.on(1, true, b"TYPE", &[])])
     }
 
     // ---- SMOVE
@@ -694,21 +735,21 @@ impl Execution {
                 return Round::Reply(found.clone());
             }
             if !is_type(to, b"set") {
-                return Round::Reply(CommandError::WrongType.to_reply());
+                return this.wrong_destination();
             }
             if parse::int(found) == Some(0) {
                 return Round::Reply(reply::int(0));
             }
             let member = [this.args[3].clone()];
-            let pieces = vec![
-                this.on(0, true, b"SREM", &member),
-                this.on(1, true, b"SADD", &member),
-            ];
+            let remove = (!this.is_eager).then(|| this.on(0, true, b"SREM", &member));
+            let mut pieces = Vec::from_iter(remove);
+            pieces.push(this.on(1, true, b"SADD", &member));
             this.last(reply::int(1), pieces)
         };
+        let find = if self.is_eager { "SREM" } else { "SISMEMBER" };
         Round::More(vec![
             self.on(0, true, b"TYPE", &[]),
-            self.on(0, true, b"SISMEMBER", &[member]),
+            self.on(0, true, find.as_bytes(), &[member]),
             self.on(1, true, b"TYPE", &[]),
         ])
     }

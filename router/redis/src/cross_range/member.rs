@@ -9,6 +9,7 @@
 //!
 //! These are the arguments of one command in the model's [encoding](rangekv_model_redis::codec).
 
+use super::execution::Piece;
 use super::{Commands, One, Origin, Scripts, SentAs};
 use crate::reply as parse;
 use crate::session::jobs::gather;
@@ -22,7 +23,7 @@ use rangekv_model_redis::table::spec::{self, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::expiring_set::hash;
-use rangekv_router::txn::work::{Ask, Forwarded, Member, Name, SequencerChoice};
+use rangekv_router::txn::work::{Ask, Forwarded, Member, Name, Next, SequencerChoice};
 
 /// Commands with more bytes of arguments are no member.
 pub(crate) const BYTES_MAX: usize = 1 << 20;
@@ -184,6 +185,25 @@ pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn Member>> {
 impl Member for Commands {
     fn begin_in_batch(&mut self) {
         self.reset(false, true);
+    }
+
+    /// The asks take the place of the first command's pieces, and no command runs.
+    fn begin_read(&mut self, asks: &[Ask], routes: &Routes) -> Option<Next> {
+        let piece = |Ask { units, command }: &Ask| Piece {
+            units: units.clone(),
+            command: command.slice_ref(codec::split_author(command).1),
+        };
+        self.watched.is_empty().then(|| {
+            self.reset(true, false);
+            self.at = self.commands.len();
+            self.add(0, asks.iter().map(piece).collect(), routes);
+            self.send(true, routes)
+        })
+    }
+
+    fn end_read(&mut self) -> Option<Vec<Bytes>> {
+        let replies = std::mem::take(&mut self.commands[0].pieces);
+        (!replies.iter().any(Bytes::is_empty)).then_some(replies)
     }
 
     /// The close likeness is the same script, command and number of arguments, and a like key and field. The loose one is the same

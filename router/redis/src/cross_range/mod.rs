@@ -1,8 +1,8 @@
 //! Redis commands over several ranges, as the work of a [`TxnRun`](rangekv_router::txn::TxnRun): one command, or those of an `EXEC`.
 //!
 //! Each command is cut into pieces ([`execution`]). The pieces of successive commands travel together, in their order within
-//! each range, until one command needs a reply before it can go on. So an `EXEC` whose commands each lie in one range is
-//! prepared at once, and most others take one more hop.
+//! each range. A command that needs a reply holds up only those that depend on it ([`schedule`]). So an `EXEC` whose commands each
+//! lie in one range is prepared at once, and most others take one more hop.
 //!
 //! Commands that only read hold nothing. Each range answers with a stamp, as for `WATCH`. Then all ranges say whether their
 //! units are unchanged since. If so, all values stood together at the moment between the two rounds. If others keep
@@ -13,6 +13,7 @@
 mod ends;
 pub mod execution;
 pub mod member;
+mod schedule;
 mod streams;
 mod wait;
 mod watch;
@@ -38,6 +39,7 @@ use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{Ask, Forwarded, Name, Next, Vote, Work, OPTIMISTIC_READS_MAX};
+use schedule::Schedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -54,13 +56,16 @@ pub struct Commands {
     author: u64,
     /// It holds nothing while it reads.
     reads: bool,
+    /// Its moves are [eager](Execution::eager), until one of them gives up.
+    is_eager: bool,
     // Of the current try:
     is_optimistic: bool,
     /// It runs as a [member] of a batch.
     is_member: bool,
-    /// The first command that has not sent its last pieces.
+    /// The first command that is not scheduled, and has not sent its last pieces.
     at: usize,
-    /// Commands with pieces in the current round.
+    schedule: Schedule,
+    /// Commands with their last pieces in the current round.
     asked: Vec<usize>,
     round: Vec<Group>,
     /// The units that were read, with their stamps, by range.
@@ -268,12 +273,14 @@ impl Commands {
                 SentAs::Alone if commands[0].pops() => true,
                 _ => commands.iter().all(One::reads),
             },
+            is_eager: commands.len() > 1,
             commands,
             sent_as,
             author,
             is_optimistic: false,
             is_member: false,
             at: 0,
+            schedule: Schedule::new(),
             asked: Vec::new(),
             round: Vec::new(),
             seen: BTreeMap::new(),
@@ -298,6 +305,7 @@ impl Commands {
                         execution.in_one_range()
                     }
                     _ if is_member => execution.speculative(),
+                    _ if self.is_eager => execution.eager(),
                     _ => execution,
                 }
             };
@@ -315,6 +323,7 @@ impl Commands {
         }
         (self.is_optimistic, self.is_member) = (is_optimistic, is_member);
         self.at = 0;
+        self.schedule.clear();
         self.asked.clear();
         self.round.clear();
         self.seen.clear();
@@ -332,7 +341,6 @@ impl Commands {
     /// Adds pieces of a command to the round.
     fn add(&mut self, command: usize, pieces: Vec<Piece>, routes: &Routes) {
         self.commands[command].pieces = vec![Bytes::new(); pieces.len()];
-        self.asked.push(command);
         // Two consumers that shared their keys could both not go on to take an element.
         let may_take = self.commands[command].pops();
         for (place, piece) in pieces.into_iter().enumerate() {
@@ -370,10 +378,6 @@ impl Commands {
     /// Makes the replies to the commands whose last pieces are answered.
     fn finish(&mut self, routes: &Routes) {
         for command in std::mem::take(&mut self.asked) {
-            // The first of the others goes on with the replies to its pieces.
-            if command == self.at {
-                continue;
-            }
             let one = &mut self.commands[command];
             let pieces = std::mem::take(&mut one.pieces);
             if let Some(execution) = &mut one.execution {
@@ -385,59 +389,82 @@ impl Commands {
         }
     }
 
-    /// Lets commands go on until one needs replies.
-    fn go_on(&mut self, routes: &Routes) -> Next {
-        while let Some(one) = self.commands.get_mut(self.at) {
-            let (at, pieces) = (self.at, std::mem::take(&mut one.pieces));
-            let round = match (&one.killed, &mut one.execution) {
-                (Some(reply), _) => Round::Reply(reply.clone()),
-                (None, Some(execution)) => execution.next(pieces, routes),
-                (None, None) => {
-                    self.messages.push(Message::Turn);
-                    Round::Reply(reply::nil(self.protocol))
-                }
-            };
-            match round {
-                Round::Reply(reply) => {
-                    let (mut messages, reply) = Answer::decode(reply).into_reply();
-                    self.messages.append(&mut messages);
-                    one.reply = Some(reply);
-                }
-                Round::Killed(reply) if self.sent_as == SentAs::Exec => {
-                    one.killed = Some(reply);
-                    return Next::Again;
-                }
-                Round::Killed(reply) | Round::GiveUp(reply) => return Next::GiveUp(reply),
-                Round::Offload => {
-                    self.resumes = true;
-                    return Next::Offload;
-                }
-                Round::Inquire(protocol, args) => {
-                    let Some(door) = self.door.as_ref().filter(|_| !self.is_member) else {
-                        return Next::GiveWay;
-                    };
-                    let inquiry = Inquiry::new(door, &args, protocol);
-                    return Next::Inquire(self.inquiry.insert(inquiry).question());
-                }
-                Round::Last(pieces) if self.is_optimistic && pieces.iter().any(Piece::writes) => {
-                    self.reads = false;
-                    return Next::Again;
-                }
-                Round::Last(pieces) => self.add(at, pieces, routes),
-                // What a scan finds can't be predicted.
-                Round::More(_) if self.is_member && one.scans_keyspace() => return Next::GiveWay,
-                Round::More(_) if self.is_optimistic && one.scans_keyspace() => {
-                    self.reads = false;
-                    return Next::Again;
-                }
-                Round::More(pieces) => {
-                    self.add(at, pieces, routes);
-                    return self.send(false, routes);
-                }
+    /// Lets commands go on as far as they can without replies. Returns whether all have made their last pieces.
+    fn fill_round(&mut self, routes: &Routes) -> Result<bool, Next> {
+        loop {
+            for (at, first) in self.schedule.pop_front().unwrap_or_default() {
+                self.advance(at, first, routes)?;
             }
-            self.at += 1;
+            if !self.schedule.is_empty() || self.at == self.commands.len() {
+                return Ok(self.schedule.is_empty());
+            }
+            if !self.commands[self.at].is_barrier() {
+                self.schedule = schedule::up_to_barrier(&mut self.commands, &mut self.at, routes);
+            } else if self.advance(self.at, None, routes)? {
+                self.at += 1;
+            } else {
+                return Ok(false);
+            }
         }
-        self.send(true, routes)
+    }
+
+    /// Adds a command's next pieces to the round. Returns whether it has no more. `Err` takes the place of the round.
+    fn advance(&mut self, at: usize, first: Option<Round>, routes: &Routes) -> Result<bool, Next> {
+        let one = &mut self.commands[at];
+        let pieces = std::mem::take(&mut one.pieces);
+        let round = match (&one.killed, &mut one.execution) {
+            (Some(reply), _) => Round::Reply(reply.clone()),
+            (None, Some(execution)) => first.unwrap_or_else(|| execution.next(pieces, routes)),
+            (None, None) => {
+                self.messages.push(Message::Turn);
+                Round::Reply(reply::nil(self.protocol))
+            }
+        };
+        Err(match round {
+            Round::Reply(reply) => {
+                let (mut messages, reply) = Answer::decode(reply).into_reply();
+                self.messages.append(&mut messages);
+                one.reply = Some(reply);
+                return Ok(true);
+            }
+            Round::Killed(reply) if self.sent_as == SentAs::Exec => {
+                one.killed = Some(reply);
+                Next::Again
+            }
+            Round::GiveUp(_) if self.is_eager && !one.is_barrier() => {
+                self.is_eager = false;
+                Next::Again
+            }
+            Round::Killed(reply) | Round::GiveUp(reply) => Next::GiveUp(reply),
+            Round::Offload => {
+                self.resumes = true;
+                Next::Offload
+            }
+            Round::Inquire(protocol, args) => {
+                let door = self.door.as_ref().filter(|_| !self.is_member);
+                let inquiry = Inquiry::new(door.ok_or(Next::GiveWay)?, &args, protocol);
+                Next::Inquire(self.inquiry.insert(inquiry).question())
+            }
+            Round::Last(pieces) if self.is_optimistic && pieces.iter().any(Piece::writes) => {
+                self.reads = false;
+                Next::Again
+            }
+            Round::Last(pieces) => {
+                self.asked.push(at);
+                self.add(at, pieces, routes);
+                return Ok(true);
+            }
+            // What a scan finds can't be predicted.
+            Round::More(_) if self.is_member && one.scans_keyspace() => Next::GiveWay,
+            Round::More(_) if self.is_optimistic && one.scans_keyspace() => {
+                self.reads = false;
+                Next::Again
+            }
+            Round::More(pieces) => {
+                self.add(at, pieces, routes);
+                return Ok(false);
+            }
+        })
     }
 
     /// Sends the round. With `all`, nothing follows it.
@@ -599,6 +626,10 @@ impl One {
         matches!(plan, Some(Plan::FirstList | Plan::FirstSortedSet))
     }
 
+    fn is_barrier(&self) -> bool {
+        self.execution.as_ref().is_some_and(Execution::is_barrier)
+    }
+
     fn scans_keyspace(&self) -> bool {
         self.execution
             .as_ref()
@@ -664,7 +695,10 @@ impl Work for Commands {
         }
         match self.stage {
             Stage::Committing => Next::Reply(self.reply()),
-            _ => self.go_on(routes),
+            _ => match self.fill_round(routes) {
+                Ok(all) => self.send(all, routes),
+                Err(next) => next,
+            },
         }
     }
 
@@ -702,6 +736,10 @@ impl Work for Commands {
 
     fn is_read_only(&self) -> bool {
         self.commands.iter().all(One::reads)
+    }
+
+    fn only_reads(&self, _: &[u8]) -> bool {
+        self.is_read_only()
     }
 
     fn without_replies(&self) -> Option<Bytes> {

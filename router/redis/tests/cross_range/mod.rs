@@ -9,6 +9,7 @@ use crate::reference::streams;
 mod bank;
 mod batches;
 mod misses;
+mod round_trips;
 mod same;
 
 use common::{Faults, World};

@@ -119,6 +119,48 @@ fn many_ranges_answer_json_commands_as_one() {
     }
 }
 
+/// Commands of a transaction overtake each other where their keys allow it.
+#[test]
+fn long_transactions_on_few_keys_answer_as_in_one_range() {
+    let lines = [
+        "RPUSH lX N N0 N1",
+        "LMOVE lX lZ LEFT RIGHT",
+        "LMOVE lX lZ RIGHT RIGHT",
+        "RPOPLPUSH lX lZ",
+        "LMPOP 2 lX lZ LEFT",
+        "COPY lX lZ REPLACE",
+        "RENAME lX lZ",
+        "LRANGE lX 0 -1",
+        "SORT lX BY nosort GET w* GET #",
+        "MSETNX wN 1 wX 2",
+        "SADD sX X Z",
+        "SMOVE sX sZ X",
+        "SDIFFSTORE sX sX sZ",
+        "SCARD sX",
+        "DEL lX sZ",
+        "DBSIZE",
+        // Only odd seeds mix the types.
+        "SMOVE sX lZ X",
+        "LMOVE lX sZ LEFT LEFT",
+    ];
+    for seed in rangekv_testing::seeds(100) {
+        let mut rng = super::common::Rng::new(seed);
+        let mut steps = vec![words("MULTI")];
+        for n in 0..80 {
+            let line = lines[rng.below(lines.len() as u64 - 2 + seed % 2 * 2) as usize];
+            let (name, rest) = line.split_once(' ').unwrap_or((line, ""));
+            let rest = rest
+                .replace('X', &rng.below(4).to_string())
+                .replace('Z', &rng.below(4).to_string())
+                .replace('N', &n.to_string());
+            steps.push(words(format!("{name} {rest}").trim_end()));
+        }
+        steps.push(words("EXEC"));
+        steps.extend((0..4).map(|n| words(&format!("LRANGE l{n} 0 -1"))));
+        assert_eq!(compare(seed, &steps), None, "RANGEKV_SEED={seed}");
+    }
+}
+
 #[test]
 fn a_document_of_several_mib_is_written_and_read() {
     let text = format!("\"{}\"", "x".repeat(5 << 20));

@@ -7,7 +7,8 @@
 //! 3. It runs the members again, with the real replies. If they make the same commands, they have *settled*, and the batch commits.
 //!    Otherwise it goes back to 2.
 //!
-//! A script that runs at its own door is a batch of one member.
+//! A script that runs at its own door is a batch of one member. If it only reads, step 2 is an optimistic read, and nothing is
+//! committed. It holds its units only after others have disturbed it.
 //!
 //! Invariants:
 //! - The batch commits only if the ranges hold exactly the commands that the members make from real replies. No reply is given
@@ -21,7 +22,7 @@ mod speculation;
 pub use predictions::Predictions;
 
 use super::idempotency_records::{is_idempotency_record_of, REPLY_BYTES_MAX};
-use super::work::{Forwarded, Member, Name, Next, Vote, Work};
+use super::work::{Forwarded, Member, Name, Next, Vote, Work, OPTIMISTIC_READS_MAX};
 use super::Transactions;
 use crate::cache::Routes;
 use bytes::Bytes;
@@ -73,6 +74,8 @@ pub struct Batch {
     entries: Vec<Entry>,
     predictor: Predictor,
     tries: u32,
+    /// Its speculative runs hold their units.
+    holds: bool,
     // Of the current try:
     speculative_runs: u32,
     misses: u32,
@@ -101,6 +104,7 @@ impl Batch {
             entries: members.into_iter().map(entry).collect(),
             predictor: Predictor::default(),
             tries: 0,
+            holds: false,
             speculative_runs: 0,
             misses: 0,
             is_settled: false,
@@ -188,16 +192,29 @@ impl Batch {
         worst == Rerun::Same
     }
 
-    fn speculative_run(&mut self) -> Next {
+    fn speculative_run(&mut self, routes: &Routes) -> Next {
+        // Each optimistic read may find other values, so the member may never settle on them.
+        if !self.holds && self.misses >= MISSES_MAX / 2 {
+            self.holds = true;
+            return Next::Again;
+        }
         self.speculative_runs += 1;
         let calls = self.included().flat_map(|entry| &entry.run.calls);
-        let (asks, dry) = calls.map(|call| (call.ask.clone(), call.is_dry)).unzip();
-        Next::SpeculativeRun { asks, dry }
+        let (asks, dry): (Vec<_>, _) = calls.map(|it| (it.ask.clone(), it.is_dry)).unzip();
+        let member = &mut self.entries[0].run.member;
+        let read = (!self.holds).then(|| member.begin_read(&asks, routes));
+        read.flatten().unwrap_or_else(|| {
+            self.holds = true;
+            Next::SpeculativeRun { asks, dry }
+        })
     }
 
     fn commit(&mut self) -> Next {
         self.is_settled = true;
         self.learn();
+        if !self.holds {
+            return Next::Reply(self.reply());
+        }
         let idempotency_record = |entry: &Entry| {
             let reply = entry.run.reply.clone();
             Some(IdempotencyRecord {
@@ -231,17 +248,29 @@ impl Work for Batch {
         self.evaluator
     }
 
-    fn begin(&mut self, _: u32) {
+    fn begin(&mut self, repeats: u32) {
+        self.holds |= repeats >= OPTIMISTIC_READS_MAX || !self.is_read_only();
         self.tries += 1;
-        self.predictor.is_off = self.tries > PREDICTING_TRIES_MAX;
+        self.predictor.is_off = self.tries > PREDICTING_TRIES_MAX + repeats;
         (self.speculative_runs, self.misses, self.is_settled) = (0, 0, false);
         self.included_mut()
             .for_each(|entry| entry.run.is_tried = false);
     }
 
-    fn next(&mut self, _: Vec<Bytes>, routes: &Routes) -> Next {
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
         if self.is_settled {
             return Next::Reply(self.reply());
+        }
+        if !self.holds && self.speculative_runs > 0 {
+            let member = &mut self.entries[0].run.member;
+            let read = match member.next(replies, routes) {
+                Next::Reply(_) => member.end_read(),
+                next => return next,
+            };
+            let Some(read) = read else {
+                return Next::GiveWay;
+            };
+            self.tried(read.into_iter().map(Vote::Yes).collect());
         }
         let is_settled = self.run_members(routes);
         if self.included().next().is_none() {
@@ -251,7 +280,7 @@ impl Work for Batch {
         } else if is_settled {
             self.commit()
         } else {
-            self.speculative_run()
+            self.speculative_run(routes)
         }
     }
 
@@ -290,6 +319,10 @@ impl Work for Batch {
     }
 
     fn waits_for(&mut self, unit: &Bytes) -> bool {
+        // A reader that avoided busy units would get one of them further in each try.
+        if self.is_read_only() {
+            return true;
+        }
         let calls = || self.included().flat_map(|entry| entry.run.calls_on(unit));
         let is_predicted = calls().next().is_some() && !calls().any(|call| call.is_certain);
         if is_predicted {
@@ -308,7 +341,8 @@ impl Work for Batch {
     }
 
     fn for_sequencer(&self) -> Option<Forwarded> {
-        self.own()?.member.for_sequencer()
+        let writer = self.own().filter(|_| !self.is_read_only())?;
+        writer.member.for_sequencer()
     }
 
     fn fallback(&mut self) -> Option<Box<dyn Work>> {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
 
-/// Longer replies are not remembered.
+/// Longer replies are not remembered beyond their batch.
 const REPLY_BYTES_MAX: usize = 2 << 10;
 
 /// Fingerprints in one generation. With two generations and two replies for each fingerprint, a process keeps 32 MiB at most.
@@ -85,10 +85,8 @@ impl Predictor {
 
     /// Takes in the reply to a speculative run.
     pub fn see(&mut self, fingerprints: [u64; 2], reply: &Bytes) {
-        if reply.len() <= REPLY_BYTES_MAX {
-            fingerprints
-                .iter()
-                .for_each(|fingerprint| push(&mut self.seen, *fingerprint, reply));
+        for fingerprint in fingerprints {
+            push(&mut self.seen, fingerprint, reply);
         }
     }
 }

@@ -133,14 +133,12 @@ fn work(
     let predicts = commands
         .name()
         .is_some_and(|name| may_predict(session, &name, now_ms));
-    Some(
-        if predicts && !commands.is_read_only() && commands.fit_batch() {
-            let transactions = session.door.transactions.clone();
-            Box::new(Batch::of_one(transactions, Box::new(commands)))
-        } else {
-            Box::new(commands)
-        },
-    )
+    Some(if predicts && commands.fit_batch() {
+        let transactions = session.door.transactions.clone();
+        Box::new(Batch::of_one(transactions, Box::new(commands)))
+    } else {
+        Box::new(commands)
+    })
 }
 
 /// Whether a script of this name runs on predicted replies, and not step by step.

@@ -15,13 +15,18 @@ struct Clients {
 impl Clients {
     /// Forty clients, which send this command 10 ms after each other.
     fn new(command: &str) -> Self {
+        Clients::over(8, "a b c", command)
+    }
+
+    /// The same over so many ranges. The door knows the ranges of `keys`.
+    fn over(ranges: u16, keys: &str, command: &str) -> Self {
         let world = World::new(51, 3, Faults::default());
-        (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
+        (1..ranges).for_each(|n| world.fake.split_at(&slot_start(16_000 / ranges * n)));
         let mut clients = Clients {
             world,
             sessions: Vec::new(),
         };
-        clients.world.ask("MGET a b c");
+        clients.world.ask(&format!("MGET {keys}"));
         for _ in 0..40 {
             clients.add(command);
             clients.run(10);
@@ -117,6 +122,38 @@ fn they_are_served_until_nothing_is_left() {
             "it was not the turn of {replies:?}"
         );
     }
+}
+
+#[test]
+fn no_request_is_sent_for_a_while_after_the_queues_were_emptied() {
+    let queues = Vec::from_iter((0..100).map(|n| format!("q{n}"))).join(" ");
+    let mut clients = Clients::over(32, &queues, &format!("BRPOP {queues} 0"));
+    clients.run(200);
+    // For each job: the fewest requests that were under way in any 20 steps while it waited.
+    let mut fewest = Vec::new();
+    for job in 0..10 {
+        clients.write(&format!("LPUSH q{job} x"));
+        let (mut requests, mut replies) = (Vec::new(), Vec::new());
+        while replies.is_empty() && requests.len() < 3_000 {
+            requests.push(clients.run(1));
+            replies = clients.replies();
+        }
+        let expected = format!("*2 $2 q{job} $1 x ");
+        assert!(
+            matches!(&replies[..], [(_, reply)] if *reply == expected),
+            "{replies:?}"
+        );
+        fewest.push(
+            requests
+                .windows(20)
+                .map(|it| it.iter().sum::<usize>())
+                .min(),
+        );
+        // Some of the jobs arrive during a pause.
+        clients.run(25 * (job + 1));
+    }
+    assert_ne!(fewest[0], Some(0), "an idle wait queue does not pause");
+    assert!(fewest.contains(&Some(0)), "{fewest:?}");
 }
 
 #[test]

@@ -15,7 +15,7 @@
 //! take as well, as when the destination of a `BLMOVE` is a string.
 
 use super::wait_queue::Ticket;
-use super::{follow, Job, JobContext, JobInput, Step};
+use super::{follow, gather, Job, JobContext, JobInput, Step};
 use crate::cross_range::Wait;
 use crate::session::commands::clients::{Client, Interruption, Waits};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
@@ -48,8 +48,8 @@ const WRONG_TYPES_MAX: u8 = 3;
 /// another type.
 const UNTRIED_MS: u64 = 500;
 
-/// A watcher that is woken while enough others of its wait queue try asks again after so many milliseconds.
-const WATCH_PAUSE_MS: u64 = 10;
+/// A watcher that is woken while enough others of its wait queue try offers its turn again after so many milliseconds.
+const PASS_AGAIN_MS: u64 = 10;
 
 /// What a blocking command remembers from its first wait to its reply.
 pub(crate) struct Blocking {
@@ -68,6 +68,8 @@ pub(crate) struct Blocked {
     has_tried: bool,
     /// `None` until the leaders are asked.
     run: Option<TxnRun>,
+    /// How a watcher's run has ended, while no client may try. The leaders are not asked again meanwhile.
+    deferred: Option<Ended>,
     /// When there is something to do. It ends a run, even if leaders that are at work have given that more time.
     timer_ms: u64,
 }
@@ -138,7 +140,8 @@ impl Blocked {
         if keys.len() < 2 || !session.calls.is_idle() || !is_valid(&command.args) {
             return None;
         }
-        let ticket = session.door.wait_queues.join(kind_of(spec), keys);
+        let ranges = gather::group_all(session.calls.routes(), &keys).len();
+        let ticket = session.door.wait_queues.join(kind_of(spec), keys, ranges);
         let skips = command
             .state()
             .ticket
@@ -166,13 +169,15 @@ impl Blocked {
         });
         let (since_ms, until_ms) = (blocking.since_ms, blocking.until_ms);
         if let (Some(ticket), Some(reply)) = (ticket_of(command), reply) {
-            ticket.wait(client, since_ms, Verdict::of(reply) == Verdict::Nothing);
+            let is_empty = Verdict::of(reply) == Verdict::Nothing;
+            ticket.wait(client, since_ms, is_empty, now_ms);
         }
         Stage::running(Blocked {
             since_ms,
             until_ms,
             has_tried: reply.is_some(),
             run: None,
+            deferred: None,
             timer_ms: 0,
         })
     }
@@ -204,12 +209,19 @@ impl Blocked {
         if self.has_tried && cx.now_ms >= self.until_ms {
             return Step::Reply(nothing(cx));
         }
-        if let Some(has_called) = ticket_of(cx.command).and_then(|ticket| ticket.pass_turn()) {
-            let pause_ms = if has_called { 0 } else { WATCH_PAUSE_MS };
-            (self.run, self.timer_ms) = (None, cx.now_ms + pause_ms);
-            return Step::Running;
-        }
-        self.wake(ended.is_ok_and(|reply| reply != WOKEN), cx)
+        let paused_until_ms = ticket_of(cx.command).map_or(0, |ticket| ticket.paused_until_ms());
+        let (deferred, timer_ms) = if cx.now_ms < paused_until_ms {
+            (Some(ended), paused_until_ms)
+        } else {
+            match ticket_of(cx.command).and_then(|ticket| ticket.pass_turn()) {
+                Some(true) => (None, cx.now_ms),
+                Some(false) => (Some(ended), cx.now_ms + PASS_AGAIN_MS),
+                None => return self.wake(ended.is_ok_and(|reply| reply != WOKEN), cx),
+            }
+        };
+        (self.run, self.deferred) = (None, deferred);
+        self.timer_ms = timer_ms.min(self.until_ms);
+        Step::Running
     }
 
     /// Ends the wait for another try. `has_seen_something`: a leader has seen something to take.
@@ -231,7 +243,7 @@ impl Blocked {
     /// Does what is due for a command that stands by in its wait queue.
     fn stand_by(&mut self, cx: &mut JobContext<'_>) -> Step {
         let ticket = ticket_of(cx.command).expect("it stands by");
-        let is_called = ticket.is_called();
+        let (is_called, paused_until_ms) = (ticket.is_called(), ticket.paused_until_ms());
         self.has_tried |= ticket.has_seen_empty();
         self.timer_ms = if self.has_tried {
             self.until_ms
@@ -241,6 +253,10 @@ impl Blocked {
         match cx.now_ms >= self.timer_ms {
             true if self.has_tried => Step::Reply(nothing(cx)),
             false if !is_called => Step::Running,
+            false if cx.now_ms < paused_until_ms => {
+                self.timer_ms = self.timer_ms.min(paused_until_ms);
+                Step::Running
+            }
             _ => self.wake(false, cx),
         }
     }
@@ -295,7 +311,7 @@ impl Job for Blocked {
             },
             None if cx.now_ms < self.timer_ms => None,
             None if cx.now_ms >= self.until_ms => Some(Ok(WOKEN)),
-            None => self.ask_leaders(cx),
+            None => self.deferred.take().or_else(|| self.ask_leaders(cx)),
         };
         self.step(ended, cx)
     }

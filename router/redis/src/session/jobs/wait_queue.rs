@@ -12,6 +12,10 @@
 //! Tries at one time compete for the same elements and locks. So their number grows as in TCP's slow start: by one for each client that
 //! leaves after its try. A try that finds nothing halves it.
 //!
+//! A pop across ranges locks all its keys, so producers wait for it. If each push woke a client at once, pushes and pops would take
+//! turns, with a transaction over all ranges for each element. So a wait queue that has just emptied its keys *pauses*, as in interrupt
+//! coalescing: no client that waits begins a try. Producers run freely meanwhile, and the pops that follow share their transactions.
+//!
 //! Invariants:
 //! - While clients stand by, another one watches or tries, or has been called to.
 //! - A client ends with nil only if a try that began after its arrival has found nothing. Whose try that was does not matter.
@@ -26,6 +30,15 @@ use std::sync::{Arc, Weak};
 
 /// So many clients of a wait queue wait at the leaders.
 const WATCHERS: usize = 2;
+
+/// A pause lasts so many milliseconds for each range beyond the first. That is about ten times what a range adds to a pop.
+const PAUSE_PER_RANGE_MS: u64 = 3;
+/// The longest pause. It is well below the time for which a leader promises an element.
+const PAUSE_MS_MAX: u64 = 100;
+
+/// Tries across ranges name about so many keys at one time. Each speculative run of a batch reads them all, and may settle only the
+/// pops from one key.
+const TRIED_KEYS_MAX: usize = 1_600;
 
 /// Whether they pop from lists, and the record keys, sorted.
 type Wanted = (bool, Vec<Bytes>);
@@ -48,6 +61,9 @@ struct State {
     found_empty: u64,
     /// So many clients may be called while another one tries.
     window: usize,
+    /// How many ranges beyond the first held the keys when the last client arrived.
+    further_ranges: u64,
+    paused_until_ms: u64,
     clients: usize,
     watchers: usize,
     /// By their arrival, each with the time in milliseconds since which it waits.
@@ -94,8 +110,8 @@ pub(crate) struct Ticket {
 }
 
 impl WaitQueues {
-    /// A client is about to try a pop from these record keys.
-    pub fn join(&self, kind: ValueKind, mut keys: Vec<Bytes>) -> Ticket {
+    /// A client is about to try a pop from these record keys, which lie in so many ranges.
+    pub fn join(&self, kind: ValueKind, mut keys: Vec<Bytes>, ranges: usize) -> Ticket {
         keys.sort_unstable();
         let wanted = (kind == ValueKind::List, keys);
         let mut entry = self.0.entry(wanted).or_default();
@@ -111,6 +127,7 @@ impl WaitQueues {
         drop(entry);
         let mut state = queue.state.lock();
         state.clients += 1;
+        state.further_ranges = ranges.saturating_sub(1) as u64;
         let arrived = state.tick();
         drop(state);
         Ticket {
@@ -143,11 +160,16 @@ impl Ticket {
     }
 
     /// Watches or stands by after a try. `is_empty`: that has found all keys empty.
-    pub fn wait(&mut self, client: &Arc<Client>, since_ms: u64, is_empty: bool) {
+    pub fn wait(&mut self, client: &Arc<Client>, since_ms: u64, is_empty: bool, now_ms: u64) {
         let Role::Tries(began) = self.role else {
             return;
         };
         let mut state = self.queue.state.lock();
+        // The window is open only if elements were taken lately. So an idle wait queue does not pause.
+        if state.window > 0 && state.further_ranges > 0 {
+            let pause_ms = PAUSE_MS_MAX.min(PAUSE_PER_RANGE_MS * state.further_ranges);
+            state.paused_until_ms = now_ms + pause_ms;
+        }
         state.window /= 2;
         if is_empty {
             state.found_empty = state.found_empty.max(began);
@@ -168,7 +190,12 @@ impl Ticket {
         self.role == Role::StandsBy
     }
 
-    /// Whether it has stood by, and is to try now.
+    /// No client that waits is to try before this time.
+    pub fn paused_until_ms(&self) -> u64 {
+        self.queue.state.lock().paused_until_ms
+    }
+
+    /// Whether it has stood by, and is to try as soon as there is no pause.
     pub fn is_called(&self) -> bool {
         self.stands_by() && !self.queue.state.lock().standing.contains_key(&self.arrived)
     }
@@ -216,6 +243,10 @@ impl Drop for Ticket {
             Role::StandsBy if state.standing.remove(&self.arrived).is_some() => {}
             Role::StandsBy | Role::Tries(_) => {
                 state.window = usize::min(state.window + 1, state.clients);
+                if state.further_ranges > 0 {
+                    let (_, keys) = &self.queue.wanted;
+                    state.window = state.window.min(TRIED_KEYS_MAX.div_ceil(keys.len()));
+                }
                 while state.call_first() {}
             }
         }

@@ -1,15 +1,13 @@
 //! A forwarded transaction takes effect at most once, and its client is told the truth (forwarded-once, T21).
 //!
-//! A door forwards a transaction, a *member*, to a *sequencer*, which runs it in an ordinary attempt. One participant of the
-//! attempt *claims* the member's number: it writes the *idempotency record* of the door's slot. A door that has lost the sequencer runs a
-//! *fence* on the idempotency record, which either finds the member's reply or makes sure that no sequencer will ever run the member.
+//! A door forwards a transaction, the *member*, to a sequencer. The member has an id, and the address of a leader. The batch that
+//! runs it logs an idempotency record there. A door that has lost the sequencer sends a `Probe` for the id.
 //!
-//! The model has one slot, two sequencers, and some members that use the slot one after the other. The door may restart
-//! between them, and its numbers may go back then. Every message arrives late, repeatedly or never. So a sequencer may begin an
-//! attempt for any member that was ever forwarded, any number of times. A sequencer that dies or pauses just takes no step.
+//! The model has one member, two attempts of its batch, and the leaders before, at and after the address. A split or merge acts like
+//! an election. Other members appear only through their `answered_below`. A process that dies or pauses just takes no step.
 //!
-//! The model relies on `commit.rs`: an attempt is committed when all its participants are prepared, and may be aborted
-//! until then. It leaves out the locks of the members' own keys, which could only prevent attempts.
+//! The model relies on `commit.rs`: an attempt is committed when all its participants are prepared, and may be refused
+//! until then. It leaves out the locks of the member's own keys, which could only prevent attempts.
 
 use rangekv_protocol::{assert_broken, assert_safe, Model};
 
@@ -17,299 +15,186 @@ use rangekv_protocol::{assert_broken, assert_safe, Model};
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Without {
     Nothing,
-    /// A claim writes the idempotency record whatever number is stored.
-    ClaimCheck,
-    /// The claim is a transaction of its own, before or after the member's writes.
-    SameAttempt {
-        claim_first: bool,
-    },
-    /// A fence says that the member is absent, and writes nothing.
-    FenceWrite,
-    /// A fence does not wait for the lock of a claim.
-    FenceWaits,
-    /// A claim accepts any idempotency record of another boot.
-    NumbersAcrossBoots,
-    /// A fence takes any idempotency record with the member's number as the member's.
-    FenceComparesBoot,
-    /// The door runs a member itself when a sequencer says that the claim was refused.
-    FenceAfterRefusal,
-    /// A fence that finds a higher number says that the member is absent.
-    UnknownIfHigher,
+    /// The request reaches a sequencer twice. Leaders don't compare a record with those that they have.
+    SentOnce,
+    /// The sequencer gives the member back while the outcome of its batch is open.
+    ReturnAfterRefusal,
+    /// Any leader accepts the record.
+    AddressCompared,
+    /// A `Probe` does not fence the id.
+    Fence,
+    /// A leader before the address answers a `Probe`.
+    EarlierLeaderWaits,
+    /// A `Probe` gives this answer for a batch that is only prepared.
+    ProbeWaits(Outcome),
+    /// `Forget` removes a mark with idempotency records at once.
+    MarkKept,
+    /// `answered_below` passes a member that the door still asks for.
+    LowestOpenNumber,
+    /// The `answered_below` of another boot of the door counts.
+    BootCompared,
+    /// The door trusts a refusal after `MARKS_KEPT_MS`.
+    TrustLimit,
 }
 
-const MEMBERS_MAX: usize = 3;
-const SEQUENCERS: usize = 2;
+/// The term in the member's address.
+const ADDRESS: u8 = 1;
 
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct State {
-    idempotency_record: IdempotencyRecord,
-    /// The attempt that each sequencer is running.
-    attempts: [Option<Attempt>; SEQUENCERS],
-    members: [Member; MEMBERS_MAX],
-    /// The last member that the door has forwarded. The door has answered the earlier ones, or has restarted since.
-    current: u8,
-}
-
-/// What the door calls a member in the slot. Numbers begin at 1.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-struct Name {
-    boot: u8,
-    number: u8,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-struct IdempotencyRecord {
-    name: Name,
-    /// `None` if a fence has written it. The reply of member n is n.
-    reply: Option<u8>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-struct Attempt {
-    member: u8,
-    /// The claim is prepared, and holds the lock of the idempotency record.
-    claimed: bool,
-    /// The member's writes are prepared.
-    written: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-struct Member {
-    /// The door has sent a fence. It may arrive even after the door has died.
-    fence_sent: bool,
+    leader: Leader,
+    attempts: [Attempt; 2],
+    /// Answers on their way to the door.
+    from_sequencer: Option<Outcome>,
+    from_probe: Option<Outcome>,
+    /// The door has given up on the sequencer. Its `Probe`s arrive at any time from now on.
+    is_probing: bool,
+    /// `MARKS_KEPT_MS` have passed.
+    is_late: bool,
     /// The answer that the door has acted on.
     outcome: Option<Outcome>,
-    /// How many attempts of sequencers have committed its writes.
-    commits: u8,
-    /// One of them was committed after the door had acted.
-    committed_late: bool,
-    /// Answers on their way to the door: the last one of a sequencer, and the last one of a fence.
-    answers: [Option<Outcome>; 2],
 }
 
-/// Indexes of `Member::answers`.
-const FROM_SEQUENCER: usize = 0;
-const FROM_FENCE: usize = 1;
+/// What a leader has only in its memory.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+struct Leader {
+    term: u8,
+    has_fence: bool,
+    /// Its `answered_below` is above the member's number.
+    is_answered: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+struct Attempt {
+    has_begun: bool,
+    /// The votes of the participant with the record, and of another one.
+    votes: [Option<bool>; 2],
+    record: Record,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+enum Record {
+    #[default]
+    Absent,
+    Prepared,
+    Mark,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Outcome {
-    /// The client gets this reply.
-    Done(u8),
+    /// The client gets the reply.
+    Done,
     /// The door runs the member itself.
-    Absent,
+    Refused,
     /// The client is told that the outcome is unknown.
     Unknown,
 }
 
-struct Forwarding {
-    /// The name of each member, in the order in which the door forwards them.
-    names: Vec<Name>,
-    without: Without,
-}
-
-impl State {
-    fn is_idempotency_record_locked(&self) -> bool {
-        let mut attempts = self.attempts.iter().flatten();
-        attempts.any(|attempt| attempt.claimed)
+impl Attempt {
+    fn is_committed(&self) -> bool {
+        self.votes == [Some(true); 2]
     }
 
-    /// Sends an answer to the door, if the door still waits for one.
-    fn answer(&mut self, member: u8, from: usize, outcome: Outcome) {
-        let m = &mut self.members[usize::from(member)];
-        if member == self.current && m.outcome.is_none() {
-            m.answers[from] = Some(outcome);
-        }
-    }
-
-    fn commit_writes(&mut self, member: u8) {
-        let m = &mut self.members[usize::from(member)];
-        m.commits += 1;
-        m.committed_late |= m.outcome.is_some();
-        self.answer(member, FROM_SEQUENCER, Outcome::Done(member));
+    fn may_commit(&self) -> bool {
+        self.has_begun && !self.votes.contains(&Some(false))
     }
 }
+
+/// Takes an event's name and its effect.
+type Change<'a> = &'a mut dyn FnMut(&str, &dyn Fn(&mut State));
+
+struct Forwarding(Without);
 
 impl Forwarding {
-    /// The door sends a fence, acts on an answer, or goes on to the next member.
-    fn door(&self, state: &State, next: &mut dyn FnMut(String, State)) {
-        let n = usize::from(state.current);
-        let member = &state.members[n];
-        if member.outcome.is_none() && !member.fence_sent {
-            let mut to = state.clone();
-            to.members[n].fence_sent = true;
-            next(format!("{n}: the door sends a fence"), to);
-        }
-        for outcome in member.answers.into_iter().flatten() {
-            let mut to = state.clone();
-            to.members[n].outcome = Some(outcome);
-            to.members[n].answers = [None; 2];
-            next(format!("{n}: the door hears {outcome:?}"), to);
-        }
-        // A slot is free when its member has an outcome. A restart frees it at any time.
-        let Some(name) = self.names.get(n + 1) else {
-            return;
-        };
-        if member.outcome.is_some() || name.boot != self.names[n].boot {
-            let mut to = state.clone();
-            to.members[n].answers = [None; 2];
-            to.current += 1;
-            next(format!("{}: forwarded as {name:?}", n + 1), to);
-        }
+    /// Whether the condition of a rule holds, or the rule is left out.
+    fn rule(&self, rule: Without, holds: bool) -> bool {
+        holds || self.0 == rule
     }
 
-    fn sequencer(&self, state: &State, sequencer: usize, next: &mut dyn FnMut(String, State)) {
-        let with = |attempt| {
-            let mut to = state.clone();
-            to.attempts[sequencer] = attempt;
-            to
-        };
-        let Some(attempt) = state.attempts[sequencer] else {
-            for member in 0..=state.current {
-                let attempt = Attempt {
-                    member,
-                    claimed: false,
-                    written: false,
-                };
-                next(
-                    format!("{member}: sequencer {sequencer} begins"),
-                    with(Some(attempt)),
-                );
-            }
-            return;
-        };
-        let n = attempt.member;
-        if attempt.claimed && attempt.written {
-            let mut to = with(None);
-            to.idempotency_record = self.idempotency_record_of(n);
-            next(
-                format!("{n}: sequencer {sequencer} commits the idempotency record"),
-                to,
-            );
+    fn door(&self, state: &State, change: Change<'_>) {
+        if self.rule(Without::LowestOpenNumber, state.outcome.is_some()) {
+            change("a later member's record arrives", &|to| {
+                to.leader.is_answered = true
+            });
+        }
+        if self.0 == Without::BootCompared {
+            change("a record of an earlier boot arrives", &|to| {
+                to.leader.is_answered = true
+            });
+        }
+        if state.outcome.is_some() {
             return;
         }
-        next(format!("{n}: sequencer {sequencer} is aborted"), with(None));
-        let (may_claim, may_write) = match self.without {
-            Without::SameAttempt { claim_first: true } => (true, attempt.claimed),
-            Without::SameAttempt { claim_first: false } => (attempt.written, true),
-            _ => (true, true),
+        change("the door sends a Probe", &|to| to.is_probing = true);
+        let trusts = self.rule(Without::TrustLimit, !state.is_late);
+        let outcome = match state.from_probe {
+            _ if !state.is_probing => state.from_sequencer,
+            Some(Outcome::Refused) if !trusts => Some(Outcome::Unknown),
+            answer => answer,
         };
-        if may_claim && !attempt.claimed && !state.is_idempotency_record_locked() {
-            self.claim(state, sequencer, attempt, next);
-        }
-        if may_write && !attempt.written {
-            let mut to = with(Some(Attempt {
-                written: true,
-                ..attempt
-            }));
-            if attempt.claimed || matches!(self.without, Without::SameAttempt { .. }) {
-                to.commit_writes(n);
-            }
-            next(
-                format!("{n}: sequencer {sequencer} prepares the writes"),
-                to,
-            );
-        }
-    }
-
-    /// The `Prepare` with the claim arrives at the idempotency record, which is not locked.
-    fn claim(
-        &self,
-        state: &State,
-        sequencer: usize,
-        attempt: Attempt,
-        next: &mut dyn FnMut(String, State),
-    ) {
-        let n = attempt.member;
-        let (stored, name) = (state.idempotency_record.name, self.names[usize::from(n)]);
-        let is_accepted = match self.without {
-            Without::ClaimCheck => true,
-            Without::NumbersAcrossBoots if stored.boot != name.boot => true,
-            _ => stored.number < name.number,
-        };
-        let mut to = state.clone();
-        if !is_accepted {
-            // The member's own idempotency record refuses a claim, too. So a refusal tells the door nothing but to send a fence.
-            to.attempts[sequencer] = None;
-            if self.without == Without::FenceAfterRefusal {
-                to.answer(n, FROM_SEQUENCER, Outcome::Absent);
-            }
-            next(
-                format!("{n}: the claim of sequencer {sequencer} is refused"),
-                to,
-            );
-            return;
-        }
-        to.attempts[sequencer] = Some(Attempt {
-            claimed: true,
-            ..attempt
+        change(&format!("the door hears {outcome:?}"), &|to| {
+            to.outcome = outcome
         });
-        if matches!(self.without, Without::SameAttempt { .. }) {
-            to.idempotency_record = self.idempotency_record_of(n);
-        } else if attempt.written {
-            to.commit_writes(n);
-        }
-        next(format!("{n}: sequencer {sequencer} prepares the claim"), to);
     }
 
-    fn idempotency_record_of(&self, member: u8) -> IdempotencyRecord {
-        IdempotencyRecord {
-            name: self.names[usize::from(member)],
-            reply: Some(member),
+    fn sequencer(&self, state: &State, change: Change<'_>) {
+        let has_no_effect = !state.attempts.iter().any(Attempt::may_commit);
+        let unused = state.attempts.iter().position(|it| !it.has_begun);
+        if let Some(n) = unused.filter(|_| self.rule(Without::SentOnce, has_no_effect)) {
+            change("an attempt begins", &|to| to.attempts[n].has_begun = true);
+        }
+        if state.attempts.iter().any(Attempt::is_committed) {
+            change("the sequencer replies", &|to| {
+                to.from_sequencer = Some(Outcome::Done)
+            });
+        } else if self.rule(Without::ReturnAfterRefusal, has_no_effect) {
+            change("the sequencer gives the member back", &|to| {
+                to.from_sequencer = Some(Outcome::Refused)
+            });
         }
     }
 
-    /// A fence arrives at the idempotency record.
-    fn fence(&self, state: &State, n: u8, next: &mut dyn FnMut(String, State)) {
-        if state.is_idempotency_record_locked() && self.without != Without::FenceWaits {
-            return;
+    fn attempt(&self, state: &State, n: usize, change: Change<'_>) {
+        let (attempt, leader) = (state.attempts[n], state.leader);
+        let accepts = self.rule(Without::AddressCompared, leader.term == ADDRESS)
+            && self.rule(Without::Fence, !leader.has_fence);
+        for p in (0..2).filter(|p| attempt.has_begun && attempt.votes[*p].is_none()) {
+            change(&format!("{n}: participant {p} refuses"), &|to| {
+                to.attempts[n].votes[p] = Some(false)
+            });
+            if p == 1 || accepts {
+                change(&format!("{n}: participant {p} prepares"), &|to| {
+                    to.attempts[n].votes[p] = Some(true);
+                    if p == 0 {
+                        to.attempts[n].record = Record::Prepared;
+                    }
+                });
+            }
         }
-        let (stored, name) = (state.idempotency_record.name, self.names[usize::from(n)]);
-        let mut to = state.clone();
-        let outcome = if stored.number < name.number {
-            if self.without != Without::FenceWrite {
-                to.idempotency_record = IdempotencyRecord { name, reply: None };
-            }
-            Outcome::Absent
-        } else if stored.number > name.number {
-            // A late claim of an earlier boot may have replaced the member's idempotency record.
-            match self.without {
-                Without::UnknownIfHigher => Outcome::Absent,
-                _ => Outcome::Unknown,
-            }
-        } else if stored.boot == name.boot || self.without == Without::FenceComparesBoot {
-            state
-                .idempotency_record
-                .reply
-                .map_or(Outcome::Absent, Outcome::Done)
-        } else {
-            // Each number is written once, and another boot has written this one. So no claim of the member succeeds.
-            Outcome::Absent
+        let may_forget = self.rule(Without::MarkKept, leader.is_answered || state.is_late);
+        let (event, record) = match attempt.record {
+            Record::Prepared if attempt.is_committed() => ("Commit", Record::Mark),
+            Record::Prepared if !attempt.may_commit() => ("Abort", Record::Absent),
+            Record::Mark if may_forget => ("the mark is removed", Record::Absent),
+            _ => return,
         };
-        to.answer(n, FROM_FENCE, outcome);
-        next(format!("{n}: the fence finds {outcome:?}"), to);
+        change(&format!("{n}: {event}"), &|to| {
+            to.attempts[n].record = record
+        });
     }
 
-    /// The rule that member `n` breaks, if any.
-    fn broken_by(&self, n: usize, member: &Member) -> Option<&'static str> {
-        let is_higher = |earlier: &Name| earlier.number > self.names[n].number;
-        match member.outcome {
-            _ if member.commits > 1 => Some("takes effect twice"),
-            Some(Outcome::Done(reply)) if usize::from(reply) != n => {
-                Some("gets another member's reply")
-            }
-            Some(Outcome::Done(_)) if member.commits == 0 => Some("has a reply but no effect"),
-            Some(Outcome::Absent) if member.commits > 0 => {
-                Some("is run by its door and by a sequencer")
-            }
-            // unknown-is-over (T17).
-            Some(Outcome::Unknown) if member.committed_late => {
-                Some("takes effect after its client was told that the outcome is unknown")
-            }
-            Some(Outcome::Unknown) if !self.names[..n].iter().any(is_higher) => {
-                Some("has an unknown outcome although no number went back")
-            }
+    fn probe(&self, state: &State, change: Change<'_>) {
+        let has = |record| state.attempts.iter().any(|it| it.record == record);
+        let answer = match self.0 {
+            _ if has(Record::Mark) => Some(Outcome::Done),
+            _ if !has(Record::Prepared) => Some(Outcome::Refused),
+            Without::ProbeWaits(answer) => Some(answer),
             _ => None,
-        }
+        };
+        change(&format!("the Probe finds {answer:?}"), &|to| {
+            to.leader.has_fence |= to.leader.term <= ADDRESS;
+            to.from_probe = answer;
+        });
     }
 }
 
@@ -321,68 +206,79 @@ impl Model for Forwarding {
     }
 
     fn steps(&self, state: &State, next: &mut dyn FnMut(String, State)) {
-        self.door(state, next);
-        for sequencer in 0..SEQUENCERS {
-            self.sequencer(state, sequencer, next);
+        let change: Change<'_> = &mut |event, change| {
+            let mut to = *state;
+            change(&mut to);
+            next(event.into(), to);
+        };
+        change("time passes", &|to| to.is_late = true);
+        let term = state.leader.term;
+        if term <= ADDRESS {
+            change("an election", &|to| {
+                to.leader = Leader {
+                    term: term + 1,
+                    ..Leader::default()
+                }
+            });
         }
-        for n in (0..=state.current).filter(|n| state.members[usize::from(*n)].fence_sent) {
-            self.fence(state, n, next);
+        self.door(state, change);
+        if state.from_sequencer.is_none() {
+            self.sequencer(state, change);
+        }
+        for n in 0..state.attempts.len() {
+            self.attempt(state, n, change);
+        }
+        if state.is_probing && self.rule(Without::EarlierLeaderWaits, term >= ADDRESS) {
+            self.probe(state, change);
         }
     }
 
     fn broken(&self, state: &State) -> Option<String> {
-        (0..self.names.len()).find_map(|n| {
-            let rule = self.broken_by(n, &state.members[n])?;
-            Some(format!("member {n} {rule}"))
-        })
+        let commits = state.attempts.iter().filter(|it| it.is_committed()).count();
+        let is_open = state
+            .attempts
+            .iter()
+            .any(|it| it.record == Record::Prepared);
+        let rule = match state.outcome {
+            _ if commits > 1 => "takes effect twice",
+            Some(Outcome::Done) if commits == 0 => "has a reply but no effect",
+            Some(Outcome::Refused) if commits > 0 => "is run by its door and by a sequencer",
+            // unknown-is-over (T17).
+            Some(Outcome::Unknown) if is_open && commits > 0 => {
+                "takes effect after its client was told that the outcome is unknown"
+            }
+            _ => return None,
+        };
+        Some(format!("the member {rule}"))
     }
 }
 
-const STATES_MAX: usize = 2_000_000;
-
-/// A model whose members have these boot ids and numbers.
-fn model(names: &[(u8, u8)], without: Without) -> Forwarding {
-    let names = names.iter().map(|&(boot, number)| Name { boot, number });
-    Forwarding {
-        names: names.collect(),
-        without,
-    }
-}
+const STATES_MAX: usize = 1_000_000;
 
 #[test]
 fn a_forwarded_member_takes_effect_once() {
-    for names in [
-        // The door does not restart.
-        [(0, 1), (0, 2), (0, 3)],
-        // It restarts, and its numbers go on, repeat, or go back.
-        [(0, 1), (1, 2), (1, 3)],
-        [(0, 1), (1, 1), (1, 2)],
-        [(0, 1), (0, 2), (1, 1)],
-        [(0, 2), (1, 1), (1, 2)],
-        // It restarts twice.
-        [(0, 1), (1, 1), (2, 1)],
-        [(0, 2), (1, 1), (2, 2)],
-    ] {
-        let states = assert_safe(&model(&names, Without::Nothing), STATES_MAX);
-        println!("{names:?}: {states} states");
-    }
+    println!(
+        "{} states",
+        assert_safe(&Forwarding(Without::Nothing), STATES_MAX)
+    );
 }
 
 #[test]
 fn each_rule_is_needed() {
-    let (one_member, same_number) = (&[(0, 1)][..], &[(0, 1), (1, 1)][..]);
-    for (without, names) in [
-        (Without::ClaimCheck, one_member),
-        (Without::SameAttempt { claim_first: true }, one_member),
-        (Without::SameAttempt { claim_first: false }, one_member),
-        (Without::FenceWrite, one_member),
-        (Without::FenceWaits, one_member),
-        (Without::NumbersAcrossBoots, same_number),
-        (Without::FenceComparesBoot, same_number),
-        (Without::FenceAfterRefusal, one_member),
-        (Without::UnknownIfHigher, &[(0, 2), (1, 1)]),
+    for without in [
+        Without::SentOnce,
+        Without::ReturnAfterRefusal,
+        Without::AddressCompared,
+        Without::Fence,
+        Without::EarlierLeaderWaits,
+        Without::ProbeWaits(Outcome::Done),
+        Without::ProbeWaits(Outcome::Refused),
+        Without::MarkKept,
+        Without::LowestOpenNumber,
+        Without::BootCompared,
+        Without::TrustLimit,
     ] {
-        let events = assert_broken(&model(names, without), STATES_MAX);
+        let events = assert_broken(&Forwarding(without), STATES_MAX);
         println!("without {without:?}: broken after {events} events");
     }
 }

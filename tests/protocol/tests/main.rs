@@ -3,4 +3,7 @@
 mod batch;
 mod commit;
 mod forwarding;
+mod group;
+mod group_waits;
 mod isolation;
+mod snapshot_read;

@@ -1,0 +1,213 @@
+//! Groups that wait by their timestamps form no deadlock (groups-wait-for-older).
+//!
+//! Three groups, a command and an ordinary attempt want any of the two units of one range. All but the command also want the one unit
+//! of another range. Requests arrive in any order, except that the attempt reserves range after range. There are no timeouts and no
+//! partial `Commit`s: a group keeps its locks until both ranges have voted. Scans are left out.
+
+use rangekv_protocol::{assert_broken, assert_safe, Model};
+
+/// A rule that is left out, to show that it is needed.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Without {
+    Nothing,
+    /// A group waits for a younger one.
+    Seniority,
+    /// A group waits for an attempt that is not prepared.
+    OnlyPrepared,
+    /// A group ignores the transactions that wait ahead of it.
+    WaitersChecked,
+    /// A group ignores what the commands ahead of it wait for.
+    SearchThroughCommands,
+    /// A command finds a further unit when it has its turn, and waits again at its old place. The store allows this, and ends
+    /// the deadlock after `GROUP_WAITS_NS`.
+    UnitsKnownInAdvance,
+}
+
+/// The lower numbers are groups, the oldest first.
+const ATTEMPT: u8 = 3;
+const COMMAND: u8 = 4;
+/// The units of each range, as a bit set.
+const UNITS: [u8; 2] = [0b11, 0b1];
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+struct State {
+    tables: [LockTable; 2],
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+struct LockTable {
+    /// Whose requests have arrived, as a bit set.
+    arrived: u8,
+    holders: [Option<u8>; 2],
+    /// Who waits for which units, in the order of their places.
+    queue: Vec<(u8, u8)>,
+    /// The attempt's reservations have become locks.
+    is_prepared: bool,
+}
+
+impl LockTable {
+    fn holders_of(&self, units: u8) -> impl Iterator<Item = u8> + '_ {
+        (0..2).filter_map(move |unit| self.holders[unit].filter(|_| units & 1 << unit != 0))
+    }
+
+    fn is_free(&self, units: u8, place: usize) -> bool {
+        self.holders_of(units).next().is_none()
+            && self.queue[..place].iter().all(|it| it.1 & units == 0)
+    }
+
+    fn waits(&self, who: u8) -> bool {
+        self.queue.iter().any(|it| it.0 == who)
+    }
+
+    fn has_answered(&self, who: u8) -> bool {
+        self.arrived & 1 << who != 0 && !self.waits(who)
+    }
+
+    /// A command is over at once. The others keep their units.
+    fn run(&mut self, who: u8, units: u8) {
+        for unit in (0..2).filter(|unit| units & 1 << unit != 0 && who != COMMAND) {
+            self.holders[unit] = Some(who);
+        }
+    }
+}
+
+struct Waits {
+    /// One of the five sends nothing, which keeps the search short.
+    absent: u8,
+    without: Without,
+}
+
+impl Waits {
+    /// The first transaction ahead of `place` that `group` must not wait for.
+    fn find_ahead(&self, table: &LockTable, group: u8, units: u8, place: usize) -> Option<u8> {
+        let is_forbidden = |other: &u8| match *other {
+            ATTEMPT => !table.is_prepared && self.without != Without::OnlyPrepared,
+            other => other > group && self.without != Without::Seniority,
+        };
+        let in_queue = |at: usize| match table.queue[at] {
+            (_, wanted) if wanted & units == 0 => None,
+            (COMMAND, _) if self.without == Without::SearchThroughCommands => None,
+            (COMMAND, wanted) => self.find_ahead(table, group, wanted, at),
+            _ if self.without == Without::WaitersChecked => None,
+            (other, _) => Some(other).filter(is_forbidden),
+        };
+        let holder = table.holders_of(units).find(is_forbidden);
+        holder.or_else(|| (0..place).find_map(in_queue))
+    }
+
+    /// A request runs, waits or is refused, as in `admit_group`.
+    fn admit(&self, table: &mut LockTable, who: u8, units: u8) {
+        let place = table.queue.len();
+        if table.is_free(units, place) {
+            return table.run(who, units);
+        }
+        let is_younger = |other: u8| who < other && other < ATTEMPT;
+        match self
+            .find_ahead(table, who, units, place)
+            .filter(|_| who < ATTEMPT)
+        {
+            None => table.queue.push((who, units)),
+            Some(other) if is_younger(other) && table.waits(other) => {
+                let mut behind = Vec::from_iter(table.queue.extract_if(.., |it| is_younger(it.0)));
+                behind.sort_unstable();
+                for (who, units) in std::iter::once((who, units)).chain(behind) {
+                    self.admit(table, who, units);
+                }
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+impl Model for Waits {
+    type State = State;
+
+    fn start(&self) -> State {
+        let mut state = State::default();
+        state.tables[0].arrived = 1 << self.absent;
+        state.tables[1].arrived = 1 << self.absent | 1 << COMMAND;
+        state
+    }
+
+    fn steps(&self, state: &State, next: &mut dyn FnMut(String, State)) {
+        for (range, table) in state.tables.iter().enumerate() {
+            let mut change = |who: u8, event: &str, change: &dyn Fn(&mut LockTable)| {
+                let mut to = state.clone();
+                change(&mut to.tables[range]);
+                next(format!("{who} {event} in range {range}"), to);
+            };
+            for who in 0..=COMMAND {
+                let is_sent = who != ATTEMPT || range == 0 || state.tables[0].has_answered(who);
+                for units in (1..=UNITS[range]).filter(|_| is_sent && table.arrived & 1 << who == 0)
+                {
+                    change(
+                        who,
+                        ["wants a", "wants b", "wants a and b"][usize::from(units - 1)],
+                        &|to| {
+                            to.arrived |= 1 << who;
+                            self.admit(to, who, units);
+                        },
+                    );
+                }
+                if !table.holders.contains(&Some(who))
+                    || !state.tables.iter().all(|it| it.has_answered(who))
+                {
+                    continue;
+                }
+                if who == ATTEMPT && !table.is_prepared {
+                    change(who, "prepares", &|to| to.is_prepared = true);
+                } else {
+                    change(who, "ends", &|to| {
+                        to.holders = to.holders.map(|it| it.filter(|by| *by != who))
+                    });
+                }
+            }
+            for (place, &(who, units)) in table.queue.iter().enumerate() {
+                if !table.is_free(units, place) {
+                    continue;
+                }
+                change(who, "has its turn", &|to| {
+                    to.queue.remove(place);
+                    to.run(who, units);
+                });
+                if who == COMMAND && self.without == Without::UnitsKnownInAdvance {
+                    change(who, "finds a further unit", &|to| {
+                        to.queue[place].1 = UNITS[range]
+                    });
+                }
+            }
+        }
+    }
+
+    /// Each request arrives once, so a cycle lasts until nothing else can happen.
+    fn broken(&self, state: &State) -> Option<String> {
+        let mut is_stuck = state.tables.iter().any(|it| !it.queue.is_empty());
+        self.steps(state, &mut |_, _| is_stuck = false);
+        is_stuck.then(|| "a deadlock".into())
+    }
+}
+
+const STATES_MAX: usize = 1_000_000;
+
+#[test]
+fn groups_form_no_deadlock() {
+    for absent in [0, ATTEMPT, COMMAND] {
+        let without = Without::Nothing;
+        let states = assert_safe(&Waits { absent, without }, STATES_MAX);
+        println!("{absent} absent: {states} states");
+    }
+}
+
+#[test]
+fn each_rule_is_needed() {
+    for without in [
+        Without::Seniority,
+        Without::OnlyPrepared,
+        Without::WaitersChecked,
+        Without::SearchThroughCommands,
+        Without::UnitsKnownInAdvance,
+    ] {
+        let events = assert_broken(&Waits { absent: 0, without }, STATES_MAX);
+        println!("without {without:?}: broken after {events} events");
+    }
+}

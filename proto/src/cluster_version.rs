@@ -32,6 +32,8 @@ impl ClusterVersion {
     pub const LANES: ClusterVersion = ClusterVersion(9);
     /// Leaders know speculative runs and idempotency records, and each node is a sequencer for transactions.
     pub const BATCHES: ClusterVersion = ClusterVersion(9);
+    /// Stores know groups of transactions, packed locks, and reads of several ranges in one call.
+    pub const GROUPS: ClusterVersion = ClusterVersion(9);
     /// Stores serve backups, heed what a restore has closed, and keep the fields of tables that these need.
     pub const BACKUPS: ClusterVersion = ClusterVersion(9);
     /// Stores serve imports, and know the records of streams with idempotent ids and released entries.

@@ -222,8 +222,42 @@ pub struct AttemptId {
     pub store: StoreId,
     /// The boot id of the door's process.
     pub boot: u64,
-    /// Counts the attempts of that process, from 1.
+    /// Counts the attempts of that process, from 1. A group has its [timestamp](Self::timestamp) here, with the bit [`Self::GROUP`].
     pub number: u64,
+}
+
+impl AttemptId {
+    /// This bit of the number marks a group: an attempt whose members commit or fail independently of each other.
+    pub const GROUP: u64 = 1 << 55;
+
+    /// When a group was sent, in microseconds of its coordinator's clock. `None` for other attempts.
+    pub fn timestamp(self) -> Option<u64> {
+        self.number.checked_sub(Self::GROUP)
+    }
+
+    /// Whether the attempt is a [group](Self::GROUP).
+    pub fn is_group(self) -> bool {
+        self.number >= Self::GROUP
+    }
+}
+
+/// What is known of the participants of a group, as sets with a bit for each.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Votes {
+    /// Those that have logged their locks.
+    pub prepared: u64,
+    /// Those that never will.
+    pub refused: u64,
+}
+
+impl Votes {
+    /// Whether a member that `needs` these participants has committed; `None` = that is not known yet.
+    pub fn decide(self, needs: u64) -> Option<bool> {
+        if needs & self.refused != 0 {
+            return Some(false);
+        }
+        (needs & !self.prepared == 0).then_some(true)
+    }
 }
 
 /// An attempt that a leader wants to be ended, because it holds units for too long or its door is gone.
@@ -340,6 +374,8 @@ pub enum PeerCall {
     Ping,
     /// A transaction for the other node's sequencer: `internal::SequencerRequest`, encoded.
     Sequencer(Bytes),
+    /// Reads of several ranges that the other store leads: `internal::Reads`, encoded.
+    Reads(Bytes),
 }
 
 impl PeerCall {
@@ -351,6 +387,7 @@ impl PeerCall {
             | PeerCall::PubSub(_)
             | PeerCall::Metadata(_)
             | PeerCall::Quarantine(_)
+            | PeerCall::Reads(_)
             | PeerCall::Ping => true,
             PeerCall::Sequencer(_) => false,
         }
@@ -367,6 +404,7 @@ impl PeerCall {
             PeerCall::Range(_)
             | PeerCall::Heartbeat(_)
             | PeerCall::Sequencer(_)
+            | PeerCall::Reads(_)
             | PeerCall::Ping => None,
         }
     }
@@ -402,10 +440,6 @@ pub trait ReplySink: Send + Sync {
     /// Wakes the receiver of the deposited responses.
     fn nudge(&self) {}
 }
-
-/// The keys of all [idempotency records](crate::internal::IdempotencyRecord) begin with this. They lie behind all Redis keys, and each is a unit in
-/// every model.
-pub const IDEMPOTENCY_RECORDS: &[u8] = b"\x20\xFFreceipt:";
 
 /// The cause of a [`RequestError::Busy`].
 #[derive(Clone, Debug, PartialEq, Eq)]

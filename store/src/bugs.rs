@@ -86,6 +86,10 @@ rangekv_proto::declare_bugs! {
         WatchMissesMembers = "watch_misses_members",
         /// A sequencer's idempotency record is written over a fence.
         ReceiptNotCompared = "receipt_not_compared",
+        /// A split leaves packed locks with their anchor.
+        LocksNotUnpacked = "locks_not_unpacked",
+        /// The `Commit` of a group also writes the values of members that another participant has refused.
+        GroupCommitsAll = "group_commits_all",
         /// Later commands of a connection pass one that waits at the leader.
         LaneOvertaken = "lane_overtaken",
         /// The commands behind a script take effect, although the script is handed back to its door.
@@ -147,7 +151,7 @@ rangekv_proto::declare_bugs! {
 
 impl Bug {
     /// Those that only transactions across ranges can show.
-    pub const OF_TRANSACTIONS: [Bug; 16] = [
+    pub const OF_TRANSACTIONS: [Bug; 18] = [
         Bug::LocksNotRead,
         Bug::LocksNotSent,
         Bug::LocksNotDeleted,
@@ -162,6 +166,8 @@ impl Bug {
         Bug::TrialKeepsWrites,
         Bug::WatchMissesMembers,
         Bug::ReceiptNotCompared,
+        Bug::LocksNotUnpacked,
+        Bug::GroupCommitsAll,
         Bug::LaneOvertaken,
         Bug::LaneNotBroken,
     ];

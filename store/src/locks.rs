@@ -6,6 +6,9 @@
 //! 00 FF | unit | store, boot id, number | n     more new values of the unit, n = 1, 2, …
 //! ```
 //!
+//! A small participant has only the record at its anchor. The locks of its other units are *packed* into that, until a split
+//! [unpacks](unpack) them.
+//!
 //! The attempt's id has 3 × 8 bytes, the last number 4 bytes, all big-endian. Values are `LockRecord` in protobuf. New
 //! values are encoded as in a log entry.
 //!
@@ -18,7 +21,8 @@ use crate::payload::{self, Limits, Writes};
 use bytes::{BufMut, Bytes};
 use prost::Message as _;
 use rangekv_model::eval::View;
-use rangekv_proto::internal::LockRecord;
+use rangekv_proto::internal::lock_record::Participant;
+use rangekv_proto::internal::{Addresses, LockRecord, ParticipantAddress};
 use rangekv_proto::StoreId;
 use std::collections::BTreeMap;
 
@@ -69,7 +73,7 @@ pub fn encode(record: &LockRecord) -> Bytes {
 /// The records of one lock, without the fields that only an anchor has. A lock without `writes` lets others read.
 pub fn lock(
     unit: &Bytes,
-    attempt: Attempt,
+    (attempt, needs): (Attempt, u64),
     writes: &[(&Bytes, &Option<Bytes>)],
     limits: Limits,
 ) -> (LockRecord, Writes) {
@@ -77,6 +81,7 @@ pub fn lock(
     let mut record = LockRecord {
         is_locked: true,
         is_written: !writes.is_empty(),
+        needs,
         ..LockRecord::default()
     };
     if pieces.len() == 1 {
@@ -87,11 +92,44 @@ pub fn lock(
     let more = (1..).zip(pieces).map(|(n, writes)| {
         let record = LockRecord {
             writes: writes.into(),
+            needs,
             ..LockRecord::default()
         };
         (key(unit, attempt, n), Some(encode(&record)))
     });
     (record, more.collect())
+}
+
+/// Takes the packed locks out of the record at `anchor`. Returns their units, each with a record of its own.
+pub fn unpack(anchor: &Bytes, record: &mut LockRecord) -> Vec<(Bytes, LockRecord)> {
+    let mut unpacked = Vec::with_capacity(record.packed.len());
+    for packed in record.packed.drain(..) {
+        record
+            .participant
+            .get_or_insert_default()
+            .units
+            .push(packed.unit.clone());
+        let lock = LockRecord {
+            is_locked: true,
+            is_written: !packed.writes.is_empty(),
+            writes: packed.writes,
+            anchor: anchor.clone(),
+            needs: packed.needs,
+            ..LockRecord::default()
+        };
+        unpacked.push((packed.unit, lock));
+    }
+    unpacked
+}
+
+/// All participants of an attempt, if this one knows them: it is the head, or belongs to a group.
+pub fn participants(of: &Participant) -> Result<Vec<ParticipantAddress>, Corrupt> {
+    if of.group.is_empty() {
+        return Ok(of.participants.clone());
+    }
+    let group =
+        Addresses::decode(of.group.clone()).map_err(|_| Corrupt("participants of a group"))?;
+    Ok(group.all)
 }
 
 /// The record at `key`, which must exist. Panics if the state engine is damaged.
@@ -101,11 +139,11 @@ pub fn read(view: &dyn View, key: &[u8]) -> LockRecord {
 }
 
 /// The new values in a record. Panics if they are damaged.
-pub fn writes(record: &LockRecord) -> Vec<(Bytes, Option<Bytes>)> {
-    if record.writes.is_empty() {
+pub fn writes(encoded: &Bytes) -> Vec<(Bytes, Option<Bytes>)> {
+    if encoded.is_empty() {
         return Vec::new();
     }
-    let writes = payload::decode_writes(record.writes.clone());
+    let writes = payload::decode_writes(encoded.clone());
     writes.unwrap_or_else(|e| panic!("new values in a lock: {e}: the state engine is damaged"))
 }
 
@@ -167,14 +205,14 @@ mod tests {
             let unit = Bytes::from_static(b"unit");
             let all: Vec<_> = values.iter().collect();
             let limits = Limits { records_max, bytes_max };
-            let (record, more) = lock(&unit, attempt, &all, limits);
+            let (record, more) = lock(&unit, (attempt, 0), &all, limits);
             let record = decode(encode(&record)).unwrap();
             prop_assert_eq!(more.len(), record.more as usize);
             prop_assert_eq!(record.is_written, !values.is_empty());
-            let mut found = writes(&record);
+            let mut found = writes(&record.writes);
             for n in 1..=record.more {
                 let piece = more[&key(&unit, attempt, n)].clone().unwrap();
-                let piece = writes(&decode(piece).unwrap());
+                let piece = writes(&decode(piece).unwrap().writes);
                 prop_assert!(!piece.is_empty() && piece.len() <= records_max);
                 found.extend(piece);
             }

@@ -17,6 +17,8 @@
 //!   reader that finds `changes` as it was when all was right need not check the rest again.
 //! - A unit that is *held* shows only a part of what one command wrote, or is locked by a transaction across ranges that
 //!   may have been committed (held-before-yes). Only the worker answers for it.
+//! - A write gets its stamp after it has become visible, and before its mark is free again (stamped-when-visible). So a unit whose
+//!   mark is free, with a stamp up to *s*, has not changed since *s* was read.
 //! - A scan over several units (a page of a keyspace scan) reads a snapshot, too.
 //!
 //! Memory orderings: a thread that sees a record also sees everything that the worker did before it wrote the record
@@ -26,7 +28,7 @@
 
 use crate::engine::{Snapshot, StateEngine};
 use crate::shared::RangeCell;
-use crate::sync::AtomicU64;
+use crate::sync::{AtomicU64, MARKS};
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use rangekv_model::eval::{give_up, Evaluator, View, Visitor, WriteVisitor};
@@ -35,10 +37,6 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::hash::BuildHasher;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
-
-/// Number of marks, a power of two. A read must try again if one of its units shares a mark with a unit that is being
-/// written.
-const MARKS: usize = 1 << 12;
 
 /// In a mark: a batch with writes to its units is being written.
 const WRITING: u64 = 1;
@@ -51,17 +49,24 @@ const BEGUN: u64 = 1 << 32;
 /// The marks of all units of a store.
 #[derive(Debug)]
 pub struct Marks {
-    marks: Box<[AtomicU64]>,
-    /// Changes after any mark, and after the generation of any range.
+    marks: Box<[Mark]>,
+    /// Grows after any mark has changed, and after the generation of any range. A reading of it is a *stamp*.
     pub(crate) changes: Arc<AtomicU64>,
     /// How many holds there are now, and how many have begun.
     holds: AtomicU64,
 }
 
+#[derive(Debug, Default)]
+struct Mark {
+    state: AtomicU64,
+    /// A stamp that was first reached after the last write to its units had become visible (stamped-when-visible).
+    written: AtomicU64,
+}
+
 impl Default for Marks {
     fn default() -> Self {
         Marks {
-            marks: (0..MARKS).map(|_| AtomicU64::new(0)).collect(),
+            marks: (0..MARKS).map(|_| Mark::default()).collect(),
             changes: Arc::default(),
             holds: AtomicU64::new(0),
         }
@@ -84,14 +89,28 @@ impl Marks {
         marks.sort_unstable();
         marks.dedup();
         for mark in &*marks {
-            self.marks[usize::from(*mark)].fetch_add(BEGUN | WRITING, Ordering::Relaxed);
+            self.marks[usize::from(*mark)]
+                .state
+                .fetch_add(BEGUN | WRITING, Ordering::Relaxed);
         }
         if !marks.is_empty() {
             self.changes.fetch_add(1, Ordering::Release);
         }
         write();
-        for mark in marks.drain(..) {
-            self.marks[usize::from(mark)].fetch_sub(WRITING, Ordering::Release);
+        self.end(marks, WRITING);
+        marks.clear();
+    }
+
+    /// Stamps these marks, and then takes a batch or a hold from them.
+    fn end(&self, marks: &[u16], what: u64) {
+        if marks.is_empty() {
+            return;
+        }
+        let stamp = 1 + self.changes.fetch_add(1, Ordering::AcqRel);
+        for mark in marks {
+            let mark = &self.marks[usize::from(*mark)];
+            mark.written.fetch_max(stamp, Ordering::Relaxed);
+            mark.state.fetch_sub(what, Ordering::Release);
         }
     }
 
@@ -105,7 +124,7 @@ impl Marks {
     }
 
     fn look(&self, mark: u16) -> u64 {
-        self.marks[usize::from(mark)].load(Ordering::Acquire)
+        self.marks[usize::from(mark)].state.load(Ordering::Acquire)
     }
 }
 
@@ -121,7 +140,9 @@ impl Hold {
         let marks = marks.clone();
         marks.holds.fetch_add(BEGUN | HELD, Ordering::Relaxed);
         for mark in &of {
-            marks.marks[usize::from(*mark)].fetch_add(BEGUN | HELD, Ordering::Relaxed);
+            marks.marks[usize::from(*mark)]
+                .state
+                .fetch_add(BEGUN | HELD, Ordering::Relaxed);
         }
         marks.changes.fetch_add(1, Ordering::Release);
         Hold { marks, of }
@@ -130,9 +151,7 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        for mark in &self.of {
-            self.marks.marks[usize::from(*mark)].fetch_sub(HELD, Ordering::Release);
-        }
+        self.marks.end(&self.of, HELD);
         self.marks.holds.fetch_sub(HELD, Ordering::Release);
     }
 }
@@ -198,6 +217,26 @@ impl<'a> Moment<'a> {
         let snapshot = self.take_snapshot()?;
         let _ = self.snapshot.set(snapshot);
         Some(self)
+    }
+
+    /// A stamp since which all that was read so far has been as it was read; `u64::MAX` if there is none.
+    pub fn true_since(&self) -> u64 {
+        let written = |(mark, _): &(u16, u64)| match self.marks.look(*mark) & (WRITING | HELD_BITS)
+        {
+            0 => self.marks.marks[usize::from(*mark)]
+                .written
+                .load(Ordering::Relaxed),
+            _ => u64::MAX,
+        };
+        match self.snapshot.get() {
+            Some(_) => u64::MAX,
+            None => self
+                .noted
+                .borrow()
+                .all()
+                .map(written)
+                .fold(self.led.0.leased_since(), u64::max),
+        }
     }
 
     fn give_up_for_snapshot(&self) -> ! {

@@ -18,12 +18,17 @@ use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Lookups, Txn};
 use rangekv_model::memory::briefly;
 use rangekv_model::time_budget::used_ns;
+use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{EvaluatorId, RangeId};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 /// Steps that an evaluation may take here, see [`Txn::with_steps`]. Other connections of the thread wait for it.
 const STEPS: u64 = 10_000;
+
+/// [Reads of several ranges](LocalReader::read_ranges) are given up beyond so many bytes of replies, or so many nanoseconds.
+const READS_BYTES_MAX: usize = 1 << 20;
+const READS_NS_MAX: u64 = 10_000_000;
 
 /// Serves local reads of one store. Cheap to clone, usable from any thread.
 #[derive(Clone)]
@@ -40,6 +45,8 @@ pub struct PendingRead {
     generation: u64,
     reply: Bytes,
     lookups: Lookups,
+    /// See [`Moment::true_since`].
+    true_since: u64,
 }
 
 impl LocalReader {
@@ -69,7 +76,7 @@ impl LocalReader {
         now: Now,
     ) -> Option<PendingRead> {
         let subscriptions = self.shared.subscriptions();
-        let (cell, generation, (reply, read_only, lookups)) = self.at_a_moment(
+        let (cell, generation, ((reply, read_only, lookups), true_since)) = self.at_a_moment(
             (range, version),
             evaluator,
             now,
@@ -81,6 +88,7 @@ impl LocalReader {
                     view,
                     (cell, &self.shared),
                 )
+                .map(|done| (done, view.true_since()))
             },
         )?;
         read_only.then_some(PendingRead {
@@ -88,6 +96,43 @@ impl LocalReader {
             generation,
             reply,
             lookups,
+            true_since,
+        })
+    }
+
+    /// Evaluates read-only commands of several ranges, and says since when their replies have been true. `mono_ns` reads the clock.
+    /// `None`: only the worker can answer one of them, as for [`begin`](Self::begin), or they take too much together.
+    pub fn read_ranges(
+        &self,
+        reads: &Reads,
+        now: Now,
+        mono_ns: impl Fn() -> u64,
+    ) -> Option<ReadsReply> {
+        let evaluator = EvaluatorId(u8::try_from(reads.evaluator).ok()?);
+        let began = self.shared.marks.changes.load(Ordering::Acquire);
+        let (mut replies, mut bytes, mut true_since) =
+            (Vec::with_capacity(reads.reads.len()), 0, 0);
+        for read in &reads.reads {
+            let read = self.begin(
+                RangeId(read.range),
+                read.version,
+                evaluator,
+                &read.command,
+                now,
+            )?;
+            let mono_ns = mono_ns();
+            (bytes, true_since) = (bytes + read.reply.len(), read.true_since.max(true_since));
+            if bytes > READS_BYTES_MAX || mono_ns > now.mono_ns + READS_NS_MAX {
+                return None;
+            }
+            replies.push(read.validate(Now { mono_ns, ..now })?);
+        }
+        let boot = self.shared.boot_id.load(Ordering::Acquire);
+        Some(ReadsReply {
+            replies,
+            boot,
+            began,
+            true_since,
         })
     }
 

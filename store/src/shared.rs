@@ -31,6 +31,8 @@ pub struct RangeCell {
     generation: AtomicU64,
     /// Monotonic ns until which local reads are linearizable; 0 = no lease.
     lease_until_ns: AtomicU64,
+    /// A stamp of [`Marks::changes`] since which this store has led the range without a break, within the same bounds.
+    leased_since: AtomicU64,
     /// `epoch.version`.
     version: AtomicU64,
     route: RwLock<Option<Arc<Route>>>,
@@ -120,9 +122,18 @@ impl RangeCell {
         self.lease_until_ns.load(Ordering::Acquire)
     }
 
+    /// The stamp at which the lease began. Earlier writes may have changed no marks. A reader asks for the lease first.
+    pub fn leased_since(&self) -> u64 {
+        self.leased_since.load(Ordering::Relaxed)
+    }
+
     /// Extends the lease; never shortens it.
     pub fn extend_lease(&self, until_ns: u64) {
-        if until_ns > self.lease_until_ns.load(Ordering::Relaxed) {
+        let before_ns = self.lease_until_ns.load(Ordering::Relaxed);
+        if before_ns == 0 {
+            self.stamp_lease();
+        }
+        if until_ns > before_ns {
             self.lease_until_ns.store(until_ns, Ordering::Release);
         }
     }
@@ -132,6 +143,11 @@ impl RangeCell {
         // First, so that no reader sees the new generation with the old lease.
         self.lease_until_ns.store(0, Ordering::Relaxed);
         self.invalidate();
+    }
+
+    fn stamp_lease(&self) {
+        let stamp = 1 + self.changes.fetch_add(1, Ordering::AcqRel);
+        self.leased_since.store(stamp, Ordering::Relaxed);
     }
 
     fn invalidate(&self) {
@@ -144,6 +160,7 @@ impl RangeCell {
         let mut route = self.route.write();
         let version = descriptor.epoch.version;
         if self.version.swap(version, Ordering::Relaxed) != version {
+            self.stamp_lease();
             self.invalidate();
             self.samples.clear();
         }
@@ -209,6 +226,8 @@ pub enum Presence {
 /// State that all threads of a store share with its worker.
 #[derive(Debug, Default)]
 pub struct StoreShared {
+    /// [`Config::boot_id`](crate::config::Config::boot_id), before any range has a lease.
+    pub boot_id: AtomicU64,
     cells: RwLock<BTreeMap<RangeId, Arc<RangeCell>>>,
     /// Changes with every change of a route.
     routes_generation: Arc<AtomicU64>,

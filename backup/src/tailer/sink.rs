@@ -16,7 +16,6 @@ use bytes::Bytes;
 use prost::Message;
 use rangekv_model::keyspace::STREAM_TAG;
 use rangekv_pd::keys::{METADATA, PLACEMENT_END, TABLES, TABLES_END};
-use rangekv_proto::internal::lock_record::Participant;
 use rangekv_proto::internal::{LockRecord, MetadataSet, TableRecord};
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::locks::{self, Attempt};
@@ -146,43 +145,111 @@ impl Sink {
         })
     }
 
-    /// The new values in the locks of committed transactions. A transaction is committed if its head's record is there, and each
-    /// participant that this lists has a lock or a mark at its anchor (committed-means-all, mark-until-resolved).
+    /// See [`committed`].
     pub fn committed(&self) -> Result<Vec<Write>, Error> {
-        let mut attempts: BTreeMap<Attempt, Vec<LockRecord>> = BTreeMap::new();
-        for (key, record) in self
-            .memory
-            .range(Bytes::from(LOCKS_START)..Bytes::from(USER_START))
+        committed(&self.memory)
+    }
+}
+
+/// The new values in the locks of committed transactions. A transaction is committed if its head's record is there, and each
+/// participant that this lists has a lock or a mark at its anchor (committed-means-all, mark-until-resolved). A lock of a group
+/// needs only the participants that it names.
+fn committed(memory: &BTreeMap<Bytes, Bytes>) -> Result<Vec<Write>, Error> {
+    let mut attempts: BTreeMap<Attempt, Vec<LockRecord>> = BTreeMap::new();
+    for (key, record) in memory.range(Bytes::from(LOCKS_START)..Bytes::from(USER_START)) {
+        let lock = locks::parse(key).zip(locks::decode(record.clone()).ok());
+        let ((unit, attempt, _), mut record) = lock.ok_or_else(|| damaged("a lock"))?;
+        let packed = locks::unpack(&key.slice_ref(unit), &mut record).into_iter();
+        attempts
+            .entry(attempt)
+            .or_default()
+            .extend(packed.map(|(_, lock)| lock).chain([record]));
+    }
+    let mut values = Vec::new();
+    for (attempt, records) in attempts {
+        let is_there = |anchor: &Bytes| {
+            let record = memory.get(&locks::key(anchor, attempt, 0));
+            let record = record.and_then(|record| locks::decode(record.clone()).ok());
+            record.is_some_and(|record| record.participant.is_some())
+        };
+        let anchors = records
+            .iter()
+            .filter_map(|record| record.participant.as_ref());
+        let listed = anchors
+            .map(locks::participants)
+            .find(|all| !all.as_ref().is_ok_and(Vec::is_empty));
+        let all = listed
+            .transpose()
+            .map_err(|_| damaged("a lock"))?
+            .unwrap_or_default();
+        let missing: Vec<usize> = (0..all.len())
+            .filter(|at| !is_there(&all[*at].anchor))
+            .collect();
+        let is_committed = |needs: u64| {
+            !all.is_empty()
+                && missing
+                    .iter()
+                    .all(|at| attempt.is_group() && needs & 1 << at == 0)
+                || bugs::active(Bug::UnpreparedSettled)
+        };
+        for record in records
+            .into_iter()
+            .filter(|it| !it.writes.is_empty() && is_committed(it.needs))
         {
-            let lock = locks::parse(key).zip(locks::decode(record.clone()).ok());
-            let ((_, attempt, _), record) = lock.ok_or_else(|| damaged("a lock"))?;
-            attempts.entry(attempt).or_default().push(record);
+            values.extend(payload::decode_writes(record.writes).map_err(|_| damaged("a lock"))?);
         }
-        let mut values = Vec::new();
-        for (attempt, records) in attempts {
-            let is_there = |anchor: &Bytes| {
-                let record = self.memory.get(&locks::key(anchor, attempt, 0));
-                let record = record.and_then(|record| locks::decode(record.clone()).ok());
-                record.is_some_and(|record| record.participant.is_some())
-            };
-            let is_complete = |head: &Participant| {
-                let all = &head.participants;
-                !all.is_empty() && all.iter().all(|address| is_there(&address.anchor))
-            };
-            let mut anchors = records
-                .iter()
-                .filter_map(|record| record.participant.as_ref());
-            if !anchors.any(is_complete) && !bugs::active(Bug::UnpreparedSettled) {
-                continue;
-            }
-            for record in records
-                .into_iter()
-                .filter(|record| !record.writes.is_empty())
-            {
-                values
-                    .extend(payload::decode_writes(record.writes).map_err(|_| damaged("a lock"))?);
-            }
+    }
+    Ok(values)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rangekv_proto::internal::lock_record::Packed;
+    use rangekv_proto::internal::{Addresses, ParticipantAddress};
+    use rangekv_proto::StoreId;
+
+    /// The record of a participant in a group over a, m and x. Each unit comes with the participants that it needs.
+    fn prepared(units: &[(&'static str, u64)]) -> (Bytes, Bytes) {
+        let mut locks = units.iter().map(|&(unit, needs)| Packed {
+            unit: unit.into(),
+            writes: payload::encode_writes(&[(&Bytes::from(unit), &None)]).into(),
+            needs,
+        });
+        let anchor = locks.next().unwrap();
+        let mut record = LockRecord {
+            is_locked: true,
+            is_written: true,
+            writes: anchor.writes,
+            needs: anchor.needs,
+            packed: locks.collect(),
+            ..Default::default()
+        };
+        let all = Vec::from(["a", "m", "x"].map(|anchor| ParticipantAddress {
+            anchor: anchor.into(),
+            ..Default::default()
+        }));
+        record.participant.get_or_insert_default().group = Addresses { all }.encode_to_vec().into();
+        let group = Attempt {
+            store: StoreId(1),
+            boot: 1,
+            number: Attempt::GROUP,
+        };
+        (locks::key(&anchor.unit, group, 0), locks::encode(&record))
+    }
+
+    #[test]
+    fn a_member_of_a_group_is_committed_once_its_own_participants_are_prepared() {
+        let mut memory = BTreeMap::<Bytes, Bytes>::new();
+        for (units, expected) in [
+            (&[("m", 0b011), ("n", 0b010), ("o", 0b110)][..], "n"),
+            (&[("x", 0b110), ("y", 0b101)][..], "nox"),
+            (&[("a", 0b011), ("b", 0b101)][..], "abmnoxy"),
+        ] {
+            memory.extend([prepared(units)]);
+            let mut keys = Vec::from_iter(committed(&memory).unwrap().iter().map(|it| it.0[0]));
+            keys.sort_unstable();
+            assert_eq!(keys, expected.as_bytes());
         }
-        Ok(values)
     }
 }

@@ -32,7 +32,7 @@ pub struct TransactionCounters {
     /// Transactions across ranges whose first participant was prepared here.
     cross_range: AtomicU64,
     waited_ns: AtomicU64,
-    /// Commands that were sent while an earlier one of their connection was unanswered.
+    /// Writes that were sent while an earlier one of their connection was unanswered.
     pipelined: AtomicU64,
 }
 
@@ -61,10 +61,10 @@ impl TransactionCounters {
         self.parts.steps.fetch_add(MESSAGE_STEPS + steps, Relaxed);
     }
 
-    /// Counts a command if it is pipelined. Over several ranges, an ordered pipeline becomes a transaction.
+    /// Counts a write if it is pipelined. Over several ranges, an ordered pipeline of writes becomes a transaction.
     #[inline]
-    pub fn in_lane(&self, lane: LaneTag) {
-        if !lane.is_first() && lane.connection().is_some() {
+    pub fn in_lane(&self, lane: LaneTag, writes: bool) {
+        if writes && !lane.is_first() && lane.connection().is_some() {
             self.pipelined.fetch_add(1, Relaxed);
         }
     }
@@ -94,7 +94,7 @@ pub struct Meter {
     pub transactions: Option<TransactionLoad>,
     /// Steps per second of the commands on several keys, and of the participants of transactions across ranges.
     work: (u64, u64),
-    /// Pipelined commands per second.
+    /// Pipelined writes per second.
     pipelined: u64,
     /// The range's `version` at the last reading. No average spans a split or merge.
     version: u64,
@@ -228,11 +228,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_command_behind_another_is_pipelined() {
+    fn only_a_write_behind_another_is_pipelined() {
         let counters = TransactionCounters::default();
         let tag = |is_first| LaneTag::new(std::num::NonZeroU64::MIN, is_first);
         for lane in [LaneTag::NONE, tag(true), tag(false)] {
-            counters.in_lane(lane);
+            counters.in_lane(lane, true);
+            counters.in_lane(lane, false);
         }
         assert_eq!(counters.pipelined.into_inner(), 1);
     }

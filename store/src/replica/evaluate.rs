@@ -391,7 +391,7 @@ impl Replica {
         let writes = !written.is_empty();
         ctx.metrics.activity.observe(&**model, seed, served(writes));
         self.cell.count_keys(footprint, steps, writes);
-        self.cell.transactions.in_lane(waiter.request.lane);
+        self.cell.transactions.in_lane(waiter.request.lane, writes);
         let evaluation = Evaluation {
             reply,
             written,
@@ -649,6 +649,7 @@ impl Replica {
         ctx: &mut Ctx<'_>,
         cut: &Bytes,
     ) -> Result<(), RequestError> {
+        self.unpack_locks(ctx)?;
         let descriptor = self.descriptor.as_ref().expect("it leads");
         let latest_ms = ctx.time_ms.max(self.clock_ms);
         let context = context(descriptor, ctx, latest_ms, 0);

@@ -199,7 +199,7 @@ impl Chunks {
             while let Some(key) = self.locks.front() {
                 let record = locks::read(state, key);
                 bytes += record.writes.len();
-                let mut more = locks::writes(&record);
+                let mut more = locks::writes(&record.writes);
                 let fits = writes.len() + more.len() <= limits.records_max;
                 if !writes.is_empty() && (!fits || bytes > limits.bytes_max) {
                     break;

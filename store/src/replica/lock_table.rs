@@ -144,6 +144,10 @@ struct Waiting<W> {
     was_suspended: bool,
     touched: Touched,
     since_ns: u64,
+    /// The transaction that was last seen in its way.
+    holder: Option<Attempt>,
+    /// When that had last made way for another one, monotonic ns.
+    moved_ns: Option<u64>,
     /// The unit that was last in its way; empty = none.
     behind: Bytes,
 }
@@ -285,6 +289,76 @@ impl<W> LockTable<W> {
         })
     }
 
+    /// The transactions that hold a unit.
+    pub fn attempts_at(&self, unit: &[u8]) -> impl Iterator<Item = Attempt> + '_ {
+        let holders = self.units.get(unit).into_iter().flat_map(|it| &it.holders);
+        holders.filter_map(|held| match held.by {
+            Holder::Attempt(attempt) => Some(attempt),
+            Holder::Evaluation(_) | Holder::Chunks(_) => None,
+        })
+    }
+
+    /// The first holder or waiting transaction that a request at `place` would wait for, and that `is_wanted`; with the request's
+    /// unit that leads there. The search goes on through waiting commands, to what they wait for.
+    pub fn find_ahead(
+        &self,
+        touched: &Touched,
+        place: u64,
+        is_wanted: impl Fn(Holder) -> bool,
+    ) -> Option<(Bytes, Holder)> {
+        let (mut seen, mut open) = (BTreeSet::new(), Vec::new());
+        for own in touched.units.keys() {
+            open.push((own, place));
+            while let Some((unit, place)) = open.pop() {
+                let state = self.units.get(unit);
+                let closed = self
+                    .closed
+                    .iter()
+                    .filter(|it| it.has(unit))
+                    .map(|it| Holder::Attempt(it.by));
+                let mut holders = state
+                    .iter()
+                    .flat_map(|it| &it.holders)
+                    .map(|it| it.by)
+                    .chain(closed);
+                if let Some(holder) = holders.find(|it| is_wanted(*it)) {
+                    return Some((own.clone(), holder));
+                }
+                for earlier in state.iter().flat_map(|it| it.queue.range(..place)) {
+                    let waiting = &self.waiting[earlier];
+                    match waiting.who {
+                        Who::Attempt(attempt) if is_wanted(Holder::Attempt(attempt)) => {
+                            return Some((own.clone(), Holder::Attempt(attempt)))
+                        }
+                        Who::Command if seen.insert(earlier) => {
+                            open.extend(waiting.touched.units.keys().map(|unit| (unit, *earlier)))
+                        }
+                        Who::Attempt(_) | Who::Command => {}
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// The transactions that have a request waiting.
+    pub fn waiting_attempts(&self) -> impl Iterator<Item = Attempt> + '_ {
+        self.waiting
+            .values()
+            .filter_map(|waiting| match waiting.who {
+                Who::Attempt(attempt) => waiting.request.as_ref().and(Some(attempt)),
+                Who::Command => None,
+            })
+    }
+
+    /// The unit that was last in the way of the request at `place`; empty = none.
+    pub fn waited_for(&self, place: u64) -> Bytes {
+        self.waiting
+            .get(&place)
+            .map(|it| it.behind.clone())
+            .unwrap_or_default()
+    }
+
     /// What others have closed where this request writes.
     fn closed_to(&self, who: Who, touched: &Touched) -> Option<&Closed> {
         if self.closed.is_empty() {
@@ -333,6 +407,8 @@ impl<W> LockTable<W> {
             was_suspended: false,
             touched: Touched::default(),
             since_ns: now_ns,
+            holder: None,
+            moved_ns: None,
             behind: Bytes::new(),
         });
         waiting.request = Some(request);
@@ -359,6 +435,8 @@ impl<W> LockTable<W> {
             was_suspended: true,
             touched: Touched::default(),
             since_ns: now_ns,
+            holder: None,
+            moved_ns: None,
             behind: unit,
         };
         self.waiting.insert(place, waiting);
@@ -591,26 +669,38 @@ impl<W> LockTable<W> {
         }
     }
 
-    /// The requests whose doors should wait for the answer, however late it comes: all commands, and the transactions that
-    /// wait for slow work. A door that gave up on a command could not say that it had no effect.
+    /// The requests whose doors should wait for the answer, however late it comes: all commands, groups, and the other transactions that
+    /// wait for slow work or in a queue that moves. A door that gave up on a command could not say that it had no effect.
     pub fn worth_waiting_for(&self) -> impl Iterator<Item = &W> {
         let waiting = self.waiting.iter().filter(|(place, waiting)| {
-            waiting.who == Who::Command || self.waits_for_transaction(**place).is_none()
+            !matches!(waiting.who, Who::Attempt(it) if !it.is_group())
+                || waiting.moved_ns.is_some()
+                || self.waits_for_transaction(**place).is_none()
         });
         waiting.filter_map(|(_, waiting)| waiting.request.as_ref())
     }
 
-    /// Removes the requests that have waited for transactions since `before_ns` or longer. Returns them in the order of
-    /// their arrival, each with a unit that it has waited for.
-    pub fn take_impatient(&mut self, before_ns: u64) -> Vec<(W, Bytes)> {
-        let old = self.waiting.iter();
-        // They are not in the order of their times: a slow command that waits again has an old place and a new time.
-        let old = old.filter(|(_, waiting)| waiting.since_ns <= before_ns);
-        let old = old.filter_map(|(place, _)| {
-            let unit = self.waits_for_transaction(*place)?;
-            Some((*place, unit.clone()))
-        });
-        let old: Vec<(u64, Bytes)> = old.collect();
+    /// Removes the requests that have waited for one and the same transaction for `limit_ns`. So a queue that moves may be of any
+    /// length. Returns them in the order of their arrival, each with a unit that it has waited for.
+    pub fn take_impatient(
+        &mut self,
+        now_ns: u64,
+        limit_ns: impl Fn(Who) -> u64,
+    ) -> Vec<(W, Bytes)> {
+        let mut old = Vec::new();
+        for place in Vec::from_iter(self.waiting.keys().copied()) {
+            let Some(unit) = self.waits_for_transaction(place).cloned() else {
+                continue;
+            };
+            let holder = self.attempts_at(&unit).next();
+            let waiting = self.waiting.get_mut(&place).expect("just seen");
+            if std::mem::replace(&mut waiting.holder, holder).is_some_and(|it| Some(it) != holder) {
+                waiting.moved_ns = Some(now_ns);
+            }
+            if waiting.moved_ns.unwrap_or(waiting.since_ns) + limit_ns(waiting.who) <= now_ns {
+                old.push((place, unit));
+            }
+        }
         let taken = old.into_iter();
         taken
             .filter_map(|(place, unit)| Some((self.leave(place)?, unit)))

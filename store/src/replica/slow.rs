@@ -373,7 +373,7 @@ impl Replica {
         }
         let descriptor = self.descriptor.as_ref();
         let bounds = crate::meta::spans(descriptor.expect("it has evaluated")).data;
-        if let Some(unit) = lead.reserve_named(ctx.now.mono_ns, model, task, bounds) {
+        if let Some(unit) = lead.reserve_named(ctx.now.mono_ns, model, task, bounds, waiter.place) {
             self.locked(ctx, waiter, task.attempt, unit);
             return None;
         }

@@ -166,6 +166,10 @@ impl Worker {
         let latest_ms = worker.start_ranges(now, ranges)?;
         worker.ban_votes(now);
         worker.clocks = Clocks::new(now, latest_ms);
+        worker
+            .shared
+            .boot_id
+            .store(worker.config.boot_id, std::sync::atomic::Ordering::Release);
         worker.clocks.ask(&worker.sharing());
         worker.reckon_time(now);
         Ok(worker)

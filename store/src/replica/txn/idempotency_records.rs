@@ -1,32 +1,99 @@
-//! Writes the idempotency records of a `Prepare`: a compare-and-set of a number. `router/src/txn/idempotency_records.rs` says what they are for.
+//! Idempotency records let a door find out what became of a transaction that it has forwarded to a sequencer.
 //!
-//! Invariant: the number under a key only grows (forwarded-once).
+//! The door gives the transaction an id and an address, as if it were an attempt with one participant. The batch that runs it has
+//! its anchor at that address, and lists the id there. A door that has lost the sequencer sends an ordinary `Probe`.
+//!
+//! Invariants (forwarded-once):
+//! - Only the leader of the address accepts the record, and only before a `Probe` has fenced its id.
+//! - The batch's mark stays until the doors of all its members have their answers, or can no longer trust a refusal.
 
+use super::super::{Ctx, Replica};
+use super::{Participant, Transactions};
 use crate::bugs::{self, Bug};
+use crate::locks::{self, Attempt};
 use bytes::Bytes;
-use prost::Message;
-use rangekv_model::eval::{Txn, View};
+use rangekv_proto::internal::txn_reply::state::Kind as Known;
+use rangekv_proto::internal::txn_reply::{Replies, State};
+use rangekv_proto::internal::txn_request::Prepare;
 use rangekv_proto::internal::IdempotencyRecord;
 
-/// Writes an idempotency record, and answers nothing. If the stored one has the same number or a higher one, refuses the transaction and
-/// answers that one.
-pub(super) fn write(idempotency_record: &IdempotencyRecord, txn: &mut Txn<'_>) -> Bytes {
-    let is_lower = |stored: &Bytes| {
-        let stored = IdempotencyRecord::decode(stored.clone());
-        stored.is_ok_and(|stored| stored.number < idempotency_record.number)
-            || bugs::active(Bug::ReceiptNotCompared) && !idempotency_record.is_fence
-    };
-    if let Some(stored) = txn
-        .get(&idempotency_record.key)
-        .filter(|stored| !is_lower(stored))
-    {
-        txn.refuse();
-        return stored;
+/// The ids of the transactions that have these records.
+pub(super) fn members(records: &[IdempotencyRecord]) -> Vec<Attempt> {
+    records.iter().filter_map(member).collect()
+}
+
+fn member(record: &IdempotencyRecord) -> Option<Attempt> {
+    record.member.as_ref().map(Attempt::from)
+}
+
+impl Transactions {
+    /// Whether a door may still ask for one of the participant's members.
+    pub(super) fn may_be_asked_for(&self, participant: &Participant) -> bool {
+        participant.members.iter().any(|member| {
+            let below = self.answered_below.get(&(member.store, member.boot));
+            below.is_none_or(|below| member.number >= *below)
+        })
     }
-    let record = IdempotencyRecord {
-        key: Bytes::new(),
-        ..idempotency_record.clone()
-    };
-    txn.put(idempotency_record.key.clone(), record.encode_to_vec());
-    Bytes::new()
+}
+
+impl Replica {
+    /// A reply for each idempotency record of a `Prepare`. It is empty if the record is accepted.
+    pub(super) fn vote_on_records(&mut self, prepare: &Prepare) -> Vec<Bytes> {
+        let vote = |record: &IdempotencyRecord| {
+            let address = record.address.as_ref();
+            let is_here =
+                address.is_some_and(|it| it.anchor == prepare.anchor && self.compare(it).is_eq());
+            let txns = &mut self.lead.as_mut().expect("only a leader votes").txns;
+            let is_open = |it: &Attempt| {
+                is_here && !txns.fences.has(*it) || bugs::active(Bug::ReceiptNotCompared)
+            };
+            let Some(member) = member(record).filter(is_open) else {
+                return Bytes::from_static(b"fenced");
+            };
+            let below = txns
+                .answered_below
+                .entry((member.store, member.boot))
+                .or_default();
+            *below = record.answered_below.max(*below);
+            Bytes::new()
+        };
+        prepare.idempotency_records.iter().map(vote).collect()
+    }
+
+    /// The answer to a `Probe` for `id`, if a batch has that among its members.
+    pub(super) fn state_of_member(&mut self, ctx: &Ctx<'_>, id: Attempt) -> Option<State> {
+        let txns = &mut self.lead.as_mut().expect("only a leader is asked").txns;
+        let batches = txns
+            .participants
+            .iter_mut()
+            .filter(|(_, it)| it.members.contains(&id));
+        // A batch that has failed may not be aborted yet.
+        let ((attempt, anchor), batch) = batches.min_by_key(|(_, it)| it.is_prepared())?;
+        if batch.is_prepared() || batch.is_busy {
+            batch.is_asked_for = true;
+            return Some(State {
+                kind: Known::Later.into(),
+                ..State::default()
+            });
+        }
+        let mark = locks::read(
+            &self.overlay.over(&**ctx.engine),
+            &locks::key(anchor, *attempt, 0),
+        );
+        let records = mark
+            .participant
+            .into_iter()
+            .flat_map(|it| it.idempotency_records);
+        let replies = records
+            .filter(|it| member(it) == Some(id))
+            .filter_map(|it| it.reply);
+        Some(State {
+            kind: Known::Committed.into(),
+            replies: Some(Replies {
+                replies: replies.collect(),
+                ..Replies::default()
+            }),
+            ..State::default()
+        })
+    }
 }

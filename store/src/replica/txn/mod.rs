@@ -1,7 +1,8 @@
 //! Transactions across ranges, at the leader of a range that is a participant in them: its side of a two-phase commit.
 //! `docs/design/transactions.md` has the protocol and its invariants.
 //!
-//! Files: [`vote`] (`Step` and `Prepare`), [`speculative_run`] and [`idempotency_records`] (what batches add to these), [`resolve`] (`Commit`, `Abort`, `Probe`, `Forget`), [`orphans`] (transactions
+//! Files: [`vote`] (`Step` and `Prepare`), [`speculative_run`] and [`idempotency_records`] (what batches add to these),
+//! [`group`] (what groups add), [`lock_records`] (what `Prepare` logs), [`resolve`] (`Commit`, `Abort`, `Probe`, `Forget`), [`orphans`] (transactions
 //! that nobody ends).
 //!
 //! A participant of a transaction consists of records in the span of locks ([`crate::locks`]). A leader reads them before it
@@ -9,7 +10,9 @@
 //! date (table-equals-span). Steps, reservations and fences exist only in its memory, for one term and one version of
 //! the bounds. No outcome depends on them (reservations-decide-nothing).
 
+mod group;
 mod idempotency_records;
+mod lock_records;
 pub(super) mod orphans;
 mod resolve;
 mod speculative_run;
@@ -28,8 +31,8 @@ use prost::Message as _;
 use rangekv_model::eval::View;
 use rangekv_proto::internal::txn_reply::{Kind as Answer, Units};
 use rangekv_proto::internal::txn_request::Kind;
-use rangekv_proto::internal::{ParticipantAddress, TxnReply, TxnRequest};
-use rangekv_proto::{RequestError, StoreId};
+use rangekv_proto::internal::{ParticipantAddress, SequencerHint, TxnReply, TxnRequest};
+use rangekv_proto::{RequestError, StoreId, Votes};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -56,6 +59,8 @@ pub(super) struct Transactions {
     workspaces: BTreeMap<Attempt, Workspace>,
     step_bytes: usize,
     fences: Fences,
+    /// By process: it asks no more about the transactions that it has forwarded under lower numbers.
+    answered_below: BTreeMap<(StoreId, u64), u64>,
     /// Keys of marks that are to be removed, and since when, monotonic ns.
     forgotten: Vec<Bytes>,
     forgotten_ns: u64,
@@ -87,11 +92,22 @@ struct Participant {
     ask_ns: u64,
     /// They were told that the door is gone.
     told_gone: bool,
+    /// The forwarded transactions whose [idempotency records](idempotency_records) it has.
+    members: Vec<Attempt>,
+    /// The door of one of them waits for the outcome.
+    is_asked_for: bool,
+    /// Its mark stays only for them.
+    is_forgotten: bool,
+    /// Of a batch that this leader has prepared.
+    sequencer: Option<SequencerHint>,
     /// What the participant's commands have noted for others, if this leader has evaluated them.
-    notes: Vec<u8>,
+    notes: Notes,
     /// Who must not hear of the written units, if this leader has evaluated them; 0 = nobody.
     author: u64,
 }
+
+/// What commands have noted for others, each with the participants that it [needs](Locked::needs).
+type Notes = Vec<(u64, Vec<u8>)>;
 
 /// A locked unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +116,10 @@ pub(super) struct Locked {
     is_written: bool,
     /// How many further records hold them.
     more: u32,
+    /// It lies in the anchor's record, and is not the anchor's own.
+    is_packed: bool,
+    /// In a group, the set of participants on which its outcome depends. Otherwise 0.
+    needs: u64,
 }
 
 /// The state of a participant whose anchor lies here.
@@ -126,13 +146,15 @@ impl Participant {
 #[derive(Default)]
 struct Fences {
     attempts: BTreeSet<Attempt>,
-    /// By process: all attempts up to this number.
-    floors: BTreeMap<(StoreId, u64), u64>,
+    /// By process, and apart for groups: all attempts up to this number.
+    floors: BTreeMap<(StoreId, u64, bool), u64>,
 }
 
 impl Fences {
     fn has(&self, attempt: Attempt) -> bool {
-        let floor = self.floors.get(&(attempt.store, attempt.boot));
+        let floor = self
+            .floors
+            .get(&(attempt.store, attempt.boot, attempt.is_group()));
         floor.is_some_and(|floor| attempt.number <= *floor) || self.attempts.contains(&attempt)
     }
 
@@ -142,9 +164,9 @@ impl Fences {
         if self.attempts.len() <= FENCES_MAX {
             return;
         }
-        let mut processes: BTreeMap<(StoreId, u64), Vec<Attempt>> = BTreeMap::new();
+        let mut processes: BTreeMap<_, Vec<Attempt>> = BTreeMap::new();
         for attempt in std::mem::take(&mut self.attempts) {
-            let process = (attempt.store, attempt.boot);
+            let process = (attempt.store, attempt.boot, attempt.is_group());
             processes.entry(process).or_default().push(attempt);
         }
         for (process, attempts) in processes {
@@ -170,6 +192,21 @@ impl Transactions {
         if let Some(participant) = self.participants.get_mut(id) {
             participant.is_busy = false;
         }
+    }
+
+    /// A participant of this attempt. Only after a merge can there be several.
+    fn participant_of(&self, attempt: Attempt) -> Option<&Participant> {
+        let (id, participant) = self.participants.range((attempt, Bytes::new())..).next()?;
+        (id.0 == attempt).then_some(participant)
+    }
+
+    /// Removes a mark, with the next entry that is written anyway.
+    fn remove_mark(&mut self, id: &ParticipantId, now_ns: u64) {
+        self.participants.remove(id);
+        if self.forgotten.is_empty() {
+            self.forgotten_ns = now_ns;
+        }
+        self.forgotten.push(locks::key(&id.1, id.0, 0));
     }
 
     /// The workspace of an attempt that asks for something now.
@@ -220,7 +257,17 @@ impl Replica {
             Kind::Step(_) | Kind::Prepare(_) => self.vote(ctx, waiter, attempt, kind),
             Kind::Release(_) => self.release_steps(ctx, waiter, attempt),
             Kind::Commit(commit) => {
-                self.resolve(ctx, waiter, (attempt, commit.anchor), commit.units, true)
+                let votes = Votes {
+                    prepared: commit.prepared,
+                    refused: commit.refused,
+                };
+                self.resolve(
+                    ctx,
+                    waiter,
+                    (attempt, commit.anchor),
+                    commit.units,
+                    Some(votes),
+                )
             }
             Kind::Abort(abort) => match abort.address {
                 Some(address) => self.abort(ctx, waiter, attempt, address, abort.units),
@@ -335,7 +382,7 @@ impl Replica {
             let anchor = if record.anchor.is_empty() {
                 unit.clone()
             } else {
-                record.anchor
+                record.anchor.clone()
             };
             let participant = participants.entry((attempt, anchor));
             let participant = participant.or_insert_with(|| Participant::new(ctx.now.mono_ns));
@@ -343,7 +390,12 @@ impl Replica {
                 return ControlFlow::Continue(());
             }
             participant.bytes += value.len();
+            let locked = Locked::all_in(&unit, &record);
+            participant
+                .locked
+                .extend(locked.filter(|(unit, it)| !it.is_packed || d.contains(unit)));
             if let Some(state) = record.participant {
+                participant.members = idempotency_records::members(&state.idempotency_records);
                 let closed = state.closed.into_iter();
                 participant.closed = closed.map(|span| (span.start, span.end)).collect();
                 let remote_units = state.units.into_iter().filter(|unit| !d.contains(unit));
@@ -351,13 +403,6 @@ impl Replica {
                     is_committed: state.committed,
                     remote_units: remote_units.collect(),
                 });
-            }
-            if record.is_locked {
-                let locked = Locked {
-                    is_written: record.is_written,
-                    more: record.more,
-                };
-                participant.locked.insert(unit, locked);
             }
             ControlFlow::Continue(())
         });
@@ -374,6 +419,7 @@ impl Replica {
                 participant.replies = before.replies.take();
                 participant.notes = std::mem::take(&mut before.notes);
                 participant.author = before.author;
+                participant.is_forgotten = before.is_forgotten;
                 participant.since_ns = before.since_ns;
             }
         }
@@ -411,8 +457,10 @@ impl Locked {
 fn hold_readers(ctx: &Ctx<'_>, locked: &BTreeMap<Bytes, Locked>) -> Option<moment::Hold> {
     let written = locked.iter().filter(|(_, locked)| locked.is_written);
     let written = written.filter(|_| !bugs::active(Bug::HeldAfterYes));
-    let marks: BTreeSet<u16> = written.map(|(unit, _)| Marks::of(unit)).collect();
-    (!marks.is_empty()).then(|| moment::Hold::new(ctx.marks, marks.into_iter().collect()))
+    let mut marks: Vec<u16> = written.map(|(unit, _)| Marks::of(unit)).collect();
+    marks.sort_unstable();
+    marks.dedup();
+    (!marks.is_empty()).then(|| moment::Hold::new(ctx.marks, marks))
 }
 
 #[cfg(test)]

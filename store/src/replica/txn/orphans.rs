@@ -3,7 +3,9 @@
 //! A leader ends no transaction by itself: that takes the answers of all its participants. It names the transaction to its
 //! process ([`Orphan`]), which asks them. Ages are monotonic times since this leader learned of a lock.
 
+use super::super::lock_table::Who;
 use super::super::{Ctx, Replica};
+use super::group::GROUP_WAITS_NS;
 use super::{Answer, OLD_NS};
 use crate::event::Now;
 use crate::locks::Attempt;
@@ -17,9 +19,9 @@ const LOCKED_NS: u64 = 5_000_000_000;
 /// Its mark is so old, ns.
 const MARKED_NS: u64 = 10_000_000_000;
 /// After this time, ns, no door asks any more what has become of its transaction: see `MARKS_KEPT_MS` in
-/// `router/src/txn/run.rs`. A mark so old has lost its `Forget` to a change of leaders, or its door for good.
+/// `router/src/txn/lock_resolver.rs`. A mark so old has lost its `Forget` to a change of leaders, or its door for good.
 const FORGOTTEN_NS: u64 = 30_000_000_000;
-/// A request waits so long for transactions, ns. Its door then knows that nothing was written, before it has to give up
+/// A request waits so long for one transaction, ns. Its door then knows that nothing was written, before it has to give up
 /// the request.
 const WAITS_NS: u64 = 4_000_000_000;
 /// Others are asked again after this time at the earliest, ns, and then after the time that has passed since the lock
@@ -37,6 +39,18 @@ pub enum Door {
     Disconnected,
     /// Its store runs another process, for certain.
     Gone,
+}
+
+impl super::Transactions {
+    /// Removes the marks that have stayed only for their idempotency records, and that nobody will ask for.
+    fn remove_answered_marks(&mut self, now_ns: u64) {
+        let over = self.participants.iter().filter(|(_, it)| {
+            it.is_forgotten && (now_ns >= it.since_ns + FORGOTTEN_NS || !self.may_be_asked_for(it))
+        });
+        for id in Vec::from_iter(over.map(|(id, _)| id.clone())) {
+            self.remove_mark(&id, now_ns);
+        }
+    }
 }
 
 impl Replica {
@@ -97,11 +111,12 @@ impl Replica {
             (is_old || is_absent).then_some(*attempt)
         };
         let over: Vec<Attempt> = lead.txns.workspaces.iter().filter_map(is_over).collect();
+        lead.txns.remove_answered_marks(now_ns);
         let mut orphans = Vec::new();
         for ((attempt, anchor), participant) in &mut lead.txns.participants {
             let door = door(*attempt, participant.since_ns);
             let is_news = door == Door::Gone && !participant.told_gone;
-            if now_ns < participant.ask_ns && !is_news {
+            if now_ns < participant.ask_ns && !is_news || participant.is_forgotten {
                 continue;
             }
             let awaited = || {
@@ -110,12 +125,18 @@ impl Replica {
                     .filter_map(|unit| lead.table.awaited_since(unit))
                     .chain(lead.table.shut_out_since(*attempt))
                     .min();
-                since.is_some_and(|since| now_ns >= since + AWAITED_NS)
+                participant.is_asked_for || since.is_some_and(|since| now_ns >= since + AWAITED_NS)
             };
             let age_ns = now_ns - participant.since_ns;
             let is_mark = !participant.is_prepared() && participant.locked.is_empty();
             let is_old = if !is_mark {
-                age_ns >= LOCKED_NS || age_ns >= AWAITED_NS && awaited()
+                // A recovery would refuse the participants of a group that wait for their turns.
+                let young_ns = if attempt.is_group() {
+                    GROUP_WAITS_NS
+                } else {
+                    AWAITED_NS
+                };
+                age_ns >= LOCKED_NS || age_ns >= young_ns && awaited()
             } else {
                 age_ns >= MARKED_NS
             };
@@ -140,7 +161,10 @@ impl Replica {
             !participant.locked.is_empty() && now_ns >= participant.since_ns + OLD_NS
         };
         lead.txns.old = lead.txns.participants.values().filter(is_old).count();
-        let impatient = lead.table.take_impatient(now_ns.saturating_sub(WAITS_NS));
+        let impatient = lead.table.take_impatient(now_ns, |who| match who {
+            Who::Attempt(attempt) if attempt.is_group() => GROUP_WAITS_NS,
+            Who::Attempt(_) | Who::Command => WAITS_NS,
+        });
         for attempt in over {
             self.drop_steps(attempt);
         }

@@ -4,6 +4,7 @@
 //! - `Commit` is taken at its word: its sender has seen that all participants are prepared (committed-means-all).
 //! - `Commit` writes the new values, unlocks their units, and leaves a mark at the anchor, in one entry or one write in
 //!   participants (mark-until-resolved).
+//! - A group is never aborted. Its `Commit` has the votes, ends the locks that these decide, and leaves the others (members-decided-alone).
 //! - `Abort` removes locks, and nothing else (abort-after-refusal).
 //! - A `Probe` that finds nothing makes sure that there never will be anything (refusal-is-final).
 //! - Answers show applied state, and come from a proven leader. While a participant is written in several entries, the answer
@@ -20,21 +21,23 @@ use crate::notices::NOTES;
 use crate::payload::{Limits, Writes};
 use crate::watch;
 use bytes::Bytes;
+use rangekv_model::eval::View;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
 use rangekv_proto::internal::txn_reply::{Replies, State};
 use rangekv_proto::internal::{LockRecord, ParticipantAddress};
+use rangekv_proto::Votes;
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 
 /// How the locks of a participant end.
 #[derive(Clone, Debug)]
 pub(in crate::replica) struct Resolving {
     id: ParticipantId,
-    /// The units that are unlocked.
-    locked: BTreeMap<Bytes, Locked>,
+    /// The units that are unlocked, ascending.
+    locked: Vec<(Bytes, Locked)>,
     /// The anchor's record changes as well, not only locks in other ranges.
     with_anchor: bool,
-    commits: bool,
+    /// Those of the `Commit`; `None` for an `Abort`.
+    votes: Option<Votes>,
 }
 
 /// What has become of a participant, and nothing else.
@@ -55,7 +58,7 @@ impl Replica {
         waiter: Waiter,
         id: ParticipantId,
         units: Vec<Bytes>,
-        commits: bool,
+        votes: Option<Votes>,
     ) {
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
@@ -63,7 +66,7 @@ impl Replica {
         let with_anchor = units.is_empty();
         // A split-off unit may outlive the record at its anchor, if the transaction is aborted.
         let knows = |participant: &&super::Participant| {
-            !(with_anchor && commits) || participant.anchor.is_some()
+            !(with_anchor && votes.is_some()) || participant.anchor.is_some()
         };
         let Some(participant) = lead.txns.participants.get(&id).filter(knows) else {
             let remote_units = units.into_iter().filter(|unit| !descriptor.contains(unit));
@@ -81,61 +84,40 @@ impl Replica {
                 .cloned()
                 .collect(),
         };
-        let locked: BTreeMap<Bytes, Locked> = if with_anchor {
-            participant.locked.clone()
-        } else {
-            let locked = units
-                .iter()
-                .filter_map(|u| participant.locked.get_key_value(u));
-            locked
-                .map(|(unit, locked)| (unit.clone(), *locked))
-                .collect()
-        };
-        if locked.is_empty() {
+        let named = std::collections::BTreeSet::from_iter(&units);
+        let all = participant
+            .locked
+            .iter()
+            .map(|(unit, locked)| (unit.clone(), *locked));
+        let (locked, kept): (Vec<_>, Vec<_>) = all.partition(|(unit, locked)| {
+            (with_anchor || named.contains(unit) && !locked.is_packed) && locked.ends_with(votes)
+        });
+        let is_told = |(needs, _): &(u64, _)| with_anchor && decide(votes, *needs) == Some(true);
+        if locked.is_empty() && !participant.notes.iter().any(is_told) {
             return self.answer(ctx, waiter, done(remote_units));
         }
         let reply = encode(done(remote_units.clone()));
         let limit = ctx.config.chunk_records_max;
-        let is_large = locked.len() > limit / 2
-            || participant.bytes > ctx.config.chunk_bytes_max
-            || locked.values().any(|locked| locked.more > 0);
+        let is_large = !participant.locked.values().any(|locked| locked.is_packed)
+            && (locked.len() > limit / 2
+                || participant.bytes > ctx.config.chunk_bytes_max
+                || locked.iter().any(|(_, locked)| locked.more > 0));
         let author = participant.author;
         let resolving = Resolving {
             id,
             locked,
             with_anchor,
-            commits,
+            votes,
         };
-        let (attempt, locked) = (resolving.id.0, &resolving.locked);
         let view = self.overlay.over(&**ctx.engine);
-        let mut writes = Writes::new();
-        for (unit, locked) in locked {
-            for n in 0..=locked.more {
-                writes.insert(locks::key(unit, attempt, n), None);
-            }
-        }
-        if with_anchor && commits && !bugs::active(Bug::CommitWithoutMark) {
-            let key = locks::key(&resolving.id.1, attempt, 0);
-            let state = locks::read(&view, &key).participant;
-            let mark = LockRecord {
-                participant: state.map(|state| rangekv_proto::internal::lock_record::Participant {
-                    committed: true,
-                    units: remote_units,
-                    closed: Vec::new(),
-                    ..state
-                }),
-                ..LockRecord::default()
-            };
-            writes.insert(key, Some(locks::encode(&mark)));
-        }
-        let values = locked
-            .iter()
-            .filter(|(_, locked)| commits && locked.is_written);
+        let kept = kept
+            .into_iter()
+            .filter(|(unit, it)| !it.is_packed && *unit != resolving.id.1);
+        let left = remote_units.into_iter().chain(kept.map(|(unit, _)| unit));
+        let (mut writes, values) = resolving.changes(&view, left.collect(), is_large);
         if is_large {
-            let values = values
-                .flat_map(|(unit, locked)| (0..=locked.more).map(|n| locks::key(unit, attempt, n)));
             let limits = Limits::of(ctx.config);
-            let chunks = Chunks::of_locks(&writes, values.collect(), limits);
+            let chunks = Chunks::of_locks(&writes, values, limits);
             let participant = lead
                 .txns
                 .participants
@@ -144,11 +126,10 @@ impl Replica {
             participant.is_busy = true;
             return self.write_in_chunks(waiter, reply, chunks, Purpose::Resolve(resolving));
         }
-        for (unit, _) in values {
-            let record = locks::read(&view, &locks::key(unit, attempt, 0));
-            writes.extend(locks::writes(&record));
+        for key in values {
+            writes.extend(locks::writes(&locks::read(&view, &key).writes));
         }
-        if commits && ctx.wants_units() {
+        if ctx.wants_units() {
             self.note_author(resolving.written().cloned(), author);
         }
         self.overlay.add(writes);
@@ -166,13 +147,14 @@ impl Replica {
         index: Option<u64>,
     ) {
         let lead = self.lead.as_mut().expect("only a leader resolves");
-        let ending = if resolving.commits {
+        let commits = resolving.votes.is_some();
+        let ending = if commits {
             Ending::Committed
         } else {
             Ending::Aborted
         };
         ctx.metrics.participants_ended.of(ending).increment();
-        if resolving.commits {
+        if commits {
             let written: Vec<u64> = resolving.written().map(|unit| watch::hash(unit)).collect();
             lead.memory.begin();
             lead.memory.end(written.iter().copied(), Vec::new());
@@ -183,23 +165,26 @@ impl Replica {
             id,
             locked,
             with_anchor,
-            commits,
+            votes,
         } = resolving;
-        lead.table.release(Holder::Attempt(id.0), locked.keys());
+        lead.table
+            .release(Holder::Attempt(id.0), locked.iter().map(|(unit, _)| unit));
         let mut told = None;
         let Some(participant) = lead.txns.participants.get_mut(&id) else {
             return;
         };
         participant.is_busy = false;
-        if commits && with_anchor && !participant.notes.is_empty() {
-            let notes = Bytes::from(std::mem::take(&mut participant.notes));
-            if let Some(notices) = ctx.notices {
-                told = Some((notices.sink(), notes));
-            }
+        let notes = participant.notes.extract_if(.., |(needs, _)| {
+            with_anchor && decide(votes, *needs) == Some(true)
+        });
+        let notes: Vec<u8> = notes.flat_map(|(_, notes)| notes).collect();
+        if let Some(notices) = ctx.notices.filter(|_| !notes.is_empty()) {
+            told = Some((notices.sink(), Bytes::from(notes)));
         }
+        let mut ended = locked.iter().peekable();
         participant
             .locked
-            .retain(|unit, _| !locked.contains_key(unit));
+            .retain(|unit, _| ended.next_if(|it| it.0 == unit).is_none());
         if participant.locked.is_empty() {
             participant.closed.clear();
             lead.table.open(id.0);
@@ -208,6 +193,9 @@ impl Replica {
             lead.txns.ending.extend(index.zip(hold));
         }
         match &mut participant.anchor {
+            Some(anchor) if commits && !participant.locked.is_empty() => {
+                anchor.is_committed = !participant.locked.contains_key(&id.1)
+            }
             Some(anchor) if with_anchor && commits => {
                 anchor.is_committed = true;
                 participant.replies = None;
@@ -249,7 +237,7 @@ impl Replica {
         if participant.is_some() || !units.is_empty() {
             // Should its `Prepare` come a second time, it must not lock the units again.
             lead.txns.fences.add(attempt);
-            return self.resolve(ctx, waiter, id, units, false);
+            return self.resolve(ctx, waiter, id, units, None);
         }
         if self.refuse_for_good(attempt, &address) {
             self.answer(ctx, waiter, done(Vec::new()))
@@ -287,12 +275,14 @@ impl Replica {
         let Some((participant, anchor)) =
             participant.and_then(|participant| Some((participant, participant.anchor.as_ref()?)))
         else {
-            let kind = if self.refuse_for_good(attempt, &address) {
-                Known::Refused
+            let answer = if !self.refuse_for_good(attempt, &address) {
+                known(Known::Later)
             } else {
-                Known::Later
+                self.state_of_member(ctx, attempt)
+                    .map_or(known(Known::Refused), Answer::State)
             };
-            return self.answer(ctx, waiter, known(kind));
+            self.end_waits(ctx, attempt);
+            return self.answer(ctx, waiter, answer);
         };
         if participant.is_busy {
             return self.answer_now(ctx, waiter, known(Known::Later));
@@ -303,7 +293,8 @@ impl Replica {
         }
         let record = locks::read(&self.overlay.over(&**ctx.engine), &key);
         let state = record.participant.unwrap_or_default();
-        let replies = participant.replies.clone().filter(|_| !anchor.is_committed);
+        let participants = locks::participants(&state).expect("the lock record is damaged");
+        let replies = participant.replies.clone();
         let replies = replies.or(Some(state.replies).filter(|logged| !logged.is_empty()));
         let state = State {
             kind: if anchor.is_committed {
@@ -312,8 +303,11 @@ impl Replica {
                 Known::Prepared.into()
             },
             head: state.head,
-            participants: state.participants,
-            replies: replies.map(|replies| Replies { replies }),
+            participants,
+            replies: replies.map(|replies| Replies {
+                replies,
+                ..Replies::default()
+            }),
         };
         self.answer(ctx, waiter, Answer::State(state));
     }
@@ -322,7 +316,7 @@ impl Replica {
     pub(super) fn forget(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, id: ParticipantId) {
         let lead = self.lead.as_mut().expect("only a leader has marks");
         let txns = &mut lead.txns;
-        if let Some(participant) = txns.participants.get(&id) {
+        if let Some(participant) = txns.participants.get_mut(&id) {
             if participant.is_prepared() || !participant.locked.is_empty() {
                 // mark-until-resolved
                 tracing::error!(
@@ -332,11 +326,11 @@ impl Replica {
                 );
                 return self.answer_now(ctx, waiter, known(Known::Later));
             }
-            txns.participants.remove(&id);
-            if txns.forgotten.is_empty() {
-                txns.forgotten_ns = ctx.now.mono_ns;
+            if participant.members.is_empty() {
+                txns.remove_mark(&id, ctx.now.mono_ns);
+            } else {
+                participant.is_forgotten = true;
             }
-            txns.forgotten.push(locks::key(&id.1, id.0, 0));
         }
         self.answer_now(ctx, waiter, done(Vec::new()));
     }
@@ -360,15 +354,83 @@ impl Replica {
 /// How long marks may wait for an entry that is written anyway.
 const MARKS_WAIT_NS: u64 = 1_000_000_000;
 
+/// Whether a lock that `needs` these participants commits; `None` = it stays. No votes stand for an `Abort`.
+fn decide(votes: Option<Votes>, needs: u64) -> Option<bool> {
+    votes.map_or(Some(false), |votes| {
+        Some(votes.decide(needs)? || bugs::active(Bug::GroupCommitsAll))
+    })
+}
+
+impl Locked {
+    /// Whether these votes end the lock. Members with different outcomes may have read its unit, and each needs it until all its
+    /// participants have voted.
+    fn ends_with(self, votes: Option<Votes>) -> bool {
+        let have_voted = votes.is_none_or(|it| self.needs & !(it.prepared | it.refused) == 0);
+        have_voted || self.is_written && decide(votes, self.needs).is_some()
+    }
+}
+
 impl Resolving {
     /// Which participant of which transaction is to be resolved.
     pub(in crate::replica) fn id(&self) -> &ParticipantId {
         &self.id
     }
 
-    /// The units that get new values, if it commits.
+    /// The units that get new values.
     fn written(&self) -> impl Iterator<Item = &Bytes> {
-        let written = self.locked.iter().filter(|(_, locked)| locked.is_written);
+        let written = self.locked.iter().filter(|(_, locked)| self.writes(locked));
         written.map(|(unit, _)| unit)
+    }
+
+    fn writes(&self, locked: &Locked) -> bool {
+        locked.is_written && decide(self.votes, locked.needs) == Some(true)
+    }
+
+    /// The changes of the lock records, and the keys of the records with the new values. Unless the participant `is_large`, the changes
+    /// include the values in the anchor's record. `left` are the units whose own records stay.
+    fn changes(&self, view: &dyn View, left: Vec<Bytes>, is_large: bool) -> (Writes, Vec<Bytes>) {
+        let (attempt, anchor) = (self.id.0, &self.id.1);
+        let (mut writes, mut values) = (Vec::with_capacity(self.locked.len() + 2), Vec::new());
+        for (unit, locked) in self.locked.iter().filter(|(_, it)| !it.is_packed) {
+            let keys = (0..=locked.more).map(|n| locks::key(unit, attempt, n));
+            writes.extend(keys.clone().map(|key| (key, None)));
+            if self.writes(locked) && (is_large || unit != anchor) {
+                values.extend(keys);
+            }
+        }
+        if !self.with_anchor || self.votes.is_none() {
+            return (writes.into_iter().collect(), values);
+        }
+        let key = locks::key(anchor, attempt, 0);
+        let mut record = locks::read(view, &key);
+        // Whether the lock of a unit ends. If it commits, its values are taken.
+        let mut ends = |unit: &Bytes, encoded: &Bytes| {
+            let at = self.locked.binary_search_by(|(other, _)| other.cmp(unit));
+            if !is_large && at.is_ok_and(|at| self.writes(&self.locked[at].1)) {
+                writes.extend(locks::writes(encoded));
+            }
+            at.is_ok()
+        };
+        if ends(anchor, &record.writes) {
+            record = LockRecord {
+                participant: record.participant,
+                packed: record.packed,
+                ..LockRecord::default()
+            };
+        }
+        record.packed.retain(|it| !ends(&it.unit, &it.writes));
+        if let Some(state) = &mut record.participant {
+            let is_mark = !record.is_locked && record.packed.is_empty() && left.is_empty();
+            if is_mark && self.votes.is_some_and(|it| it.prepared & 1 != 0) {
+                // The head is prepared, and has the same list.
+                state.group.clear();
+            }
+            (state.committed, state.units, state.closed) = (!record.is_locked, left, Vec::new());
+        }
+        let mut writes: Writes = writes.into_iter().collect();
+        if !bugs::active(Bug::CommitWithoutMark) {
+            writes.insert(key, Some(locks::encode(&record)));
+        }
+        (writes, values)
     }
 }

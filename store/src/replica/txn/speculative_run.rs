@@ -20,8 +20,8 @@ use rangekv_proto::internal::txn_request::SpeculativeRun;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The most bytes of the replies to one speculative run. Its coordinator goes step by step after that error.
-const REPLIES_BYTES_MAX: usize = 16 << 20;
+/// The most bytes of the replies to one speculative run or group. Its coordinator goes on in smaller steps after that error.
+pub(super) const REPLIES_BYTES_MAX: usize = 16 << 20;
 
 /// What one command has done.
 #[derive(Debug, Default)]
@@ -126,7 +126,7 @@ impl Task {
 
 impl Outcome {
     /// Of no commands.
-    fn of(change: Change, now_ms: u64) -> Outcome {
+    pub(super) fn of(change: Change, now_ms: u64) -> Outcome {
         Outcome {
             replies: Vec::new(),
             touched: Touched::default(),

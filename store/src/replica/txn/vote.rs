@@ -10,23 +10,25 @@
 //! - Only the first step of an attempt in this range may wait. Then the attempt holds nothing here. It may hold units of
 //!   ranges with lower keys, since doors reserve range after range in key order. So no cycle can form
 //!   (ordered-waiting).
+//! - The `Prepare` of a [group](super::group) may wait for older groups.
 //! - All others are refused at once if they touch a unit that somebody holds or waits for.
 //! - Time stands still for an attempt from its first command in this range. So no key expires between two commands.
 //! - The worker never iterates over many writes of earlier steps. Another thread does.
 
 use super::super::evaluate::context;
 use super::super::large::{Purpose, Written};
-use super::super::lock_table::{Access, Hold, Holder, Touched, Who, NEW};
+use super::super::lock_table::{Access, Hold, Holder, Touched, Who};
 use super::super::slow::Work;
 use super::super::touching::{self, Touching};
 use super::super::{Ctx, Lead, Replica, Waiter};
-use super::speculative_run::Effect;
+use super::lock_records::Locks;
+use super::speculative_run::{Effect, REPLIES_BYTES_MAX};
 use super::{
-    done, encode, hold_readers, idempotency_records, Anchor, Answer, Locked, Participant,
+    done, encode, group, hold_readers, idempotency_records, Anchor, Answer, Notes, Participant,
     ParticipantId,
 };
 use crate::bugs::{self, Bug};
-use crate::locks::{self, Attempt};
+use crate::locks::Attempt;
 use crate::measure::activity::Served;
 use crate::meta::USER_END;
 use crate::metrics::{Refusal, Vote};
@@ -38,19 +40,16 @@ use rangekv_model::eval::{
 };
 use rangekv_model::memory::briefly;
 use rangekv_model::time_budget::used_ns;
-use rangekv_proto::internal::lock_record;
-use rangekv_proto::internal::txn_reply::{Replies, Tried};
+use rangekv_proto::internal::txn_reply::{Replies, Sequenced, Tried};
 use rangekv_proto::internal::txn_request::{Kind, Prepare, Reserve, SpeculativeRun, Step};
-use rangekv_proto::{EvaluatorId, RequestError, IDEMPOTENCY_RECORDS};
+use rangekv_proto::internal::SequencerHint;
+use rangekv_proto::{EvaluatorId, RequestError};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering as AtomicOrdering;
 use std::sync::Arc;
 
 /// New values of one transaction in one range, bytes of keys and values.
 const WRITTEN_BYTES_MAX: usize = 256 << 20;
-
-/// Replies of at most so many bytes in all are logged with the locks, so that they outlive their leader.
-const LOGGED_REPLIES_BYTES_MAX: usize = 4 << 10;
 
 /// A step with more writes is evaluated on another thread, which also adds them to those of earlier steps.
 const STEP_RECORDS_MAX: usize = 10_000;
@@ -97,7 +96,9 @@ pub(super) struct Workspace {
     /// Another thread evaluates its commands.
     pub is_evaluated: bool,
     /// What its commands have noted for others.
-    notes: Vec<u8>,
+    notes: Notes,
+    /// Of a sequencer's batch.
+    sequencer: Option<SequencerHint>,
     /// See [`Txn::author`]. A client that has one shares no attempt with others.
     author: u64,
 }
@@ -111,6 +112,8 @@ pub(in crate::replica) struct Task {
     pub(super) before: Steps,
     /// `None`: a step.
     prepare: Option<Prepare>,
+    /// Of a group: the participants that each named unit needs.
+    pub(super) needs: BTreeMap<Bytes, group::Needs>,
     /// The step is a speculative run.
     speculative_run: Option<SpeculativeRun>,
     /// Whether the disk has space, see [`Txn::with_disk_space`].
@@ -131,7 +134,7 @@ pub(in crate::replica) struct Outcome {
     pub(super) steps: u64,
     /// How many seeds were taken.
     pub(super) seeds: u64,
-    pub(super) notes: Vec<u8>,
+    pub(super) notes: Notes,
     pub(super) author: u64,
     pub(super) now_ms: u64,
     pub(super) change: Change,
@@ -180,14 +183,6 @@ impl Change {
     }
 }
 
-/// The locks of a participant, before they are logged.
-pub(super) struct Locks {
-    units: BTreeMap<Bytes, Locked>,
-    closed: Vec<(Bytes, Bytes)>,
-    records: Written,
-    bytes: usize,
-}
-
 impl Task {
     /// Evaluates the commands, each on top of the writes of those before it. Gives up after `steps_max`
     /// [steps](Txn::with_steps).
@@ -223,6 +218,8 @@ impl Task {
             .with_subscriptions(self.subscriptions);
         let mut replies = Vec::with_capacity(self.commands.len());
         let (mut seeds, mut watched, mut author) = (0, Vec::new(), 0u64);
+        let (mut notes, mut reply_bytes) = (Notes::new(), 0);
+        let mut needs = self.prepare.iter().flat_map(|it| &it.needs).copied();
         for (earlier, command) in (self.earlier..).zip(&self.commands) {
             let context = Context {
                 now_ms,
@@ -230,7 +227,15 @@ impl Task {
                 ..*context
             };
             let mut txn = all.nested().with_watches(watches).with_micros(earlier);
-            replies.push(model.evaluate(&context, command, &mut txn));
+            let reply = model.evaluate(&context, command, &mut txn);
+            reply_bytes += reply.len();
+            if reply_bytes > REPLIES_BYTES_MAX && self.attempt.is_group() {
+                let why = format!("the replies to a group exceed {REPLIES_BYTES_MAX} bytes");
+                return Outcome::of(Change::Impossible(why), now_ms);
+            }
+            replies.push(reply);
+            let noted = (needs.next().unwrap_or(0), txn.take_notes());
+            notes.extend(Some(noted).filter(|(_, noted)| !noted.is_empty()));
             seeds += u64::from(txn.seeds());
             watched.append(&mut txn.take_watched());
             author = author.max(txn.author());
@@ -240,17 +245,18 @@ impl Task {
                 break;
             }
         }
-        for idempotency_record in self
-            .prepare
-            .iter()
-            .flat_map(|prepare| &prepare.idempotency_records)
-        {
-            replies.push(idempotency_records::write(idempotency_record, &mut all));
-        }
         let (is_refused, lookups) = (all.is_refused(), all.lookups());
-        let (notes, steps) = (all.take_notes(), steps_max - all.steps_left());
+        let steps = steps_max - all.steps_left();
         let writes = all.into_writes();
-        let touched = touching.into_touched(&writes);
+        let mut touched = touching.into_touched(&writes);
+        if let Some(prepare) = self
+            .prepare
+            .as_ref()
+            .filter(|it| !it.idempotency_records.is_empty())
+        {
+            // It is locked, although no member may have used it.
+            touched.add(prepare.anchor.clone(), Access::Read);
+        }
         let change = if is_refused {
             Change::Refused
         } else {
@@ -290,11 +296,8 @@ impl Task {
         model: &dyn Evaluator,
         limits: Limits,
     ) -> Change {
-        let mut units = match self.prepare {
-            Some(_) => (*self.before.units).clone(),
-            None => BTreeMap::new(),
-        };
-        for (unit, access) in &touched.units {
+        let mut units = touched.units.clone();
+        for (unit, access) in self.prepare.iter().flat_map(|_| &*self.before.units) {
             let known = units.entry(unit.clone()).or_insert(*access);
             *known = (*known).max(*access);
         }
@@ -304,6 +307,16 @@ impl Task {
         }
         if let Some(impossible) = Change::outside(units.keys(), context) {
             return impossible;
+        }
+        let is_named = |(unit, access): (&Bytes, &Access)| {
+            self.needs
+                .get(unit)
+                .is_some_and(|it| it.may_write || *access == Access::Read)
+        };
+        if self.attempt.is_group() && !(touched.spans.is_empty() && units.iter().all(is_named)) {
+            return Change::Impossible(
+                "a command of a group uses a key in a way that it has not named".into(),
+            );
         }
         let Some(prepare) = &self.prepare else {
             let (is_all, bytes) = (writes.len() > STEP_RECORDS_MAX, payload::size(&writes));
@@ -326,57 +339,15 @@ impl Task {
             return Change::Impossible(why);
         }
         let closed = [&self.before.closed[..], &touched.spans].concat();
-        let is_short = replies.iter().map(Bytes::len).sum::<usize>() <= LOGGED_REPLIES_BYTES_MAX;
-        let replies = if is_short { replies } else { &[] };
-        let locks = self.lock((prepare, replies), &units, closed, &all, model, limits);
-        Change::Prepare(Box::new(locks))
-    }
-
-    /// Makes the records that lock `units`, with their new values, and what is `closed`.
-    fn lock(
-        &self,
-        (prepare, replies): (&Prepare, &[Bytes]),
-        units: &BTreeMap<Bytes, Access>,
-        closed: Vec<(Bytes, Bytes)>,
-        writes: &Writes,
-        model: &dyn Evaluator,
-        limits: Limits,
-    ) -> Locks {
-        let mut values = locks::by_unit(writes, |key| model.unit(key).len());
-        let (mut locked, mut records, mut bytes) = (BTreeMap::new(), Writes::new(), 0);
-        for unit in units.keys() {
-            let values = values.remove(unit).unwrap_or_default();
-            let (mut record, more) = locks::lock(unit, self.attempt, &values, limits);
-            if *unit == prepare.anchor {
-                let others = units.keys().filter(|other| *other != unit);
-                record.participant = Some(lock_record::Participant {
-                    committed: false,
-                    head: prepare.head.clone(),
-                    participants: prepare.participants.clone(),
-                    units: others.cloned().collect(),
-                    closed: closed.iter().cloned().map(span).collect(),
-                    replies: replies.to_vec(),
-                });
-            } else {
-                record.anchor = prepare.anchor.clone();
-            }
-            let is = Locked {
-                is_written: record.is_written,
-                more: record.more,
-            };
-            locked.insert(unit.clone(), is);
-            let record = locks::encode(&record);
-            bytes += record.len();
-            records.insert(locks::key(unit, self.attempt, 0), Some(record));
-            records.extend(more);
-        }
-        assert!(values.is_empty(), "written units without a lock");
-        Locks {
-            units: locked,
+        let locks = self.lock(
+            (prepare, replies),
+            &units,
             closed,
-            records: Written::of_store(records, limits),
-            bytes,
-        }
+            &all,
+            model,
+            (limits, context.cluster),
+        );
+        Change::Prepare(Box::new(locks))
     }
 }
 
@@ -396,22 +367,13 @@ fn as_step(kind: Kind) -> (Step, Option<Prepare>) {
     }
 }
 
-fn span((start, end): (Bytes, Bytes)) -> lock_record::Span {
-    lock_record::Span { start, end }
-}
-
 impl Replica {
     /// Handles a `Step` or `Prepare`.
     pub(super) fn vote(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, attempt: Attempt, kind: Kind) {
         let (step, prepare) = as_step(kind);
         let (number, reserve, waits) = (step.number, step.reserve, step.wait);
-        let mut idempotency_records = prepare
-            .iter()
-            .flat_map(|prepare| &prepare.idempotency_records);
         // Without a term, several leaders could accept it.
-        if waiter.request.term == 0
-            || idempotency_records.any(|it| !it.key.starts_with(IDEMPOTENCY_RECORDS))
-        {
+        if waiter.request.term == 0 {
             return self.refuse_malformed(waiter);
         }
         let lead = self.lead.as_mut().expect("only a leader votes");
@@ -449,6 +411,7 @@ impl Replica {
                 return self.locked(ctx, waiter, attempt, unit);
             }
             lead.reserve(attempt, &wanted, ctx.now.mono_ns);
+            lead.txns.workspace(attempt, ctx.now.mono_ns).sequencer = step.sequencer;
         }
         let commands = step.commands.unwrap_or_default();
         let evaluator = EvaluatorId(commands.evaluator as u8);
@@ -472,9 +435,15 @@ impl Replica {
             self.drop_steps(attempt);
             return self.refuse(waiter, reason, error);
         }
+        let needs = prepare.as_ref().map_or(&[][..], |it| &it.needs);
+        let needs = group::needs_by_unit(&*model, &commands.commands, needs);
+        let Some(waiter) = self.admit_group(ctx, waiter, attempt, needs.keys()) else {
+            return;
+        };
         let lead = self.lead.as_ref().expect("only a leader votes");
         let workspace = lead.txns.workspaces.get(&attempt);
         let task = Task {
+            needs,
             attempt,
             evaluator,
             commands: commands.commands,
@@ -530,7 +499,7 @@ impl Replica {
         ctx: &mut Ctx<'_>,
         waiter: Waiter,
         task: Task,
-        outcome: Outcome,
+        mut outcome: Outcome,
         latest_ms: u64,
     ) {
         ctx.metrics.commands.add(task.commands.len() as u64);
@@ -563,6 +532,12 @@ impl Replica {
             // Bounds do not change while something is closed.
             return self.turn_away(waiter, attempt);
         }
+        for vote in prepare.iter().flat_map(|it| self.vote_on_records(it)) {
+            if !vote.is_empty() {
+                outcome.change = Change::Refused;
+            }
+            outcome.replies.push(vote);
+        }
         self.take_change(ctx, waiter, (attempt, prepare), outcome, latest_ms);
     }
 
@@ -579,6 +554,7 @@ impl Replica {
         lead.memory.end(std::iter::empty(), outcome.watched);
         let replies = Replies {
             replies: outcome.replies,
+            waited_for: lead.table.waited_for(waiter.place),
         };
         match outcome.change {
             Change::Refused => {
@@ -622,7 +598,10 @@ impl Replica {
                 let bytes = payload::size(&writes);
                 let workspace = lead.count_step(attempt, &outcome.touched, outcome.now_ms, ctx);
                 let bytes_before = std::mem::replace(&mut workspace.bytes, bytes);
-                workspace.notes = effects.iter().flat_map(|it| &it.notes).copied().collect();
+                workspace.notes = vec![(
+                    0,
+                    effects.iter().flat_map(|it| &it.notes).copied().collect(),
+                )];
                 workspace.author = workspace.author.max(outcome.author);
                 (workspace.steps.effects, workspace.steps.writes) = (effects.into(), writes.into());
                 lead.txns.step_bytes = lead.txns.step_bytes - bytes_before + bytes;
@@ -642,7 +621,8 @@ impl Replica {
                     workspace.notes.extend(outcome.notes);
                     workspace.author = workspace.author.max(outcome.author);
                 }
-                self.prepare(ctx, waiter, (attempt, anchor), replies, *locks);
+                let members = idempotency_records::members(&prepare.idempotency_records);
+                self.prepare(ctx, waiter, (attempt, anchor), replies, *locks, members);
             }
         }
     }
@@ -655,14 +635,15 @@ impl Replica {
         id: ParticipantId,
         replies: Replies,
         locks: Locks,
+        members: Vec<Attempt>,
     ) {
         ctx.metrics.votes.of(Vote::Yes).increment();
         self.cell.writes.fetch_add(1, AtomicOrdering::Relaxed);
         let holder = Holder::Attempt(id.0);
         let lead = self.lead.as_mut().expect("only a leader votes");
-        let (mut notes, mut author) = (Vec::new(), 0);
+        let (mut notes, mut author, mut sequencer) = (Vec::new(), 0, None);
         if let Some(workspace) = lead.txns.take_workspace(id.0) {
-            (notes, author) = (workspace.notes, workspace.author);
+            (notes, author, sequencer) = (workspace.notes, workspace.author, workspace.sequencer);
             let units = workspace.steps.units.keys();
             lead.table
                 .release(holder, units.filter(|u| !locks.units.contains_key(*u)));
@@ -683,6 +664,8 @@ impl Replica {
             closed: locks.closed,
             notes,
             author,
+            members,
+            sequencer,
             ..Participant::new(ctx.now.mono_ns)
         };
         let reply = encode(Answer::Yes(replies));
@@ -719,7 +702,19 @@ impl Replica {
     ) {
         self.drop_steps(attempt);
         ctx.metrics.votes.of(Vote::Locked).increment();
-        self.answer_now(ctx, waiter, Answer::Locked(unit));
+        let Lead { table, txns, .. } = self.lead.as_ref().expect("only a leader votes");
+        let sequencer =
+            table
+                .attempts_at(&unit)
+                .find_map(|holder| match txns.workspaces.get(&holder) {
+                    Some(workspace) => workspace.sequencer.clone(),
+                    None => txns.participant_of(holder)?.sequencer.clone(),
+                });
+        let answer = match sequencer {
+            Some(_) => Answer::Sequenced(Sequenced { unit, sequencer }),
+            None => Answer::Locked(unit),
+        };
+        self.answer_now(ctx, waiter, answer);
     }
 
     /// Gives up what an attempt has reserved and written in this leader's memory.
@@ -732,6 +727,14 @@ impl Replica {
         }
     }
 
+    /// Refuses the requests of an attempt that wait for units.
+    pub(super) fn end_waits(&mut self, ctx: &mut Ctx<'_>, attempt: Attempt) {
+        let lead = self.lead.as_mut().expect("only a leader has locks");
+        for waiting in lead.table.take_requests_of(attempt) {
+            self.answer_now(ctx, waiting, Answer::Gone("it was released".into()));
+        }
+    }
+
     /// Handles a `Release`.
     pub(super) fn release_steps(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, attempt: Attempt) {
         let lead = self.lead.as_mut().expect("only a leader has steps");
@@ -740,9 +743,7 @@ impl Replica {
             // The result is dropped.
             lead.txns.fences.add(attempt);
         }
-        for waiting in lead.table.take_requests_of(attempt) {
-            self.answer_now(ctx, waiting, Answer::Gone("it was released".into()));
-        }
+        self.end_waits(ctx, attempt);
         self.drop_steps(attempt);
         self.answer_now(ctx, waiter, done(Vec::new()));
     }
@@ -776,6 +777,7 @@ impl Lead {
         model: &dyn Evaluator,
         task: &Task,
         bounds: (Bytes, Bytes),
+        place: u64,
     ) -> Option<Bytes> {
         let mut named = Touched::default();
         for command in &task.commands {
@@ -785,7 +787,7 @@ impl Lead {
             }
         }
         let who = Who::Attempt(task.attempt);
-        if let Some(unit) = self.table.obstacle(who, &named, NEW) {
+        if let Some(unit) = self.table.obstacle(who, &named, place) {
             return Some(unit.clone());
         }
         self.reserve(task.attempt, &named, now_ns);

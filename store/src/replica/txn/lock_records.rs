@@ -1,0 +1,202 @@
+//! Makes the [records](crate::locks) that a `Prepare` logs, and unpacks them before a split.
+//!
+//! Invariant (locks-travel-with-data): a packed lock lies in the same range as its anchor.
+
+use super::super::large::Written;
+use super::super::lock_table::Access;
+use super::super::{Ctx, Replica};
+use super::vote::Task;
+use super::{Locked, ParticipantId};
+use crate::bugs::{self, Bug};
+use crate::locks;
+use crate::payload::{self, Limits, Writes};
+use bytes::Bytes;
+use rangekv_model::eval::Evaluator;
+use rangekv_proto::internal::lock_record::{Packed, Participant, Span};
+use rangekv_proto::internal::txn_request::Prepare;
+use rangekv_proto::internal::{IdempotencyRecord, LockRecord};
+use rangekv_proto::{ClusterVersion, RequestError};
+use std::collections::BTreeMap;
+
+/// Replies of at most so many bytes in all are logged with the locks, so that they outlive their leader.
+const LOGGED_REPLIES_BYTES_MAX: usize = 4 << 10;
+
+/// The locks of a participant, before they are logged.
+pub(super) struct Locks {
+    pub units: BTreeMap<Bytes, Locked>,
+    pub closed: Vec<(Bytes, Bytes)>,
+    pub records: Written,
+    pub bytes: usize,
+}
+
+impl Locked {
+    /// The locks in the record at `unit`.
+    pub(super) fn all_in<'a>(
+        unit: &Bytes,
+        record: &'a LockRecord,
+    ) -> impl Iterator<Item = (Bytes, Locked)> + 'a {
+        let own = Locked {
+            is_written: record.is_written,
+            more: record.more,
+            is_packed: false,
+            needs: record.needs,
+        };
+        let packed = record.packed.iter().map(|it| {
+            let locked = Locked {
+                is_written: !it.writes.is_empty(),
+                more: 0,
+                is_packed: true,
+                needs: it.needs,
+            };
+            (it.unit.clone(), locked)
+        });
+        record
+            .is_locked
+            .then(|| (unit.clone(), own))
+            .into_iter()
+            .chain(packed)
+    }
+}
+
+/// The replies to log. In a group the limit holds for each of them, as far as `bytes_max` allows. An empty reply stands for one that
+/// is left out.
+fn logged(replies: &[Bytes], is_group: bool, bytes_max: usize) -> Vec<Bytes> {
+    let mut left = bytes_max.max(LOGGED_REPLIES_BYTES_MAX);
+    let short = |reply: &Bytes| {
+        let fits = reply.len() <= LOGGED_REPLIES_BYTES_MAX.min(left);
+        let kept = if fits { reply.clone() } else { Bytes::new() };
+        left -= kept.len();
+        kept
+    };
+    let are_short =
+        is_group || replies.iter().map(Bytes::len).sum::<usize>() <= LOGGED_REPLIES_BYTES_MAX;
+    replies.iter().filter(|_| are_short).map(short).collect()
+}
+
+impl Task {
+    /// Makes the records that lock `units`, with their new values, and what is `closed`.
+    pub(super) fn lock(
+        &self,
+        (prepare, replies): (&Prepare, &[Bytes]),
+        units: &BTreeMap<Bytes, Access>,
+        closed: Vec<(Bytes, Bytes)>,
+        writes: &Writes,
+        model: &dyn Evaluator,
+        (limits, cluster): (Limits, ClusterVersion),
+    ) -> Locks {
+        let packs = cluster >= ClusterVersion::GROUPS
+            && units.len().max(writes.len()) < limits.records_max
+            && payload::size(writes) + units.keys().map(Bytes::len).sum::<usize>()
+                < limits.bytes_max;
+        let mut values = locks::by_unit(writes, |key| model.unit(key).len());
+        let mut records = Writes::new();
+        let mut lock = |unit: &Bytes| {
+            let values = values.remove(unit).unwrap_or_default();
+            let needs = self.needs.get(unit).map_or(0, |it| it.participants);
+            let (record, more) = locks::lock(unit, (self.attempt, needs), &values, limits);
+            records.extend(more);
+            record
+        };
+        let (mut anchor, mut others) = (lock(&prepare.anchor), Vec::new());
+        for unit in units
+            .keys()
+            .filter(|unit| **unit != prepare.anchor)
+            .cloned()
+        {
+            let record = lock(&unit);
+            if packs {
+                anchor.packed.push(Packed {
+                    unit,
+                    writes: record.writes,
+                    needs: record.needs,
+                });
+            } else {
+                others.push((
+                    unit,
+                    LockRecord {
+                        anchor: prepare.anchor.clone(),
+                        ..record
+                    },
+                ));
+            }
+        }
+        assert!(values.is_empty(), "written units without a lock");
+        let stored = |record: &IdempotencyRecord| IdempotencyRecord {
+            address: None,
+            ..record.clone()
+        };
+        anchor.participant = Some(Participant {
+            committed: false,
+            head: prepare.head.clone(),
+            participants: prepare.participants.clone(),
+            units: others.iter().map(|(unit, _)| unit.clone()).collect(),
+            closed: closed
+                .iter()
+                .cloned()
+                .map(|(start, end)| Span { start, end })
+                .collect(),
+            replies: logged(replies, self.attempt.is_group(), limits.bytes_max / 2),
+            group: prepare.group.clone(),
+            idempotency_records: prepare.idempotency_records.iter().map(stored).collect(),
+        });
+        let (mut locked, mut bytes) = (Vec::with_capacity(units.len()), 0);
+        for (unit, record) in std::iter::once((prepare.anchor.clone(), anchor)).chain(others) {
+            locked.extend(Locked::all_in(&unit, &record));
+            let record = locks::encode(&record);
+            bytes += record.len();
+            records.insert(locks::key(&unit, self.attempt, 0), Some(record));
+        }
+        Locks {
+            units: locked.into_iter().collect(),
+            closed,
+            records: Written::of_store(records, limits),
+            bytes,
+        }
+    }
+}
+
+impl Replica {
+    /// Proposes a record of its own for each packed lock. After an error the range must not be split.
+    pub(in crate::replica) fn unpack_locks(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+    ) -> Result<(), RequestError> {
+        let participants = &mut self
+            .lead
+            .as_mut()
+            .expect("only a leader splits")
+            .txns
+            .participants;
+        let mut packed: Vec<ParticipantId> = Vec::new();
+        for (id, participant) in participants {
+            if participant.locked.values().any(|it| it.is_packed)
+                && !bugs::active(Bug::LocksNotUnpacked)
+            {
+                participant
+                    .locked
+                    .values_mut()
+                    .for_each(|it| it.is_packed = false);
+                packed.push(id.clone());
+            }
+        }
+        for (attempt, anchor) in packed {
+            let mut record = locks::read(
+                &self.overlay.over(&**ctx.engine),
+                &locks::key(&anchor, attempt, 0),
+            );
+            let all = locks::unpack(&anchor, &mut record)
+                .into_iter()
+                .chain([(anchor, record)]);
+            let put = |(unit, record): (Bytes, LockRecord)| {
+                (locks::key(&unit, attempt, 0), Some(locks::encode(&record)))
+            };
+            self.overlay.add(all.map(put).collect());
+            self.propose_batch(ctx);
+            if !self.lead.as_ref().is_some_and(|lead| lead.ready) {
+                // The entry was dropped, and the locks are read again.
+                return Err(self.not_leader());
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,12 +1,13 @@
 //! Messages about transactions, as requests and from replies.
 
+use crate::cache::SentTo;
 use crate::stores::Stores;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::{txn_reply, TxnReply, TxnRequest};
 use rangekv_proto::{
-    Body, LaneTag, Mark, RangeId, ReplySink, Request, RequestError, Response, StoreId,
+    Body, LaneTag, Mark, RangeId, ReplySink, Request, RequestError, Response, Route, StoreId,
 };
 use std::sync::Arc;
 
@@ -44,6 +45,27 @@ pub struct Place {
 }
 
 impl Place {
+    /// The leader of a range, if it and its term are known.
+    pub fn of(route: &Route) -> Option<Place> {
+        let leader = route.leader.filter(|leader| leader.term > 0)?;
+        Some(Place {
+            range: route.range.id,
+            version: route.range.epoch.version,
+            store: leader.store,
+            term: leader.term,
+        })
+    }
+
+    /// The same, for the cache of routes.
+    pub fn sent_to(self) -> SentTo {
+        SentTo {
+            range: self.range,
+            version: self.version,
+            store: self.store,
+            term: self.term,
+        }
+    }
+
     /// Sends a request there.
     pub fn send(
         self,

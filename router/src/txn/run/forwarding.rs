@@ -1,172 +1,198 @@
-//! Forwards a transaction to the [sequencer](crate::txn::sequencer) when others want its units as well.
+//! Forwards a transaction to a [sequencer](crate::txn::sequencer) when others want its units as well.
 //!
-//! A run forwards once at most. If the sequencer gives the transaction back, or a [fence](crate::txn::idempotency_records) shows that it has not run
-//! it, the run goes on by itself.
+//! The transaction gets an id and an address, as if it were an attempt with one participant. The batch that runs it leaves an
+//! idempotency record there. So a door that has lost its sequencer asks for the outcome like one that has lost a vote.
+//!
+//! Invariant (forwarded-once): each id is sent once. A run goes on only if the sequencer has given the transaction back, or
+//! the leader of the address has refused it for good.
 
-use super::voting::VOTES_MS;
-use super::{Ended, Failure, Flow, Io, Stage, TxnRun};
+use super::{Failure, Flow, Io, Role, Stage, TxnRun};
 use crate::bugs::{self, Bug};
-use crate::cache::SentTo;
 use crate::retry::DoorError;
-use crate::txn::count;
 use crate::txn::expiring_set::hash;
-use crate::txn::idempotency_records::{ForwardedOutcome, Slot};
-use crate::txn::work::SequencerChoice;
+use crate::txn::wire::{AttemptId, Place};
+use crate::txn::{count, sequencer_hints, Transactions};
 use bytes::Bytes;
 use prost::Message;
-use rangekv_proto::internal::sequencer_reply::Fate;
-use rangekv_proto::internal::{SequencerReply, SequencerRequest};
+use rangekv_proto::internal::{IdempotencyRecord, SequencerReply, SequencerRequest};
 use rangekv_proto::{ClusterVersion, PeerCall, RequestError, Response};
+use std::sync::Arc;
 
 /// A sequencer counts as lost after so many milliseconds without a word.
 const SILENCE_MS: u64 = 1_500;
 
+/// A transaction goes to so many sequencers at most, and has so many milliseconds to find the next one.
+const FORWARDS_MAX: u32 = 5;
+const LEFT_MS: u64 = 2 * SILENCE_MS;
+
 /// The sequencer hears of so many units of a transaction. The contended ones come first.
 const KEYS_MAX: usize = 128;
 
+/// A transaction at a sequencer. Leaders keep its idempotency record until this is dropped.
+pub(super) struct Forwarding {
+    shared: Arc<Transactions>,
+    id: AttemptId,
+    place: Place,
+    anchor: Bytes,
+    /// The hashes under which its hint was looked up.
+    keys: Vec<u64>,
+    sent_ms: u64,
+}
+
+impl Drop for Forwarding {
+    fn drop(&mut self) {
+        self.shared.forwarded.lock().remove(&self.id.number);
+    }
+}
+
 impl TxnRun {
-    /// Sends the transaction to the sequencer, before the try holds anything. `None`: it has to run here.
+    /// Sends the transaction to its sequencer, before the try holds anything. `None`: it has to run here.
     pub(super) fn forward(&mut self, io: Io<'_>) -> Option<Flow> {
-        let may_forward = std::mem::take(&mut self.may_forward)
-            && io.now_ms + SILENCE_MS < self.deadline_ms
+        let (shared, name) = (self.shared.clone(), self.work.name());
+        let may_forward = matches!(self.role, Role::Own { may_forward: true })
+            && io.now_ms + SILENCE_MS < self.retries.deadline_ms
             && io.stores.cluster_version() >= ClusterVersion::BATCHES
-            && self
-                .work
-                .name()
-                .is_none_or(|it| !self.shared.unpredictable.has(&it, io.now_ms));
+            && name.is_none_or(|it| !shared.unpredictable.has(&it, io.now_ms));
         let forwarded = may_forward.then(|| self.work.for_sequencer())??;
-        let slot = Slot::take(&self.shared)?;
-        let is_calm = |unit: &Bytes| !self.shared.conflicts.has(unit, io.now_ms);
-        let at = match forwarded.sequencer_choice {
-            SequencerChoice::ContendedUnit => {
-                forwarded.units.iter().min_by_key(|it| (is_calm(it), *it))?
-            }
-            SequencerChoice::IdempotencyRecords => &slot.idempotency_record.key,
-        };
-        let route = self.routes.cache.lookup(at);
-        let Some((route, leader)) = route.and_then(|it| Some((it, it.leader?))) else {
-            io.stores.want_route(at);
-            return None;
-        };
-        let sequencer = SentTo {
-            range: route.range.id,
-            version: route.range.epoch.version,
-            store: leader.store,
-            term: leader.term,
-        };
+        let is_calm = |unit: &Bytes| !shared.conflicts.has(unit, io.now_ms);
         let mut units: Vec<&Bytes> = self.units.keys().chain(&forwarded.units).collect();
-        units.sort_by_cached_key(|unit| is_calm(unit));
-        let name = self.work.name();
-        let keys = name.iter().map(|name| hash(0, name));
-        let keys = keys.chain(units.iter().map(|unit| hash(0, unit)));
+        // By hash, so that no range is preferred.
+        units.sort_by_cached_key(|unit| (is_calm(unit), hash(0, unit)));
+        let keys = name
+            .iter()
+            .map(|name| hash(0, name))
+            .chain(units.iter().map(|unit| hash(0, unit)));
+        let keys: Vec<u64> = keys.take(KEYS_MAX).collect();
+        let hint = shared.sequencers.get(&keys, io.now_ms);
+        let hint = hint.or_else(|| Some(sequencer_hints::new(Bytes::clone(units.first()?))))?;
+        let place = Place::of(self.routes.cache.lookup(&hint.unit)?)
+            .filter(|it| !io.stores.is_silent(it.store))?;
+        let mut open = shared.forwarded.lock();
+        let (id, anchor) = (shared.next_id(), hint.unit.clone());
+        open.insert(id.number);
+        let record = IdempotencyRecord {
+            member: Some(id.into()),
+            address: Some(place.address(anchor.clone())),
+            answered_below: open.first().copied().unwrap_or(0),
+            reply: None,
+        };
+        drop(open);
         let request = SequencerRequest {
             evaluator: self.work.evaluator().0.into(),
-            member: forwarded.encoded.clone(),
-            idempotency_record: Some(slot.idempotency_record.clone()),
-            keys: keys.take(KEYS_MAX).collect(),
+            member: forwarded.encoded,
+            idempotency_record: Some(record),
+            keys: keys.clone(),
+            hint: Some(hint),
         };
-        count(&self.shared.metrics.forwarded);
+        count(&shared.metrics.forwarded);
         // A script that has begun here holds an interpreter.
-        self.work.begin(self.repeats);
-        self.expect(1);
-        self.open = 0;
-        self.asked.note(sequencer.range, sequencer.store);
-        self.stage = Stage::Forwarded(slot, sequencer);
+        self.work.begin(self.retries.repeats);
+        let token = self.round.begin(1, &shared);
+        self.round.asked.note(place.range, place.store);
+        self.role = Role::Own { may_forward: false };
+        self.stage = Stage::Forwarded(Forwarding {
+            shared,
+            id,
+            place,
+            anchor,
+            keys,
+            sent_ms: io.now_ms,
+        });
         self.timer_ms = io.now_ms + SILENCE_MS;
         let call = PeerCall::Sequencer(request.encode_to_vec().into());
-        io.stores
-            .call(sequencer.store, call, io.sink, self.first_token);
+        io.stores.call(place.store, call, io.sink, token);
         Some(Flow::Wait)
     }
 
     /// Takes in the sequencer's response.
     pub(super) fn sequencer_answered(&mut self, response: Response, io: Io<'_>) -> Flow {
-        let reply = match response.map(SequencerReply::decode) {
-            Ok(Ok(reply)) => reply,
+        let answer = match response.map(SequencerReply::decode) {
+            Ok(Ok(answer)) => answer,
             Err(RequestError::AtWork) => {
                 self.timer_ms = io.now_ms + SILENCE_MS;
+                self.retries.extend(io.now_ms + SILENCE_MS);
                 return Flow::Wait;
             }
-            // It was not sent.
+            // It was not sent, or its address is out of date.
             Err(RequestError::Unavailable(_) | RequestError::Busy { .. }) => {
-                self.suspect_sequencer();
+                self.suspect_sequencer(io);
                 return self.returned();
             }
             Ok(Err(_)) | Err(_) => return self.fence(io),
         };
-        for unit in &reply.contended {
-            self.note_conflict(unit, io.now_ms);
+        if let (None, Some(hint), Stage::Forwarded(sent)) =
+            (&answer.reply, &answer.hint, &self.stage)
+        {
+            self.shared
+                .sequencers
+                .set(sent.keys.iter().copied(), hint, io.now_ms);
+            self.forward_again(io);
+            return self.forward(io).unwrap_or_else(|| self.returned());
         }
-        match reply.fate {
-            Some(Fate::Done(reply)) => self.done_at_sequencer(reply),
-            Some(Fate::Returned(number)) => {
-                self.shared.idempotency_records.met(number);
-                self.returned()
-            }
-            None => self.fence(io),
+        if let Some(unit) = answer.contended.iter().min_by_key(|unit| hash(0, unit)) {
+            let hint = answer
+                .hint
+                .unwrap_or_else(|| sequencer_hints::new(unit.clone()));
+            self.note_conflicts(&answer.contended, Some(&hint), io.now_ms);
+        }
+        match answer.reply {
+            Some(_) => self.done_at_sequencer(answer.reply),
+            None => self.returned(),
         }
     }
 
-    /// The sequencer is lost, or does not know the outcome: reads the idempotency record.
+    /// The sequencer is lost, or does not know the outcome: asks for the idempotency record.
     pub(super) fn fence(&mut self, io: Io<'_>) -> Flow {
-        self.suspect_sequencer();
-        let Stage::Forwarded(slot, _) = std::mem::replace(&mut self.stage, Stage::Paused) else {
+        self.suspect_sequencer(io);
+        let Stage::Forwarded(sent) = std::mem::replace(&mut self.stage, Stage::Paused) else {
             return Flow::Wait;
         };
         if bugs::active(Bug::ForwardedTwice) {
             return self.returned();
         }
         count(&self.shared.metrics.fenced);
-        let work = Box::new(slot.fence(self.work.evaluator()));
-        let deadline_ms = self.deadline_ms.max(io.now_ms + VOTES_MS);
-        let mut fence = Box::new(TxnRun::new(self.shared.clone(), work, deadline_ms).for_others(0));
-        let ended = fence.begin(io);
-        self.stage = Stage::Fencing(slot, fence);
-        self.fenced(ended)
+        self.attempt.id = Some(sent.id);
+        self.settle(
+            vec![sent.place.address(sent.anchor.clone())],
+            sent.sent_ms,
+            Some(sent),
+            io,
+        )
     }
 
-    /// Goes on if the fence has ended.
-    pub(super) fn fenced(&mut self, ended: Option<Ended>) -> Flow {
-        let (Some(ended), Stage::Fencing(slot, _)) = (ended, &self.stage) else {
-            return Flow::Wait;
-        };
-        let why = match ended.map(|reply| slot.found(reply)) {
-            Ok(ForwardedOutcome::Done(Some(reply))) => return self.done_at_sequencer(reply),
-            Ok(ForwardedOutcome::Absent) => {
-                let why = "the store that was to run the transaction was lost";
-                self.why = Failure::Door(DoorError::Unavailable(why.into()));
-                self.stage = Stage::Paused;
-                return Flow::Again(0);
-            }
-            Ok(ForwardedOutcome::Done(None)) => {
-                "the store that ran the transaction was lost with its reply"
-            }
-            Ok(ForwardedOutcome::Overwritten) | Err(_) => {
-                "the store that was to run the transaction was lost"
-            }
-        };
-        self.stage = Stage::Paused;
-        self.count_unknown();
-        self.without_answer(DoorError::OutcomeUnknown, why)
+    fn suspect_sequencer(&mut self, io: Io<'_>) {
+        if let Stage::Forwarded(sent) = &self.stage {
+            self.shared.cache.suspect(&sent.place.sent_to());
+        }
+        self.forward_again(io);
     }
 
-    fn suspect_sequencer(&self) {
-        if let Stage::Forwarded(_, sequencer) = &self.stage {
-            self.shared.cache.suspect(sequencer);
+    /// Lets the transaction go to another sequencer. Hundreds that went on by themselves would pass their units one by one.
+    fn forward_again(&mut self, io: Io<'_>) {
+        self.retries.forwards += 1;
+        if self.retries.forwards < FORWARDS_MAX {
+            self.role = Role::Own { may_forward: true };
+            self.retries.extend(io.now_ms + LEFT_MS);
         }
     }
 
-    fn done_at_sequencer(&self, reply: Bytes) -> Flow {
+    /// The transaction has taken effect. Its idempotency record has no long reply.
+    pub(super) fn done_at_sequencer(&mut self, reply: Option<Bytes>) -> Flow {
         count(&self.shared.metrics.committed);
-        Flow::End(Ok(reply))
+        match reply {
+            Some(reply) => Flow::End(Ok(reply)),
+            None => self.without_answer(
+                DoorError::ReplyLost,
+                "the store that ran the transaction was lost",
+            ),
+        }
     }
 
     fn returned(&mut self) -> Flow {
         count(&self.shared.metrics.returned);
-        if !matches!(self.why, Failure::Conflict(_)) {
-            self.why = Failure::Conflict(Bytes::new());
+        if !matches!(self.retries.why, Failure::Conflict(_)) {
+            self.retries.why = Failure::GAVE_WAY;
         }
-        self.stage = Stage::Paused;
         Flow::Again(0)
     }
 }

@@ -15,24 +15,24 @@ impl TxnRun {
             io.stores.others().into_iter().map(call).collect()
         };
         let others: Vec<_> = ask.map(asked).unwrap_or_default();
-        self.expect(1);
-        self.open = others.len();
+        self.round.begin(1, &self.shared);
+        self.round.open = others.len();
         self.stage = Stage::Inquiring(Vec::new());
         self.timer_ms = io.now_ms + if others.is_empty() { 0 } else { ANSWERS_MS };
         for (store, call) in others {
-            io.stores.call(store, call, io.sink, self.first_token);
+            io.stores.call(store, call, io.sink, self.round.first_token);
         }
         Flow::Wait
     }
 
-    /// Takes in the response to the token that lies `index` behind the first one.
-    pub(super) fn on_answer(&mut self, index: usize, response: Response, io: Io<'_>) -> Flow {
-        let (Stage::Inquiring(answers), 0) = (&mut self.stage, index) else {
+    /// Takes in a node's response.
+    pub(super) fn on_answer(&mut self, response: Response, io: Io<'_>) -> Flow {
+        let Stage::Inquiring(answers) = &mut self.stage else {
             return Flow::Wait;
         };
         answers.extend(response.ok());
-        self.open -= 1;
-        match self.open {
+        self.round.open -= 1;
+        match self.round.open {
             0 => self.end_inquiry(io),
             _ => Flow::Wait,
         }
@@ -43,8 +43,8 @@ impl TxnRun {
         let Stage::Inquiring(answers) = std::mem::replace(&mut self.stage, Stage::Paused) else {
             return Flow::Wait;
         };
-        self.open = 0;
-        self.note_progress(io);
+        self.round.open = 0;
+        self.retries.note_progress(io.now_ms);
         self.compute(answers, io)
     }
 }

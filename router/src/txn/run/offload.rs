@@ -2,7 +2,7 @@
 //!
 //! The work is with that thread meanwhile. The run does nothing until it has it back.
 
-use super::{reply_memory, Ended, Flow, Io, Stage, TxnRun};
+use super::{reply_memory, Flow, Io, Stage, TxnRun};
 use crate::txn::work::{Next, Work};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -60,9 +60,12 @@ impl TxnRun {
 
     pub(super) fn offload_work(&mut self, replies: Vec<Bytes>, io: Io<'_>) -> Flow {
         let mut work = self.work.0.take().expect(AWAY);
-        self.expect(1);
-        self.open = 0;
-        let (token, routes, sink) = (self.first_token, self.routes.cache.clone(), io.sink.clone());
+        self.round.begin(1, &self.shared);
+        let (token, routes, sink) = (
+            self.round.first_token,
+            self.routes.cache.clone(),
+            io.sink.clone(),
+        );
         let computed = Computed::default();
         self.stage = Stage::Computing(computed.clone());
         self.timer_ms = u64::MAX;
@@ -76,16 +79,15 @@ impl TxnRun {
     }
 
     /// Goes on if the other thread has given the work back.
-    pub(super) fn on_computed(&mut self, token: u64, io: Io<'_>) -> Option<Ended> {
+    pub(super) fn on_computed(&mut self, io: Io<'_>) -> Flow {
         let Stage::Computing(computed) = &self.stage else {
-            return None;
+            return Flow::Wait;
         };
-        let (work, next) = (token == self.first_token)
-            .then(|| computed.lock().take())
-            .flatten()?;
+        let Some((work, next)) = computed.lock().take() else {
+            return Flow::Wait;
+        };
         self.work = Held(Some(work));
-        self.note_progress(io);
-        let flow = self.go_on_with(next, io);
-        self.follow(flow, io)
+        self.retries.note_progress(io.now_ms);
+        self.go_on_with(next, io)
     }
 }

@@ -1,18 +1,17 @@
 //! Handles a failed try of a transaction.
 
 use super::offload::Held;
-use super::{candidate, Ended, Failure, Flow, Io, Stage, TxnRun, Unknown};
+use super::{candidate, Ended, Failure, Flow, Io, Role, Stage, TxnRun, Unknown};
 use crate::cache::SentTo;
 use crate::dispatch::PROBE_TERM;
-use crate::retry::{Action, Attempt, DoorError};
-use crate::txn::count;
+use crate::retry::DoorError;
+use crate::txn::expiring_set::hash;
 use crate::txn::wire::{Answer, Place};
+use crate::txn::{count, sequencer_hints};
 use bytes::Bytes;
+use rangekv_proto::internal::SequencerHint;
 use rangekv_proto::{Body, RequestError, Route};
 use std::sync::Arc;
-
-/// So many tries that end in a conflict pass their time on to the next one.
-const CONFLICTS_WITH_TIME_MAX: u32 = 10;
 
 impl TxnRun {
     /// Asks who leads ranges, and for ranges that are not known at all.
@@ -29,18 +28,18 @@ impl TxnRun {
         }
         let shared = self.shared.clone();
         let news = shared.cache.apply_routes(io.stores.local_routes());
-        self.disturbed += 1;
+        self.retries.disturbed += 1;
         if news || routes.is_empty() {
-            return Flow::Again(self.pause(news));
+            return Flow::Again(self.retries.pause(news));
         }
         self.stage = Stage::Seeking { news: false };
-        self.timer_ms = (io.now_ms + shared.policy.read_try_ms).min(self.deadline_ms);
-        self.expect(routes.len());
+        self.timer_ms = (io.now_ms + shared.policy.read_try_ms).min(self.retries.deadline_ms);
+        self.round.begin(routes.len(), &self.shared);
         for route in &routes {
             let place = Place {
                 range: route.range.id,
                 version: route.range.epoch.version,
-                store: candidate(route, self.disturbed, io.stores.local()),
+                store: candidate(route, self.retries.disturbed, io.stores.local()),
                 term: PROBE_TERM,
             };
             let body = Body::Command {
@@ -48,31 +47,9 @@ impl TxnRun {
                 read_only: true,
                 command: Bytes::new(),
             };
-            self.call(usize::MAX, place, Vec::new(), body, io);
+            self.round.call(usize::MAX, place, Vec::new(), body, io);
         }
         Flow::Wait
-    }
-
-    /// The pause before a try after an error. There is none if something new was learned, but not again and again.
-    pub(super) fn pause(&mut self, news: bool) -> u64 {
-        if news && self.at_once < self.shared.policy.immediate_max {
-            self.at_once += 1;
-            return 0;
-        }
-        self.at_once = 0;
-        self.shared.policy.backoff_ms(self.disturbed)
-    }
-
-    /// Tries again after another client's write has spoiled `failed` tries, without a pause after the first two. The ranges have
-    /// answered, so the time that the try has earned is passed on: a slow read must reach the try in which it locks its keys.
-    pub(super) fn retry_after_conflict(&mut self, failed: u32) -> Flow {
-        if self.conflicts + self.repeats <= CONFLICTS_WITH_TIME_MAX {
-            self.tries_until_ms = self.deadline_ms;
-        }
-        Flow::Again(match failed {
-            0..=2 => 0,
-            more => self.shared.policy.backoff_ms(more - 2),
-        })
     }
 
     /// A leader has not carried out a step or prepared a participant, and never will.
@@ -83,20 +60,8 @@ impl TxnRun {
         io: Io<'_>,
     ) -> Flow {
         match answer {
-            Ok(Answer::Locked(unit)) => {
-                count(&self.shared.metrics.conflicts);
-                self.note_conflict(&unit, io.now_ms);
-                if self.work.gives_way() {
-                    return Flow::End(Err(Failure::Conflict(unit)));
-                }
-                if self.work.waits_for(&unit) {
-                    let writes = !self.work.only_reads(&unit);
-                    self.units.entry(unit.clone()).or_insert(writes);
-                }
-                self.conflicts += 1;
-                self.why = Failure::Conflict(unit.clone());
-                self.retry_after_conflict(self.conflicts)
-            }
+            Ok(Answer::Locked(unit)) => self.met(unit, None, io),
+            Ok(Answer::Sequenced(it)) => self.met(it.unit, it.sequencer, io),
             Ok(Answer::Gone(why)) => {
                 let range = asked.range;
                 let error = RequestError::NotLeader {
@@ -105,9 +70,7 @@ impl TxnRun {
                 };
                 count(&self.shared.metrics.disturbed);
                 self.shared.cache.on_error(&asked, &error);
-                self.disturbed += 1;
-                self.why = Failure::Door(DoorError::Unavailable(why));
-                Flow::Again(self.pause(true))
+                self.retries.after_loss(&why)
             }
             Ok(_) => Flow::End(Err(Failure::Door(DoorError::Invalid(
                 "a leader has given the answer to another question".into(),
@@ -116,11 +79,41 @@ impl TxnRun {
         }
     }
 
-    /// Remembers that the transaction has met another one at this unit.
-    pub(super) fn note_conflict(&self, unit: &[u8], now_ms: u64) {
-        self.shared.conflicts.note(unit, now_ms);
-        if let Some(name) = self.work.name() {
-            self.shared.conflicts.note(&name, now_ms);
+    /// Another transaction holds a unit. If that is a batch, `hint` names its sequencer.
+    fn met(&mut self, unit: Bytes, hint: Option<SequencerHint>, io: Io<'_>) -> Flow {
+        count(&self.shared.metrics.conflicts);
+        self.note_conflicts(std::slice::from_ref(&unit), hint.as_ref(), io.now_ms);
+        if let Role::ForOthers(batch) = &mut self.role {
+            batch.hint = sequencer_hints::oldest(batch.hint.iter().chain(&hint));
+        }
+        if self.work.gives_way() {
+            return Flow::End(Err(Failure::Conflict(unit)));
+        }
+        if self.work.waits_for(&unit) {
+            let writes = !self.work.only_reads(&unit);
+            self.units.entry(unit.clone()).or_insert(writes);
+        }
+        self.retries.after_conflict(Some(unit))
+    }
+
+    /// Remembers that the transaction has met others at these units, and where those run.
+    pub(super) fn note_conflicts(
+        &self,
+        units: &[Bytes],
+        hint: Option<&SequencerHint>,
+        now_ms: u64,
+    ) {
+        let name = self.work.name();
+        let all = units
+            .iter()
+            .map(|it| &it[..])
+            .chain(name.as_ref().map(|it| &it[..]));
+        all.clone()
+            .for_each(|it| self.shared.conflicts.note(it, now_ms));
+        if let (Some(hint), None) = (hint, self.sequenced()) {
+            self.shared
+                .sequencers
+                .set(all.map(|it| hash(0, it)), hint, now_ms);
         }
     }
 
@@ -128,7 +121,7 @@ impl TxnRun {
     pub(super) fn fall_back(&mut self, ended: &Ended, io: Io<'_>) -> bool {
         let failure = match ended {
             Err(Failure::Door(error)) if error.may_have_effect() => return false,
-            Err(failure) if io.now_ms < self.deadline_ms => failure,
+            Err(failure) if io.now_ms < self.retries.deadline_ms => failure,
             _ => return false,
         };
         let name = self.work.name();
@@ -139,7 +132,7 @@ impl TxnRun {
             self.shared.unpredictable.note(&name, io.now_ms);
         }
         self.work = Held(Some(slower));
-        (self.why, self.may_forward) = (failure.clone(), false);
+        (self.retries.why, self.role) = (failure.clone(), Role::Own { may_forward: false });
         true
     }
 
@@ -153,6 +146,7 @@ impl TxnRun {
         );
         if is_lost && !news {
             let participant = self
+                .attempt
                 .participants
                 .iter()
                 .find(|participant| participant.place.range == asked.range);
@@ -160,28 +154,10 @@ impl TxnRun {
                 .iter()
                 .for_each(|participant| io.stores.want_route(&participant.anchor));
         }
-        self.disturbed += 1;
-        let is_busy = matches!(error, RequestError::Busy { .. });
-        self.busy += u32::from(is_busy);
         // Another connection may have learned it first.
         let news =
             news || is_lost && self.routes.generation != self.shared.cache.snapshot().generation;
-        let attempt = Attempt {
-            now_ms: io.now_ms,
-            deadline_ms: self.deadline_ms,
-            tries: if is_busy { self.busy } else { self.disturbed },
-            read_only: true,
-            asked,
-            news,
-        };
-        match self.shared.policy.next(&error, &attempt, &mut self.at_once) {
-            Action::GiveUp(error) => Flow::End(Err(Failure::Door(error))),
-            Action::RetryAt { when_ms, .. } => {
-                let pause_ms = when_ms.saturating_sub(io.now_ms);
-                self.why = Failure::Door(DoorError::Unavailable(error.to_string()));
-                Flow::Again(pause_ms)
-            }
-        }
+        self.retries.after_error(asked, &error, news, io.now_ms)
     }
 
     /// The attempt has committed, or may have, and its replies are missing. A write ends with `error`. A read is tried again.
@@ -189,22 +165,17 @@ impl TxnRun {
         if !self.work.is_read_only() {
             return Flow::End(Err(Failure::Door(error(why.into()))));
         }
-        self.why = Failure::Door(DoorError::Unavailable(why.into()));
-        self.disturbed += 1;
-        Flow::Again(self.pause(true))
+        self.retries.after_loss(why)
     }
 
     /// Some stores have not answered in time.
     pub(super) fn silent(&mut self, io: Io<'_>) -> Flow {
         self.say_farewell(io);
         let mut flow = Flow::Wait;
-        for index in 0..self.calls.len() {
-            if std::mem::take(&mut self.calls[index].is_open) {
-                let error = RequestError::Unavailable("no answer in time".into());
-                flow = self.failed(self.calls[index].asked, error, io);
-            }
+        for (_, place) in self.round.close_all() {
+            let error = RequestError::Unavailable("no answer in time".into());
+            flow = self.failed(place.sent_to(), error, io);
         }
-        self.open = 0;
         flow
     }
 }

@@ -6,11 +6,10 @@
 use super::participants::reserve;
 use super::{Flow, Io, PendingRequest, Stage, TxnRun};
 use crate::txn::count;
-use crate::txn::wire;
 use crate::txn::work::{Ask, Vote};
 use bytes::Bytes;
 use rangekv_proto::internal::txn_reply::Tried;
-use rangekv_proto::internal::txn_request::{Kind, SpeculativeRun, Step};
+use rangekv_proto::internal::txn_request::{SpeculativeRun, Step};
 use rangekv_proto::internal::IdempotencyRecord;
 
 /// A command that a participant holds.
@@ -27,17 +26,18 @@ impl TxnRun {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
         };
-        let mut lists = vec![Vec::new(); self.participants.len()];
+        let mut lists = vec![Vec::new(); self.attempt.participants.len()];
         for (participant, of) in shares {
             lists[participant] = of;
         }
-        self.replies = vec![Vote::Missing; asks.len()];
+        self.round.replies = vec![Vote::Missing; asks.len()];
         let lists = lists.into_iter().enumerate();
         let sends = lists.filter_map(|(participant, of)| self.redo(participant, of, asks, dry));
         let sends: Vec<PendingRequest> = sends.collect();
         count(&self.shared.metrics.speculative_runs);
-        self.stage = Stage::Trying;
+        self.stage = Stage::Stepping;
         self.timer_ms = self
+            .retries
             .deadline_ms
             .min(io.now_ms + self.shared.policy.read_try_ms);
         self.send(sends, io);
@@ -52,13 +52,13 @@ impl TxnRun {
         asks: &[Ask],
         dry: &[bool],
     ) -> Option<PendingRequest> {
-        let tried = &mut self.participants[participant].tried;
+        let tried = &mut self.attempt.participants[participant].tried;
         let mut keep = 0;
         for (at, old) in of.iter().zip(&*tried) {
             if asks[*at].command != old.command || dry[*at] != old.is_dry {
                 break;
             }
-            self.replies[*at] = old.vote.clone();
+            self.round.replies[*at] = old.vote.clone();
             keep += 1;
         }
         if keep == of.len() && keep == tried.len() {
@@ -75,21 +75,23 @@ impl TxnRun {
         let units = of.iter().flat_map(|at| &asks[*at].units);
         let step = Step {
             commands: self.commands(asks, &of),
-            number: self.participants[participant].steps,
             reserve: reserve(units.map(|(unit, write)| (unit, *write))),
-            wait: false,
             speculative_run: Some(SpeculativeRun {
                 keep: keep as u32,
                 dry: dry.map(|(index, _)| index).collect(),
             }),
+            ..Step::default()
         };
-        self.participants[participant].steps += 1;
-        Some((participant, of, wire::body(self.id(), Kind::Step(step))))
+        Some((participant, of, self.step(participant, step)))
     }
 
-    /// Takes in a participant's answer, which has a reply for each of the commands `of`.
-    pub(super) fn note_speculative_run(&mut self, participant: usize, of: &[usize], answer: Tried) {
-        let tried = &mut self.participants[participant].tried;
+    /// Takes in the answer to a call, which has a reply for each of its commands.
+    pub(super) fn note_speculative_run(&mut self, call: usize, answer: Tried) {
+        let (participant, of) = (
+            self.round.calls[call].participant,
+            &self.round.calls[call].of,
+        );
+        let tried = &mut self.attempt.participants[participant].tried;
         let first = tried.len() - of.len();
         for (index, reply) in answer.replies.into_iter().enumerate() {
             let vote = match answer.refused.binary_search(&(index as u32)) {
@@ -97,17 +99,17 @@ impl TxnRun {
                 Err(_) => Vote::Yes(reply),
             };
             tried[first + index].vote = vote.clone();
-            self.replies[of[index]] = vote;
+            self.round.replies[of[index]] = vote;
         }
     }
 
     /// Goes on when all participants have answered.
     pub(super) fn go_on_after_speculative_run(&mut self, io: Io<'_>) -> Flow {
-        if self.open > 0 {
+        if self.round.open > 0 {
             return Flow::Wait;
         }
-        self.note_progress(io);
-        let votes = std::mem::take(&mut self.replies);
+        self.retries.note_progress(io.now_ms);
+        let votes = std::mem::take(&mut self.round.replies);
         self.work.tried(votes);
         self.compute(Vec::new(), io)
     }
@@ -118,27 +120,26 @@ impl TxnRun {
         idempotency_records: &[IdempotencyRecord],
         io: Io<'_>,
     ) -> Flow {
-        let route = |idempotency_record: &IdempotencyRecord| {
-            self.routes.cache.lookup(&idempotency_record.key)
-        };
-        let with_idempotency_records: Vec<_> = idempotency_records
-            .iter()
-            .filter_map(route)
-            .map(|it| it.range.id)
-            .collect();
+        let anchor = self.sequenced().map(|it| it.anchor.clone());
+        let route = anchor.as_ref().and_then(|it| self.routes.cache.lookup(it));
         // Only wrong predictions have led there. Nothing depends on what was read.
-        let idle = self.participants.extract_if(.., |participant| {
+        let idle = self.attempt.participants.extract_if(.., |participant| {
             participant.tried.is_empty()
-                && !with_idempotency_records.contains(&participant.place.range)
+                && route.is_none_or(|it| it.range.id != participant.place.range)
         });
         let places: Vec<_> = idle.filter(|it| it.steps > 0).map(|it| it.place).collect();
-        if let (Some(id), false) = (self.id, places.is_empty()) {
+        if let (Some(id), false) = (self.attempt.id, places.is_empty()) {
             self.shared
                 .lock_resolver
                 .release(id, places, io.now_ms, io.stores);
         }
-        let ask = |idempotency_record: &IdempotencyRecord| Ask {
-            units: vec![(idempotency_record.key.clone(), true)],
+        let ask = |_| Ask {
+            units: vec![(
+                anchor
+                    .clone()
+                    .expect("only a sequencer has idempotency records"),
+                false,
+            )],
             command: Bytes::new(),
         };
         let asks: Vec<Ask> = idempotency_records.iter().map(ask).collect();

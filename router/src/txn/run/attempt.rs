@@ -1,0 +1,126 @@
+//! What one try has left at the leaders of its ranges.
+//!
+//! Invariant: an attempt that does not commit hands all of that to the [lock resolver](crate::txn::lock_resolver).
+
+use super::speculative_runs::TriedCommand;
+use super::Io;
+use crate::cache::Routes;
+use crate::txn::wire::{AttemptId, ParticipantAddress, Place};
+use crate::txn::Transactions;
+use bytes::Bytes;
+use rangekv_proto::Route;
+use std::sync::Arc;
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct Attempt {
+    /// `None` while the try holds nothing.
+    pub id: Option<AttemptId>,
+    pub participants: Vec<Participant>,
+    /// When the leaders are told to keep what they have reserved.
+    pub stay_ms: u64,
+}
+
+/// What the transaction does in one range.
+pub(super) struct Participant {
+    pub place: Place,
+    /// The first of its units, or the one that has the idempotency records.
+    pub anchor: Bytes,
+    pub steps: u32,
+    /// Its commands after the last speculative run.
+    pub tried: Vec<TriedCommand>,
+    pub state: ParticipantState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ParticipantState {
+    /// Nothing but steps was sent.
+    Begun,
+    /// `Prepare` was sent, and its vote is not known.
+    Asked,
+    Yes,
+    /// The leader has refused the `Prepare`, and has dropped the reservations of the steps.
+    No,
+    /// The `Prepare` came back with an error. It will never be prepared, but its leader may still have the reservations.
+    Undelivered,
+}
+
+impl ParticipantState {
+    /// Whether the participant will never be prepared, so that the attempt can't commit.
+    pub fn has_failed(self) -> bool {
+        matches!(self, ParticipantState::No | ParticipantState::Undelivered)
+    }
+}
+
+impl Attempt {
+    /// The index of the participant that holds this unit. If its leader is unknown, its route as far as that is known.
+    pub fn participant(
+        &mut self,
+        unit: &Bytes,
+        routes: &Routes,
+    ) -> Result<usize, Option<Arc<Route>>> {
+        let route = routes.lookup(unit).ok_or(None)?;
+        if let Some(at) = self
+            .participants
+            .iter()
+            .position(|it| it.place.range == route.range.id)
+        {
+            if *unit < self.participants[at].anchor {
+                self.participants[at].anchor = unit.clone();
+            }
+            return Ok(at);
+        }
+        self.participants.push(Participant {
+            place: Place::of(route).ok_or_else(|| Some(route.clone()))?,
+            anchor: unit.clone(),
+            steps: 0,
+            tried: Vec::new(),
+            state: ParticipantState::Begun,
+        });
+        Ok(self.participants.len() - 1)
+    }
+
+    pub fn has(&self, which: impl Fn(ParticipantState) -> bool) -> bool {
+        self.participants.iter().any(|it| which(it.state))
+    }
+
+    pub fn addresses(&self, which: impl Fn(ParticipantState) -> bool) -> Vec<ParticipantAddress> {
+        let some = self.participants.iter().filter(|it| which(it.state));
+        some.map(|it| it.place.address(it.anchor.clone())).collect()
+    }
+
+    /// The leaders that may have reservations, and nothing else.
+    pub fn stepped(&self) -> Vec<Place> {
+        let has = |it: &&Participant| {
+            matches!(
+                it.state,
+                ParticipantState::Begun | ParticipantState::Undelivered
+            ) && it.steps > 0
+        };
+        self.participants
+            .iter()
+            .filter(has)
+            .map(|it| it.place)
+            .collect()
+    }
+
+    /// Ends an attempt that will not commit, since nothing is prepared, or a participant has refused for good.
+    pub fn abort(&mut self, shared: &Transactions, io: Io<'_>) {
+        if let Some(id) = self.id.take() {
+            let prepared =
+                self.addresses(|it| matches!(it, ParticipantState::Asked | ParticipantState::Yes));
+            if !prepared.is_empty() {
+                shared
+                    .lock_resolver
+                    .abort(id, prepared, io.now_ms, io.stores);
+            }
+            let places = self.stepped();
+            if !places.is_empty() {
+                shared
+                    .lock_resolver
+                    .release(id, places, io.now_ms, io.stores);
+            }
+        }
+        self.participants.clear();
+    }
+}

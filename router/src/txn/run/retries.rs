@@ -1,0 +1,151 @@
+//! Decides how long a transaction may take, and when it is tried again.
+//!
+//! Invariant: progress gives a try more time. A try that fails passes this time on only if it got further than all tries before it, or if
+//! it is among the first to end in a conflict. So a range without a leader ends the run at its deadline, however often the others answer.
+
+use super::{Failure, Flow};
+use crate::cache::SentTo;
+use crate::retry::{Action, Attempt, DoorError, Policy};
+use bytes::Bytes;
+use rangekv_proto::RequestError;
+
+/// So many tries that end in a conflict pass their time on to the next one.
+const CONFLICTS_WITH_TIME_MAX: u32 = 10;
+
+/// See the module's documentation.
+pub(super) struct Retries {
+    policy: Policy,
+    /// The deadline of the current try.
+    pub deadline_ms: u64,
+    /// The deadline with which each try begins. None begins after it.
+    tries_until_ms: u64,
+    /// How often the current try has [made progress](Self::note_progress), and the most of any earlier try.
+    progress: u32,
+    progress_max: u32,
+    /// Tries that ended with an error, in all and since the last pause.
+    pub disturbed: u32,
+    at_once: u32,
+    /// Tries that ended because a range was busy.
+    busy: u32,
+    /// Tries that ended at a held unit.
+    pub conflicts: u32,
+    /// Tries that the work wanted to be repeated.
+    pub repeats: u32,
+    /// Tries that ended at a sequencer that was lost, or was the wrong one.
+    pub forwards: u32,
+    /// What the client hears if there is no time for another try.
+    pub why: Failure,
+}
+
+impl Retries {
+    pub fn new(policy: Policy, deadline_ms: u64) -> Self {
+        let why = Failure::Door(DoorError::Unavailable(
+            "the ranges that hold the keys are not known".into(),
+        ));
+        Retries {
+            policy,
+            deadline_ms,
+            tries_until_ms: deadline_ms,
+            progress: 0,
+            progress_max: 0,
+            disturbed: 0,
+            at_once: 0,
+            busy: 0,
+            conflicts: 0,
+            repeats: 0,
+            forwards: 0,
+            why,
+        }
+    }
+
+    /// Ends the current try. Returns whether the next one may begin at this time.
+    pub fn may_begin(&mut self, at_ms: u64) -> bool {
+        if self.progress > self.progress_max {
+            (self.progress_max, self.tries_until_ms) = (self.progress, self.deadline_ms);
+        }
+        (self.progress, self.deadline_ms) = (0, self.tries_until_ms);
+        at_ms < self.tries_until_ms
+    }
+
+    /// Puts the try's deadline off, because all ranges have answered a step, or because one is at work. Returns the least new deadline.
+    ///
+    /// A script may need thousands of steps. The deadline is for ranges that don't answer, and for units that others hold.
+    pub fn note_progress(&mut self, now_ms: u64) -> u64 {
+        let until_ms = now_ms + self.policy.at_work_ms;
+        self.deadline_ms = self.deadline_ms.max(until_ms);
+        self.progress += 1;
+        until_ms
+    }
+
+    /// Lets this try and later ones go on until this time at least.
+    pub fn extend(&mut self, until_ms: u64) {
+        self.deadline_ms = self.deadline_ms.max(until_ms);
+        self.tries_until_ms = self.tries_until_ms.max(until_ms);
+    }
+
+    /// The pause before a try after an error. There is none if something new was learned, but not again and again.
+    pub fn pause(&mut self, news: bool) -> u64 {
+        if news && self.at_once < self.policy.immediate_max {
+            self.at_once += 1;
+            return 0;
+        }
+        self.at_once = 0;
+        self.policy.backoff_ms(self.disturbed)
+    }
+
+    /// Tries again after a leader or a sequencer was lost.
+    pub fn after_loss(&mut self, why: &str) -> Flow {
+        self.why = Failure::Door(DoorError::Unavailable(why.into()));
+        self.disturbed += 1;
+        Flow::Again(self.pause(true))
+    }
+
+    /// Tries again after another client has held this unit, or else has written what was read; without a pause the first two times. The
+    /// ranges have answered, so the time that the try has earned is passed on: a slow read must reach the try in which it locks its keys.
+    pub fn after_conflict(&mut self, unit: Option<Bytes>) -> Flow {
+        let failed = if unit.is_some() {
+            &mut self.conflicts
+        } else {
+            &mut self.repeats
+        };
+        *failed += 1;
+        let pause_ms = match *failed {
+            0..=2 => 0,
+            more => self.policy.backoff_ms(more - 2),
+        };
+        self.why = Failure::Conflict(unit.unwrap_or_default());
+        if self.conflicts + self.repeats <= CONFLICTS_WITH_TIME_MAX {
+            self.tries_until_ms = self.deadline_ms;
+        }
+        Flow::Again(pause_ms)
+    }
+
+    /// What follows a request that came back with an error. `news`: the routes have changed.
+    pub fn after_error(
+        &mut self,
+        asked: SentTo,
+        error: &RequestError,
+        news: bool,
+        now_ms: u64,
+    ) -> Flow {
+        let is_busy = matches!(error, RequestError::Busy { .. });
+        self.disturbed += 1;
+        self.busy += u32::from(is_busy);
+        let tries = if is_busy { self.busy } else { self.disturbed };
+        let attempt = Attempt {
+            now_ms,
+            deadline_ms: self.deadline_ms,
+            tries,
+            read_only: true,
+            asked,
+            news,
+        };
+        match self.policy.next(error, &attempt, &mut self.at_once) {
+            Action::GiveUp(error) => Flow::End(Err(Failure::Door(error))),
+            Action::RetryAt { when_ms, .. } => {
+                self.why = Failure::Door(DoorError::Unavailable(error.to_string()));
+                Flow::Again(when_ms.saturating_sub(now_ms))
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The requests that a transaction waits for at a time, and their replies.
+//!
+//! Invariant: each round has tokens of its own, so a late response to an earlier one never counts.
+
+use super::Io;
+use crate::trace::Asked;
+use crate::txn::wire::Place;
+use crate::txn::work::Vote;
+use crate::txn::Transactions;
+use bytes::Bytes;
+use rangekv_proto::{Body, Mark};
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct Round {
+    pub calls: Vec<Call>,
+    pub first_token: u64,
+    /// How many calls have no response yet.
+    pub open: usize,
+    /// One for each command.
+    pub replies: Vec<Vote>,
+    /// Of the transaction's trace, which also hears what all rounds have asked.
+    pub mark: Mark,
+    pub asked: Asked,
+}
+
+pub(super) struct Call {
+    /// Index of the participant; none of a question about a leader.
+    pub participant: usize,
+    pub place: Place,
+    /// Indexes of the commands.
+    pub of: Vec<usize>,
+    pub is_open: bool,
+}
+
+impl Round {
+    /// Begins a round of up to `count` requests. Returns the first of their tokens.
+    pub fn begin(&mut self, count: usize, shared: &Transactions) -> u64 {
+        self.forget();
+        self.first_token = shared.take_tokens(count as u64);
+        self.first_token
+    }
+
+    /// Late responses no longer count.
+    pub fn forget(&mut self) {
+        self.calls.clear();
+        self.open = 0;
+    }
+
+    /// Sends the next request.
+    pub fn call(
+        &mut self,
+        participant: usize,
+        place: Place,
+        of: Vec<usize>,
+        body: Body,
+        io: Io<'_>,
+    ) {
+        let token = self.first_token + self.calls.len() as u64;
+        self.calls.push(Call {
+            participant,
+            place,
+            of,
+            is_open: true,
+        });
+        self.open += 1;
+        self.asked.note(place.range, place.store);
+        place.send(body, self.mark, io.stores, io.sink, token);
+    }
+
+    /// The index of the unanswered call with this token.
+    pub fn find(&self, token: u64) -> Option<usize> {
+        let index = usize::try_from(token.checked_sub(self.first_token)?).ok()?;
+        self.calls.get(index)?.is_open.then_some(index)
+    }
+
+    /// A call has its response.
+    pub fn close(&mut self, call: usize) {
+        self.calls[call].is_open = false;
+        self.open -= 1;
+    }
+
+    /// Stops waiting. Returns the participant and the place of each call that has no response.
+    pub fn close_all(&mut self) -> Vec<(usize, Place)> {
+        self.open = 0;
+        let close = |call: &mut Call| {
+            std::mem::take(&mut call.is_open).then_some((call.participant, call.place))
+        };
+        self.calls.iter_mut().filter_map(close).collect()
+    }
+
+    /// Notes the replies to the commands of a call. After a refusal there may be fewer.
+    pub fn note(&mut self, call: usize, replies: Vec<Bytes>, vote: fn(Bytes) -> Vote) {
+        for (index, reply) in self.calls[call].of.iter().zip(replies) {
+            self.replies[*index] = vote(reply);
+        }
+    }
+
+    /// The replies, if all commands were carried out.
+    pub fn take_replies(&mut self) -> Option<Vec<Bytes>> {
+        let reply = |vote| match vote {
+            Vote::Yes(reply) => Some(reply),
+            Vote::No(_) | Vote::Missing => None,
+        };
+        std::mem::take(&mut self.replies)
+            .into_iter()
+            .map(reply)
+            .collect()
+    }
+}

@@ -28,8 +28,12 @@ impl Responses {
 
 impl ReplySink for Responses {
     fn complete(&self, token: u64, response: Response) {
-        self.arrived.lock().push_back((token, response));
+        self.deposit(token, response);
         self.nudge();
+    }
+
+    fn deposit(&self, token: u64, response: Response) {
+        self.arrived.lock().push_back((token, response));
     }
 
     fn nudge(&self) {

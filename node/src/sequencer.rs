@@ -1,8 +1,10 @@
-//! Feeds the node's [`Sequencer`]. The process only queues its mail, and waits.
+//! Feeds the node's [`Sequencer`] and its [`GroupCommit`]. The process only queues their mail, and waits.
 
 use crate::Node;
 use bytes::Bytes;
 use rangekv_proto::{EvaluatorId, ReplySink, RequestError, Response};
+use rangekv_router::outgoing::Outgoing;
+use rangekv_router::txn::group_commit::{GroupCommit, Member};
 use rangekv_router::txn::run::Io;
 use rangekv_router::txn::sequencer::{Decoder, Sequencer};
 use rangekv_router_dynamo::Items;
@@ -17,7 +19,9 @@ const MAIL_MAX: usize = 1024;
 pub enum SequencerMail {
     /// A door's transaction, and who gets the response under which token.
     Request(Bytes, Arc<dyn ReplySink>, u64),
-    /// The response to a request of a batch, by its token.
+    /// An independent transaction of this node's doors.
+    Member(Member),
+    /// The response to a request of a batch or a group, by its token.
     Response(u64, Response),
 }
 
@@ -54,6 +58,10 @@ impl ReplySink for SequencerMailbox {
 pub struct SequencerDriver {
     node: Arc<Node>,
     sequencer: Sequencer,
+    groups: GroupCommit,
+    /// So a group's `Commit` shares its frames and log entries with the `Prepare` of the next one.
+    outgoing: Outgoing,
+    clock: Arc<dyn Fn() -> u64 + Send + Sync>,
     sink: Arc<dyn ReplySink>,
 }
 
@@ -62,15 +70,25 @@ impl SequencerDriver {
     pub fn new(
         node: Arc<Node>,
         mailbox: SequencerMailbox,
-        clock: impl Fn() -> u64 + Send + 'static,
+        clock: impl Fn() -> u64 + Send + Sync + 'static,
     ) -> Self {
-        node.transactions.idempotency_records.skip(clock());
+        let (clock, send) = (Arc::new(clock), mailbox.0.clone());
+        node.transactions
+            .join_group
+            .get_or_init(|| Box::new(move |member| _ = send(SequencerMail::Member(member))));
         let decoders: Vec<(EvaluatorId, Decoder)> = vec![
             (EvaluatorId::REDIS, member::decode),
             (EvaluatorId::DYNAMO, Items::decode),
         ];
         SequencerDriver {
-            sequencer: Sequencer::new(node.transactions.clone(), decoders, Box::new(clock)),
+            groups: GroupCommit::new(node.transactions.clone()),
+            outgoing: Outgoing::new(node.stores.clone()),
+            clock: clock.clone(),
+            sequencer: Sequencer::new(
+                node.transactions.clone(),
+                decoders,
+                Box::new(move || clock()),
+            ),
             sink: Arc::new(mailbox),
             node,
         }
@@ -81,7 +99,7 @@ impl SequencerDriver {
         let (node, sequencer) = (&self.node, &mut self.sequencer);
         let io = || Io {
             now_ms: node.world.uptime().as_millis() as u64,
-            stores: &*node.stores,
+            stores: &self.outgoing,
             sink: &self.sink,
         };
         for mail in mail.take(MAIL_MAX) {
@@ -89,12 +107,22 @@ impl SequencerDriver {
                 SequencerMail::Request(request, sink, token) => {
                     sequencer.on_request(request, sink, token, io().now_ms)
                 }
+                SequencerMail::Member(member) => self.groups.on_member(member),
                 SequencerMail::Response(token, response) => {
-                    sequencer.on_response(token, &response, io())
+                    let io = io();
+                    self.groups.on_response(token, &response, io.now_ms);
+                    sequencer.on_response(token, &response, io)
                 }
             }
         }
+        let (mono_us, now) = (|| node.world.uptime().as_micros() as u64, io());
+        self.groups.on_timer(now, mono_us, (self.clock)() / 1_000);
+        // The scripts of the next batch may take a while.
+        self.outgoing.flush();
+        self.groups.wake_doors();
         sequencer.on_timer(io());
-        node.world.until(sequencer.next_timer())
+        self.outgoing.flush();
+        let timers = [sequencer.next_timer(), self.groups.next_timer(now.now_ms)];
+        node.world.until(timers.into_iter().flatten().min())
     }
 }

@@ -26,6 +26,10 @@ rangekv_proto::declare_bugs! {
         RefusedMemberWrites = "refused_member_writes",
         /// A door that has lost its sequencer runs the transaction itself, without a fence.
         ForwardedTwice = "forwarded_twice",
+        /// A read of several stores accepts their first replies, whatever has been written meanwhile.
+        StampsNotCompared = "stamps_not_compared",
+        /// Members of a group that share a key are decided apart from each other.
+        GroupMembersNotJoined = "group_members_not_joined",
         /// A `debug_assert!` in `Session::pump` is false. Nothing else goes wrong.
         FalseAssertion = "false_assertion",
     }
@@ -36,7 +40,9 @@ impl Bug {
     pub const OF_QUEUES: [Bug; 2] = [Bug::PopsRepeated, Bug::DeliveriesRepeated];
 
     /// Those that only transactions across ranges can show.
-    pub const OF_TRANSACTIONS: [Bug; 4] = [
+    pub const OF_TRANSACTIONS: [Bug; 6] = [
+        Bug::StampsNotCompared,
+        Bug::GroupMembersNotJoined,
         Bug::ScriptGoesOn,
         Bug::OrderLostInSplit,
         Bug::GuessTrusted,

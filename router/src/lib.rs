@@ -14,6 +14,7 @@ pub mod client;
 pub mod control;
 pub mod dispatch;
 pub mod last_minute;
+pub mod outgoing;
 pub mod retry;
 pub mod stores;
 mod sync;

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use rangekv_model::memory::Guard;
+use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route,
     StoreId,
@@ -97,6 +98,11 @@ pub trait Stores: Send + Sync {
         evaluator: EvaluatorId,
         command: &Bytes,
     ) -> Option<Bytes>;
+
+    /// As [`read_local`](Self::read_local), for the commands of a [snapshot read](crate::txn::snapshot_read).
+    fn read_ranges(&self, _reads: &Reads) -> Option<ReadsReply> {
+        None
+    }
 
     /// Descriptors and leaders of the replicas on this store, to fill an empty cache.
     fn local_routes(&self) -> Vec<Route>;

@@ -11,12 +11,14 @@ use rangekv_model::memory::Guard;
 use rangekv_node::placement::heartbeat::HeartbeatTrigger;
 use rangekv_node::placement::Placement;
 use rangekv_node::sequencer::SequencerMailbox;
+use rangekv_proto::internal::{reads::Read, Reads, ReadsReply};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route,
     StoreId,
 };
 use rangekv_router::stores::{SentCall, Stores};
+use rangekv_router::txn::snapshot_read;
 use rangekv_store::event::{is_refusable, Now};
 use rangekv_store::prefetch::Ask;
 use rangekv_store::reader::LocalReader;
@@ -119,6 +121,29 @@ impl Stores for NodeStores {
         read.validate(Now { mono_ns, ..now })
     }
 
+    fn read_ranges(&self, reads: &Reads) -> Option<ReadsReply> {
+        let now = clock::now();
+        let may_need_disk = |read: &Read| {
+            let ask = Ask {
+                range: RangeId(read.range),
+                version: read.version,
+                evaluator: EvaluatorId(reads.evaluator as u8),
+                command: read.command.clone(),
+            };
+            self.reader.may_need_disk(&ask, now)
+        };
+        // The watchdog reads the links of a stuck worker, and must keep off the disk.
+        if self.mailbox.is_stuck()
+            || self.memory.is_short_at(now.mono_ns)
+            || self.disk_waits.is_cold(now.mono_ns) && reads.reads.iter().any(may_need_disk)
+        {
+            return None;
+        }
+        let reply = self.reader.read_ranges(reads, now, clock::mono_ns);
+        self.disk_waits.note(now.mono_ns, clock::mono_ns());
+        reply
+    }
+
     fn offload(&self, job: Box<dyn FnOnce() + Send>) {
         self.evaluations.submit(job);
     }
@@ -169,7 +194,7 @@ impl NodeStores {
     fn refuse(&self, calls: impl Iterator<Item = SentCall>) -> Vec<SentCall> {
         let is_client = |call: &PeerCall| match call {
             PeerCall::Range(request) => is_refusable(request),
-            PeerCall::Sequencer(_) => true,
+            PeerCall::Sequencer(_) | PeerCall::Reads(_) => true,
             PeerCall::Heartbeat(_)
             | PeerCall::PubSub(_)
             | PeerCall::Metadata(_)
@@ -193,6 +218,7 @@ impl NodeStores {
     }
 
     fn hand_over(&self, calls: impl Iterator<Item = SentCall>) {
+        let mut reads = Vec::new();
         let for_worker = calls.filter_map(|(call, sink, token)| match call {
             PeerCall::Range(request) => Some((request, sink, token)),
             PeerCall::Ping => {
@@ -207,6 +233,10 @@ impl NodeStores {
                 self.sequencer.request(request, sink, token);
                 None
             }
+            PeerCall::Reads(request) => {
+                reads.push((request, sink, token));
+                None
+            }
             // Messages of other nodes leave the link before this, and a node sends none to itself.
             PeerCall::PubSub(_) | PeerCall::Metadata(_) | PeerCall::Quarantine(_) => {
                 let why = "a node sends no message to itself".into();
@@ -215,5 +245,9 @@ impl NodeStores {
             }
         });
         self.mailbox.requests(for_worker);
+        for (request, sink, token) in &reads {
+            sink.deposit(*token, snapshot_read::answer(request, self));
+        }
+        reads.iter().for_each(|(_, sink, _)| sink.nudge());
     }
 }

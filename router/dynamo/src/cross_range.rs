@@ -18,9 +18,7 @@ use rangekv_model_dynamo::stream::Shard;
 use rangekv_model_dynamo::token::Token;
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{
-    Ask, Forwarded, Member, Next, SequencerChoice, Vote, Work, OPTIMISTIC_READS_MAX,
-};
+use rangekv_router::txn::work::{Ask, Forwarded, Member, Next, Vote, Work, OPTIMISTIC_READS_MAX};
 use rangekv_router::txn::Failure;
 use std::collections::BTreeMap;
 
@@ -363,7 +361,6 @@ impl Work for Items {
         Some(Forwarded {
             encoded: Some(command.encode()).filter(|it| it.len() <= FORWARDED_BYTES_MAX)?,
             units: self.keys.clone(),
-            sequencer_choice: SequencerChoice::ContendedUnit,
         })
     }
 }

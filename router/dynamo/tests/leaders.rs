@@ -144,7 +144,10 @@ impl Leaders<'_> {
                 }
             }
             if all.is_refused() {
-                Answer::No(Replies { replies })
+                Answer::No(Replies {
+                    replies,
+                    ..Replies::default()
+                })
             } else {
                 match anchor {
                     Some(anchor) => self
@@ -156,7 +159,10 @@ impl Leaders<'_> {
                         .lock()
                         .insert((number, range), all.into_writes()),
                 };
-                Answer::Yes(Replies { replies })
+                Answer::Yes(Replies {
+                    replies,
+                    ..Replies::default()
+                })
             }
         };
         let kind = match kind.unwrap() {

@@ -14,7 +14,6 @@ mod backlog;
 mod connection;
 mod farewell;
 mod inbox;
-mod outgoing;
 mod thread;
 mod unauthenticated;
 

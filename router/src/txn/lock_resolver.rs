@@ -9,6 +9,9 @@
 //! abort, a refusal ────────────────────→ aborting → over
 //! ```
 //!
+//! A [group](super::group_commit) is never aborted. Its `Commit` carries the votes. While some are missing, the others hear of those
+//! that are known, so that they can end the locks which these decide.
+//!
 //! Each message goes to the leader of the range that holds a key, wherever that is now. It is sent again until it is
 //! answered, which changes nothing the second time.
 //!
@@ -18,7 +21,7 @@
 //!   ended. Otherwise a door that asks what has become of its attempt could find nothing, conclude that it was refused,
 //!   and do everything again.
 
-use super::run::candidate;
+use super::run::{candidate, Io};
 use super::wire::{self, Answer, AttemptId, ParticipantAddress, Place};
 use crate::cache::{SentTo, SharedCache, Snapshot};
 use crate::dispatch::IdHasher;
@@ -28,7 +31,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_proto::internal::txn_reply::{state, State};
 use rangekv_proto::internal::txn_request::{Abort, Commit, Forget, Kind, Probe, Release};
-use rangekv_proto::{Body, Mark, Orphan, ReplySink, RequestError, Response, StoreId};
+use rangekv_proto::{Body, Mark, Orphan, ReplySink, RequestError, Response, StoreId, Votes};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
@@ -38,6 +41,12 @@ pub const LOCK_RESOLVER_TOKENS: u64 = 0b111 << 61;
 
 /// How long marks may wait for other messages to go with, in milliseconds.
 const FORGET_MS: u64 = 100;
+
+/// So long after its `Prepare`s, in milliseconds, an attempt that nobody knows was refused. Later, it may have been
+/// committed and forgotten.
+pub(super) const MARKS_KEPT_MS: u64 = 20_000;
+/// How often a coordinator asks the lock resolver for an outcome, in milliseconds.
+pub(super) const POLL_MS: u64 = 5;
 
 /// A `Release` is repeated for so many milliseconds. Afterwards the leader has dropped the reservations by itself.
 const RELEASE_MS: u64 = 6_000;
@@ -98,6 +107,8 @@ struct Ending {
     /// A run waits for the outcome.
     is_awaited: bool,
     outcome: Option<AttemptOutcome>,
+    /// The votes of a group that its prepared participants have been sent.
+    announced: Votes,
     /// Requests of an earlier round no longer count. No two rounds have the same number, as an attempt may come here
     /// more than once.
     round: u64,
@@ -201,6 +212,57 @@ impl LockResolver {
             to.inner.endings.insert(id, ending);
             to.enter(id, Stage::Asking);
         });
+    }
+
+    /// Ends the locks of a group that these votes decide. It may be called again with more votes. With `asks`, the missing ones are
+    /// asked for, which refuses the `Prepare`s that still wait. [`take_votes`](Self::take_votes) tells them, until the caller
+    /// [loses its interest](Self::lose_interest).
+    pub(super) fn end_group(
+        &self,
+        id: AttemptId,
+        participants: Vec<ParticipantAddress>,
+        votes: Votes,
+        asks: bool,
+        io: Io<'_>,
+    ) {
+        self.with(io.now_ms, io.stores, |to| {
+            let mut ending = Ending {
+                is_awaited: true,
+                ..Ending::new(participants, true)
+            };
+            for (at, participant) in ending.participants.iter_mut().enumerate() {
+                let kind = |is_prepared| {
+                    if is_prepared {
+                        state::Kind::Prepared
+                    } else {
+                        state::Kind::Refused
+                    }
+                };
+                participant.known = votes.decide(1 << at).map(kind);
+            }
+            to.inner.rounds += 1;
+            ending.round = to.inner.rounds;
+            let stage = ending.decide(id).or(asks.then_some(Stage::Asking));
+            to.inner.endings.insert(id, ending);
+            stage.into_iter().for_each(|stage| to.enter(id, stage));
+            to.announce_votes(id);
+            to.forget();
+        });
+    }
+
+    /// The known votes of a group, and the replies that participants have told since the last call, by their positions.
+    pub(super) fn take_votes(&self, id: AttemptId) -> (Votes, Vec<(usize, Vec<Bytes>)>) {
+        let mut inner = self.inner.lock();
+        let ending = inner
+            .endings
+            .get_mut(&id)
+            .expect("it stays while it is awaited");
+        let (votes, all) = (ending.votes(id), ending.participants.iter_mut().enumerate());
+        (
+            votes,
+            all.filter_map(|(at, it)| Some((at, it.replies.take()?)))
+                .collect(),
+        )
     }
 
     /// The outcome of an attempt that was given to [`settle`](Self::settle), once.
@@ -384,6 +446,7 @@ impl Ending {
             forgets: true,
             is_awaited: false,
             outcome: None,
+            announced: Votes::default(),
             round: 0,
             open: 0,
         }
@@ -395,8 +458,40 @@ impl Ending {
             .any(|participant| participant.known == Some(kind))
     }
 
+    /// The known votes, if the attempt is a group.
+    fn votes(&self, id: AttemptId) -> Votes {
+        let mut votes = Votes::default();
+        for (at, participant) in self
+            .participants
+            .iter()
+            .enumerate()
+            .take_while(|_| id.is_group() && self.is_complete)
+        {
+            match participant.known {
+                Some(state::Kind::Prepared | state::Kind::Committed) => votes.prepared |= 1 << at,
+                Some(state::Kind::Refused) => votes.refused |= 1 << at,
+                Some(state::Kind::Later) | None => {}
+            }
+        }
+        votes
+    }
+
     /// What follows from the answers so far: the next stage, or nothing yet.
-    fn decide(&self) -> Option<Stage> {
+    fn decide(&self, id: AttemptId) -> Option<Stage> {
+        if id.is_group() {
+            // The refusal of one participant says nothing of the others. A mark without the list names a head that was prepared, and
+            // that has the list until all is resolved.
+            let next = match (self.is_complete, self.is(state::Kind::Committed)) {
+                (true, _) => Stage::Committing,
+                (false, true) => Stage::Forgetting,
+                (false, false) => Stage::Aborting,
+            };
+            return self
+                .participants
+                .iter()
+                .all(|it| it.known.is_some())
+                .then_some(next);
+        }
         let prepared =
             |participant: &EndingParticipant| participant.known == Some(state::Kind::Prepared);
         if self.is(state::Kind::Committed) {
@@ -469,7 +564,7 @@ impl Inner {
             Stage::Aborting => {
                 participant.1.known != Some(state::Kind::Refused) || !participant.1.units.is_empty()
             }
-            _ => true,
+            _ => !id.is_group() || participant.1.known != Some(state::Kind::Refused),
         };
         let participants = ending.participants.iter().enumerate();
         let participants: Vec<usize> = participants
@@ -513,6 +608,23 @@ impl Turn<'_> {
         }
     }
 
+    /// Sends a `Commit` to the prepared participants of a group that still misses votes, if they have not heard of all the others.
+    fn announce_votes(&mut self, id: AttemptId) {
+        let has_news = |it: &&mut Ending| it.stage == Stage::Asking && it.votes(id) != it.announced;
+        let Some(ending) = self.inner.endings.get_mut(&id).filter(has_news) else {
+            return;
+        };
+        ending.announced = ending.votes(id);
+        let (prepared, round) = (ending.announced.prepared, ending.round);
+        ending.open += prepared.count_ones() as usize;
+        let first = self.inner.last_token + 1;
+        for participant in (0..u64::BITS as usize).filter(|at| prepared & 1 << at != 0) {
+            self.inner
+                .post(PendingRequest::new(id, round, participant, Vec::new()));
+        }
+        self.send_from(first);
+    }
+
     /// Removes the marks of attempts that are resolved everywhere.
     fn forget(&mut self) {
         for id in std::mem::take(&mut self.inner.resolved) {
@@ -534,16 +646,22 @@ impl Turn<'_> {
             self.out.push((place, body, token));
             return self.keep(token, pending, self.lock_resolver.policy.read_try_ms);
         }
+        if pending.tries > 0 {
+            self.announce_votes(pending.id);
+        }
         let ending = self.inner.endings.get(&pending.id);
         let Some(ending) = ending.filter(|ending| ending.round == pending.round) else {
             return;
         };
         let participant = &ending.participants[pending.participant];
+        let Votes { prepared, refused } = ending.votes(pending.id);
         let body = match ending.stage {
-            Stage::Asking => Kind::Probe(Probe {
+            Stage::Asking if prepared == 0 || participant.known.is_none() => Kind::Probe(Probe {
                 address: Some(participant.address.clone()),
             }),
-            Stage::Committing => Kind::Commit(Commit {
+            Stage::Asking | Stage::Committing => Kind::Commit(Commit {
+                prepared,
+                refused,
                 anchor: participant.address.anchor.clone(),
                 units: pending.units.clone(),
             }),
@@ -623,7 +741,7 @@ impl Turn<'_> {
                 ending.open -= 1;
                 self.told(id, pending.participant, state);
             }
-            (Stage::Committing | Stage::Aborting, Ok(Answer::Done(apart))) => {
+            (Stage::Asking | Stage::Committing | Stage::Aborting, Ok(Answer::Done(apart))) => {
                 ending.open -= 1;
                 self.participant_done(&pending, apart.units);
                 self.end_if_done(id);
@@ -691,6 +809,16 @@ impl Turn<'_> {
     /// Takes in what a range knows of a participant.
     fn told(&mut self, id: AttemptId, participant: usize, state: State) {
         let ending = self.inner.endings.get_mut(&id).expect("just seen");
+        if id.is_group() && !ending.is_complete && !state.participants.is_empty() {
+            // Votes count by the order of this list.
+            ending.participants = state
+                .participants
+                .into_iter()
+                .map(EndingParticipant::at)
+                .collect();
+            ending.is_complete = true;
+            return self.enter(id, Stage::Asking);
+        }
         let kind = state.kind();
         ending.participants[participant].known = Some(kind);
         ending.participants[participant].replies = state.replies.map(|replies| replies.replies);
@@ -722,14 +850,14 @@ impl Turn<'_> {
                 Vec::new(),
             ));
         }
-        let next = ending.decide();
+        let next = ending.decide(id);
         let first = self.inner.last_token + 1;
         requests.into_iter().for_each(|l| self.inner.post(l));
         let Some(stage) = next else {
             return self.send_from(first);
         };
         let ending = self.inner.endings.get_mut(&id).expect("just seen");
-        if ending.is_awaited {
+        if ending.is_awaited && !id.is_group() {
             let replies = |participant: &mut EndingParticipant| {
                 let replies = participant.replies.take()?;
                 Some((participant.address.anchor.clone(), replies))
@@ -807,7 +935,7 @@ impl Turn<'_> {
             }
             _ => ending.stage = Stage::Over,
         }
-        if !ending.is_awaited || ending.outcome.is_none() {
+        if !ending.is_awaited {
             self.inner.endings.remove(&id);
         }
     }

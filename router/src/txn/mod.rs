@@ -5,7 +5,9 @@
 //! Both doors of a process share one [`Transactions`].
 //!
 //! For speed, a [`batch`] runs several transactions as one, and predicts replies instead of waiting for each. Doors forward
-//! transactions that conflict to one [`sequencer`], which makes batches of them. [`idempotency_records`] keep those from taking effect twice.
+//! transactions that conflict to a [`sequencer`], which makes batches of them. [`sequencer_hints`] say to which one.
+//!
+//! Commands that need no replies of each other need no run. They join a [`group_commit`], or make a [`snapshot_read`].
 //!
 //! Invariants:
 //! - No attempt's id is used twice: it names the process, and counts.
@@ -18,10 +20,12 @@
 
 pub mod batch;
 pub mod expiring_set;
-pub mod idempotency_records;
+pub mod group_commit;
 pub mod lock_resolver;
 pub mod run;
 pub mod sequencer;
+pub mod sequencer_hints;
+pub mod snapshot_read;
 pub mod wire;
 pub mod work;
 
@@ -34,11 +38,13 @@ use crate::cache::SharedCache;
 use crate::retry::Policy;
 use batch::Predictions;
 use expiring_set::ExpiringSet;
-use idempotency_records::IdempotencyRecords;
 use lock_resolver::LockResolver;
+use parking_lot::Mutex;
 use rangekv_proto::{ReplySink, StoreId};
+use sequencer_hints::SequencerHints;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// How long a process remembers what has slowed a transaction down, in milliseconds.
 const HINTS_MS: u64 = 1_000;
@@ -60,8 +66,12 @@ pub struct Transactions {
     pub unpredictable: ExpiringSet,
     /// The replies that batches have seen.
     pub predictions: Predictions,
-    /// For the transactions that are forwarded to a sequencer.
-    pub idempotency_records: IdempotencyRecords,
+    sequencers: SequencerHints,
+    /// The numbers of the transactions that are at sequencers.
+    forwarded: Mutex<BTreeSet<u64>>,
+    /// Hands a transaction to this process's [`group_commit::GroupCommit`], once that runs.
+    pub join_group: OnceLock<Box<dyn Fn(group_commit::Member) + Send + Sync>>,
+    stamps: snapshot_read::Stamps,
     /// Ends the transactions that have an outcome.
     pub lock_resolver: LockResolver,
     /// Counters.
@@ -93,6 +103,12 @@ pub struct Metrics {
     pub batches: AtomicU64,
     /// The transactions in these batches.
     pub members: AtomicU64,
+    /// Groups that this process has sent.
+    pub groups: AtomicU64,
+    /// The transactions and pipelines in these groups.
+    pub group_members: AtomicU64,
+    /// Reads of several ranges that took one message for each store in each round.
+    pub snapshot_reads: AtomicU64,
     /// Rounds of speculative runs, at this process's doors and sequencer.
     pub speculative_runs: AtomicU64,
 }
@@ -123,14 +139,17 @@ impl Transactions {
             conflicts: ExpiringSet::new(HINTS_MS),
             unpredictable: ExpiringSet::new(HINTS_MS),
             predictions: Predictions::default(),
-            idempotency_records: IdempotencyRecords::default(),
+            sequencers: SequencerHints::default(),
+            forwarded: Mutex::default(),
+            join_group: OnceLock::new(),
+            stamps: Default::default(),
             metrics: Metrics::default(),
         }
     }
 
-    /// The first of `count` tokens that no other run has, below 2^61.
+    /// The first of `count` tokens that no other run has. They begin with [`run::TOKENS`].
     fn take_tokens(&self, count: u64) -> u64 {
-        self.tokens.fetch_add(count, Ordering::Relaxed)
+        run::TOKENS | self.tokens.fetch_add(count, Ordering::Relaxed)
     }
 
     /// An id that was never used.

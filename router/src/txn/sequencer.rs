@@ -4,23 +4,25 @@
 //! forward the transactions that conflict to one store, as SLOG orders only conflicting work centrally. There they queue while a
 //! batch has their units, and then form the next one: group commit. Nobody waits for more members.
 //!
-//! Each process has a sequencer. A door takes that of the store which the transaction [chooses](super::work::SequencerChoice).
-//! That is a hint: batches are ordinary transactions, so two sequencers are safe, only slower.
+//! Each process has a sequencer. A door chooses one by its [hints](sequencer_hints).
+//! Batches are ordinary transactions, so two sequencers are safe, only slower.
+//!
+//! Members that need a unit which somebody holds for long wait for it together, in a *waiting batch*. The others go on meanwhile.
 //!
 //! Invariants:
 //! - Each request is answered once.
 //! - A member is returned only if it has had no effect (forwarded-once).
-//! - Members that share a key start in the order of their arrival.
+//! - Members that share a key start in the order of their arrival, unless they wait in a waiting batch.
 
 use super::batch::{Batch, Fate};
 use super::expiring_set::ExpiringSet;
-use super::run::{Ended, Io};
+use super::run::{Ended, Io, Sequenced};
 use super::work::Member;
-use super::{count, Failure, Transactions, TxnRun};
+use super::{count, sequencer_hints, Failure, Transactions, TxnRun};
 use crate::dispatch::IdHasher;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_proto::internal::{sequencer_reply, SequencerReply, SequencerRequest};
+use rangekv_proto::internal::{SequencerHint, SequencerReply, SequencerRequest};
 use rangekv_proto::{EvaluatorId, ReplySink, RequestError, Response};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::BuildHasherDefault;
@@ -35,10 +37,14 @@ const MEMBERS_MIN: usize = 8;
 /// The most members that a sequencer has at a time, and the most bytes of their requests. It returns further ones.
 const QUEUE_MAX: usize = 4096;
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// A member that has not started after so many milliseconds is returned.
+/// A member whose queue has not moved for so many milliseconds is returned.
 const QUEUED_MS_MAX: u64 = 2_500;
 /// A batch tries for so many milliseconds. Then each member's door tries by itself, and needs only its own ranges.
 const BATCH_MS: u64 = 2_000;
+/// A waiting batch tries for so many, and longer while its queue moves.
+const WAITING_BATCH_MS: u64 = 3_000;
+/// Waiting batches for different units begin so far apart, in milliseconds. On a slow disk each would else cause the next one.
+const WAITING_BATCHES_APART_MS: u64 = 1_000;
 /// So often the doors of all members hear that the sequencer is at work, in milliseconds.
 const AT_WORK_MS: u64 = 400;
 /// A unit is contended if members that have met here write it within so many milliseconds.
@@ -58,6 +64,10 @@ struct Waiter {
     sink: Arc<dyn ReplySink>,
     token: u64,
     since_ms: u64,
+    /// When it came, or a batch with one of its keys has last made way.
+    moved_ms: u64,
+    /// The oldest hint that it has met; `None` = its own has expired.
+    hint: Option<SequencerHint>,
     /// Another member had one of its keys when it came.
     has_met: bool,
 }
@@ -65,6 +75,8 @@ struct Waiter {
 struct Running {
     run: TxnRun,
     waiters: Vec<Waiter>,
+    /// The unit of a waiting batch.
+    waits_for: Option<Bytes>,
 }
 
 /// See the module's documentation.
@@ -85,6 +97,8 @@ pub struct Sequencer {
     members_max: usize,
     written: ExpiringSet,
     at_work_ms: u64,
+    /// When a batch may begin to wait for another unit.
+    may_wait_ms: u64,
     /// The time of the last member, in microseconds since the Unix epoch.
     last_us: u64,
 }
@@ -108,6 +122,7 @@ impl Sequencer {
             members_max: MEMBERS_MAX,
             written: ExpiringSet::new(CONTENDED_MS),
             at_work_ms: 0,
+            may_wait_ms: 0,
             last_us: 0,
         }
     }
@@ -122,8 +137,8 @@ impl Sequencer {
     ) {
         let has_room = self.load.0 < QUEUE_MAX && self.load.1 + request.len() <= QUEUE_BYTES_MAX;
         let request = SequencerRequest::decode(request).ok();
-        let Some(request) = request.filter(|it| has_room && it.idempotency_record.is_some()) else {
-            return sink.complete(token, returned(0));
+        let Some(request) = request.filter(|it| has_room && anchor(it).is_some()) else {
+            return sink.complete(token, returned());
         };
         if self.load.0 == 0 {
             self.at_work_ms = now_ms + AT_WORK_MS;
@@ -132,9 +147,16 @@ impl Sequencer {
         for key in &request.keys {
             *self.keys.entry(*key).or_default() += 1;
         }
-        self.may_start |= !has_met;
+        self.may_start |= !has_met || self.running.iter().any(|it| it.waits_for.is_some());
         self.load = (self.load.0 + 1, self.load.1 + request.member.len());
+        let now_us = (self.unix_micros)();
+        let hint = request.hint.clone().map(|it| SequencerHint {
+            since_us: it.since_us.min(now_us),
+            ..it
+        });
         self.queue.push_back(Waiter {
+            hint: hint.filter(|it| sequencer_hints::is_current(it, now_us)),
+            moved_ms: now_ms,
             request,
             sink,
             token,
@@ -161,11 +183,9 @@ impl Sequencer {
         self.drive(io, |run| run.on_timer(io));
         if io.now_ms >= self.at_work_ms {
             self.at_work_ms = io.now_ms + AT_WORK_MS;
-            let is_old = |waiter: &mut Waiter| io.now_ms >= waiter.since_ms + QUEUED_MS_MAX;
-            while self.queue.front_mut().is_some_and(is_old) {
-                let waiter = self.queue.pop_front().expect("just seen");
-                self.answer(waiter, returned(0));
-            }
+            self.give_back(|it| {
+                (io.now_ms >= it.moved_ms + QUEUED_MS_MAX).then(SequencerReply::default)
+            });
             let running = self.running.iter().flat_map(|it| &it.waiters);
             running
                 .chain(&self.queue)
@@ -174,7 +194,7 @@ impl Sequencer {
         while std::mem::take(&mut self.may_start) {
             let waiters = self.take_free();
             self.may_start = !waiters.is_empty() && !self.queue.is_empty();
-            self.start(waiters, io);
+            self.start(waiters, None, io);
         }
     }
 
@@ -182,7 +202,7 @@ impl Sequencer {
         for at in (0..self.running.len()).rev() {
             if let Some(ended) = input(&mut self.running[at].run) {
                 let running = self.running.swap_remove(at);
-                self.end(running, ended, io.now_ms);
+                self.end(running, ended, io);
             }
         }
     }
@@ -190,7 +210,11 @@ impl Sequencer {
     /// Takes the members of the next batch: those whose keys no running batch has, nor an earlier member that stays behind. Each
     /// shares a key with an earlier one, so that no queue waits for another queue's ranges and locks.
     fn take_free(&mut self) -> Vec<Waiter> {
-        let running = self.running.iter().flat_map(|it| &it.waiters);
+        let running = self
+            .running
+            .iter()
+            .filter(|it| it.waits_for.is_none())
+            .flat_map(|it| &it.waiters);
         let mut held: HashSet<u64, Hasher> =
             running.flat_map(|it| &it.request.keys).copied().collect();
         let (mut free, mut bytes) = (Vec::<Waiter>::new(), 0);
@@ -199,6 +223,7 @@ impl Sequencer {
             let request = &waiter.request;
             let fits = free.first().is_none_or(|first| {
                 first.request.evaluator == request.evaluator
+                    && anchor(&first.request) == anchor(request)
                     && request.keys.iter().any(|key| own.contains(key))
                     && free.len() < self.members_max
                     && bytes + request.member.len() <= BATCH_BYTES_MAX
@@ -215,7 +240,7 @@ impl Sequencer {
         free
     }
 
-    fn start(&mut self, free: Vec<Waiter>, io: Io<'_>) {
+    fn start(&mut self, free: Vec<Waiter>, waits_for: Option<Bytes>, io: Io<'_>) {
         let (mut members, mut waiters) = (Vec::new(), Vec::new());
         for waiter in free {
             let request = &waiter.request;
@@ -227,7 +252,7 @@ impl Sequencer {
                     members.push((member, request.idempotency_record.clone()));
                     waiters.push(waiter);
                 }
-                None => self.answer(waiter, returned(0)),
+                None => self.answer(waiter, returned()),
             }
         }
         if members.is_empty() {
@@ -243,19 +268,40 @@ impl Sequencer {
             .map(|it| io.now_ms.saturating_sub(it.since_ms))
             .sum();
         let batch = Box::new(Batch::new(self.shared.clone(), members));
-        let run = TxnRun::new(self.shared.clone(), batch, io.now_ms + BATCH_MS);
+        let run = TxnRun::new(
+            self.shared.clone(),
+            batch,
+            io.now_ms + waits_for.as_ref().map_or(BATCH_MS, |_| WAITING_BATCH_MS),
+        );
+        let sequenced = Sequenced {
+            anchor: anchor(&waiters[0].request)
+                .cloned()
+                .expect("it was checked"),
+            hint: sequencer_hints::oldest(waiters.iter().flat_map(|it| &it.hint)),
+            queued_ms,
+            waits_for: waits_for.clone(),
+        };
         let mut running = Running {
-            run: run.for_others(queued_ms),
+            run: run.for_others(sequenced),
             waiters,
+            waits_for,
         };
         match running.run.begin(io) {
-            Some(ended) => self.end(running, ended, io.now_ms),
+            Some(ended) => self.end(running, ended, io),
             None => self.running.push(running),
         }
     }
 
     /// Answers the members of a batch that has ended, or lets them queue again.
-    fn end(&mut self, Running { run, waiters }: Running, ended: Ended, now_ms: u64) {
+    fn end(&mut self, running: Running, ended: Ended, io: Io<'_>) {
+        let (
+            Running {
+                run,
+                waiters,
+                waits_for,
+            },
+            now_ms,
+        ) = (running, io.now_ms);
         let batch: &Batch = run.work().expect("a sequencer runs batches");
         let unknown = |why: String| Err(RequestError::OutcomeUnknown(why));
         let kept = (0..waiters.len())
@@ -267,33 +313,51 @@ impl Sequencer {
             2 * self.members_max
         };
         self.members_max = wanted.clamp(MEMBERS_MIN, MEMBERS_MAX);
-        let (is_shared, mut again) = (waiters.len() > 1, Vec::new());
-        for (at, waiter) in waiters.into_iter().enumerate() {
+        let held = match &ended {
+            Err(Failure::Conflict(unit)) if !unit.is_empty() && waits_for.is_none() => {
+                self.may_wait(unit, now_ms).then_some(unit)
+            }
+            _ => None,
+        };
+        let moved_ms = (ended.is_ok() || held.is_some()).then_some(now_ms);
+        let hint = self.pass_on(&waiters, run.hint(), moved_ms);
+        let (is_shared, mut again, mut waiting) = (waiters.len() > 1, Vec::new(), Vec::new());
+        for (at, mut waiter) in waiters.into_iter().enumerate() {
+            waiter.hint = hint.clone();
+            waiter.moved_ms = moved_ms.unwrap_or(waiter.moved_ms);
             let response = match (batch.fate(at), &ended) {
-                ((Fate::Returned(number), _), _) => returned(number),
-                ((Fate::Duplicate, _), _) => unknown("it was forwarded before".into()),
                 ((Fate::Included, Some(reply)), Ok(_)) => {
-                    let has_met = is_shared || waiter.has_met;
+                    let has_met = is_shared || waiter.has_met || run.has_met_others();
                     let mut contended = self.contended(batch.written(at), now_ms);
                     contended.truncate(if has_met { CONTENDED_MAX } else { 0 });
-                    let fate = Some(sequencer_reply::Fate::Done(reply));
-                    Ok(SequencerReply { fate, contended }.encode_to_vec().into())
+                    let (reply, hint) = (Some(reply), hint.clone());
+                    Ok(SequencerReply {
+                        reply,
+                        hint,
+                        contended,
+                    }
+                    .encode_to_vec()
+                    .into())
                 }
                 ((Fate::Included, None), Ok(_)) => unreachable!("a member has not settled"),
                 ((Fate::Included, _), Err(Failure::Door(error))) if error.may_have_effect() => {
                     unknown(error.to_string())
                 }
-                ((Fate::Included, _), Err(Failure::Conflict(unit))) if batch.holds_up(at, unit) => {
-                    returned(0)
+                ((Fate::Fenced, _), _) => Err(RequestError::Unavailable(
+                    "its address is out of date".into(),
+                )),
+                ((Fate::Included, _), _) if held.is_some_and(|unit| batch.needs(at, unit)) => {
+                    waiting.push(waiter);
+                    continue;
                 }
                 // At their doors they would wait for the same unit, one by one.
                 ((Fate::Postponed, _), _) | ((Fate::Included, _), Err(Failure::Conflict(_)))
-                    if now_ms < waiter.since_ms + QUEUED_MS_MAX =>
+                    if now_ms < waiter.moved_ms + QUEUED_MS_MAX =>
                 {
                     again.push(waiter);
                     continue;
                 }
-                _ => returned(0),
+                _ => returned(),
             };
             self.answer(waiter, response);
         }
@@ -301,7 +365,56 @@ impl Sequencer {
             .into_iter()
             .rev()
             .for_each(|waiter| self.queue.push_front(waiter));
+        // Members with different anchors share no batch. Their doors send them again, to where the others are.
+        self.give_back(|waiter| {
+            let hint = waiter
+                .hint
+                .as_ref()
+                .filter(|it| Some(&it.unit) != anchor(&waiter.request))?;
+            Some(SequencerReply {
+                hint: Some(hint.clone()),
+                ..SequencerReply::default()
+            })
+        });
         self.may_start = true;
+        self.start(waiting, held.cloned(), io);
+    }
+
+    /// Whether a waiting batch may begin for this unit. If so, it counts as begun.
+    fn may_wait(&mut self, unit: &Bytes, now_ms: u64) -> bool {
+        let is_due = now_ms >= self.may_wait_ms;
+        if is_due {
+            self.may_wait_ms = now_ms + WAITING_BATCHES_APART_MS;
+        }
+        is_due
+            || self
+                .running
+                .iter()
+                .any(|it| it.waits_for.as_ref() == Some(unit))
+    }
+
+    /// Tells the members that have waited for a batch when it has made way, and lets all agree on the oldest hint. Returns that.
+    fn pass_on(
+        &mut self,
+        batch: &[Waiter],
+        hint: Option<&SequencerHint>,
+        moved_ms: Option<u64>,
+    ) -> Option<SequencerHint> {
+        let keys: HashSet<u64, Hasher> = batch
+            .iter()
+            .flat_map(|it| &it.request.keys)
+            .copied()
+            .collect();
+        let behind = self
+            .queue
+            .iter_mut()
+            .filter(|it| it.request.keys.iter().any(|key| keys.contains(key)));
+        let behind: Vec<&mut Waiter> = behind.collect();
+        let hint = sequencer_hints::oldest(behind.iter().flat_map(|it| &it.hint).chain(hint));
+        for waiter in behind {
+            (waiter.hint, waiter.moved_ms) = (hint.clone(), moved_ms.unwrap_or(waiter.moved_ms));
+        }
+        hint
     }
 
     /// Those of a member's written units that an earlier member has just written.
@@ -315,6 +428,16 @@ impl Sequencer {
             was
         };
         units.into_iter().filter(was_written).cloned().collect()
+    }
+
+    /// Answers the queued members for which `reply` has one.
+    fn give_back(&mut self, reply: impl Fn(&Waiter) -> Option<SequencerReply>) {
+        for waiter in std::mem::take(&mut self.queue) {
+            match reply(&waiter) {
+                Some(reply) => self.answer(waiter, Ok(reply.encode_to_vec().into())),
+                None => self.queue.push_back(waiter),
+            }
+        }
     }
 
     fn answer(&mut self, waiter: Waiter, response: Response) {
@@ -331,11 +454,19 @@ impl Sequencer {
     }
 }
 
-/// Says that a member has had no effect, and that its door's idempotency records need numbers above `number`.
-fn returned(number: u64) -> Response {
-    let reply = SequencerReply {
-        fate: Some(sequencer_reply::Fate::Returned(number)),
-        contended: Vec::new(),
-    };
-    Ok(reply.encode_to_vec().into())
+/// Says that a member has had no effect.
+fn returned() -> Response {
+    Ok(SequencerReply::default().encode_to_vec().into())
+}
+
+/// The unit at which a member's door looks for its idempotency record.
+fn anchor(request: &SequencerRequest) -> Option<&Bytes> {
+    Some(
+        &request
+            .idempotency_record
+            .as_ref()?
+            .address
+            .as_ref()?
+            .anchor,
+    )
 }

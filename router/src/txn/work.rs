@@ -71,17 +71,6 @@ pub struct Forwarded {
     pub encoded: Bytes,
     /// The units that it names.
     pub units: Vec<Bytes>,
-    /// Where it meets the transactions that it conflicts with.
-    pub sequencer_choice: SequencerChoice,
-}
-
-/// Whose leader is the sequencer of a transaction. All transactions of a model must choose alike.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SequencerChoice {
-    /// That of its first contended unit. So the speculative runs of a hot unit stay within one store.
-    ContendedUnit,
-    /// That of the idempotency records, which is one for the cluster. This is for scripts, which find their units only as they run.
-    IdempotencyRecords,
 }
 
 /// Work that can be part of a [batch](super::batch).

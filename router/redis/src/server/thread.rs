@@ -2,12 +2,12 @@
 
 use super::connection::Connection;
 use super::inbox::{Inbox, Mail};
-use super::outgoing::Outgoing;
 use super::Workplace;
 use rangekv_model::memory::{guarded, is_safe, Guard};
 use rangekv_net::poll::ports::{Next, Ports};
 use rangekv_proto::reservation::copies;
 use rangekv_router::dispatch::IdHasher;
+use rangekv_router::outgoing::Outgoing;
 use rangekv_router::stores::Stores;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};

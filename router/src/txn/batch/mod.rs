@@ -21,13 +21,11 @@ mod speculation;
 
 pub use predictions::Predictions;
 
-use super::idempotency_records::{is_idempotency_record_of, REPLY_BYTES_MAX};
 use super::work::{Forwarded, Member, Name, Next, Vote, Work, OPTIMISTIC_READS_MAX};
 use super::Transactions;
 use crate::cache::Routes;
 use bytes::Bytes;
 use predictions::Predictor;
-use prost::Message;
 use rangekv_proto::internal::IdempotencyRecord;
 use rangekv_proto::EvaluatorId;
 use speculation::{Rerun, Speculation};
@@ -47,6 +45,9 @@ const PREDICTING_TRIES_MAX: u32 = 6;
 /// Members that don't name a held unit wait for it for so many milliseconds.
 const WAIT_BUDGET_MS: u64 = 200;
 
+/// An idempotency record holds a reply of up to so many bytes.
+const REPLY_BYTES_MAX: usize = 1 << 10;
+
 /// What has become of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fate {
@@ -54,10 +55,10 @@ pub(super) enum Fate {
     Included,
     /// It has had no effect, and may join a later batch.
     Postponed,
-    /// It has had no effect, and must run by itself. Its door's idempotency records need numbers above this one.
-    Returned(u64),
-    /// Its idempotency record was there before this batch.
-    Duplicate,
+    /// It has had no effect, and must run by itself.
+    Returned,
+    /// It has had no effect, because its idempotency record was refused.
+    Fenced,
 }
 
 struct Entry {
@@ -126,9 +127,9 @@ impl Batch {
         units.filter_map(|(unit, writes)| writes.then_some(unit))
     }
 
-    /// Whether the member at this place names a unit which other members do without.
-    pub(super) fn holds_up(&self, at: usize, unit: &Bytes) -> bool {
-        self.entries[at].run.calls_on(unit).next().is_some() && self.wait_budget_ms(unit).is_some()
+    /// Whether the member at this place can't do without a unit: it names the unit, or nobody does.
+    pub(super) fn needs(&self, at: usize, unit: &Bytes) -> bool {
+        self.entries[at].run.calls_on(unit).next().is_some() || self.wait_budget_ms(unit).is_none()
     }
 
     fn included(&self) -> impl Iterator<Item = &Entry> {
@@ -172,9 +173,9 @@ impl Batch {
             worst = worst.max(run);
             entry.fate = match run {
                 Rerun::Same => Fate::Included,
-                Rerun::Stuck => Fate::Returned(0),
+                Rerun::Stuck => Fate::Returned,
                 _ if is_late && kept > 0 => Fate::Postponed,
-                _ if is_hopeless => Fate::Returned(0),
+                _ if is_hopeless => Fate::Returned,
                 _ => Fate::Included,
             };
             is_full = is_late && matches!(run, Rerun::Longer | Rerun::Different);
@@ -304,16 +305,9 @@ impl Work for Batch {
     /// Only idempotency records are refused. The other members try again.
     fn refused(&mut self, votes: Vec<Vote>) -> Next {
         for (entry, vote) in self.included_mut().zip(votes) {
-            let stored = match vote {
-                Vote::No(stored) if !stored.is_empty() => IdempotencyRecord::decode(stored),
-                _ => continue,
-            };
-            entry.fate = match (&entry.idempotency_record, stored) {
-                (Some(sent), Ok(stored)) if !is_idempotency_record_of(sent, &stored) => {
-                    Fate::Returned(stored.number)
-                }
-                _ => Fate::Duplicate,
-            };
+            if matches!(vote, Vote::No(why) if !why.is_empty()) {
+                entry.fate = Fate::Fenced;
+            }
         }
         Next::Again
     }

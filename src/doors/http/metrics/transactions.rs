@@ -38,8 +38,23 @@ pub(super) fn of(metrics: &Metrics) -> Vec<Family> {
         .collect()
 }
 
-fn of_batches(metrics: &Metrics) -> [Family; 6] {
+fn of_batches(metrics: &Metrics) -> [Family; 9] {
     [
+        (
+            "rangekv_door_groups_total",
+            "Groups of pipelines and transactions that this node has sent to their ranges together (group commit).",
+            &metrics.groups,
+        ),
+        (
+            "rangekv_door_group_members_total",
+            "Pipelines and transactions in these groups.",
+            &metrics.group_members,
+        ),
+        (
+            "rangekv_door_snapshot_reads_total",
+            "Reads of several ranges that needed no message for each range.",
+            &metrics.snapshot_reads,
+        ),
         (
             "rangekv_door_transactions_forwarded_total",
             "Transactions of this node's clients that were sent to the sequencer, because others wanted their keys too.",

@@ -1,25 +1,27 @@
-//! Collects the requests that a thread's connections have started, and sends them in one batch per
+//! Collects the requests that a thread has made in one turn, and sends them in one batch per
 //! store.
 
+use crate::stores::{Reservation, SentCall, Stores};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::memory::Guard;
+use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId,
 };
-use rangekv_router::stores::{Reservation, SentCall, Stores};
 use std::sync::Arc;
 
-/// [`Stores`] for the sessions of one thread: keeps their requests until [`flush`](Self::flush).
+/// [`Stores`] for one thread: keeps its requests until [`flush`](Self::flush).
 /// Requests of one connection to one store leave in order.
-pub(super) struct Outgoing {
+pub struct Outgoing {
     stores: Arc<dyn Stores>,
     // Never contended: only the owning thread sends. A list is enough, as a cluster has few stores.
     calls: Mutex<Vec<(StoreId, Vec<SentCall>)>>,
 }
 
 impl Outgoing {
-    pub(super) fn new(stores: Arc<dyn Stores>) -> Self {
+    /// Nothing is kept yet.
+    pub fn new(stores: Arc<dyn Stores>) -> Self {
         Outgoing {
             stores,
             calls: Mutex::default(),
@@ -27,7 +29,7 @@ impl Outgoing {
     }
 
     /// Sends the requests that were kept.
-    pub(super) fn flush(&self) {
+    pub fn flush(&self) {
         for (store, calls) in &mut *self.calls.lock() {
             if !calls.is_empty() {
                 self.stores.send_calls(*store, calls);
@@ -104,6 +106,10 @@ impl Stores for Outgoing {
         command: &Bytes,
     ) -> Option<Bytes> {
         self.stores.read_local(range, version, evaluator, command)
+    }
+
+    fn read_ranges(&self, reads: &Reads) -> Option<ReadsReply> {
+        self.stores.read_ranges(reads)
     }
 
     fn local_routes(&self) -> Vec<Route> {

@@ -1,0 +1,496 @@
+//! One attempt for several independent transactions. Each range gets one `Prepare`, with the commands of all members in their order.
+//!
+//! Members share messages, and not their fate. Each *needs* a set of participants: its own, and those of the members with which it
+//! shares a unit that one of them writes. Each lock is logged with that set, so a recovery comes to the same result.
+//!
+//! Invariant (members-decided-alone): a member has committed if, and only if, all participants that it needs are prepared. So a range
+//! that refuses, is slow or is lost holds up only the members that need it.
+
+use super::{Common, Member, UNITS_MAX};
+use crate::bugs::{self, Bug};
+use crate::cache::Routes;
+use crate::dispatch::IdHasher;
+use crate::retry::DoorError;
+use crate::stores::Stores;
+use crate::txn::expiring_set::hash;
+use crate::txn::lock_resolver::{MARKS_KEPT_MS, POLL_MS};
+use crate::txn::run::Io;
+use crate::txn::wire::{self, Answer, AttemptId, ParticipantAddress, Place};
+use crate::txn::{count, Failure};
+use bytes::Bytes;
+use prost::Message;
+use rangekv_proto::internal::txn_reply::Sequenced;
+use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare};
+use rangekv_proto::internal::Addresses;
+use rangekv_proto::{Mark, RequestError, Response, StoreId, Votes};
+use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// A set of participants has a bit for each.
+const PARTICIPANTS_MAX: usize = u64::BITS as usize;
+/// No further member joins a group that has so many bytes of commands.
+const BYTES_MAX: usize = 1 << 20;
+/// A member is given back to its door after so many groups.
+const TRIES_MAX: u32 = 8;
+/// A leader is asked for its vote if it has said nothing for so many milliseconds.
+const SILENCE_MS: u64 = 1_000;
+/// A vote straggles if it takes so many times as long as the first half of the votes, and at least so many milliseconds.
+const STRAGGLES_FACTOR: u64 = 4;
+const STRAGGLES_MS_MIN: u64 = 10;
+
+/// See the module's documentation.
+pub(super) struct Group {
+    id: AttemptId,
+    participants: Vec<Participant>,
+    /// Those that are not answered yet.
+    entries: Vec<Entry>,
+    votes: Votes,
+    first_token: u64,
+    /// How many `Prepare`s have no response yet.
+    open: usize,
+    stage: Stage,
+    pub sent_ms: u64,
+    /// When the lock resolver began to ask for the missing votes.
+    asked_ms: Option<u64>,
+    /// It had no place for the ranges of the next member.
+    pub is_full: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// Votes that are missing at this time straggle.
+    Voting { until_ms: u64 },
+    /// So many members wait for them. The locks of the others are being ended, and the next group may start.
+    Straggling(usize),
+    /// The lock resolver has taken over.
+    Resolving,
+}
+
+struct Participant {
+    place: Place,
+    anchor: Bytes,
+    commands: Vec<Bytes>,
+    replies: Vec<Bytes>,
+    /// When its leader was asked, or has last said that it is at work.
+    heard_ms: u64,
+    /// Why it has refused.
+    refusal: Refusal,
+}
+
+enum Refusal {
+    /// The next group will probably get through.
+    Passing,
+    /// The same, if it does without this unit.
+    At(Bytes),
+    /// Each member has to find out by itself whether it is the cause.
+    Lasting,
+}
+
+struct Entry {
+    member: Member,
+    /// For each command: its participant, and its place among the commands of that.
+    places: Vec<(usize, usize)>,
+    needs: u64,
+}
+
+impl Group {
+    /// Takes members from the front of the queue. Those that fit into no group are given back.
+    pub fn form(common: &mut Common, stores: &dyn Stores) -> Option<Group> {
+        let mut group = Group {
+            id: AttemptId {
+                store: StoreId(0),
+                boot: 0,
+                number: 0,
+            },
+            participants: Vec::new(),
+            entries: Vec::new(),
+            votes: Votes::default(),
+            first_token: 0,
+            open: 0,
+            stage: Stage::Voting { until_ms: u64::MAX },
+            is_full: false,
+            sent_ms: 0,
+            asked_ms: None,
+        };
+        let (routes, evaluator) = (
+            common.shared.cache.snapshot().cache,
+            common.queue.front()?.transaction.evaluator,
+        );
+        let (mut units, mut bytes) = (0, 0);
+        while let Some(member) = common.queue.pop_front() {
+            let known = group.participants.len();
+            let places = group
+                .place(&member, &routes, stores)
+                .filter(|_| member.is_awaited());
+            group.is_full = group.participants.len() > PARTICIPANTS_MAX;
+            let fits = !group.is_full
+                && units + member.units <= UNITS_MAX
+                && bytes < BYTES_MAX
+                && member.transaction.evaluator == evaluator;
+            let Some(mut places) = places.filter(|_| fits) else {
+                group.participants.truncate(known);
+                if !fits && known > 0 {
+                    common.queue.push_front(member);
+                    break;
+                }
+                common.answer(member, Err(Failure::GAVE_WAY));
+                continue;
+            };
+            let mut needs = 0;
+            for ((participant, at), ask) in places.iter_mut().zip(&member.transaction.asks) {
+                let commands = &mut group.participants[*participant].commands;
+                (*at, needs, bytes) = (
+                    commands.len(),
+                    needs | 1 << *participant,
+                    bytes + ask.command.len(),
+                );
+                commands.push(ask.command.clone());
+            }
+            units += member.units;
+            group.entries.push(Entry {
+                member,
+                places,
+                needs,
+            });
+        }
+        if group.entries.len() > 1 && !bugs::active(Bug::GroupMembersNotJoined) {
+            join_needs(&mut group.entries, units);
+        }
+        (!group.entries.is_empty()).then_some(group)
+    }
+
+    /// Finds or adds the participant of each command. `None` if a leader is unknown or silent, or a split has divided a command.
+    fn place(
+        &mut self,
+        member: &Member,
+        routes: &Routes,
+        stores: &dyn Stores,
+    ) -> Option<Vec<(usize, usize)>> {
+        let mut places = Vec::with_capacity(member.transaction.asks.len());
+        for ask in &member.transaction.asks {
+            let ((anchor, _), others) = ask.units.split_first()?;
+            let route = routes
+                .lookup(anchor)
+                .filter(|it| others.iter().all(|(unit, _)| it.range.contains(unit)))?;
+            let known = self
+                .participants
+                .iter()
+                .position(|it| it.place.range == route.range.id);
+            places.push((known.unwrap_or(self.participants.len()), 0));
+            if known.is_none() {
+                self.participants.push(Participant {
+                    place: Place::of(route).filter(|it| !stores.is_silent(it.store))?,
+                    anchor: anchor.clone(),
+                    commands: Vec::new(),
+                    replies: Vec::new(),
+                    heard_ms: 0,
+                    refusal: Refusal::Passing,
+                });
+            }
+        }
+        Some(places)
+    }
+
+    /// Sends the `Prepare`s. The group gets its timestamp as late as possible, so that it arrives before younger ones.
+    pub fn send(&mut self, common: &mut Common, mono_us: impl Fn() -> u64, io: Io<'_>) {
+        let mut addresses = Addresses {
+            all: self.addresses(),
+        };
+        let group = Bytes::from(addresses.encode_to_vec());
+        let head = addresses.all.first().cloned();
+        let mut needs: Vec<Vec<u64>> = self
+            .participants
+            .iter()
+            .map(|it| vec![0; it.commands.len()])
+            .collect();
+        for entry in &self.entries {
+            entry
+                .places
+                .iter()
+                .for_each(|(participant, at)| needs[*participant][*at] = entry.needs);
+        }
+        let evaluator = self.entries[0].member.transaction.evaluator.0.into();
+        let mut marks = self.entries.iter().map(|it| it.member.transaction.mark);
+        let mark = marks.find(|it| it.is_some()).unwrap_or(Mark::NONE);
+        count(&common.shared.metrics.groups);
+        common
+            .shared
+            .metrics
+            .group_members
+            .fetch_add(self.entries.len() as u64, Relaxed);
+        self.first_token = common.shared.take_tokens(needs.len() as u64);
+        (self.id, self.open, self.sent_ms) = (common.next_id(mono_us()), needs.len(), io.now_ms);
+        for ((participant, needs), token) in self
+            .participants
+            .iter_mut()
+            .zip(needs)
+            .zip(self.first_token..)
+        {
+            let prepare = Prepare {
+                commands: Some(Commands {
+                    evaluator,
+                    commands: std::mem::take(&mut participant.commands),
+                }),
+                anchor: participant.anchor.clone(),
+                head: head.clone(),
+                participants: std::mem::take(&mut addresses.all),
+                group: group.clone(),
+                needs,
+                ..Prepare::default()
+            };
+            participant.heard_ms = io.now_ms;
+            participant.place.send(
+                wire::body(self.id, Kind::Prepare(prepare)),
+                mark,
+                io.stores,
+                io.sink,
+                token,
+            );
+        }
+    }
+
+    fn addresses(&self) -> Vec<ParticipantAddress> {
+        self.participants
+            .iter()
+            .map(|it| it.place.address(it.anchor.clone()))
+            .collect()
+    }
+
+    /// How many units the unanswered members have, unless they wait for stragglers.
+    pub fn busy_units(&self) -> usize {
+        let entries = self
+            .entries
+            .iter()
+            .filter(|_| matches!(self.stage, Stage::Voting { .. }));
+        entries.map(|it| it.member.units).sum()
+    }
+
+    pub fn has_token(&self, token: u64) -> bool {
+        token.wrapping_sub(self.first_token) < self.participants.len() as u64
+    }
+
+    /// Takes in the response to a `Prepare`.
+    pub fn on_response(
+        &mut self,
+        token: u64,
+        response: Response,
+        common: &mut Common,
+        now_ms: u64,
+    ) {
+        let at = (token - self.first_token) as usize;
+        let half = self.participants.len() / 2;
+        let (participant, shared) = (&mut self.participants[at], &common.shared);
+        if response == Err(RequestError::AtWork) {
+            return participant.heard_ms = now_ms;
+        }
+        self.open -= 1;
+        if let (Stage::Voting { until_ms }, true) = (&mut self.stage, self.open == half) {
+            *until_ms =
+                self.sent_ms + STRAGGLES_MS_MIN.max(STRAGGLES_FACTOR * (now_ms - self.sent_ms));
+        }
+        let (refusal, counter) = match wire::answer(response) {
+            Ok(Answer::Yes(answer)) => {
+                participant.replies = answer.replies;
+                self.votes.prepared |= 1 << at;
+                return self.note_wait(&answer.waited_for, common, now_ms);
+            }
+            Err(RequestError::OutcomeUnknown(_))
+            | Ok(Answer::Done(_) | Answer::State(_) | Answer::Tried(_)) => {
+                return count(&shared.metrics.disturbed)
+            }
+            Ok(Answer::Overtaken(timestamp)) => {
+                common.latest_us = common.latest_us.max(timestamp);
+                (Refusal::Passing, &shared.metrics.conflicts)
+            }
+            Ok(Answer::Locked(unit) | Answer::Sequenced(Sequenced { unit, .. })) => {
+                (Refusal::At(unit), &shared.metrics.conflicts)
+            }
+            Ok(Answer::Gone(_)) => (Refusal::Passing, &shared.metrics.disturbed),
+            Err(error) if shared.cache.on_error(&participant.place.sent_to(), &error) => {
+                (Refusal::Passing, &shared.metrics.disturbed)
+            }
+            Ok(Answer::No(_)) | Err(_) => (Refusal::Lasting, &shared.metrics.disturbed),
+        };
+        count(counter);
+        participant.refusal = refusal;
+        self.votes.refused |= 1 << at;
+    }
+
+    /// The groups of all doors take a contended unit in turn. A sequencer takes all their members at once, so later ones go there.
+    fn note_wait(&self, unit: &Bytes, common: &Common, now_ms: u64) {
+        let wants = |it: &Entry| {
+            it.member.transaction.may_be_forwarded && it.member.units().any(|own| own == unit)
+        };
+        if !unit.is_empty() && self.entries.iter().any(wants) {
+            if common.awaited.has(unit, now_ms) {
+                common.shared.conflicts.note(unit, now_ms);
+            }
+            common.awaited.note(unit, now_ms);
+        }
+    }
+
+    pub fn next_timer(&self, now_ms: u64) -> u64 {
+        match self.stage {
+            Stage::Voting { until_ms } => until_ms.min(self.asks_at_ms()),
+            Stage::Straggling(_) => self.asks_at_ms(),
+            Stage::Resolving => now_ms + POLL_MS,
+        }
+    }
+
+    /// When the lock resolver takes over.
+    fn asks_at_ms(&self) -> u64 {
+        let missing = (0..)
+            .zip(&self.participants)
+            .filter(|(at, _)| self.open > 0 && self.votes.decide(1 << at).is_none());
+        missing
+            .map(|(_, it)| it.heard_ms + SILENCE_MS)
+            .min()
+            .unwrap_or(0)
+    }
+
+    /// Tells the lock resolver of the votes when that is due, and hears those that it has found. Returns whether anything is left to do.
+    pub fn resolve(&mut self, common: &Common, io: Io<'_>) -> bool {
+        let resolver = &common.shared.lock_resolver;
+        let stage = match self.stage {
+            _ if io.now_ms >= self.asks_at_ms() => Stage::Resolving,
+            Stage::Voting { until_ms } if io.now_ms >= until_ms => {
+                Stage::Straggling(self.entries.len())
+            }
+            Stage::Straggling(_) => Stage::Straggling(self.entries.len()),
+            stage => stage,
+        };
+        if std::mem::replace(&mut self.stage, stage) != stage {
+            self.asked_ms = (stage == Stage::Resolving).then_some(io.now_ms);
+            resolver.end_group(
+                self.id,
+                self.addresses(),
+                self.votes,
+                stage == Stage::Resolving,
+                io,
+            );
+        } else if stage == Stage::Resolving {
+            let (votes, replies) = resolver.take_votes(self.id);
+            for (at, replies) in replies
+                .into_iter()
+                .filter(|(at, _)| self.votes.prepared & 1 << at == 0)
+            {
+                self.participants[at].replies = replies;
+            }
+            self.votes.prepared |= votes.prepared;
+            if io.now_ms < self.sent_ms + MARKS_KEPT_MS {
+                self.votes.refused |= votes.refused & !self.votes.prepared;
+            }
+        }
+        let is_done = stage == Stage::Resolving && self.entries.is_empty();
+        if is_done {
+            resolver.lose_interest(self.id);
+        }
+        !is_done
+    }
+
+    /// Answers the members that are decided.
+    pub fn answer(&mut self, common: &mut Common, io: Io<'_>) {
+        // A member waits for each of its missing votes, so that every range that can be reached has voted (unknown-is-over).
+        let (votes, wait_ms) = (self.votes, common.shared.policy.at_work_ms);
+        let alive = (0..)
+            .zip(&self.participants)
+            .filter(|(_, it)| io.now_ms < it.heard_ms + wait_ms);
+        let alive = alive.fold(0u64, |all, (at, _)| all | 1 << at) & !votes.prepared;
+        let has_asked = self.asked_ms.is_some_and(|it| io.now_ms >= it + SILENCE_MS);
+        let is_over =
+            |it: &mut Entry| votes.decide(it.needs).is_some() || has_asked && it.needs & alive == 0;
+        for entry in self.entries.extract_if(.., is_over) {
+            entry.end(votes, &mut self.participants, common, io.now_ms);
+        }
+    }
+}
+
+impl Entry {
+    /// Answers the member, or lets it queue again.
+    fn end(self, votes: Votes, participants: &mut [Participant], common: &mut Common, now_ms: u64) {
+        let Entry {
+            mut member,
+            places,
+            needs,
+        } = self;
+        let answer = match votes.decide(needs) {
+            Some(true) => {
+                count(&common.shared.metrics.committed);
+                let reply = |(participant, at): (usize, usize)| {
+                    participants[participant]
+                        .replies
+                        .get_mut(at)
+                        .map(std::mem::take)
+                        .unwrap_or_default()
+                };
+                Ok(places.into_iter().map(reply).collect())
+            }
+            None => {
+                count(&common.shared.metrics.unknown);
+                let why = "a range that has a part in the transaction does not answer";
+                Err(Failure::Door(DoorError::OutcomeUnknown(why.into())))
+            }
+            Some(false) => {
+                member.tries += 1;
+                let own = places.iter().find_map(|(participant, _)| {
+                    match &participants[*participant].refusal {
+                        Refusal::At(unit) if member.units().any(|own| own == unit) => {
+                            common.shared.conflicts.note(unit, now_ms);
+                            Some(Failure::Conflict(unit.clone()))
+                        }
+                        Refusal::Lasting => Some(Failure::GAVE_WAY),
+                        Refusal::At(_) | Refusal::Passing => None,
+                    }
+                });
+                if own.is_none() && member.tries < TRIES_MAX {
+                    return common.queue.push_back(member);
+                }
+                Err(own.unwrap_or(Failure::GAVE_WAY))
+            }
+        };
+        common.answer(member, answer);
+    }
+}
+
+/// Gives members that share a written unit, directly or through others, the same set of participants, by union-find. Units with the same
+/// hash count as one.
+fn join_needs(entries: &mut [Entry], units: usize) {
+    fn root(parents: &mut [usize], mut at: usize) -> usize {
+        while parents[at] != at {
+            parents[at] = parents[parents[at]];
+            at = parents[at];
+        }
+        at
+    }
+    let mut parents: Vec<usize> = (0..entries.len()).collect();
+    let mut needs: Vec<u64> = entries.iter().map(|it| it.needs).collect();
+    let mut writers =
+        HashMap::with_capacity_and_hasher(units, BuildHasherDefault::<IdHasher>::default());
+    // The first pass finds a writer of each unit, and the second one joins the readers to it.
+    for writes in [true, false] {
+        for (at, entry) in entries.iter().enumerate() {
+            let units = entry
+                .member
+                .transaction
+                .asks
+                .iter()
+                .flat_map(|ask| &ask.units);
+            for unit in units.filter(|it| it.1 == writes).map(|it| hash(0, &it.0)) {
+                let writer = if writes {
+                    writers.insert(unit, at)
+                } else {
+                    writers.get(&unit).copied()
+                };
+                if let Some(writer) = writer {
+                    let (writer, own) = (root(&mut parents, writer), root(&mut parents, at));
+                    parents[writer] = own;
+                    needs[own] |= needs[writer];
+                }
+            }
+        }
+    }
+    for (at, entry) in entries.iter_mut().enumerate() {
+        entry.needs = needs[root(&mut parents, at)];
+    }
+}

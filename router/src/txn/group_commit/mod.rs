@@ -1,0 +1,231 @@
+//! Group commit: the independent transactions of all connections of a process share their messages, log entries and lock records.
+//!
+//! A transaction is *independent* if no command of it needs the reply to another, as in Granola (Cowling and Liskov, 2012): `MSET`, most
+//! `EXEC`s, and pipelines. Those that have arrived while a group was under way form the next [`group`].
+//!
+//! Invariants:
+//! - Each member is answered once.
+//! - A member joins another group, or is given back to its door, only after a participant that it needs has refused for good.
+
+mod group;
+
+use super::expiring_set::ExpiringSet;
+use super::run::Io;
+use super::snapshot_read::Replies;
+use super::work::Ask;
+use super::{AttemptId, Transactions};
+use bytes::Bytes;
+use group::Group;
+use parking_lot::Mutex;
+use rangekv_proto::{EvaluatorId, Mark, ReplySink, Response};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The most units of a group, and so of a member.
+pub const UNITS_MAX: usize = 1024;
+/// A new group starts at once while the members under way have fewer units than this. Otherwise it waits for them.
+const BUSY_UNITS: usize = 16;
+/// A unit is contended if groups wait for it twice within so many milliseconds.
+const CONTENDED_MS: u64 = 50;
+/// After a group of so many members, the next one waits for their clients to come back. Otherwise they would form two groups that take turns.
+const DELAY_MEMBERS_MIN: usize = 4;
+/// It waits for this part of the time that the last group took, and for so many milliseconds, at most.
+const DELAY_DIVISOR: u64 = 3;
+const DELAY_MS_MAX: u64 = 100;
+
+/// An independent transaction.
+pub struct Independent {
+    /// The model that evaluates its commands.
+    pub evaluator: EvaluatorId,
+    /// At least one command. They use only the units that they name.
+    pub asks: Vec<Ask>,
+    /// A sequencer could run it, which is faster on contended units.
+    pub may_be_forwarded: bool,
+    /// Of its trace.
+    pub mark: Mark,
+}
+
+/// A transaction that waits for a group, or is in one.
+pub struct Member {
+    transaction: Independent,
+    units: usize,
+    tries: u32,
+    sink: Arc<dyn ReplySink>,
+    ticket: Ticket,
+}
+
+/// Lets a door fetch the answer to its [`Member`].
+#[derive(Clone)]
+pub struct Ticket {
+    token: u64,
+    answer: Arc<Mutex<Option<Replies>>>,
+}
+
+impl Independent {
+    /// Hands the transaction to the process's [`GroupCommit`]; `None` if there is none. `sink` gets a response when it is answered.
+    pub fn join(self, shared: &Transactions, sink: &Arc<dyn ReplySink>) -> Option<Ticket> {
+        let ticket = Ticket {
+            token: shared.take_tokens(1),
+            answer: Arc::default(),
+        };
+        let units = self.asks.iter().map(|ask| ask.units.len()).sum();
+        shared.join_group.get()?(Member {
+            transaction: self,
+            units,
+            tries: 0,
+            sink: sink.clone(),
+            ticket: ticket.clone(),
+        });
+        Some(ticket)
+    }
+}
+
+impl Ticket {
+    /// The answer, if the response with this token announces it. An empty reply stands for one that is lost. After a
+    /// [conflict](super::Failure::Conflict) the transaction has had no effect.
+    pub fn take(&self, token: u64) -> Option<Replies> {
+        (token == self.token).then(|| self.answer.lock().take())?
+    }
+}
+
+impl Member {
+    /// Whether its connection is still there.
+    fn is_awaited(&self) -> bool {
+        Arc::strong_count(&self.ticket.answer) > 1
+    }
+
+    fn units(&self) -> impl Iterator<Item = &Bytes> {
+        self.transaction
+            .asks
+            .iter()
+            .flat_map(|ask| &ask.units)
+            .map(|(unit, _)| unit)
+    }
+}
+
+/// See the module's documentation.
+pub struct GroupCommit {
+    running: Vec<Group>,
+    common: Common,
+    /// The batching delay: until this time, the next group waits for the clients that have just been answered.
+    delay_until_ms: u64,
+}
+
+/// What all groups of a process use.
+struct Common {
+    shared: Arc<Transactions>,
+    queue: VecDeque<Member>,
+    /// Their doors are woken at the end of the turn.
+    answered: Vec<Member>,
+    /// How many more members were answered than have come, since the last group began.
+    expected: usize,
+    /// The units that groups have just waited for.
+    awaited: ExpiringSet,
+    /// The highest timestamp that was used or heard of.
+    latest_us: u64,
+    /// What is added to the monotonic clock for a timestamp. It only grows, so all processes follow the fastest clock.
+    offset_us: u64,
+}
+
+impl Common {
+    fn answer(&mut self, member: Member, answer: Replies) {
+        *member.ticket.answer.lock() = Some(answer);
+        member.sink.deposit(member.ticket.token, Ok(Bytes::new()));
+        self.answered.push(member);
+        self.expected += 1;
+    }
+
+    fn next_id(&mut self, mono_us: u64) -> AttemptId {
+        self.offset_us = self.offset_us.max(self.latest_us.saturating_sub(mono_us));
+        self.latest_us = (mono_us + self.offset_us).max(self.latest_us + 1);
+        let (store, boot) = self.shared.process;
+        AttemptId {
+            store,
+            boot,
+            number: AttemptId::GROUP + self.latest_us,
+        }
+    }
+}
+
+impl GroupCommit {
+    /// Without members.
+    pub fn new(shared: Arc<Transactions>) -> Self {
+        let common = Common {
+            shared,
+            queue: VecDeque::new(),
+            answered: Vec::new(),
+            awaited: ExpiringSet::new(CONTENDED_MS),
+            expected: 0,
+            latest_us: 0,
+            offset_us: 0,
+        };
+        GroupCommit {
+            running: Vec::new(),
+            common,
+            delay_until_ms: 0,
+        }
+    }
+
+    /// Takes in a transaction. [`on_timer`](Self::on_timer) starts it.
+    pub fn on_member(&mut self, member: Member) {
+        self.common.queue.push_back(member);
+        self.common.expected = self.common.expected.saturating_sub(1);
+    }
+
+    /// Takes in a response, which may be for somebody else. [`on_timer`](Self::on_timer) draws the conclusions.
+    pub fn on_response(&mut self, token: u64, response: &Response, now_ms: u64) {
+        if let Some(group) = self.running.iter_mut().find(|it| it.has_token(token)) {
+            group.on_response(token, response.clone(), &mut self.common, now_ms);
+        }
+    }
+
+    /// When [`on_timer`](Self::on_timer) has something to do, apart from what the last inputs have brought.
+    pub fn next_timer(&self, now_ms: u64) -> Option<u64> {
+        let delay =
+            Some(self.delay_until_ms).filter(|it| now_ms < *it && !self.common.queue.is_empty());
+        self.running
+            .iter()
+            .map(|it| it.next_timer(now_ms))
+            .chain(delay)
+            .min()
+    }
+
+    /// Answers the members that are decided, and starts groups. `mono_us` reads a monotonic clock, and `unix_ms` is the wall clock.
+    pub fn on_timer(&mut self, io: Io<'_>, mono_us: impl Fn() -> u64, unix_ms: u64) {
+        for group in &mut self.running {
+            let was_busy = group.busy_units() > 0;
+            group.answer(&mut self.common, io);
+            if was_busy && group.busy_units() == 0 && self.common.expected >= DELAY_MEMBERS_MIN {
+                self.delay_until_ms =
+                    io.now_ms + ((io.now_ms - group.sent_ms) / DELAY_DIVISOR).min(DELAY_MS_MAX);
+            }
+        }
+        if self.common.expected == 0
+            || self.common.queue.iter().map(|it| it.units).sum::<usize>() >= UNITS_MAX
+        {
+            self.delay_until_ms = 0;
+        }
+        self.running
+            .retain_mut(|group| group.resolve(&self.common, io));
+        self.common.offset_us = self
+            .common
+            .offset_us
+            .max((unix_ms * 1_000).saturating_sub(mono_us()));
+        let mut may_start = self.running.iter().map(Group::busy_units).sum::<usize>() < BUSY_UNITS
+            && io.now_ms >= self.delay_until_ms;
+        while let Some(mut group) = may_start
+            .then(|| Group::form(&mut self.common, io.stores))
+            .flatten()
+        {
+            group.send(&mut self.common, &mono_us, io);
+            (may_start, self.common.expected) = (group.is_full, 0);
+            self.running.push(group);
+        }
+    }
+
+    /// Wakes the doors of the members that were answered. The driver calls this after it has sent the turn's requests.
+    pub fn wake_doors(&mut self) {
+        self.common.answered.iter().for_each(|it| it.sink.nudge());
+        self.common.answered.clear();
+    }
+}

@@ -1,0 +1,75 @@
+//! Says to which [sequencer](super::sequencer) a door forwards a transaction.
+//!
+//! Transactions that conflict must meet at one sequencer, and separate queues should use separate ones. So a hint names a contended
+//! unit, and that unit's leader is the sequencer. Where transactions with different hints meet, all take the oldest. This is label
+//! propagation, which finds the connected components of the graph of conflicts.
+//!
+//! A wrong hint costs time, and decides nothing.
+
+use super::HINTS_MS;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_proto::internal::SequencerHint;
+use std::collections::BTreeMap;
+
+/// The most units and scripts for which a door has hints.
+const HINTS_MAX: usize = 8192;
+/// A hint lasts so many microseconds. So two queues that one transaction has joined come apart again.
+const LIFETIME_US: u64 = 60_000_000;
+
+/// The hint of a transaction that has met no batch yet. Its sequencer gives it a time.
+pub(super) fn new(unit: Bytes) -> SequencerHint {
+    SequencerHint {
+        since_us: u64::MAX,
+        unit,
+    }
+}
+
+/// The hint that wins.
+pub(super) fn oldest<'a>(
+    hints: impl IntoIterator<Item = &'a SequencerHint>,
+) -> Option<SequencerHint> {
+    hints
+        .into_iter()
+        .min_by_key(|it| (it.since_us, &it.unit))
+        .cloned()
+}
+
+/// Whether a hint still counts at this time, in microseconds since the Unix epoch.
+pub(super) fn is_current(hint: &SequencerHint, now_us: u64) -> bool {
+    now_us.saturating_sub(hint.since_us) < LIFETIME_US
+}
+
+/// A door's hints, by the hash of a unit or of a script's name, each with the time until which it counts.
+#[derive(Default)]
+pub(super) struct SequencerHints(Mutex<BTreeMap<u64, (SequencerHint, u64)>>);
+
+impl SequencerHints {
+    /// The oldest hint for any of these hashes.
+    pub fn get(&self, keys: &[u64], now_ms: u64) -> Option<SequencerHint> {
+        let all = self.0.lock();
+        let known = keys.iter().filter_map(|key| all.get(key));
+        oldest(
+            known
+                .filter(|(_, until_ms)| now_ms < *until_ms)
+                .map(|(hint, _)| hint),
+        )
+    }
+
+    /// Replaces the hints for these hashes.
+    pub fn set(&self, keys: impl Iterator<Item = u64>, hint: &SequencerHint, now_ms: u64) {
+        // The unit is a part of a larger frame.
+        let hint = SequencerHint {
+            unit: Bytes::copy_from_slice(&hint.unit),
+            ..*hint
+        };
+        let mut all = self.0.lock();
+        if all.len() >= HINTS_MAX {
+            all.retain(|_, (_, until_ms)| now_ms < *until_ms);
+            if all.len() > HINTS_MAX / 2 {
+                all.clear();
+            }
+        }
+        all.extend(keys.map(|key| (key, (hint.clone(), now_ms + HINTS_MS))));
+    }
+}

@@ -1,0 +1,205 @@
+//! Reads keys of several ranges as of one moment, with one message for each store, and most often in one round trip.
+//!
+//! Each store counts its changes, and a reading of that counter is a *stamp*. A store answers with its current stamp, and with the stamp
+//! since which its replies have been true. The door remembers the last stamp that it has heard from each store. If all replies have been
+//! true since stamps that the door knew before it asked, they were all true when it asked. No clocks are compared.
+//!
+//! Otherwise the door asks again, now with fresh stamps. After that it gives up, and its caller uses a [run](super::run).
+//!
+//! Invariant (true-when-asked): the read takes effect when a round begins. Each accepted reply was true from before that moment until
+//! after it. A store that answers before any other is asked may use the stamp at which it began: then that is the moment.
+
+use super::run::Io;
+use super::work::{Ask, OPTIMISTIC_READS_MAX};
+use super::{count, Failure, Transactions};
+use crate::bugs::{self, Bug};
+use crate::cache::Routes;
+use crate::stores::Stores;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message;
+use rangekv_proto::internal::reads::Read;
+use rangekv_proto::internal::{Reads, ReadsReply};
+use rangekv_proto::{EvaluatorId, PeerCall, RequestError, Response, StoreId};
+use std::collections::BTreeMap;
+
+/// Stores have so many milliseconds for their answers.
+const ANSWERS_MS: u64 = 1_000;
+
+/// The boot id and the latest stamp that this process has heard from each store.
+pub(super) type Stamps = Mutex<BTreeMap<StoreId, (u64, u64)>>;
+
+/// The replies to the commands, in their order, or why there are none.
+pub type Replies = Result<Vec<Bytes>, Failure>;
+
+/// A store's response to a [`PeerCall::Reads`].
+pub fn answer(request: &Bytes, stores: &dyn Stores) -> Response {
+    let reads =
+        Reads::decode(request.clone()).map_err(|error| RequestError::Invalid(error.to_string()))?;
+    Ok(stores
+        .read_ranges(&reads)
+        .unwrap_or_default()
+        .encode_to_vec()
+        .into())
+}
+
+/// See the module's documentation.
+pub struct SnapshotRead {
+    /// This process's own store comes first.
+    shares: Vec<Share>,
+    replies: Vec<Bytes>,
+    rounds: u32,
+    first_token: u64,
+    timer_ms: u64,
+}
+
+/// What one store reads.
+struct Share {
+    store: StoreId,
+    reads: Reads,
+    /// Indexes of the commands.
+    of: Vec<usize>,
+    /// The store's entry in [`Stamps`] when the round began.
+    known: Option<(u64, u64)>,
+    /// Whether its replies were true when the round began; `None` = it has not answered.
+    is_true: Option<bool>,
+}
+
+impl SnapshotRead {
+    /// A read that begins with its first [timer](Self::on_timer). `None` if a leader is not known, or is silent.
+    pub fn new(
+        evaluator: EvaluatorId,
+        asks: Vec<Ask>,
+        routes: &Routes,
+        stores: &dyn Stores,
+    ) -> Option<Self> {
+        let (mut shares, total) = (Vec::<Share>::new(), asks.len());
+        for (index, ask) in asks.into_iter().enumerate() {
+            let route = routes.lookup(&ask.units[0].0)?;
+            let store = route.leader?.store;
+            let at = shares
+                .iter()
+                .position(|it| it.store == store)
+                .unwrap_or_else(|| {
+                    let reads = Reads {
+                        evaluator: evaluator.0.into(),
+                        reads: Vec::with_capacity(total / 2),
+                    };
+                    shares.push(Share {
+                        store,
+                        reads,
+                        of: Vec::with_capacity(total / 2),
+                        known: None,
+                        is_true: None,
+                    });
+                    shares.len() - 1
+                });
+            let (range, version) = (route.range.id.0, route.range.epoch.version);
+            shares[at].reads.reads.push(Read {
+                range,
+                version,
+                command: ask.command,
+            });
+            shares[at].of.push(index);
+        }
+        shares.sort_unstable_by_key(|it| (it.store != stores.local(), it.store));
+        let is_silent = shares.iter().any(|it| stores.is_silent(it.store));
+        (!is_silent).then(|| SnapshotRead {
+            shares,
+            replies: vec![Bytes::new(); total],
+            rounds: 0,
+            first_token: 0,
+            timer_ms: 0,
+        })
+    }
+
+    /// When [`on_timer`](Self::on_timer) has something to do.
+    pub fn next_timer(&self) -> u64 {
+        self.timer_ms
+    }
+
+    /// Begins the read, or gives it up if a store has not answered in time.
+    pub fn on_timer(&mut self, shared: &Transactions, io: Io<'_>) -> Option<Replies> {
+        match self.rounds {
+            0 => self.begin_round(shared, io),
+            _ => (io.now_ms >= self.timer_ms).then_some(Err(Failure::GAVE_WAY)),
+        }
+    }
+
+    /// Takes in a response, which may be for somebody else.
+    pub fn on_response(
+        &mut self,
+        token: u64,
+        response: Response,
+        shared: &Transactions,
+        io: Io<'_>,
+    ) -> Option<Replies> {
+        let at = usize::try_from(token.checked_sub(self.first_token)?).ok()?;
+        self.shares
+            .get(at)
+            .filter(|_| response != Err(RequestError::AtWork))?;
+        let reply = response.ok().and_then(|it| ReadsReply::decode(it).ok());
+        self.take_in(at, reply, shared, io)
+    }
+
+    fn begin_round(&mut self, shared: &Transactions, io: Io<'_>) -> Option<Replies> {
+        if self.rounds == OPTIMISTIC_READS_MAX {
+            return Some(Err(Failure::GAVE_WAY));
+        }
+        (self.rounds, self.timer_ms) = (self.rounds + 1, io.now_ms + ANSWERS_MS);
+        self.first_token = shared.take_tokens(self.shares.len() as u64);
+        let stamps = shared.stamps.lock();
+        for share in &mut self.shares {
+            (share.known, share.is_true) = (stamps.get(&share.store).copied(), None);
+        }
+        drop(stamps);
+        for at in 0..self.shares.len() {
+            let Share { store, reads, .. } = &self.shares[at];
+            if *store != io.stores.local() {
+                let call = PeerCall::Reads(reads.encode_to_vec().into());
+                io.stores
+                    .call(*store, call, io.sink, self.first_token + at as u64);
+            } else if let Some(ended) = self.take_in(at, io.stores.read_ranges(reads), shared, io) {
+                return Some(ended);
+            }
+        }
+        None
+    }
+
+    fn take_in(
+        &mut self,
+        at: usize,
+        reply: Option<ReadsReply>,
+        shared: &Transactions,
+        io: Io<'_>,
+    ) -> Option<Replies> {
+        let is_first = self.shares.len() == 1 || self.shares[at].store == io.stores.local();
+        let share = &mut self.shares[at];
+        let Some(reply) = reply.filter(|it| it.replies.len() == share.of.len()) else {
+            return Some(Err(Failure::GAVE_WAY));
+        };
+        let heard = (reply.boot, reply.began);
+        shared.stamps.lock().insert(share.store, heard);
+        let known = if is_first || bugs::active(Bug::StampsNotCompared) {
+            Some(heard)
+        } else {
+            share.known
+        };
+        share.is_true = Some(
+            known.is_some_and(|(boot, stamp)| boot == reply.boot && reply.true_since <= stamp),
+        );
+        for (index, reply) in share.of.iter().zip(reply.replies) {
+            self.replies[*index] = reply;
+        }
+        if self
+            .shares
+            .iter()
+            .try_fold(true, |all, it| Some(it.is_true? && all))?
+        {
+            count(&shared.metrics.snapshot_reads);
+            return Some(Ok(std::mem::take(&mut self.replies)));
+        }
+        count(&shared.metrics.reads_repeated);
+        self.begin_round(shared, io)
+    }
+}

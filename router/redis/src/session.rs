@@ -102,6 +102,8 @@ pub struct Session {
     invalidations: Invalidations,
     /// A key of the last write that was started, for `WAIT`.
     last_write: Option<LastWrite>,
+    /// The last command that had to wait began a batch. So the first command of the next pipeline waits for those behind it.
+    expects_batch: bool,
 
     short_gets: short_get::Writer,
     seed: u64,
@@ -151,6 +153,7 @@ impl Session {
             tracking: Tracking::new(door.pubsub.clone(), client.id),
             invalidations: Invalidations::default(),
             last_write: None,
+            expects_batch: false,
             short_gets: short_get::Writer::default(),
             seed: seed | 1,
             telemetry: Telemetry {
@@ -301,7 +304,10 @@ impl Session {
             _ => {}
         }
         let mut command = self.pending(spec, args, self.tracked(context, spec), now_ms);
-        let stage = if self.pipeline.is_next(command.number) {
+        let joins_batch = self.expects_batch
+            && !self.input.is_last_received
+            && matches!(spec.action, Action::Forward | Action::Get);
+        let stage = if self.pipeline.is_next(command.number) && !joins_batch {
             self.start(&mut command, now_ms, stores)
         } else {
             Stage::Waiting

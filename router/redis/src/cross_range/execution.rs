@@ -937,6 +937,6 @@ fn is_type(reply: &Bytes, kind: &[u8]) -> bool {
     parse::simple(reply).is_some_and(|name| name == kind || name == b"none")
 }
 
-pub(super) fn unreadable() -> Bytes {
+pub(crate) fn unreadable() -> Bytes {
     reply::error("ERR a range answered with a reply that can't be read")
 }

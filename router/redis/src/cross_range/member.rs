@@ -23,7 +23,7 @@ use rangekv_model_redis::table::spec::{self, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::expiring_set::hash;
-use rangekv_router::txn::work::{Ask, Forwarded, Member, Name, Next, SequencerChoice};
+use rangekv_router::txn::work::{Ask, Forwarded, Member, Name, Next};
 
 /// Commands with more bytes of arguments are no member.
 pub(crate) const BYTES_MAX: usize = 1 << 20;
@@ -131,7 +131,6 @@ impl Commands {
                 .flatten()
                 .chain(watched)
                 .collect(),
-            sequencer_choice: SequencerChoice::IdempotencyRecords,
         })
     }
 }

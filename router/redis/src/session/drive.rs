@@ -144,6 +144,7 @@ impl Session {
                 self.evaluated(number, answer, now_ms);
             }
             Step::Members(count, answer) => self.answer_members(number, count, answer, now_ms),
+            Step::Replies(replies) => self.set_replies(number, replies, now_ms),
             Step::OneByOne(count) => {
                 self.pipeline.ungroup(number, count);
                 self.pipeline.set_stage(number, Stage::Waiting, now_ms);
@@ -209,19 +210,28 @@ impl Session {
                 .filter(|it| it.len() == count)
                 .ok_or_else(unreadable)
         });
-        for (at, number) in (first..).enumerate().take(count) {
+        let replies = replies.map_or_else(
+            |error| vec![Err(error); count],
+            |all| all.into_iter().map(Ok).collect(),
+        );
+        self.set_replies(first, replies, now_ms);
+    }
+
+    /// Answers the commands from `first` on, which have run together.
+    fn set_replies(&mut self, first: u64, replies: Vec<Result<Bytes, DoorError>>, now_ms: u64) {
+        for (number, reply) in (first..).zip(replies) {
             let reads = || {
                 self.pipeline
                     .command(number)
                     .is_some_and(|it| it.spec.is_readonly())
             };
-            let reply = match &replies {
-                Ok(replies) => replies[at].clone(),
+            let reply = match reply {
+                Ok(reply) => reply,
                 // It can't be tried again: the commands behind it may have taken effect.
                 Err(_) if reads() => {
                     door_error(&DoorError::Unavailable("the reply is lost".into()))
                 }
-                Err(error) => door_error(error),
+                Err(error) => door_error(&error),
             };
             self.set_reply(number, reply, now_ms);
         }

@@ -129,6 +129,8 @@ pub(crate) struct Pending {
 pub(crate) struct CommandState {
     /// Its range has said that it uses keys of other ranges.
     pub needs_other_ranges: bool,
+    /// It has had no effect as an [independent](super::jobs::independent) command.
+    pub needs_own_transaction: bool,
     /// It is a blocking command that has found nothing.
     pub blocking: Option<Blocking>,
     /// It is a blocking pop from several keys, and others may want the same.

@@ -163,7 +163,9 @@ impl Session {
         let Some(number) = next.filter(|number| !self.pipeline.holds_back(*number)) else {
             return false;
         };
-        if let Some(batch) = PipelineBatch::start(self, number, now_ms) {
+        let batch = PipelineBatch::start(self, number, now_ms, stores);
+        self.expects_batch = batch.is_some();
+        if let Some(batch) = batch {
             self.pipeline.set_stage(number, batch, now_ms);
             self.poll(number, now_ms, stores);
             return true;

@@ -116,7 +116,10 @@ pub enum Done {
 }
 
 fn yes(replies: Vec<Bytes>) -> Answer {
-    Answer::Yes(Replies { replies })
+    Answer::Yes(Replies {
+        replies,
+        ..Replies::default()
+    })
 }
 
 impl Inner {
@@ -233,6 +236,7 @@ impl Inner {
     }
 
     /// Evaluates commands on top of the attempt's steps. `Err` is a refusal.
+    #[allow(clippy::result_large_err, reason = "the answer as it is sent")]
     fn run(
         &mut self,
         id: Id,
@@ -254,7 +258,10 @@ impl Inner {
             let done = txn.into_done();
             all.take_over(done);
             if all.is_refused() {
-                return Err(Answer::No(Replies { replies }));
+                return Err(Answer::No(Replies {
+                    replies,
+                    ..Replies::default()
+                }));
             }
         }
         steps.writes = all.into_writes();
@@ -470,6 +477,7 @@ fn state(known: Known, record: Option<&Record>) -> Answer {
         participants: record.map_or(Vec::new(), |record| record.participants.clone()),
         replies: replies.map(|record| Replies {
             replies: record.replies.clone(),
+            ..Replies::default()
         }),
     })
 }

@@ -125,7 +125,7 @@ fn they_are_served_until_nothing_is_left() {
 }
 
 #[test]
-fn no_request_is_sent_for_a_while_after_the_queues_were_emptied() {
+fn few_requests_are_sent_for_a_while_after_the_queues_were_emptied() {
     let queues = Vec::from_iter((0..100).map(|n| format!("q{n}"))).join(" ");
     let mut clients = Clients::over(32, &queues, &format!("BRPOP {queues} 0"));
     clients.run(200);
@@ -152,8 +152,10 @@ fn no_request_is_sent_for_a_while_after_the_queues_were_emptied() {
         // Some of the jobs arrive during a pause.
         clients.run(25 * (job + 1));
     }
-    assert_ne!(fewest[0], Some(0), "an idle wait queue does not pause");
-    assert!(fewest.contains(&Some(0)), "{fewest:?}");
+    // A try or a wait asks all ranges.
+    let has_paused = |requests: &Option<usize>| requests.is_some_and(|it| it < 16);
+    assert!(!has_paused(&fewest[0]), "an idle wait queue does not pause");
+    assert!(fewest.iter().any(has_paused), "{fewest:?}");
 }
 
 #[test]

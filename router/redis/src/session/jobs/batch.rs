@@ -9,6 +9,8 @@
 //!   it. The member that has the key goes alone, and waits at its leader.
 //! - After any other failure without effect, the members go one by one.
 //!
+//! Most batches are [independent](super::independent), and that job runs them. This one is for the others.
+//!
 //! A batch ends before a pop from a key to which the pipeline has pushed. The pop goes alone, so its leader can serve the clients
 //! first that the push has woken.
 //!
@@ -16,6 +18,7 @@
 //! replies](rangekv_router::txn::batch), and may be forwarded to a sequencer. It waits for keys as each of its scripts would.
 
 use super::cross_range::{may_predict, origin, reaches_out};
+use super::independent::Pieces;
 use super::{Job, JobContext, JobInput, Step};
 use crate::cross_range::{member, Commands, Pipelined, Scripts};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
@@ -30,6 +33,7 @@ use rangekv_model_redis::table::action::Action;
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Flags};
 use rangekv_proto::RangeId;
+use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::Ended;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::{self, Failure, TxnRun};
@@ -53,7 +57,12 @@ pub(crate) struct PipelineBatch {
 
 impl PipelineBatch {
     /// The job for the next waiting command and those behind it, if they are worth one. It begins with its first timer.
-    pub(crate) fn start(session: &mut Session, first: u64, now_ms: u64) -> Option<Stage> {
+    pub(crate) fn start(
+        session: &mut Session,
+        first: u64,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> Option<Stage> {
         let may_batch = session.door.config.orders_pipelines
             && session.calls.is_idle()
             && session.pipeline.waiting_from(first).nth(1).is_some()
@@ -74,18 +83,24 @@ impl PipelineBatch {
             return None;
         }
         let commands = || session.pipeline.waiting_from(first).take(members);
-        let pipelined = |command: &Pending| Pipelined {
-            protocol: command.context.protocol,
-            db: command.context.db,
-            spec: command.spec,
-            args: command.args.clone(),
-        };
         let last_write = commands().filter(|it| !it.spec.is_readonly()).last();
         let last_write = last_write.and_then(|it| record_keys(it).into_iter().next());
         let last_write = last_write.map(|key| LastWrite {
             key,
             pushed: Pushed::Anywhere,
         });
+        session.last_write = last_write.or(session.last_write.take());
+        let pieces = independent(session, first, keys.get(..members), stores);
+        if let Some(stage) = pieces.and_then(|it| it.start(session, first, true, stores)) {
+            return Some(stage);
+        }
+        let commands = || session.pipeline.waiting_from(first).take(members);
+        let pipelined = |command: &Pending| Pipelined {
+            protocol: command.context.protocol,
+            db: command.context.db,
+            spec: command.spec,
+            args: command.args.clone(),
+        };
         let (door, origin) = (&session.door, origin(session, first));
         let work = Commands::pipeline(
             door.clone(),
@@ -105,11 +120,10 @@ impl PipelineBatch {
         let deadline_ms = now_ms + door.config.deadline_ms / 2;
         let mut run = TxnRun::new(door.transactions.clone(), work, deadline_ms);
         run.trace(session.calls.mark(first));
-        session.last_write = last_write.or(session.last_write.take());
         Some(Stage::running(PipelineBatch {
             run,
             members,
-            keys,
+            keys: keys.concat(),
             script,
         }))
     }
@@ -133,6 +147,26 @@ impl PipelineBatch {
             }
         }
     }
+}
+
+/// The pieces of the members with these record keys, if they are all independent.
+fn independent(
+    session: &Session,
+    first: u64,
+    keys: Option<&[Vec<Bytes>]>,
+    stores: &dyn Stores,
+) -> Option<Pieces> {
+    let mut pieces = Pieces::new(session, session.pipeline.command(first)?, stores)?;
+    for (it, keys) in session.pipeline.waiting_from(first).zip(keys?) {
+        pieces.add(
+            session,
+            (it.context.protocol, it.context.db),
+            it.spec,
+            &it.args,
+            keys,
+        )?;
+    }
+    Some(pieces)
 }
 
 /// The waiting commands from `first` on, as far as they may be members.
@@ -216,7 +250,7 @@ fn in_their_ranges(
     session: &Session,
     first: u64,
     now_ms: u64,
-) -> Option<(usize, Vec<Bytes>, Scripts)> {
+) -> Option<(usize, Vec<Vec<Bytes>>, Scripts)> {
     if !session.pipeline.may_be_grouped(first) {
         return None;
     }
@@ -230,7 +264,7 @@ fn in_their_ranges(
         if command.spec.plan == Plan::Script {
             scripts = Scripts::InRanges;
         }
-        keys.extend(own_keys);
+        keys.push(own_keys);
         members += 1;
     }
     (range_changes >= RANGE_CHANGES_MIN).then_some((members, keys, scripts))
@@ -238,7 +272,11 @@ fn in_their_ranges(
 
 /// The range of a command's first key, and its record keys. `None` if it has to go alone.
 fn place(session: &Session, command: &Pending, now_ms: u64) -> Option<(RangeId, Vec<Bytes>)> {
-    let keys = command.state.is_none().then(|| record_keys(command))?;
+    let keys = command
+        .state
+        .as_ref()
+        .is_none_or(|it| it.needs_own_transaction)
+        .then(|| record_keys(command))?;
     let routes = session.calls.routes();
     let range = &routes.lookup(keys.first()?)?.range;
     let fits = |key: &Bytes| {

@@ -8,6 +8,7 @@
 //! | | a try of a blocking command | the same | all commands |
 //! | [`cross_range`] | keys in several ranges | all calls | all commands |
 //! | [`batch`] | pipelined commands for several ranges | all calls | all commands |
+//! | [`independent`] | either of these, if no piece needs the reply to another | all calls | all commands |
 //! | [`keyspace_scan`], [`flush`] | `KEYS`, `SCAN`, `FLUSHALL`, … | all calls | all commands |
 //! | [`download`] | a `GET` that has found a large string | all earlier replies | later commands |
 //! | [`blocking`] | a `BLPOP` that has found nothing | its try | later commands |
@@ -32,6 +33,7 @@ pub(crate) mod download;
 pub(crate) mod flush;
 pub(crate) mod follow;
 pub(crate) mod gather;
+pub(crate) mod independent;
 pub(crate) mod keyspace;
 pub(crate) mod keyspace_scan;
 pub(crate) mod node_request;
@@ -114,6 +116,8 @@ pub(crate) enum Step {
     OneByOne(usize),
     /// So many commands from this one on are answered: by the elements of an array, or by an error that leaves their effect open.
     Members(usize, Result<Answer, DoorError>),
+    /// The same, with a reply or such an error for each command.
+    Replies(Vec<Result<Bytes, DoorError>>),
 }
 
 /// What a job may use.

@@ -1,0 +1,315 @@
+//! The job of commands over several ranges that need no replies of each other: `MGET`, `MSET`, `DEL`, most `EXEC`s, and most pipelines.
+//!
+//! If they only read, they make a [snapshot read](SnapshotRead). Otherwise they join the process's
+//! [group commit](rangekv_router::txn::group_commit). Neither waits for an unknown leader or for long. So after a failure without effect
+//! the commands start again, as a [transaction](super::cross_range) or a [batch](super::batch) of their own.
+
+use super::cross_range::{is_exec, origin};
+use super::{Job, JobContext, JobInput, Step};
+use crate::cross_range::execution::{unreadable, Execution, Round};
+use crate::cross_range::member;
+use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
+use crate::session::{door_error, Session};
+use bytes::Bytes;
+use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::exec;
+use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::table::action::Action;
+use rangekv_model_redis::table::plan::Plan;
+use rangekv_model_redis::table::spec::{self, Flags, Spec};
+use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_router::retry::DoorError;
+use rangekv_router::stores::Stores;
+use rangekv_router::trace::Asked;
+use rangekv_router::txn::group_commit::{self, Ticket, UNITS_MAX};
+use rangekv_router::txn::snapshot_read::{Replies, SnapshotRead};
+use rangekv_router::txn::work::Ask;
+use rangekv_router::txn::Failure;
+
+/// See the module's documentation.
+pub(crate) struct Independent {
+    way: Way,
+    commands: Vec<Cut>,
+    is_pipeline: bool,
+}
+
+enum Way {
+    Read(SnapshotRead),
+    Write(Ticket),
+}
+
+/// How a command is divided among ranges.
+enum Cut {
+    Whole,
+    /// Into so many pieces.
+    Pieces(Box<Execution>, usize),
+}
+
+/// Commands on their way to becoming a job.
+#[derive(Default)]
+pub(crate) struct Pieces {
+    asks: Vec<Ask>,
+    commands: Vec<Cut>,
+    units: usize,
+    bytes: usize,
+}
+
+impl Pieces {
+    /// `None` if this command can't begin such a job, whatever it is.
+    pub fn new(session: &Session, first: &Pending, stores: &dyn Stores) -> Option<Pieces> {
+        // A leader knows one author for a whole attempt.
+        let may = first.state.is_none()
+            && session.tracking.author().is_none()
+            && stores.cluster_version() >= ClusterVersion::GROUPS;
+        may.then(Pieces::default)
+    }
+
+    /// The pieces of one command with these record keys, which may be an `EXEC`; `None` if they are not independent.
+    pub fn of(
+        session: &Session,
+        command: &Pending,
+        keys: &[Bytes],
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> Option<Pieces> {
+        let Pending {
+            spec,
+            args,
+            context,
+            ..
+        } = command;
+        let mut pieces = Pieces::new(session, command, stores)
+            .filter(|_| keys.len() <= UNITS_MAX && args.len() <= 3 * UNITS_MAX)?;
+        if !spec.is_readonly()
+            && keys
+                .iter()
+                .any(|key| session.door.transactions.conflicts.has(key, now_ms))
+        {
+            return None;
+        }
+        if !is_exec(spec) {
+            return pieces
+                .add(session, (context.protocol, context.db), spec, args, keys)
+                .and(Some(pieces));
+        }
+        exec::watched(args).filter(Vec::is_empty)?;
+        for one in exec::commands(args)? {
+            let spec =
+                spec::lookup(&one.args[0]).filter(|spec| !exec::is_for_router(spec, &one.args))?;
+            pieces.add(
+                session,
+                (one.protocol, one.db),
+                spec,
+                &one.args,
+                &spec::record_keys(spec, one.db, &one.args),
+            )?;
+        }
+        Some(pieces)
+    }
+
+    /// Adds a command with these record keys; `None` if it does not fit.
+    pub fn add(
+        &mut self,
+        session: &Session,
+        (protocol, db): (Protocol, u8),
+        spec: &'static Spec,
+        args: &[Bytes],
+        keys: &[Bytes],
+    ) -> Option<()> {
+        self.units += keys.len();
+        self.bytes += args.iter().map(Bytes::len).sum::<usize>();
+        let fits = self.units <= UNITS_MAX
+            && self.bytes <= member::BYTES_MAX
+            && matches!(spec.action, Action::Forward | Action::Get)
+            && !spec.flags.contains(Flags::BLOCKING)
+            // Its value was uploaded ahead.
+            && !Internal::is_reserved(&args[0]);
+        let routes = session.calls.routes();
+        let (first, others) = keys.split_first().filter(|_| fits)?;
+        let is_whole = others.is_empty()
+            || routes
+                .lookup(first)
+                .is_some_and(|it| others.iter().all(|key| it.range.contains(key)));
+        match spec.plan {
+            // These may use keys that they don't name.
+            Plan::Script | Plan::UnknownScript | Plan::Sort | Plan::BySession => return None,
+            _ if is_whole => {
+                let units = keys
+                    .iter()
+                    .map(|key| (key.clone(), !spec.is_readonly()))
+                    .collect();
+                self.asks.push(Ask {
+                    units,
+                    command: encode_command(protocol, db, args),
+                });
+                self.commands.push(Cut::Whole);
+            }
+            Plan::JoinArrays | Plan::AddIntegers | Plan::SetPairs => {
+                let mut execution = Box::new(Execution::new(
+                    protocol,
+                    db,
+                    spec,
+                    args.to_vec(),
+                    false,
+                    origin(session, 0),
+                ));
+                let Round::Last(pieces) = execution.next(Vec::new(), routes) else {
+                    return None;
+                };
+                self.commands.push(Cut::Pieces(execution, pieces.len()));
+                self.asks.extend(pieces.into_iter().map(|it| Ask {
+                    units: it.units,
+                    command: it.command,
+                }));
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// The job of the command with this number, and in a pipeline of those behind it. It begins with its first timer.
+    pub fn start(
+        self,
+        session: &mut Session,
+        number: u64,
+        is_pipeline: bool,
+        stores: &dyn Stores,
+    ) -> Option<Stage> {
+        let (Pieces { asks, commands, .. }, evaluator) = (self, EvaluatorId::REDIS);
+        let mark = session.calls.mark(number);
+        if mark.is_some() {
+            let mut asked = Asked::default();
+            for route in asks
+                .iter()
+                .filter_map(|ask| session.calls.lookup(&ask.units[0].0))
+            {
+                asked.note(route.range.id, route.leader?.store);
+            }
+            session.calls.note_asked(number, &asked);
+        }
+        asks.first()?;
+        let way = if asks
+            .iter()
+            .flat_map(|ask| &ask.units)
+            .any(|(_, writes)| *writes)
+        {
+            let transaction = group_commit::Independent {
+                evaluator,
+                asks,
+                may_be_forwarded: !is_pipeline,
+                mark,
+            };
+            Way::Write(transaction.join(&session.door.transactions, &session.sink)?)
+        } else {
+            Way::Read(SnapshotRead::new(
+                evaluator,
+                asks,
+                session.calls.routes(),
+                stores,
+            )?)
+        };
+        Some(Stage::running(Independent {
+            way,
+            commands,
+            is_pipeline,
+        }))
+    }
+}
+
+impl Independent {
+    fn step(&mut self, ended: Option<Replies>, cx: &mut JobContext<'_>) -> Step {
+        let replies = match ended {
+            None => return Step::Running,
+            Some(Ok(replies)) => self.merge(replies, cx),
+            Some(Err(Failure::Door(error))) => vec![Err(error); self.commands.len()],
+            Some(Err(Failure::Conflict(unit))) => {
+                // Otherwise the door knows the unit as contended, and the next start heeds that.
+                if unit.is_empty() {
+                    cx.command.state().needs_own_transaction = true;
+                }
+                return match self.way {
+                    Way::Read(_) => Step::StartAgain,
+                    Way::Write(_) => Step::Woken,
+                };
+            }
+        };
+        if self.is_pipeline {
+            return Step::Replies(replies);
+        }
+        Step::Evaluated(Answer::Done(
+            match replies.into_iter().collect::<Result<Vec<Bytes>, _>>() {
+                Err(error) => door_error(&error),
+                Ok(replies) if is_exec(cx.command.spec) => {
+                    let mut all = Reply::new(cx.command.context.protocol);
+                    all.array(replies.len());
+                    replies.iter().for_each(|reply| _ = all.raw(reply));
+                    all.finish()
+                }
+                Ok(mut replies) => replies.swap_remove(0),
+            },
+        ))
+    }
+
+    /// The reply to each command, given those to all pieces.
+    fn merge(&mut self, replies: Vec<Bytes>, cx: &JobContext<'_>) -> Vec<Result<Bytes, DoorError>> {
+        let mut replies = replies.into_iter();
+        let merge = |cut: Cut| match cut {
+            Cut::Whole => replies.next().filter(|it| !it.is_empty()),
+            Cut::Pieces(mut execution, count) => {
+                let pieces: Vec<Bytes> = replies.by_ref().take(count).collect();
+                if pieces.iter().any(Bytes::is_empty) {
+                    return execution.certain();
+                }
+                match execution.next(pieces, cx.calls.routes()) {
+                    Round::Reply(reply) => Some(reply),
+                    _ => Some(unreadable()),
+                }
+            }
+        };
+        let lost = || DoorError::ReplyLost("a leader was lost".into());
+        self.commands
+            .drain(..)
+            .map(merge)
+            .map(|it| it.ok_or_else(lost))
+            .collect()
+    }
+}
+
+impl Job for Independent {
+    fn holds(&self) -> Holds {
+        Holds::AllCommands
+    }
+
+    fn uses(&self) -> KeysUsed {
+        KeysUsed::AnyKey
+    }
+
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+        let JobInput::Transaction(token, response) = heard else {
+            return Step::Running;
+        };
+        let ended = match &mut self.way {
+            Way::Read(read) => read.on_response(token, response, &cx.door.transactions, cx.io()),
+            Way::Write(ticket) => ticket.take(token),
+        };
+        self.step(ended, cx)
+    }
+
+    /// The group commit keeps the timers of its members.
+    fn next_timer(&self, _is_first: bool) -> Option<u64> {
+        match &self.way {
+            Way::Read(read) => Some(read.next_timer()),
+            Way::Write(_) => None,
+        }
+    }
+
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+        let Way::Read(read) = &mut self.way else {
+            return Step::Running;
+        };
+        let ended = read.on_timer(&cx.door.transactions, cx.io());
+        self.step(ended, cx)
+    }
+}

@@ -228,7 +228,14 @@ fn writes_of_a_transaction_have_their_author() {
     };
     assert!(!names(store.heard()), "nothing is committed yet");
     let units = Vec::new();
-    store.tell(term, Kind::Commit(Commit { anchor, units }));
+    store.tell(
+        term,
+        Kind::Commit(Commit {
+            anchor,
+            units,
+            ..Default::default()
+        }),
+    );
     assert!(names(store.heard()));
 }
 

@@ -83,6 +83,9 @@ scripts!(
     transaction_with_odd_messages,
     transaction_in_a_snapshot,
     transaction_without_a_door,
+    groups_wait_for_older_ones,
+    group_is_committed_in_part,
+    idempotency_records,
 );
 
 scripts!(

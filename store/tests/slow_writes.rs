@@ -328,7 +328,11 @@ fn prepared_after(store: &mut Store, steps: u32, line: &str) -> txn::Kind {
         ..txn::Prepare::default()
     }));
     let units = Vec::new();
-    txn::Kind::Commit(txn::Commit { anchor, units })
+    txn::Kind::Commit(txn::Commit {
+        anchor,
+        units,
+        ..Default::default()
+    })
 }
 
 /// A store with 60 keys, in which the look at the first 20 is slow.

@@ -10,6 +10,10 @@
 //! queue T1 a: a!             the same, and waits
 //! commit T1 a                also abort, probe, forget, release; to the present leader
 //! commit T1 a: b             for a unit that lies in another range than its anchor
+//! txn G1 a x                 a group with the timestamp 1
+//! prepare G1 a a ax: put a 1, put b 1   with the participants that each command needs
+//! commit G1 a a x            with the participants that are prepared, and those that have refused
+//! prepare T1 a T2: set a 1   with an idempotency record for T2, whose door asks for no earlier one any more
 //! ```
 
 use super::Cluster;
@@ -17,7 +21,9 @@ use bytes::Bytes;
 use prost::Message as _;
 use rangekv_proto::internal::txn_reply::{Kind as Answer, State};
 use rangekv_proto::internal::txn_request::{self as txn, Kind};
-use rangekv_proto::internal::{Attempt, ParticipantAddress, TxnReply, TxnRequest};
+use rangekv_proto::internal::{
+    Addresses, Attempt, IdempotencyRecord, ParticipantAddress, TxnReply, TxnRequest,
+};
 use rangekv_proto::*;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -41,9 +47,19 @@ fn list(all: &[Bytes]) -> String {
     format!("[{}]", all.join(", "))
 }
 
-fn number(name: &str) -> u64 {
-    let number = name.trim_start_matches('T').parse();
-    number.unwrap_or_else(|_| panic!("a transaction, not {name:?}"))
+fn attempt(name: &str) -> Attempt {
+    let number: u64 = name[1..].parse().expect("the name of a transaction");
+    Attempt {
+        store: DOOR,
+        boot: 1,
+        number: number + AttemptId::GROUP * u64::from(name.starts_with('G')),
+    }
+}
+
+/// The set of the participants whose anchors are among these letters.
+fn set_of(all: &[ParticipantAddress], letters: &str) -> u64 {
+    let named = (0..all.len()).filter(|at| letters.contains(&text(&all[*at].anchor)));
+    named.map(|at| 1u64 << at).sum()
 }
 
 /// An answer as a script shows it.
@@ -55,6 +71,8 @@ pub fn show(reply: Bytes) -> String {
         Answer::Tried(r) if r.refused.is_empty() => format!("tried {}", list(&r.replies)),
         Answer::Tried(r) => format!("tried {}, refused {:?}", list(&r.replies), r.refused),
         Answer::Locked(unit) => format!("locked: {}", text(&unit)),
+        Answer::Sequenced(it) => format!("locked by a batch: {}", text(&it.unit)),
+        Answer::Overtaken(by) => format!("overtaken by G{by}"),
         Answer::Gone(why) => format!("gone: {why}"),
         Answer::Done(remote_units) if remote_units.units.is_empty() => "done".into(),
         Answer::Done(remote_units) => format!("done, apart: {}", list(&remote_units.units)),
@@ -82,7 +100,10 @@ fn show_state(state: &State) -> String {
 }
 
 pub fn show_orphan(orphan: &Orphan) -> String {
-    let mut shown = format!("T{} at {}", orphan.id.number, text(&orphan.anchor));
+    let mut shown = match orphan.id.timestamp() {
+        Some(timestamp) => format!("G{timestamp} at {}", text(&orphan.anchor)),
+        None => format!("T{} at {}", orphan.id.number, text(&orphan.anchor)),
+    };
     if !orphan.units.is_empty() {
         let _ = write!(shown, ", units {}", list(&orphan.units));
     }
@@ -143,6 +164,31 @@ impl Cluster {
         }
     }
 
+    fn addresses(&self, name: &str) -> Vec<ParticipantAddress> {
+        let txn = self.txns.get(name).expect("a transaction that has begun");
+        txn.participants.values().map(|(a, ..)| a.clone()).collect()
+    }
+
+    /// The fields of a `Prepare` in which groups and batches differ. `words` are those behind the anchor.
+    fn prepare_of(&self, name: &str, words: &[&str]) -> txn::Prepare {
+        let (all, mut prepare) = (self.addresses(name), txn::Prepare::default());
+        if name.starts_with('G') {
+            prepare.needs = words.iter().map(|it| set_of(&all, it)).collect();
+            prepare.group = Addresses { all }.encode_to_vec().into();
+            return prepare;
+        }
+        prepare.head = all.first().cloned();
+        for member in words.iter().filter(|it| it.starts_with('T')) {
+            prepare.idempotency_records.push(IdempotencyRecord {
+                member: Some(attempt(member)),
+                address: self.addresses(member).pop(),
+                answered_below: attempt(member).number,
+                reply: Some(format!("to {member}").into()),
+            });
+        }
+        prepare
+    }
+
     /// All other messages: `verb name anchor`, and perhaps more after a colon.
     pub(super) fn tell_txn(&mut self, verb: &str, line: &str) {
         let words = line.trim_end_matches(" &");
@@ -151,12 +197,9 @@ impl Cluster {
         let (name, anchor) = (words[1], words[2]);
         let rest: Vec<&str> = rest.split(',').map(str::trim).collect();
         let rest: Vec<&str> = rest.into_iter().filter(|word| !word.is_empty()).collect();
-        let txn = self
-            .txns
-            .get_mut(name)
-            .expect("a transaction that has begun");
-        let all: Vec<ParticipantAddress> =
-            txn.participants.values().map(|(a, ..)| a.clone()).collect();
+        let all = self.addresses(name);
+        let prepare = self.prepare_of(name, &words[3..]);
+        let txn = self.txns.get_mut(name).expect("just seen");
         let (address, store, steps) = txn.participants.get_mut(anchor).expect("one of its parts");
         let commands = txn::Commands {
             evaluator: EvaluatorId::REDIS.0.into(),
@@ -172,7 +215,7 @@ impl Cluster {
                 number: number_of_step,
                 reserve,
                 wait,
-                speculative_run: None,
+                ..txn::Step::default()
             })
         };
         let kind = match verb {
@@ -183,10 +226,9 @@ impl Cluster {
                 } else {
                     Vec::new()
                 },
-                head: Some(all[0].clone()),
                 steps: number_of_step,
                 anchor,
-                ..txn::Prepare::default()
+                ..prepare
             }),
             "step" => step(Some(commands), Vec::new(), false),
             "speculate" => Kind::Step(txn::Step {
@@ -198,7 +240,12 @@ impl Cluster {
             "reserve" => step(None, reserve(&rest), false),
             "queue" => step(None, reserve(&rest), true),
             "release" => Kind::Release(txn::Release {}),
-            "commit" => Kind::Commit(txn::Commit { anchor, units }),
+            "commit" => Kind::Commit(txn::Commit {
+                anchor,
+                units,
+                prepared: words.get(3).map_or(0, |it| set_of(&all, it)),
+                refused: words.get(4).map_or(0, |it| set_of(&all, it)),
+            }),
             "abort" => Kind::Abort(txn::Abort {
                 address: Some(address.clone()),
                 units,
@@ -221,11 +268,7 @@ impl Cluster {
             (d.id.0, d.epoch.version, 0, store)
         };
         let request = TxnRequest {
-            attempt: Some(Attempt {
-                store: DOOR,
-                boot: 1,
-                number: number(name),
-            }),
+            attempt: Some(attempt(name)),
             kind: Some(kind),
         };
         if self.nodes[&store].worker.is_none() {

@@ -3,7 +3,7 @@
 use super::*;
 
 /// `set K V`, `get K`, `setnx K V`, `incr K`, `del K`, `absent K`, `keys K`, `clear K`, `get minute`: enough to see how
-/// evaluation works.
+/// evaluation works. `put K V` is a `set` that names its key, as the commands of a group must.
 pub struct Words;
 
 impl Evaluator for Words {
@@ -13,7 +13,7 @@ impl Evaluator for Words {
         let text_of =
             |v: Option<Bytes>| v.map_or("nil".into(), |v| String::from_utf8_lossy(&v).into_owned());
         match words[..] {
-            ["set", k, v] => {
+            ["set" | "put", k, v] => {
                 txn.put(k.to_owned(), v.to_owned());
                 "ok".into()
             }
@@ -100,7 +100,16 @@ impl Evaluator for Words {
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
         let key = command.strip_prefix(b"get ");
         let key = key.and_then(|rest| rest.strip_suffix(b" slowly"));
-        key.map(Bytes::copy_from_slice).into_iter().collect()
+        let put = || {
+            command
+                .strip_prefix(b"put ")?
+                .split(|it| *it == b' ')
+                .next()
+        };
+        key.or_else(put)
+            .map(Bytes::copy_from_slice)
+            .into_iter()
+            .collect()
     }
 
     fn may_grow(&self, command: &Bytes) -> bool {

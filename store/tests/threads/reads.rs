@@ -9,6 +9,8 @@ use crate::sync::{explore, AtomicU64};
 use crate::worker::Evaluators;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor};
+use rangekv_proto::internal::reads::Read;
+use rangekv_proto::internal::Reads;
 use rangekv_proto::{Epoch, EvaluatorId, RangeDescriptor, RangeId};
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
@@ -284,4 +286,46 @@ fn a_command_is_evaluated_within_the_bounds_it_was_sent_for() {
         }
         worker.join().unwrap();
     });
+}
+
+/// stamped-when-visible. A door hears a stamp, and asks later. A reply that has been true since that stamp was true in between.
+#[test]
+fn a_reply_has_been_true_since_its_stamp() {
+    let writes: [fn(&Store); 3] = [
+        |store| store.write(1),
+        |store| {
+            let _hold = store.hold();
+            store.engine.show([1; 4]);
+        },
+        |store| {
+            store.cell.clear_lease();
+            store.engine.show([1; 4]);
+            store.cell.extend_lease(200);
+        },
+    ];
+    for write in writes {
+        explore(move || {
+            let store = Store::new();
+            let read = Read {
+                range: RANGE.0,
+                version: 1,
+                command: Bytes::from_static(&[0]),
+            };
+            let reads = Reads {
+                evaluator: EvaluatorId::REDIS.0.into(),
+                reads: vec![read],
+            };
+            let read = || store.reader.read_ranges(&reads, NOW, || NOW.mono_ns);
+            let worker = store.clone();
+            let worker = loom::thread::spawn(move || write(&worker));
+            let heard = store.shared.marks.changes.load(Ordering::Acquire);
+            let between = store.engine.state().0[0];
+            if let Some(reply) = read().filter(|it| it.true_since <= heard) {
+                assert_eq!(reply.replies[0][0], between);
+            }
+            worker.join().unwrap();
+            let reply = read().expect("nobody else is there");
+            assert!(reply.true_since <= reply.began);
+        });
+    }
 }

@@ -70,3 +70,6 @@ impl<T> RwLock<T> {
         self.0.write().unwrap()
     }
 }
+
+/// Fewer than a store has: each run of a model makes them anew.
+pub const MARKS: usize = 1 << 11;

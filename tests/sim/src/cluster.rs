@@ -203,6 +203,16 @@ pub struct Counts {
     pub batches: u64,
     /// and their members.
     pub members: u64,
+    /// Groups of the group commit,
+    pub groups: u64,
+    /// and their members.
+    pub group_members: u64,
+    /// Snapshot reads that were answered.
+    pub snapshot_reads: u64,
+    /// Rounds that reads of several ranges had to repeat.
+    pub reads_repeated: u64,
+    /// Calls of processes to ranges and sequencers, and for snapshot reads.
+    pub calls: u64,
     /// Writes that had taken effect although their leader was lost, and whose replies were found out.
     pub found_done: u64,
     /// Writes that were sent again because they had not taken effect.
@@ -340,7 +350,7 @@ pub struct Cluster {
     pub(crate) commands: Vec<AbortHandle>,
     /// The id of the cluster, once it has a member.
     pub(crate) cluster_id: Option<u64>,
-    /// The number of data ranges with which it begins.
+    /// The number of data ranges with which it begins; 0 = the seed has yet to choose.
     pub(crate) data_ranges: usize,
 }
 
@@ -361,6 +371,10 @@ fn draw_tuning(seed: u64, faults: &Faults, workload: &Workload, rng: &mut SmallR
             _ => 6_000,
         },
         helpers: [1, 0, 3, 0][(seed / 7 % 4) as usize],
+        group_delay_max: match workload.cross_range {
+            Some(_) => [MS / 10, 2 * MS, 20 * MS][(seed / 3 % 3) as usize],
+            None => 0,
+        },
     }
 }
 
@@ -399,6 +413,17 @@ impl Cluster {
         faults: Faults,
         workload: Workload,
         trace: bool,
+    ) -> Result<Cluster, String> {
+        Cluster::configured(seed, faults, workload, trace, |_| {})
+    }
+
+    /// `configure` may change the settings that the seed has drawn, before there are machines.
+    pub(crate) fn configured(
+        seed: u64,
+        faults: Faults,
+        workload: Workload,
+        trace: bool,
+        configure: fn(&mut Cluster),
     ) -> Result<Cluster, String> {
         let mut rng = stream(seed, "cluster");
         let tuning = draw_tuning(seed, &faults, &workload, &mut rng);
@@ -469,6 +494,7 @@ impl Cluster {
             // The bound that docs/OPERATIONS.md promises.
             cluster.history.clocks.allowed_ms = (1_000, 1_000);
         }
+        configure(&mut cluster);
         for _ in 0..cluster.faults.stores {
             cluster.add_node();
         }

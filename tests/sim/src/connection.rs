@@ -72,6 +72,8 @@ pub enum Expected {
     Queues(queues::Asked),
     /// A command over a stream.
     Groups(groups::Asked),
+    /// Any reply. It is kept for the test that has sent the command.
+    Scripted,
 }
 
 /// See the module's documentation.
@@ -97,6 +99,8 @@ pub struct Connection {
     /// An incomplete reply.
     heard: BytesMut,
     owed: VecDeque<Owed>,
+    /// See [`Expected::Scripted`].
+    pub(crate) replies: Vec<Bytes>,
     depth: usize,
     keyspace_scans: KeyspaceScans,
     /// Removals of all keys whose outcome is unknown.
@@ -124,6 +128,7 @@ impl Connection {
             sent: BytesMut::new(),
             heard: BytesMut::new(),
             owed: VecDeque::new(),
+            replies: Vec::new(),
             depth: rng.random_range(1..=6),
             keyspace_scans: KeyspaceScans::default(),
             lost_flushes: 0,
@@ -283,7 +288,7 @@ impl Cluster {
         self.connect_to(c, node)
     }
 
-    fn connect_to(&mut self, c: usize, node: usize) -> bool {
+    pub(crate) fn connect_to(&mut self, c: usize, node: usize) -> bool {
         let now = self.schedule.now();
         let clock = self.nodes[node].now(now);
         let seed = self.rng.random();
@@ -541,6 +546,13 @@ impl Cluster {
         self.door_config.limits.large_bytes_min < 100
     }
 
+    /// The store receives all sent bytes in one piece.
+    pub(crate) fn receive_at_once(&mut self, c: usize) -> Result<(), String> {
+        let connection = &mut self.connections[c];
+        connection.received.unsplit(connection.sent.split());
+        self.receive(c)
+    }
+
     /// The store receives all or part of the sent bytes, and executes the complete commands.
     fn receive(&mut self, c: usize) -> Result<(), String> {
         let now = self.schedule.now();
@@ -676,10 +688,8 @@ impl Cluster {
                 let asked = asked.clone();
                 self.queues_replied(&asked, reply, at)?;
             }
-            (Expected::Groups(asked), _, _) => {
-                let asked = asked.clone();
-                self.group_replied(&asked, reply, at)?;
-            }
+            (Expected::Groups(asked), _, _) => self.group_replied(asked, reply, at)?,
+            (Expected::Scripted, _, _) => self.connections[c].replies.push(reply.clone()),
             (Expected::Word(word), _, _) => {
                 if !reply.starts_with(word.as_bytes()) && !reply.starts_with(b"-") {
                     return nonsense();
@@ -785,7 +795,7 @@ impl Cluster {
     }
 
     /// Runs the cluster until a connection has the replies to all its commands.
-    fn receive_all(&mut self, c: usize, deadline: Time) -> Result<(), String> {
+    pub(crate) fn receive_all(&mut self, c: usize, deadline: Time) -> Result<(), String> {
         while self.connections[c].is_waiting() {
             self.receive(c)?;
             let next = self.schedule.now() + MS;

@@ -3,6 +3,7 @@
 //! A session is driven as in `router/redis/src/server/`: inputs, one pump, then its replies are taken.
 
 use crate::cluster::{trace, Caller, Cluster, Event};
+use crate::node::Tuning;
 use crate::requests::is_final;
 use crate::world::runtime::{Effect, SimWorld};
 use crate::world::schedule::{Time, MS};
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 use rand::seq::IteratorRandom;
 use rand::Rng;
 use rangekv_node::sentinel;
-use rangekv_node::sequencer::{SequencerDriver, SequencerMailbox};
+use rangekv_node::sequencer::{SequencerDriver, SequencerMail, SequencerMailbox};
 use rangekv_node::tables::Ranges;
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink, RequestError, Response, StoreId};
@@ -111,7 +112,12 @@ pub struct Front {
 }
 
 impl Front {
-    pub(crate) fn new(node: &Arc<rangekv_node::Node>, world: &SimWorld, config: Config) -> Self {
+    pub(crate) fn new(
+        node: &Arc<rangekv_node::Node>,
+        world: &SimWorld,
+        config: Config,
+        tuning: Tuning,
+    ) -> Self {
         let process = Arc::new(Process(node.clone()));
         let door = Arc::new(Door::new(
             config,
@@ -125,7 +131,7 @@ impl Front {
             ranges: Ranges::new(node.clone()),
             bell: Arc::default(),
             sessions: Arc::default(),
-            sequencer: start_sequencer(node.clone()),
+            sequencer: start_sequencer(node.clone(), tuning.group_delay_max),
             busy: Arc::default(),
         }
     }
@@ -156,16 +162,25 @@ impl Front {
     }
 }
 
-/// Its idempotency records begin at number 0, as if its clock had been set back.
-fn start_sequencer(node: Arc<rangekv_node::Node>) -> SequencerMailbox {
+fn start_sequencer(node: Arc<rangekv_node::Node>, group_delay_max: Time) -> SequencerMailbox {
     let (world, (sender, mut mail)) = (node.world.clone(), mpsc::unbounded());
     let mailbox = SequencerMailbox::new(move |it| sender.unbounded_send(it).is_ok());
-    let (mut driver, mut first) = (SequencerDriver::new(node, mailbox.clone(), || 0), None);
+    let clock = world.clone();
+    let unix_micros = move || clock.now().wall_ms * 1_000;
+    let (mut driver, mut first) = (
+        SequencerDriver::new(node, mailbox.clone(), unix_micros),
+        None,
+    );
     world.clone().spawn(async move {
         loop {
             let rest = std::iter::from_fn(|| mail.next().now_or_never()?);
             let wait = driver.turn(first.into_iter().chain(rest));
             first = world.timeout(wait, mail.next()).await.flatten();
+            if group_delay_max > 0 && matches!(first, Some(SequencerMail::Member(_))) {
+                world
+                    .sleep(Duration::from_nanos(world.random() % group_delay_max))
+                    .await;
+            }
         }
     });
     mailbox
@@ -226,6 +241,10 @@ impl Cluster {
         counts.fenced += metrics.fenced.load(Ordering::Relaxed);
         counts.batches += metrics.batches.load(Ordering::Relaxed);
         counts.members += metrics.members.load(Ordering::Relaxed);
+        counts.groups += metrics.groups.load(Ordering::Relaxed);
+        counts.group_members += metrics.group_members.load(Ordering::Relaxed);
+        counts.snapshot_reads += metrics.snapshot_reads.load(Ordering::Relaxed);
+        counts.reads_repeated += metrics.reads_repeated.load(Ordering::Relaxed);
         self.count_found(&names);
     }
 

@@ -19,6 +19,7 @@ use rangekv_node::world::World;
 use rangekv_proto::backup::{order, question, Answer};
 use rangekv_proto::internal::{SequencerRequest, TxnReply, TxnRequest};
 use rangekv_proto::{Body, PeerCall, ReplySink, RequestError, Response, StoreId};
+use rangekv_router::txn::snapshot_read;
 use rangekv_store::event::is_refusable;
 use std::sync::Arc;
 use tonic::Status;
@@ -101,6 +102,10 @@ impl Cluster {
             if self.nodes[node].program.is_some() {
                 self.carry_out(node, effect)?;
             }
+        }
+        // The group commit answers sessions from its task.
+        if self.nodes[node].process.is_some() {
+            self.answer_sessions(node)?;
         }
         Ok(())
     }
@@ -191,6 +196,10 @@ impl Cluster {
     }
 
     fn count_call(&mut self, call: &PeerCall) {
+        self.counts.calls += u64::from(matches!(
+            call,
+            PeerCall::Range(_) | PeerCall::Reads(_) | PeerCall::Sequencer(_)
+        ));
         let PeerCall::Range(request) = call else {
             return;
         };
@@ -210,7 +219,9 @@ impl Cluster {
     /// A call arrives at a store.
     pub(crate) fn arrive(&mut self, node: usize, caller: Caller, token: u64, call: PeerCall) {
         self.open_requests[node].insert(token, (caller, call.is_harmless()));
+        let clock = self.nodes[node].now(self.schedule.now());
         let process = self.nodes[node].process();
+        process.machine.world.set_clock(clock);
         let sink = Responder(process.machine.world.clone());
         match call {
             PeerCall::Range(request)
@@ -243,6 +254,9 @@ impl Cluster {
                 process.machine.world.spawn_blocking(Box::new(answer));
             }
             PeerCall::Ping => sink.complete(token, Ok(Bytes::new())),
+            PeerCall::Reads(request) => {
+                sink.complete(token, snapshot_read::answer(&request, &*process.machine))
+            }
             PeerCall::Sequencer(request) => {
                 process
                     .front

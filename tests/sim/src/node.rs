@@ -82,6 +82,8 @@ pub struct Tuning {
     pub reserved_ms: u64,
     /// Helpers to which each worker assigns replicas.
     pub helpers: usize,
+    /// The group commit wakes up to this much late for a member, so that others join it.
+    pub group_delay_max: Time,
 }
 
 /// Responses of the store that the simulation has not taken yet.
@@ -336,7 +338,7 @@ impl Node {
             models,
             sends_heartbeats,
         )?;
-        let front = Front::new(&node, &machine.world, self.door);
+        let front = Front::new(&node, &machine.world, self.door, self.tuning);
         self.process = Some(Process {
             worker,
             helpers,

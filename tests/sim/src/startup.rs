@@ -69,7 +69,9 @@ impl Cluster {
     pub(crate) fn bootstrap(&mut self, rng: &mut SmallRng) -> Result<(), String> {
         let all = 0..self.nodes.len();
         let has_zones = !self.faults.zones.is_empty();
-        self.data_ranges = if has_zones { 5 } else { rng.random_range(1..6) };
+        if self.data_ranges == 0 {
+            self.data_ranges = if has_zones { 5 } else { rng.random_range(1..6) };
+        }
         for node in all.clone() {
             self.nodes[node].store = StoreId(node as u64 + 1);
             if self.has(Class::Upgrade) {

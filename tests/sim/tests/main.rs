@@ -4,6 +4,7 @@
 //! prints the command that repeats it.
 
 mod checker;
+mod scaling;
 
 use rangekv_sim::cluster::Cluster;
 use rangekv_sim::faults::{Class, Faults};
@@ -234,6 +235,14 @@ fn fixed_seeds_of_cross_range_keys() {
             sum(|r| r.counts.members - r.counts.batches),
             180,
         ),
+        ("groups", sum(|r| r.counts.groups), 600),
+        (
+            "members that shared a group",
+            sum(|r| r.counts.group_members - r.counts.groups),
+            60,
+        ),
+        ("snapshot reads", sum(|r| r.counts.snapshot_reads), 300),
+        ("repeated reads", sum(|r| r.counts.reads_repeated), 60),
         ("stores that were at work", sum(|r| r.counts.at_work), 60),
         (
             "idempotency records that were read",
@@ -283,6 +292,13 @@ fn fixed_seeds_of_backups() {
     at_least(&[
         ("restore points", sum(|r| r.counts.points), 1_200),
         ("full backups", sum(|r| r.counts.full_backups), 90),
+        ("groups", sum(|r| r.counts.groups), 150),
+        (
+            "members that shared a group",
+            sum(|r| r.counts.group_members - r.counts.groups),
+            15,
+        ),
+        ("snapshot reads", sum(|r| r.counts.snapshot_reads), 75),
         ("gaps", sum(|r| r.counts.gaps), 18),
         ("lost races", sum(|r| r.counts.lost_races), 1),
         ("removed objects", sum(|r| r.counts.removed_objects), 120),

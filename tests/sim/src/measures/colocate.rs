@@ -49,7 +49,8 @@ pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
         .workload
         .cross_range
         .iter()
-        .flat_map(|it| it.names());
+        .flat_map(|it| it.names())
+        .filter(|name| !name.starts_with(b"wallet"));
     let hot = BTreeSet::from_iter(names.map(|name| record_key(0, &name)));
     for cut in (1..5).filter_map(|n| hot.iter().nth(n * hot.len() / 5)) {
         let holder = cluster.led().into_iter().find(|it| it.0.contains(cut));

@@ -11,4 +11,5 @@ pub mod maintenance;
 pub mod narrow;
 pub mod outage;
 pub mod reshape;
+pub mod scripted;
 pub mod zones;

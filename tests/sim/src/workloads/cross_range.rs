@@ -3,6 +3,7 @@
 //! - **Lists** get unique numbers. Transactions of appends and reads, and single commands beside them, must have an order
 //!   ([`crate::checker::order`]).
 //! - **Accounts** change by transfers. Whoever reads all at once must find that nothing is missing.
+//! - **Wallets** are accounts that no script touches. The connections of a door change them at once, so their transfers share groups.
 //! - **Equals** are set together. Whoever reads all at once must find one value.
 //! - **A ring** of keys holds one token, which `RENAME` moves. It must be in one place.
 //! - **A [lease]** expires unless a transaction keeps it. Once gone, it must stay so.
@@ -47,6 +48,7 @@ enum Family {
     /// Single commands on lists, and scripts on one list, sent at once.
     Pipeline,
     Accounts,
+    Wallets,
     Equals,
     Ring,
     Lease,
@@ -70,6 +72,9 @@ pub struct CrossRange {
     scripts: f64,
     lists: Vec<Bytes>,
     accounts: Vec<Bytes>,
+    wallets: Vec<Bytes>,
+    /// The share of the commands that are about wallets.
+    wallet_share: f64,
     equals: Vec<Bytes>,
     ring: Vec<Bytes>,
     lease: Lease,
@@ -96,7 +101,7 @@ pub enum Asked {
     },
     /// Anything that only has to succeed or fail.
     Write,
-    /// All accounts.
+    /// All accounts, or all wallets.
     Total,
     /// All equals.
     Equal,
@@ -132,6 +137,10 @@ impl CrossRange {
         CrossRange {
             lists: names("list", 2, 6),
             accounts: names("account", 2, 6),
+            wallets: (0..8)
+                .map(|n| format!("wallet-{n}-{seed}").into())
+                .collect(),
+            wallet_share: if seed.is_multiple_of(3) { 0.5 } else { 0.05 },
             equals: names("equal", 2, 4),
             ring: names("ring", 2, 4),
             lease: Lease::new(format!("lease-{}", rng.random_range(0..1_000)).into()),
@@ -147,7 +156,7 @@ impl CrossRange {
 
     /// All keys.
     pub fn names(&self) -> impl Iterator<Item = Bytes> + '_ {
-        let names = self.lists.iter().chain(&self.accounts);
+        let names = self.lists.iter().chain(&self.accounts).chain(&self.wallets);
         let names = names.chain(&self.equals).chain(&self.ring);
         names
             .chain([&self.lease.name])
@@ -164,6 +173,8 @@ impl CrossRange {
     fn family(&self, rng: &mut SmallRng, with_pipelines: bool) -> Family {
         if with_pipelines && rng.random_bool(0.15) {
             Family::Pipeline
+        } else if with_pipelines && rng.random_bool(self.wallet_share) {
+            Family::Wallets
         } else if rng.random_bool(0.6) {
             self.favourite
         } else {
@@ -283,6 +294,11 @@ impl CrossRange {
     }
 }
 
+fn transfer(two: &[Bytes], by: Bytes) -> Vec<Vec<Bytes>> {
+    let less = vec!["DECRBY".into(), two[0].clone(), by.clone()];
+    vec![less, vec!["INCRBY".into(), two[1].clone(), by]]
+}
+
 /// A script with its keys and other arguments.
 fn script(name: &str, text: &str, keys: &[Bytes], args: &[Bytes]) -> Vec<Bytes> {
     let count = Bytes::from(keys.len().to_string());
@@ -359,6 +375,8 @@ impl Cluster {
                 let sends = pipeline.map(|(asked, command)| (Expected::CrossRange(asked), command));
                 return self.owe_all(c, sends.collect());
             }
+            Family::Wallets if rng.random_bool(0.5) => return self.send_transfers(c),
+            Family::Wallets => (Asked::Total, vec![with("MGET", &cross_range.wallets)]),
             Family::Jobs => {
                 let sends = cross_range.jobs.draw(rng);
                 return self.owe_all(c, sends);
@@ -370,9 +388,7 @@ impl Cluster {
                     let command = script("EVAL", TRANSFER, &two, &[by.into()]);
                     return self.owe(c, Expected::CrossRange(Asked::Write), &command);
                 }
-                let less = vec!["DECRBY".into(), two[0].clone(), by.clone().into()];
-                let more = vec!["INCRBY".into(), two[1].clone(), by.into()];
-                (Asked::Write, vec![less, more])
+                (Asked::Write, transfer(&two, by.into()))
             }
             Family::Accounts if rng.random_bool(0.5) => {
                 (Asked::Total, vec![with("MGET", &cross_range.accounts)])
@@ -409,6 +425,23 @@ impl Cluster {
         }
         self.owe_all(c, queue(commands));
         self.owe(c, Expected::CrossRange(what), &words("EXEC"));
+    }
+
+    /// Connection `first` sends a transfer between wallets, and so do the idle connections of its door.
+    fn send_transfers(&mut self, first: usize) {
+        let (node, now) = (self.connections[first].node, self.schedule.now());
+        for c in 0..self.connections.len() {
+            let it = &mut self.connections[c];
+            let is_idle = it.session.is_some() && it.swap.is_none() && !it.is_waiting();
+            if c == first || is_idle && it.node == node {
+                let wallets = self.workload.cross_range.iter().flat_map(|it| &it.wallets);
+                let two = wallets.cloned().choose_multiple(&mut it.rng, 2);
+                let by = it.rng.random_range(1..1_000).to_string();
+                self.owe_all(c, queue(transfer(&two, by.into())));
+                self.owe(c, Expected::CrossRange(Asked::Write), &words("EXEC"));
+                self.wake_connection(c, now);
+            }
+        }
     }
 
     fn owe_all(&mut self, c: usize, sends: Vec<(Expected, Vec<Bytes>)>) {
@@ -538,13 +571,18 @@ impl Cluster {
             outcome: Ended::Yes,
             steps: steps.ok_or("a list can't be read")?,
         });
-        let [accounts, equals] =
-            [&cross_range.accounts, &cross_range.equals].map(|keys| read(&with("MGET", keys)));
+        let [accounts, wallets, equals] = [
+            &cross_range.accounts,
+            &cross_range.wallets,
+            &cross_range.equals,
+        ]
+        .map(|keys| read(&with("MGET", keys)));
         self.cross_range_replied(&Asked::Total, &accounts, ended)?;
+        self.cross_range_replied(&Asked::Total, &wallets, ended)?;
         self.cross_range_replied(&Asked::Equal, &equals, ended)
     }
 
-    /// Reads all lists and jobs through a connection, after the end of all others.
+    /// Reads all lists, wallets and jobs through a connection, after the end of all others.
     pub(crate) fn read_lists(&mut self, c: usize) {
         let lists = self
             .workload
@@ -555,6 +593,14 @@ impl Cluster {
         for (list, name) in lists.into_iter().enumerate() {
             let read = vec!["LRANGE".into(), name, "0".into(), "-1".into()];
             self.owe(c, Expected::CrossRange(Asked::Last(list as u8)), &read);
+        }
+        if let Some(read) = self
+            .workload
+            .cross_range
+            .as_ref()
+            .map(|it| with("MGET", &it.wallets))
+        {
+            self.owe(c, Expected::CrossRange(Asked::Total), &read);
         }
         let audit = self.workload.cross_range.iter().map(|it| it.jobs.audit());
         self.owe_all(c, audit.collect());

@@ -8,6 +8,7 @@ use super::random::Fnv;
 use raft::eraftpb::{Entry, HardState};
 use rangekv_proto::RangeId;
 use rangekv_store::log::{GroupLog, RaftLog, ReadWork, Recovered, SyncJob, Tombstone};
+use rangekv_store::payload::{self, Payload};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -52,6 +53,14 @@ impl GroupLogCopy {
             truncated: log.truncated_index,
             entries: log.entries.iter().map(hash_entry).collect(),
         }
+    }
+}
+
+fn count_records(entry: &Entry) -> usize {
+    match payload::decode(entry.data.to_vec().into()) {
+        Ok(Payload::Data { writes, .. }) => writes.len(),
+        Ok(Payload::Chunk(chunk)) => chunk.writes.len(),
+        _ => 0,
     }
 }
 
@@ -123,6 +132,8 @@ pub struct LogCopy {
     pub written: Groups,
     /// The least that a power cut would leave.
     pub durable: Groups,
+    /// If they are counted: the number of records that each appended entry writes.
+    pub records: Option<Vec<usize>>,
     staged: Vec<LogOp>,
     unsynced: VecDeque<LogOp>,
     /// Number of operations written so far.
@@ -193,6 +204,9 @@ impl<L: RaftLog> ObservedLog<L> {
 
 impl<L: RaftLog> RaftLog for ObservedLog<L> {
     fn append(&mut self, group: RangeId, entries: &[Entry]) {
+        if let Some(records) = &mut self.log_copy().records {
+            records.extend(entries.iter().map(count_records));
+        }
         if let Some(first) = entries.first() {
             self.stage(LogOp::Append(
                 group,

@@ -11,6 +11,7 @@ use rangekv_node::trace::Span;
 use rangekv_node::world::{Machine, World};
 use rangekv_pd::client::Vitals;
 use rangekv_pd::pace::Pacer;
+use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId,
 };
@@ -149,6 +150,11 @@ impl Stores for SimMachine {
         let reply = read.validate(now)?;
         self.gauges.lock().local_reads += 1;
         Some(reply)
+    }
+
+    fn read_ranges(&self, reads: &Reads) -> Option<ReadsReply> {
+        let now = self.world.now();
+        self.reader.read_ranges(reads, now, || now.mono_ns)
     }
 
     fn local_routes(&self) -> Vec<Route> {

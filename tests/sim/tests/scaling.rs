@@ -1,0 +1,135 @@
+//! What commands over many ranges cost, and whom they hold up.
+
+use rangekv_model::slots::slot;
+use rangekv_sim::measures::scripted::{Scripted, RANGES};
+
+/// Scripts have no spaces, since those separate arguments.
+const COUNT: &str = "redis.call('incr',KEYS[1]);redis.call('incr',KEYS[2])";
+const COMPARE: &str = "assert(redis.call('get',KEYS[1])==redis.call('get',KEYS[2]))";
+
+/// A key without a hash tag in this range.
+fn key(prefix: &str, range: usize) -> String {
+    let is_inside = |key: &String| usize::from(slot(key.as_bytes())) * RANGES / 16_384 == range;
+    let mut keys = (0..10_000).map(|n| format!("{prefix}:{n}"));
+    keys.find(is_inside).unwrap()
+}
+
+/// Three stores. Connection `c` goes to node `c % 3`.
+fn with_connections(count: usize) -> Scripted {
+    let mut cluster = Scripted::new(3);
+    (0..count).for_each(|c| _ = cluster.connect(c % 3));
+    cluster
+}
+
+/// Each pipeline is `head`, and then `each` for 16 new keys. The bounds are for calls, log entries and records, per 100 keys.
+fn costs_at_most(head: &str, each: &str, bounds: [usize; 3]) {
+    let mut keys = 0;
+    let pipeline = |_| {
+        keys += 16;
+        let parts = (keys - 16..keys).map(|n: usize| each.replace('#', &format!("key:{n}")));
+        parts.fold(head.to_owned(), |all, part| all + &part)
+    };
+    let cost = with_connections(48).cost(|cluster| cluster.load(10, pipeline));
+    let cost = cost.map(|count| count * 100 / keys);
+    println!("{head}{}: {cost:?}, at most {bounds:?}", each.trim_end());
+    assert!(cost.iter().zip(bounds).all(|(cost, bound)| *cost <= bound));
+}
+
+#[test]
+fn writes_of_many_connections_share_messages_entries_and_lock_records() {
+    costs_at_most("", "SET # value\n", [30, 10, 130]);
+    costs_at_most("MSET", " # value", [30, 10, 130]);
+}
+
+#[test]
+fn reads_take_one_message_for_each_store() {
+    costs_at_most("", "GET #\n", [14, 0, 0]);
+    costs_at_most("MGET", " #", [14, 0, 0]);
+}
+
+/// How many sequencers are in use after a while, if each connection keeps sending its `script`.
+fn sequencers(connections: usize, script: fn(usize) -> String) -> usize {
+    let mut cluster = with_connections(connections);
+    let [early, late] = [20, 10].map(|count| {
+        cluster.load(count, script);
+        [0, 1, 2].map(|node| cluster.take(node, |it| &it.members))
+    });
+    println!("members by sequencer: {early:?}, then {late:?}");
+    late.iter().filter(|members| **members > 0).count()
+}
+
+#[test]
+fn separate_queues_use_several_sequencers() {
+    let used = sequencers(48, |c| {
+        let queue = c / 6;
+        let [a, b] = [queue, queue + 8].map(|range| key(&format!("queue{queue}"), range));
+        format!("EVAL {COUNT} 2 {a} {b}")
+    });
+    assert!(used > 1);
+}
+
+#[test]
+fn the_scripts_of_one_queue_meet_at_one_sequencer() {
+    let used = sequencers(18, |c| {
+        let door = c % 3;
+        let (own, shared) = (key("queue", door), key("queue", 3));
+        format!("EVAL {COUNT};return({door}) 2 {own} {shared}")
+    });
+    assert_eq!(used, 1);
+}
+
+/// members-decided-alone
+#[test]
+fn a_range_without_a_majority_holds_up_only_its_own_members_of_a_group() {
+    for door_dies in [false, true] {
+        let mut cluster = Scripted::new(6);
+        let [held, free, other] = [0, 0, 1].map(|node| cluster.connect(node));
+        let [a, b, c, lost] = [key("a", 0), key("b", 2), key("c", 0), key("lost", 1)];
+        cluster.crash(4);
+        cluster.crash(5);
+        cluster.send(held, &format!("MSET {c} 1 {lost} 1"));
+        cluster.send(free, &format!("MSET {a} 1 {b} 1"));
+        assert_eq!(cluster.replies(free), ["+OK\r\n"]);
+        assert_eq!(cluster.take(0, |it| &it.groups), 1);
+        assert_eq!(cluster.take(0, |it| &it.group_members), 2);
+        if door_dies {
+            cluster.crash(0);
+        }
+        cluster.send(other, &format!("INCR {a}\nINCR {b}"));
+        assert_eq!(cluster.replies(other), [":2\r\n"; 2], "{door_dies}");
+        if !door_dies {
+            let replies = cluster.replies(held);
+            assert!(replies[0].starts_with(b"-UNKNOWN"), "{replies:?}");
+        }
+    }
+}
+
+#[test]
+fn a_read_only_script_is_answered_while_transactions_keep_locking_its_keys() {
+    let (a, b) = (key("a", 0), key("b", 1));
+    for write in [
+        format!("EVAL {COUNT} 2 {a} {b}"),
+        format!("MULTI\nINCR {a}\nINCR {b}\nEXEC"),
+    ] {
+        with_connections(15).load(10, |c| match c {
+            0..3 => format!("EVAL_RO {COMPARE} 2 {a} {b}"),
+            _ => write.clone(),
+        });
+    }
+}
+
+/// One by one, these transactions would need far longer than their deadlines.
+#[test]
+fn overload_of_a_few_keys_on_slow_disks_causes_no_errors() {
+    let (mut cluster, mut sent) = (Scripted::with_syncs_of(60, 3), 0);
+    (0..300).for_each(|c| _ = cluster.connect(c % 3));
+    cluster.load(4, |c| {
+        sent += 1;
+        let [a, b] = [sent, sent + 1 + sent / 7 % 5].map(|n| key("hot", n % 6));
+        match c / 3 % 3 {
+            0 => format!("EVAL {COUNT} 2 {a} {b}"),
+            1 => format!("MULTI\nINCR {a}\nINCR {b}\nEXEC"),
+            _ => format!("INCR {a}\nINCR {b}\nINCR {a}\nINCR {b}"),
+        }
+    });
+}

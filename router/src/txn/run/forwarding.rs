@@ -81,7 +81,8 @@ impl TxnRun {
             evaluator: self.work.evaluator().0.into(),
             member: forwarded.encoded,
             idempotency_record: Some(record),
-            keys: keys.clone(),
+            // Each batch locks its anchor. So all members with this one share a batch, whichever other units they have.
+            keys: [&keys[..], &[hash(0, &anchor)]].concat(),
             hint: Some(hint),
         };
         count(&shared.metrics.forwarded);

@@ -10,7 +10,7 @@
 //! - Only the first step of an attempt in this range may wait. Then the attempt holds nothing here. It may hold units of
 //!   ranges with lower keys, since doors reserve range after range in key order. So no cycle can form
 //!   (ordered-waiting).
-//! - The `Prepare` of a [group](super::group) may wait for older groups.
+//! - The `Prepare` of a [`group`] may wait for older groups.
 //! - All others are refused at once if they touch a unit that somebody holds or waits for.
 //! - Time stands still for an attempt from its first command in this range. So no key expires between two commands.
 //! - The worker never iterates over many writes of earlier steps. Another thread does.

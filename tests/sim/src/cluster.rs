@@ -358,6 +358,7 @@ fn draw_tuning(seed: u64, faults: &Faults, workload: &Workload, rng: &mut SmallR
     let small = faults.small_logs;
     Tuning {
         idle_ms: faults.idle / MS,
+        waiting_max: 64,
         log_keep_bytes: if small { 1 << 10 } else { 64 << 10 },
         log_max_bytes: if small { 4 << 10 } else { 1 << 20 },
         syncs_later: [0.0, 0.7, 1.0][rng.random_range(0..3)],

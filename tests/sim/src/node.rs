@@ -64,6 +64,8 @@ const MEMTABLE_RECORDS: [usize; 3] = [1, 6, 40];
 pub struct Tuning {
     /// Time without requests after which a group may quiesce, in ms.
     pub idle_ms: u64,
+    /// The most requests that wait in a range.
+    pub waiting_max: usize,
     /// Log kept per range, bytes.
     pub log_keep_bytes: u64,
     /// Log size per range, in bytes, above which a lagging replica gets a snapshot.
@@ -243,7 +245,7 @@ impl Node {
         Config {
             idle_ms: self.tuning.idle_ms,
             overlay_bytes_max: 64 << 10,
-            waiting_max: 64,
+            waiting_max: self.tuning.waiting_max,
             reserved_ms: self.tuning.reserved_ms,
             chunk_records_max: self.tuning.chunk_records_max,
             evaluation_steps_max: self.tuning.evaluation_steps_max,

@@ -34,6 +34,7 @@ impl Scripted {
         let cluster = Cluster::configured(1, faults, Workload::even(1, 0, MS), false, |it| {
             (it.tuning.chunk_records_max, it.tuning.evaluation_steps_max) = (1_000, 4_000);
             (it.data_ranges, it.clients_stopped) = (RANGES, true);
+            it.tuning.waiting_max = 8_192;
             it.door_config = Default::default();
         });
         let mut this = Scripted(cluster.unwrap());

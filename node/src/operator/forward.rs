@@ -156,8 +156,15 @@ impl Cluster<'_> {
             RequestError::NotLeader { leader, .. } => *leader,
             _ => None,
         };
-        let leader = told.or_else(|| self.node.client.route(Target::Placement)?.leader)?;
-        (leader.store != self.node.identity.store_id()).then_some(leader.store)
+        let leader = told.or_else(|| self.node.client.route(Target::Placement)?.leader);
+        let other = leader
+            .map(|it| it.store)
+            .filter(|it| *it != self.node.identity.store_id());
+        if other.is_none() && matches!(why, RequestError::RangeNotFound { .. }) {
+            // Without a replica of range 1, this store hears of a leader that it has forgotten only by asking.
+            self.node.stores.want_route(&[]);
+        }
+        other
     }
 
     fn peer(self, store: StoreId) -> Result<Peer, Failure> {

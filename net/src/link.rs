@@ -10,7 +10,7 @@
 //! within [`SILENCE_MAX`], and sooner if the caller doubts it already.
 
 use super::dial::{Dialer, CONNECT_TIME_MAX};
-use super::frame::{Frame, MAGIC, MAGIC_FIRST, MAGIC_RELAY};
+use super::frame::{Frame, FRAME_BYTES, MAGIC, MAGIC_FIRST, MAGIC_RELAY};
 use super::greeting::Greeting;
 use super::reader::Reader;
 use crate::poll::ports::{Entrance, Next, Port};
@@ -270,7 +270,9 @@ impl Port for LinkPort {
             self.link.sending.resume(self.link.session);
         }
         self.ready.note(ready);
-        if self.ready.read {
+        // A worker gives one turn in each round. With less than a frame for each, long rounds would choke the link.
+        let mut reads = 0..FRAME_BYTES / scratch.len();
+        while self.ready.read && reads.next().is_some() {
             if let Err(error) = self.receive(scratch) {
                 if let Some(ended) = self.ended.take() {
                     // Nobody listens if the other end was silent.

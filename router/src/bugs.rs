@@ -28,8 +28,6 @@ rangekv_proto::declare_bugs! {
         ForwardedTwice = "forwarded_twice",
         /// A read of several stores accepts their first replies, whatever has been written meanwhile.
         StampsNotCompared = "stamps_not_compared",
-        /// Members of a group that share a key are decided apart from each other.
-        GroupMembersNotJoined = "group_members_not_joined",
         /// A `debug_assert!` in `Session::pump` is false. Nothing else goes wrong.
         FalseAssertion = "false_assertion",
     }
@@ -40,9 +38,8 @@ impl Bug {
     pub const OF_QUEUES: [Bug; 2] = [Bug::PopsRepeated, Bug::DeliveriesRepeated];
 
     /// Those that only transactions across ranges can show.
-    pub const OF_TRANSACTIONS: [Bug; 6] = [
+    pub const OF_TRANSACTIONS: [Bug; 5] = [
         Bug::StampsNotCompared,
-        Bug::GroupMembersNotJoined,
         Bug::ScriptGoesOn,
         Bug::OrderLostInSplit,
         Bug::GuessTrusted,

@@ -18,6 +18,13 @@ pub struct Ask {
     pub command: Bytes,
 }
 
+impl Ask {
+    /// Whether it may write.
+    pub fn writes(&self) -> bool {
+        self.units.iter().any(|(_, write)| *write)
+    }
+}
+
 /// How a transaction goes on.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Next {

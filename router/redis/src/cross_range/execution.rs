@@ -42,31 +42,16 @@ use rangekv_model_redis::table::plan::{Destination, Plan, Transfer};
 use rangekv_model_redis::table::spec::{self, Scope, Spec};
 use rangekv_model_redis::types::string::msetex::ByKey;
 use rangekv_router::cache::Routes;
+use rangekv_router::txn::work::Ask;
 use std::collections::BTreeMap;
-
-/// A command with its keys in one range.
-#[derive(Debug)]
-pub struct Piece {
-    /// The record keys, and whether the transaction may write them. At least one.
-    pub units: Vec<(Bytes, bool)>,
-    /// In the model's encoding.
-    pub command: Bytes,
-}
-
-impl Piece {
-    /// Whether it may write.
-    pub fn writes(&self) -> bool {
-        self.units.iter().any(|(_, write)| *write)
-    }
-}
 
 /// How a command goes on.
 #[derive(Debug)]
 pub enum Round {
     /// It goes on when these are answered.
-    More(Vec<Piece>),
+    More(Vec<Ask>),
     /// It needs the replies to these only for its own. So the commands behind it can go on.
-    Last(Vec<Piece>),
+    Last(Vec<Ask>),
     /// It is answered.
     Reply(Bytes),
     /// The whole transaction must have no effect.
@@ -294,7 +279,7 @@ impl Execution {
         protocol: Protocol,
         db: u8,
         args: &[Bytes],
-    ) -> Piece {
+    ) -> Ask {
         let command = if self.origin.reports_misses {
             let is_here = |key: &mut Bytes| units.iter().any(|(unit, _)| unit == key);
             let read = self.unreported.extract_if(.., is_here).collect();
@@ -302,11 +287,11 @@ impl Execution {
         } else {
             encode_command(protocol, db, args)
         };
-        Piece { units, command }
+        Ask { units, command }
     }
 
     /// A piece over some of the command's keys.
-    fn piece(&mut self, of: &[u32], write: bool, args: &[Bytes]) -> Piece {
+    fn piece(&mut self, of: &[u32], write: bool, args: &[Bytes]) -> Ask {
         let units = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
         self.helper(units.collect(), Protocol::Resp2, self.db, args)
     }
@@ -318,7 +303,7 @@ impl Execution {
         write: bool,
         name: &'static [u8],
         rest: &[Bytes],
-    ) -> Piece {
+    ) -> Ask {
         let user_key = self.args[self.positions[key]].clone();
         let mut args = Vec::with_capacity(2 + rest.len());
         args.extend([Bytes::from_static(name), user_key]);
@@ -330,7 +315,7 @@ impl Execution {
     }
 
     /// The last pieces of a command whose reply is known.
-    fn last(&mut self, reply: Bytes, pieces: Vec<Piece>) -> Round {
+    fn last(&mut self, reply: Bytes, pieces: Vec<Ask>) -> Round {
         self.reply = Some(reply);
         self.then = Execution::done;
         Round::Last(pieces)
@@ -357,7 +342,7 @@ impl Execution {
             units.push((keys::slot_start(0), false));
         }
         let command = encode_command(self.protocol, self.db, &self.args);
-        Round::Last(vec![Piece { units, command }])
+        Round::Last(vec![Ask { units, command }])
     }
 
     // ---- EVAL
@@ -433,7 +418,7 @@ impl Execution {
 
     /// Asks the range that holds the walk's position for its next page.
     fn ask_for_page(&mut self, keyspace_scan: Box<KeyspaceScan>) -> Round {
-        let piece = Piece {
+        let piece = Ask {
             units: vec![(keyspace_scan.at().clone(), false)],
             command: keyspace_scan.page(),
         };
@@ -466,7 +451,7 @@ impl Execution {
             pieces.push(match merge {
                 Merge::Records => self.helper(units, protocol, db, &args),
                 // These read their keys as the client's command does.
-                Merge::Array | Merge::Sum | Merge::Lcs => Piece {
+                Merge::Array | Merge::Sum | Merge::Lcs => Ask {
                     units,
                     command: encode_command(protocol, db, &args),
                 },
@@ -564,7 +549,7 @@ impl Execution {
     }
 
     /// A command on some of the keys.
-    fn keyed(&mut self, of: &[u32], write: bool, name: &'static [u8]) -> Piece {
+    fn keyed(&mut self, of: &[u32], write: bool, name: &'static [u8]) -> Ask {
         let mut args = vec![Bytes::from_static(name)];
         let at = |i: &u32| self.args[self.positions[*i as usize]].clone();
         args.extend(of.iter().map(at));
@@ -572,7 +557,7 @@ impl Execution {
     }
 
     /// An `MSET` of some of the keys. Values that were sent ahead stay where they are.
-    fn pairs(&mut self, of: &[u32]) -> Piece {
+    fn pairs(&mut self, of: &[u32]) -> Ask {
         let (ahead, _) = upload::parse_name(&self.args[0]).unwrap_or_default();
         let mut args = vec![Bytes::from_static(b"MSET")];
         let mut positions = Vec::new();
@@ -608,7 +593,7 @@ impl Execution {
     }
 
     /// For each range: `before`, and the command with the triples of that range.
-    fn triples(&mut self, before: &[Bytes]) -> Vec<Piece> {
+    fn triples(&mut self, before: &[Bytes]) -> Vec<Ask> {
         let groups = self.groups.clone();
         let piece = |of: Vec<u32>| {
             let mut args = [before, &self.args[..1]].concat();
@@ -682,7 +667,7 @@ impl Execution {
         (is_left(3), is_left(4))
     }
 
-    fn pop(&mut self) -> Piece {
+    fn pop(&mut self) -> Ask {
         self.on(0, true, if self.ends().0 { b"LPOP" } else { b"RPOP" }, &[])
     }
 
@@ -782,7 +767,7 @@ impl Execution {
                 let reply = replies.into_iter().next();
                 Round::Reply(reply.unwrap_or_else(unreadable))
             };
-            Round::Last(vec![Piece { units, command }])
+            Round::Last(vec![Ask { units, command }])
         };
         let each = (0..self.keys.len()).map(|key| self.on(key, false, name, &[]));
         Round::More(each.collect())
@@ -902,7 +887,7 @@ impl Execution {
             let pairs = of.iter().map(|i| &named[*i as usize]);
             let args = records::named_arguments(pairs);
             let units = of.iter().map(|i| (keys[*i as usize].clone(), false));
-            Piece {
+            Ask {
                 units: units.collect(),
                 command: encode_command(Protocol::Resp2, self.db, &args),
             }

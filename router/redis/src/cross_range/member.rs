@@ -9,7 +9,6 @@
 //!
 //! These are the arguments of one command in the model's [encoding](rangekv_model_redis::codec).
 
-use super::execution::Piece;
 use super::{Commands, One, Origin, Scripts, SentAs};
 use crate::reply as parse;
 use crate::session::jobs::gather;
@@ -188,7 +187,7 @@ impl Member for Commands {
 
     /// The asks take the place of the first command's pieces, and no command runs.
     fn begin_read(&mut self, asks: &[Ask], routes: &Routes) -> Option<Next> {
-        let piece = |Ask { units, command }: &Ask| Piece {
+        let piece = |Ask { units, command }: &Ask| Ask {
             units: units.clone(),
             command: command.slice_ref(codec::split_author(command).1),
         };

@@ -26,7 +26,7 @@ use crate::reply as parse;
 use crate::session::commands::scripting::Inquiry;
 use crate::session::Door;
 use bytes::Bytes;
-use execution::{Execution, Piece, Round};
+use execution::{Execution, Round};
 use rangekv_model::eval::SEED_STEP;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, with_author, Command, Protocol};
@@ -339,7 +339,7 @@ impl Commands {
     }
 
     /// Adds pieces of a command to the round.
-    fn add(&mut self, command: usize, pieces: Vec<Piece>, routes: &Routes) {
+    fn add(&mut self, command: usize, pieces: Vec<Ask>, routes: &Routes) {
         self.commands[command].pieces = vec![Bytes::new(); pieces.len()];
         // Two consumers that shared their keys could both not go on to take an element.
         let may_take = self.commands[command].pops();
@@ -445,7 +445,7 @@ impl Commands {
                 let inquiry = Inquiry::new(door.ok_or(Next::GiveWay)?, &args, protocol);
                 Next::Inquire(self.inquiry.insert(inquiry).question())
             }
-            Round::Last(pieces) if self.is_optimistic && pieces.iter().any(Piece::writes) => {
+            Round::Last(pieces) if self.is_optimistic && pieces.iter().any(Ask::writes) => {
                 self.reads = false;
                 Next::Again
             }

@@ -1,6 +1,6 @@
 //! `XREAD` and `XREADGROUP` over streams in several ranges. See [`execution`](super::execution).
 
-use super::execution::{unreadable, Execution, Piece, Round};
+use super::execution::{unreadable, Execution, Round};
 use crate::reply as parse;
 use crate::session::jobs::gather;
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use rangekv_model_redis::internal::records;
 use rangekv_model_redis::types::stream::follow;
 use rangekv_model_redis::types::stream::reply_streams;
 use rangekv_router::cache::Routes;
+use rangekv_router::txn::work::Ask;
 use std::collections::VecDeque;
 
 /// The keys of a range's streams with their entries, in the order of its reply.
@@ -54,7 +55,7 @@ impl Execution {
             args.extend(of.iter().map(|i| self.args[at(i)].clone()));
             args.extend(of.iter().map(|i| self.args[at(i) + count].clone()));
             let units = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
-            Piece {
+            Ask {
                 units: units.collect(),
                 command: encode_command(self.protocol, self.db, &args),
             }

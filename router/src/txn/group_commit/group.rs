@@ -6,8 +6,7 @@
 //! Invariant (members-decided-alone): a member has committed if, and only if, all participants that it needs are prepared. So a range
 //! that refuses, is slow or is lost holds up only the members that need it.
 
-use super::{Common, Member, UNITS_MAX};
-use crate::bugs::{self, Bug};
+use super::{Coordinator, Member, UNITS_MAX};
 use crate::cache::Routes;
 use crate::dispatch::IdHasher;
 use crate::retry::DoorError;
@@ -96,7 +95,7 @@ struct Entry {
 
 impl Group {
     /// Takes members from the front of the queue. Those that fit into no group are given back.
-    pub fn form(common: &mut Common, stores: &dyn Stores) -> Option<Group> {
+    pub fn form(coordinator: &mut Coordinator, stores: &dyn Stores) -> Option<Group> {
         let mut group = Group {
             id: AttemptId {
                 store: StoreId(0),
@@ -114,11 +113,11 @@ impl Group {
             asked_ms: None,
         };
         let (routes, evaluator) = (
-            common.shared.cache.snapshot().cache,
-            common.queue.front()?.transaction.evaluator,
+            coordinator.shared.cache.snapshot().cache,
+            coordinator.queue.front()?.transaction.evaluator,
         );
         let (mut units, mut bytes) = (0, 0);
-        while let Some(member) = common.queue.pop_front() {
+        while let Some(member) = coordinator.queue.pop_front() {
             let known = group.participants.len();
             let places = group
                 .place(&member, &routes, stores)
@@ -131,10 +130,10 @@ impl Group {
             let Some(mut places) = places.filter(|_| fits) else {
                 group.participants.truncate(known);
                 if !fits && known > 0 {
-                    common.queue.push_front(member);
+                    coordinator.queue.push_front(member);
                     break;
                 }
-                common.answer(member, Err(Failure::GAVE_WAY));
+                coordinator.answer(member, Err(Failure::GAVE_WAY));
                 continue;
             };
             let mut needs = 0;
@@ -154,7 +153,7 @@ impl Group {
                 needs,
             });
         }
-        if group.entries.len() > 1 && !bugs::active(Bug::GroupMembersNotJoined) {
+        if group.entries.len() > 1 {
             join_needs(&mut group.entries, units);
         }
         (!group.entries.is_empty()).then_some(group)
@@ -193,7 +192,7 @@ impl Group {
     }
 
     /// Sends the `Prepare`s. The group gets its timestamp as late as possible, so that it arrives before younger ones.
-    pub fn send(&mut self, common: &mut Common, mono_us: impl Fn() -> u64, io: Io<'_>) {
+    pub fn send(&mut self, coordinator: &mut Coordinator, mono_us: impl Fn() -> u64, io: Io<'_>) {
         let mut addresses = Addresses {
             all: self.addresses(),
         };
@@ -213,14 +212,15 @@ impl Group {
         let evaluator = self.entries[0].member.transaction.evaluator.0.into();
         let mut marks = self.entries.iter().map(|it| it.member.transaction.mark);
         let mark = marks.find(|it| it.is_some()).unwrap_or(Mark::NONE);
-        count(&common.shared.metrics.groups);
-        common
+        count(&coordinator.shared.metrics.groups);
+        coordinator
             .shared
             .metrics
             .group_members
             .fetch_add(self.entries.len() as u64, Relaxed);
-        self.first_token = common.shared.take_tokens(needs.len() as u64);
-        (self.id, self.open, self.sent_ms) = (common.next_id(mono_us()), needs.len(), io.now_ms);
+        self.first_token = coordinator.shared.take_tokens(needs.len() as u64);
+        (self.id, self.open, self.sent_ms) =
+            (coordinator.next_id(mono_us()), needs.len(), io.now_ms);
         for ((participant, needs), token) in self
             .participants
             .iter_mut()
@@ -275,12 +275,12 @@ impl Group {
         &mut self,
         token: u64,
         response: Response,
-        common: &mut Common,
+        coordinator: &mut Coordinator,
         now_ms: u64,
     ) {
         let at = (token - self.first_token) as usize;
         let half = self.participants.len() / 2;
-        let (participant, shared) = (&mut self.participants[at], &common.shared);
+        let (participant, shared) = (&mut self.participants[at], &coordinator.shared);
         if response == Err(RequestError::AtWork) {
             return participant.heard_ms = now_ms;
         }
@@ -293,14 +293,14 @@ impl Group {
             Ok(Answer::Yes(answer)) => {
                 participant.replies = answer.replies;
                 self.votes.prepared |= 1 << at;
-                return self.note_wait(&answer.waited_for, common, now_ms);
+                return self.note_wait(&answer.waited_for, coordinator, now_ms);
             }
             Err(RequestError::OutcomeUnknown(_))
             | Ok(Answer::Done(_) | Answer::State(_) | Answer::Tried(_)) => {
                 return count(&shared.metrics.disturbed)
             }
             Ok(Answer::Overtaken(timestamp)) => {
-                common.latest_us = common.latest_us.max(timestamp);
+                coordinator.latest_us = coordinator.latest_us.max(timestamp);
                 (Refusal::Passing, &shared.metrics.conflicts)
             }
             Ok(Answer::Locked(unit) | Answer::Sequenced(Sequenced { unit, .. })) => {
@@ -318,15 +318,15 @@ impl Group {
     }
 
     /// The groups of all doors take a contended unit in turn. A sequencer takes all their members at once, so later ones go there.
-    fn note_wait(&self, unit: &Bytes, common: &Common, now_ms: u64) {
+    fn note_wait(&self, unit: &Bytes, coordinator: &Coordinator, now_ms: u64) {
         let wants = |it: &Entry| {
             it.member.transaction.may_be_forwarded && it.member.units().any(|own| own == unit)
         };
         if !unit.is_empty() && self.entries.iter().any(wants) {
-            if common.awaited.has(unit, now_ms) {
-                common.shared.conflicts.note(unit, now_ms);
+            if coordinator.awaited.has(unit, now_ms) {
+                coordinator.shared.conflicts.note(unit, now_ms);
             }
-            common.awaited.note(unit, now_ms);
+            coordinator.awaited.note(unit, now_ms);
         }
     }
 
@@ -350,8 +350,8 @@ impl Group {
     }
 
     /// Tells the lock resolver of the votes when that is due, and hears those that it has found. Returns whether anything is left to do.
-    pub fn resolve(&mut self, common: &Common, io: Io<'_>) -> bool {
-        let resolver = &common.shared.lock_resolver;
+    pub fn resolve(&mut self, coordinator: &Coordinator, io: Io<'_>) -> bool {
+        let resolver = &coordinator.shared.lock_resolver;
         let stage = match self.stage {
             _ if io.now_ms >= self.asks_at_ms() => Stage::Resolving,
             Stage::Voting { until_ms } if io.now_ms >= until_ms => {
@@ -390,9 +390,9 @@ impl Group {
     }
 
     /// Answers the members that are decided.
-    pub fn answer(&mut self, common: &mut Common, io: Io<'_>) {
+    pub fn answer(&mut self, coordinator: &mut Coordinator, io: Io<'_>) {
         // A member waits for each of its missing votes, so that every range that can be reached has voted (unknown-is-over).
-        let (votes, wait_ms) = (self.votes, common.shared.policy.at_work_ms);
+        let (votes, wait_ms) = (self.votes, coordinator.shared.policy.at_work_ms);
         let alive = (0..)
             .zip(&self.participants)
             .filter(|(_, it)| io.now_ms < it.heard_ms + wait_ms);
@@ -401,14 +401,20 @@ impl Group {
         let is_over =
             |it: &mut Entry| votes.decide(it.needs).is_some() || has_asked && it.needs & alive == 0;
         for entry in self.entries.extract_if(.., is_over) {
-            entry.end(votes, &mut self.participants, common, io.now_ms);
+            entry.end(votes, &mut self.participants, coordinator, io.now_ms);
         }
     }
 }
 
 impl Entry {
     /// Answers the member, or lets it queue again.
-    fn end(self, votes: Votes, participants: &mut [Participant], common: &mut Common, now_ms: u64) {
+    fn end(
+        self,
+        votes: Votes,
+        participants: &mut [Participant],
+        coordinator: &mut Coordinator,
+        now_ms: u64,
+    ) {
         let Entry {
             mut member,
             places,
@@ -416,7 +422,7 @@ impl Entry {
         } = self;
         let answer = match votes.decide(needs) {
             Some(true) => {
-                count(&common.shared.metrics.committed);
+                count(&coordinator.shared.metrics.committed);
                 let reply = |(participant, at): (usize, usize)| {
                     participants[participant]
                         .replies
@@ -427,7 +433,7 @@ impl Entry {
                 Ok(places.into_iter().map(reply).collect())
             }
             None => {
-                count(&common.shared.metrics.unknown);
+                count(&coordinator.shared.metrics.unknown);
                 let why = "a range that has a part in the transaction does not answer";
                 Err(Failure::Door(DoorError::OutcomeUnknown(why.into())))
             }
@@ -436,7 +442,7 @@ impl Entry {
                 let own = places.iter().find_map(|(participant, _)| {
                     match &participants[*participant].refusal {
                         Refusal::At(unit) if member.units().any(|own| own == unit) => {
-                            common.shared.conflicts.note(unit, now_ms);
+                            coordinator.shared.conflicts.note(unit, now_ms);
                             Some(Failure::Conflict(unit.clone()))
                         }
                         Refusal::Lasting => Some(Failure::GAVE_WAY),
@@ -444,12 +450,12 @@ impl Entry {
                     }
                 });
                 if own.is_none() && member.tries < TRIES_MAX {
-                    return common.queue.push_back(member);
+                    return coordinator.queue.push_back(member);
                 }
                 Err(own.unwrap_or(Failure::GAVE_WAY))
             }
         };
-        common.answer(member, answer);
+        coordinator.answer(member, answer);
     }
 }
 

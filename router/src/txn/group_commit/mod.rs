@@ -106,13 +106,13 @@ impl Member {
 /// See the module's documentation.
 pub struct GroupCommit {
     running: Vec<Group>,
-    common: Common,
+    coordinator: Coordinator,
     /// The batching delay: until this time, the next group waits for the clients that have just been answered.
     delay_until_ms: u64,
 }
 
 /// What all groups of a process use.
-struct Common {
+struct Coordinator {
     shared: Arc<Transactions>,
     queue: VecDeque<Member>,
     /// Their doors are woken at the end of the turn.
@@ -127,7 +127,7 @@ struct Common {
     offset_us: u64,
 }
 
-impl Common {
+impl Coordinator {
     fn answer(&mut self, member: Member, answer: Replies) {
         *member.ticket.answer.lock() = Some(answer);
         member.sink.deposit(member.ticket.token, Ok(Bytes::new()));
@@ -150,7 +150,7 @@ impl Common {
 impl GroupCommit {
     /// Without members.
     pub fn new(shared: Arc<Transactions>) -> Self {
-        let common = Common {
+        let coordinator = Coordinator {
             shared,
             queue: VecDeque::new(),
             answered: Vec::new(),
@@ -161,28 +161,28 @@ impl GroupCommit {
         };
         GroupCommit {
             running: Vec::new(),
-            common,
+            coordinator,
             delay_until_ms: 0,
         }
     }
 
     /// Takes in a transaction. [`on_timer`](Self::on_timer) starts it.
     pub fn on_member(&mut self, member: Member) {
-        self.common.queue.push_back(member);
-        self.common.expected = self.common.expected.saturating_sub(1);
+        self.coordinator.queue.push_back(member);
+        self.coordinator.expected = self.coordinator.expected.saturating_sub(1);
     }
 
     /// Takes in a response, which may be for somebody else. [`on_timer`](Self::on_timer) draws the conclusions.
     pub fn on_response(&mut self, token: u64, response: &Response, now_ms: u64) {
         if let Some(group) = self.running.iter_mut().find(|it| it.has_token(token)) {
-            group.on_response(token, response.clone(), &mut self.common, now_ms);
+            group.on_response(token, response.clone(), &mut self.coordinator, now_ms);
         }
     }
 
     /// When [`on_timer`](Self::on_timer) has something to do, apart from what the last inputs have brought.
     pub fn next_timer(&self, now_ms: u64) -> Option<u64> {
-        let delay =
-            Some(self.delay_until_ms).filter(|it| now_ms < *it && !self.common.queue.is_empty());
+        let delay = Some(self.delay_until_ms)
+            .filter(|it| now_ms < *it && !self.coordinator.queue.is_empty());
         self.running
             .iter()
             .map(|it| it.next_timer(now_ms))
@@ -194,38 +194,48 @@ impl GroupCommit {
     pub fn on_timer(&mut self, io: Io<'_>, mono_us: impl Fn() -> u64, unix_ms: u64) {
         for group in &mut self.running {
             let was_busy = group.busy_units() > 0;
-            group.answer(&mut self.common, io);
-            if was_busy && group.busy_units() == 0 && self.common.expected >= DELAY_MEMBERS_MIN {
+            group.answer(&mut self.coordinator, io);
+            if was_busy && group.busy_units() == 0 && self.coordinator.expected >= DELAY_MEMBERS_MIN
+            {
                 self.delay_until_ms =
                     io.now_ms + ((io.now_ms - group.sent_ms) / DELAY_DIVISOR).min(DELAY_MS_MAX);
             }
         }
-        if self.common.expected == 0
-            || self.common.queue.iter().map(|it| it.units).sum::<usize>() >= UNITS_MAX
+        if self.coordinator.expected == 0
+            || self
+                .coordinator
+                .queue
+                .iter()
+                .map(|it| it.units)
+                .sum::<usize>()
+                >= UNITS_MAX
         {
             self.delay_until_ms = 0;
         }
         self.running
-            .retain_mut(|group| group.resolve(&self.common, io));
-        self.common.offset_us = self
-            .common
+            .retain_mut(|group| group.resolve(&self.coordinator, io));
+        self.coordinator.offset_us = self
+            .coordinator
             .offset_us
             .max((unix_ms * 1_000).saturating_sub(mono_us()));
         let mut may_start = self.running.iter().map(Group::busy_units).sum::<usize>() < BUSY_UNITS
             && io.now_ms >= self.delay_until_ms;
         while let Some(mut group) = may_start
-            .then(|| Group::form(&mut self.common, io.stores))
+            .then(|| Group::form(&mut self.coordinator, io.stores))
             .flatten()
         {
-            group.send(&mut self.common, &mono_us, io);
-            (may_start, self.common.expected) = (group.is_full, 0);
+            group.send(&mut self.coordinator, &mono_us, io);
+            (may_start, self.coordinator.expected) = (group.is_full, 0);
             self.running.push(group);
         }
     }
 
     /// Wakes the doors of the members that were answered. The driver calls this after it has sent the turn's requests.
     pub fn wake_doors(&mut self) {
-        self.common.answered.iter().for_each(|it| it.sink.nudge());
-        self.common.answered.clear();
+        self.coordinator
+            .answered
+            .iter()
+            .for_each(|it| it.sink.nudge());
+        self.coordinator.answered.clear();
     }
 }

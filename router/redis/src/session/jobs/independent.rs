@@ -30,18 +30,18 @@ use rangekv_router::txn::Failure;
 
 /// See the module's documentation.
 pub(crate) struct Independent {
-    way: Way,
-    commands: Vec<Cut>,
+    access: Access,
+    commands: Vec<Division>,
     is_pipeline: bool,
 }
 
-enum Way {
+enum Access {
     Read(SnapshotRead),
     Write(Ticket),
 }
 
 /// How a command is divided among ranges.
-enum Cut {
+enum Division {
     Whole,
     /// Into so many pieces.
     Pieces(Box<Execution>, usize),
@@ -51,7 +51,7 @@ enum Cut {
 #[derive(Default)]
 pub(crate) struct Pieces {
     asks: Vec<Ask>,
-    commands: Vec<Cut>,
+    commands: Vec<Division>,
     units: usize,
     bytes: usize,
 }
@@ -144,7 +144,7 @@ impl Pieces {
                     units,
                     command: encode_command(protocol, db, args),
                 });
-                self.commands.push(Cut::Whole);
+                self.commands.push(Division::Whole);
             }
             Plan::JoinArrays | Plan::AddIntegers | Plan::SetPairs => {
                 let mut execution = Box::new(Execution::new(
@@ -158,11 +158,9 @@ impl Pieces {
                 let Round::Last(pieces) = execution.next(Vec::new(), routes) else {
                     return None;
                 };
-                self.commands.push(Cut::Pieces(execution, pieces.len()));
-                self.asks.extend(pieces.into_iter().map(|it| Ask {
-                    units: it.units,
-                    command: it.command,
-                }));
+                self.commands
+                    .push(Division::Pieces(execution, pieces.len()));
+                self.asks.extend(pieces);
             }
             _ => return None,
         }
@@ -190,20 +188,16 @@ impl Pieces {
             session.calls.note_asked(number, &asked);
         }
         asks.first()?;
-        let way = if asks
-            .iter()
-            .flat_map(|ask| &ask.units)
-            .any(|(_, writes)| *writes)
-        {
+        let access = if asks.iter().any(Ask::writes) {
             let transaction = group_commit::Independent {
                 evaluator,
                 asks,
                 may_be_forwarded: !is_pipeline,
                 mark,
             };
-            Way::Write(transaction.join(&session.door.transactions, &session.sink)?)
+            Access::Write(transaction.join(&session.door.transactions, &session.sink)?)
         } else {
-            Way::Read(SnapshotRead::new(
+            Access::Read(SnapshotRead::new(
                 evaluator,
                 asks,
                 session.calls.routes(),
@@ -211,7 +205,7 @@ impl Pieces {
             )?)
         };
         Some(Stage::running(Independent {
-            way,
+            access,
             commands,
             is_pipeline,
         }))
@@ -229,9 +223,9 @@ impl Independent {
                 if unit.is_empty() {
                     cx.command.state().needs_own_transaction = true;
                 }
-                return match self.way {
-                    Way::Read(_) => Step::StartAgain,
-                    Way::Write(_) => Step::Woken,
+                return match self.access {
+                    Access::Read(_) => Step::StartAgain,
+                    Access::Write(_) => Step::Woken,
                 };
             }
         };
@@ -255,9 +249,9 @@ impl Independent {
     /// The reply to each command, given those to all pieces.
     fn merge(&mut self, replies: Vec<Bytes>, cx: &JobContext<'_>) -> Vec<Result<Bytes, DoorError>> {
         let mut replies = replies.into_iter();
-        let merge = |cut: Cut| match cut {
-            Cut::Whole => replies.next().filter(|it| !it.is_empty()),
-            Cut::Pieces(mut execution, count) => {
+        let merge = |division: Division| match division {
+            Division::Whole => replies.next().filter(|it| !it.is_empty()),
+            Division::Pieces(mut execution, count) => {
                 let pieces: Vec<Bytes> = replies.by_ref().take(count).collect();
                 if pieces.iter().any(Bytes::is_empty) {
                     return execution.certain();
@@ -290,23 +284,23 @@ impl Job for Independent {
         let JobInput::Transaction(token, response) = heard else {
             return Step::Running;
         };
-        let ended = match &mut self.way {
-            Way::Read(read) => read.on_response(token, response, &cx.door.transactions, cx.io()),
-            Way::Write(ticket) => ticket.take(token),
+        let ended = match &mut self.access {
+            Access::Read(read) => read.on_response(token, response, &cx.door.transactions, cx.io()),
+            Access::Write(ticket) => ticket.take(token),
         };
         self.step(ended, cx)
     }
 
     /// The group commit keeps the timers of its members.
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
-        match &self.way {
-            Way::Read(read) => Some(read.next_timer()),
-            Way::Write(_) => None,
+        match &self.access {
+            Access::Read(read) => Some(read.next_timer()),
+            Access::Write(_) => None,
         }
     }
 
     fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
-        let Way::Read(read) = &mut self.way else {
+        let Access::Read(read) = &mut self.access else {
             return Step::Running;
         };
         let ended = read.on_timer(&cx.door.transactions, cx.io());

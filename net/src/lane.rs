@@ -17,16 +17,20 @@ use crate::socket::Socket;
 use crate::SentCall;
 use bytes::Bytes;
 use rangekv_proto::frame::{get_response, put_call};
-use rangekv_proto::{Mark, PeerCall, ReplySink, RequestError, Response};
+use rangekv_proto::{BrokenLanes, LaneTag, Mark, PeerCall, ReplySink, RequestError, Response};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Envelopes waiting for one store. Raft's own windows are below it unless the store is slow.
 const RAFT_BYTES_MAX: usize = 32 << 20;
 /// Requests in flight to one store, sent or not.
-const REQUESTS_MAX: usize = 16_384;
+const REQUESTS_MAX: usize = 32_768;
+/// Commands in lanes may fill only this much of that. They may wait for a lock, whose `Commit` must still get through.
+const IN_LANES_MAX: usize = REQUESTS_MAX / 2;
 /// Bytes of requests not yet sent.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
+/// The same for commands in lanes. Here their deadlines run, and at their doors they can wait.
+const IN_LANES_BYTES_MAX: usize = FRAME_BYTES;
 /// Pub/Sub messages in flight to one store, sent or not,
 const PUBSUB_MESSAGES_MAX: usize = 65_536;
 /// and their bytes.
@@ -54,6 +58,7 @@ pub struct LaneQueue {
     /// The next frame is one of Pub/Sub, if there is any.
     pubsub_turn: bool,
     tokens: Tokens,
+    broken: BrokenLanes,
     capabilities: PeerCapabilities,
 }
 
@@ -70,6 +75,7 @@ impl Default for LaneQueue {
             pubsub_bytes: 0,
             pubsub_turn: false,
             tokens: Tokens::default(),
+            broken: BrokenLanes::default(),
             capabilities: PeerCapabilities::default(),
         }
     }
@@ -77,17 +83,18 @@ impl Default for LaneQueue {
 
 impl LaneQueue {
     /// Why a request of this size is not taken by an open lane.
-    fn refusal(&self, bytes: usize) -> Option<RequestError> {
+    fn refusal(&self, bytes: usize, tag: LaneTag) -> Option<RequestError> {
         if bytes > MESSAGE_BYTES_MAX {
             let why = format!("a request of {bytes} bytes is over {MESSAGE_BYTES_MAX}");
             return Some(RequestError::Invalid(why));
         }
-        let full = self.tokens.len() - self.pubsub_count >= REQUESTS_MAX
-            || (!self.requests.is_empty() && self.requests.bytes() + bytes > REQUEST_BYTES_MAX);
-        full.then(|| RequestError::Busy {
-            reason: "too many requests in flight to the store".into(),
-            retry_after_ms: 20,
-        })
+        let (count_max, bytes_max) = match tag.connection() {
+            Some(_) => (IN_LANES_MAX, IN_LANES_BYTES_MAX),
+            None => (REQUESTS_MAX, REQUEST_BYTES_MAX),
+        };
+        let full = self.tokens.len() - self.pubsub_count >= count_max
+            || (!self.requests.is_empty() && self.requests.bytes() + bytes > bytes_max);
+        full.then(|| RequestError::backpressure("too many requests in flight to the store", 20))
     }
 
     /// As [`refusal`](Self::refusal), for a Pub/Sub message.
@@ -153,7 +160,7 @@ impl Lane {
     /// Queues requests in order under one lock, and answers at once those that don't fit.
     pub fn push_calls(&self, calls: impl Iterator<Item = SentCall>) {
         let mut refused: Vec<(Arc<dyn ReplySink>, u64, RequestError)> = Vec::new();
-        // Messages are not sent again: others need not be refused for their sake.
+        // Others need not be refused for the sake of these.
         let mut unheard: Vec<(Arc<dyn ReplySink>, u64, RequestError)> = Vec::new();
         let mut queue = self.0.lock();
         for call in calls {
@@ -170,6 +177,14 @@ impl Lane {
                 }
                 continue;
             }
+            let tag = match &call.0 {
+                PeerCall::Range(request) => request.lane,
+                _ => LaneTag::NONE,
+            };
+            if let Some(error) = queue.broken.refusal(tag) {
+                unheard.push((call.1, call.2, error));
+                continue;
+            }
             // Once one is refused, so are those behind it: their order survives a retry.
             let error = match refused.last() {
                 Some((.., error)) => Some(error.clone()),
@@ -177,17 +192,25 @@ impl Lane {
                     let why = "no connection to the store".into();
                     Some(RequestError::Unavailable(why))
                 }
-                None => queue.refusal(call_bytes(&call.0)),
+                None => queue.refusal(call_bytes(&call.0), tag),
             };
             match error {
+                Some(error) if error.is_backpressure() && tag != LaneTag::NONE => {
+                    queue.broken.break_off(tag);
+                    unheard.push((call.1, call.2, error));
+                }
                 Some(error) => refused.push((call.1, call.2, error)),
                 None => queue.push(call),
             }
         }
         self.0.send(queue);
-        for (sink, token, error) in refused.into_iter().chain(unheard) {
-            sink.complete(token, Err(error));
-        }
+        let deposit = |(sink, token, error): (Arc<dyn ReplySink>, _, _)| {
+            sink.deposit(token, Err(error));
+            sink
+        };
+        let mut sinks = Vec::from_iter(refused.into_iter().chain(unheard).map(deposit));
+        sinks.dedup_by(|a, b| Arc::ptr_eq(a, b));
+        sinks.iter().for_each(|sink| sink.nudge());
     }
 
     /// Completes requests by the store's responses.

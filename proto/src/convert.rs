@@ -158,6 +158,7 @@ impl From<&RequestError> for pb::Error {
                 } => Kind::Busy(pb::error::Busy {
                     reason: reason.to_string(),
                     is_key_locked: Some(*reason == BusyReason::KeyLocked),
+                    is_backpressure: matches!(reason, BusyReason::Backpressure(_)),
                     retry_after_ms: *retry_after_ms,
                 }),
                 RequestError::OutcomeUnknown(why) => Kind::OutcomeUnknown(why.clone()),
@@ -175,6 +176,7 @@ impl From<pb::error::Busy> for BusyReason {
             Some(true) => BusyReason::KeyLocked,
             // Release 0.1.0 sends only the text. This arm can go when `ClusterVersion::OLDEST` is 9.
             None if busy.reason == BusyReason::KeyLocked.to_string() => BusyReason::KeyLocked,
+            _ if busy.is_backpressure => BusyReason::Backpressure(busy.reason),
             _ => BusyReason::Other(busy.reason),
         }
     }
@@ -222,7 +224,11 @@ mod tests {
             retry_after_ms: 1,
         };
         let text = "a transaction holds a key of the command";
-        for error in [busy(BusyReason::KeyLocked), busy(text.into())] {
+        for error in [
+            busy(BusyReason::KeyLocked),
+            busy(text.into()),
+            RequestError::backpressure(text, 1),
+        ] {
             assert_eq!(RequestError::from(pb::Error::from(&error)), error);
         }
         let old = pb::error::Busy {

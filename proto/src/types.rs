@@ -446,6 +446,8 @@ pub trait ReplySink: Send + Sync {
 pub enum BusyReason {
     /// The command has waited too long for a key that a transaction has locked.
     KeyLocked,
+    /// A queue is full, and drains by itself. So the door lets its client wait. The text is only for people.
+    Backpressure(String),
     /// Any other cause, such as a limit that was reached. The text is only for people.
     Other(String),
 }
@@ -467,7 +469,7 @@ impl fmt::Display for BusyReason {
         f.write_str(match self {
             // Release 0.1.0 recognises the cause by this text.
             Self::KeyLocked => "a transaction holds a key of the command",
-            Self::Other(text) => text,
+            Self::Backpressure(text) | Self::Other(text) => text,
         })
     }
 }
@@ -521,6 +523,22 @@ impl RequestError {
             reason: reason.into(),
             retry_after_ms,
         }
+    }
+
+    /// The refusal of a request that does not fit into a queue now: see [`BusyReason::Backpressure`].
+    pub fn backpressure(why: impl Into<String>, retry_after_ms: u32) -> Self {
+        RequestError::busy(BusyReason::Backpressure(why.into()), retry_after_ms)
+    }
+
+    /// Whether this is [backpressure](BusyReason::Backpressure).
+    pub fn is_backpressure(&self) -> bool {
+        matches!(
+            self,
+            RequestError::Busy {
+                reason: BusyReason::Backpressure(_),
+                ..
+            }
+        )
     }
 
     /// The refusal of a request whose reply does not fit into memory. Nothing was proposed.

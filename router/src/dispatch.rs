@@ -14,11 +14,11 @@
 //!   When all its calls are answered, the refused ones start over, in order.
 //! - If the caller has [a name](Dispatcher::keep_order), the leader lets no call of a lane take effect before an earlier one.
 //! - A call without a route holds up all others. It starts over when the lanes are empty.
-//! - A call is not sent again if a later call of its lane was accepted, as when the store was busy
-//!   for the first call only. The caller gets an error instead.
+//! - A call is not sent again if a later call of its lane was accepted, as when the store was short of memory
+//!   for the first call only. The caller gets an error instead. Backpressure [avoids that](rangekv_proto::BrokenLanes).
 //! - A write is sent again only after an error that proves that nothing was proposed, or when the range's replicas have
 //!   said that it is [absent](crate::ambiguous_result). Until then nothing is sent behind it.
-//! - Each started call ends in exactly one [`Outcome`], at its deadline at the latest.
+//! - Each started call ends in exactly one [`Outcome`], at its deadline at the latest. [`Backpressure`] puts that off.
 //!
 //! Sans-IO: time is an argument in milliseconds, effects go through `&dyn Stores`.
 
@@ -34,7 +34,7 @@ pub use single::{Destination, RangeCommand, SingleCall};
 
 use crate::ambiguous_result::Names;
 use crate::cache::{Routes, SentTo, SharedCache, Snapshot};
-use crate::retry::{Action, Ask, Attempt, DoorError, Policy};
+use crate::retry::{Action, Ask, Attempt, Backpressure, DoorError, Policy};
 use crate::stores::Stores;
 use crate::trace::{self, Open};
 use bytes::Bytes;
@@ -294,7 +294,7 @@ impl Dispatcher {
         };
         let look_ms = attempts.try_until_ms.min(now_ms + SILENT_AFTER_MS);
         self.expiry_ms = self.expiry_ms.min(look_ms);
-        attempts.named = None;
+        (attempts.named, attempts.is_extended) = (None, false);
         let body = match &mut self.names {
             // Somebody must lead in this term.
             Some(names) if !call.read_only && term > PROBE_TERM => {
@@ -384,15 +384,21 @@ impl Dispatcher {
         }
     }
 
-    /// Extends the deadline of a call on which its leader is working.
+    /// Extends the deadline of a call on which its leader is working, and of those that wait behind it in an ordered lane.
     fn extend(&mut self, token: u64, now_ms: u64) {
-        let at = token.checked_sub(self.first_token);
-        let call = at.and_then(|at| self.in_flight.get_mut(at as usize));
-        if let Some(Some(call)) = call {
-            let until_ms = now_ms + self.policy.at_work_ms;
-            call.attempts.is_at_work = true;
+        let at = token.wrapping_sub(self.first_token) as usize;
+        let Some(Some(call)) = self.in_flight.get_mut(at) else {
+            return;
+        };
+        call.attempts.is_at_work = true;
+        let (asked, until_ms) = (call.attempts.last, now_ms + self.policy.at_work_ms);
+        let count = self.connection.map_or(1, |_| usize::MAX);
+        let lane = self.in_flight.range_mut(at..).take(count).flatten();
+        let lane =
+            lane.filter(|it| it.attempts.last == asked && it.attempts.ambiguous_result.is_none());
+        for call in lane.take_while(|it| it.attempts.try_until_ms < until_ms) {
             call.deadline_ms = call.deadline_ms.max(until_ms);
-            call.attempts.try_until_ms = call.attempts.try_until_ms.max(until_ms);
+            (call.attempts.try_until_ms, call.attempts.is_extended) = (until_ms, true);
         }
     }
 
@@ -407,7 +413,7 @@ impl Dispatcher {
                 };
                 let attempts = &call.attempts;
                 // Only a write with a name can be asked for. A read is sent again soon enough, unless it was given more time.
-                let can_end = attempts.named.is_some() || call.read_only && attempts.is_at_work;
+                let can_end = attempts.named.is_some() || call.read_only && attempts.is_extended;
                 let is_open = can_end && attempts.ambiguous_result.is_none();
                 let asked = attempts.last.filter(|_| is_open);
                 let is_lost = asked.is_some_and(|asked| stores.is_silent(asked.store));
@@ -437,7 +443,7 @@ impl Dispatcher {
     /// Ends the calls that wait for another try, and whose deadline has passed.
     fn give_up_expired(&mut self, now_ms: u64, outcomes: &mut Vec<Outcome>) {
         let mut expired = Vec::new();
-        let is_due = |call: &mut Call| call.deadline_ms <= now_ms;
+        let is_due = |call: &mut Call| call.expiry_ms() <= now_ms;
         for lane in self
             .lanes
             .values_mut()
@@ -497,6 +503,14 @@ impl Dispatcher {
             };
             outcomes.push(Outcome::failed(call.id, error));
         }
+        for call in &mut lane.refused {
+            if std::mem::take(&mut call.attempts.is_held_back) {
+                call.deadline_ms = call.deadline_ms.max(now_ms + self.policy.at_work_ms);
+            }
+            if lane.accepted > 0 {
+                call.attempts.backpressure = Backpressure::default();
+            }
+        }
         Some(lane.refused)
     }
 
@@ -511,7 +525,7 @@ impl Dispatcher {
                 next = lane
                     .refused
                     .iter()
-                    .map(|call| call.deadline_ms)
+                    .map(Call::expiry_ms)
                     .fold(next, u64::min);
             }
         }
@@ -562,6 +576,21 @@ impl Dispatcher {
             || (matches!(error, RequestError::EpochNotMatch { .. }) && !moved_on)
         {
             stores.want_route(&call.key);
+        }
+        match call
+            .attempts
+            .backpressure
+            .pause_ms(&self.policy, &error, now_ms)
+        {
+            Some(Ok(pause_ms)) => {
+                let attempts = &mut call.attempts;
+                (attempts.tries, attempts.another, attempts.is_held_back) =
+                    (attempts.tries - 1, false, true);
+                let extra_ms = self.lanes.get(&asked.range).map_or(0, Lane::extra_pause_ms);
+                return self.start_over(call, error, now_ms + pause_ms + extra_ms);
+            }
+            Some(Err(error)) => return Some(self.end(call, Err(error))),
+            None => {}
         }
         let busy = matches!(error, RequestError::Busy { .. });
         let attempt = Attempt {

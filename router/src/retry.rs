@@ -24,9 +24,10 @@ pub struct Policy {
     /// Most retries in a row without a wait. Two stores that name each other as leader must not
     /// cause a busy loop.
     pub immediate_max: u32,
-    /// Most sends of a request to a busy range before the client gets an error. A client that gets
-    /// no errors never slows down.
+    /// Most sends of a request to a busy range before the client gets an error.
     pub busy_tries_max: u32,
+    /// For so long a request may meet [`Backpressure`]; `None` = that counts like any other busy range.
+    pub backpressure_ms: Option<u64>,
     /// The longest wait for which a busy range may ask. A range that asks for more, because its disk is full, will
     /// hardly be ready in time. So the client gets the error at once, and later commands of its connection don't wait.
     pub busy_wait_max_ms: u64,
@@ -50,12 +51,50 @@ impl Default for Policy {
             last_try_ms: 200,
             immediate_max: 4,
             busy_tries_max: 4,
+            backpressure_ms: Some(300_000),
             busy_wait_max_ms: 500,
             read_try_ms: 2000,
             write_try_ms: None,
             at_work_ms: 5000,
             losses_max: 2,
         }
+    }
+}
+
+/// How full queues have held a request back. That uses up neither its tries nor its time, so overload makes its client wait.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Backpressure {
+    since_ms: u64,
+    refusals: u32,
+}
+
+impl Backpressure {
+    /// The pause grows up to this multiple of what the store asks for, since each try costs the store something.
+    const FACTOR_MAX: u32 = 4;
+
+    /// The pause before the next try, or the client's error. `None` if [`Policy::next`] decides on this `error`.
+    pub fn pause_ms(
+        &mut self,
+        policy: &Policy,
+        error: &RequestError,
+        now_ms: u64,
+    ) -> Option<Result<u64, DoorError>> {
+        let limit_ms = policy.backpressure_ms.filter(|_| error.is_backpressure())?;
+        let RequestError::Busy {
+            reason,
+            retry_after_ms,
+        } = error
+        else {
+            return None;
+        };
+        if self.refusals == 0 {
+            self.since_ms = now_ms;
+        } else if now_ms >= self.since_ms + limit_ms {
+            return Some(Err(DoorError::Busy(reason.clone())));
+        }
+        self.refusals = Self::FACTOR_MAX.min(self.refusals + 1);
+        let factor = u64::from(self.refusals);
+        Some(Ok((u64::from(*retry_after_ms) * factor).max(factor - 1)))
     }
 }
 
@@ -145,6 +184,7 @@ impl Policy {
         let usual = Policy::default();
         Policy {
             busy_tries_max: u32::MAX,
+            backpressure_ms: None,
             write_try_ms: Some(usual.read_try_ms),
             ..usual
         }

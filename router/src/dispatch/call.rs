@@ -2,7 +2,7 @@
 
 use crate::ambiguous_result::AmbiguousResult;
 use crate::cache::{Routes, SentTo};
-use crate::retry::DoorError;
+use crate::retry::{Backpressure, DoorError};
 use bytes::Bytes;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RequestError, Route, WriteId};
 use std::sync::Arc;
@@ -53,8 +53,13 @@ pub(super) struct Attempts {
     pub why: Option<RequestError>,
     /// Whether the store of the last send has said that it works on the call.
     pub is_at_work: bool,
+    /// The same, or on an earlier call of its lane.
+    pub is_extended: bool,
     /// See [`Policy::losses_max`](crate::retry::Policy::losses_max).
     pub losses: u32,
+    pub backpressure: Backpressure,
+    /// It waits for its next try because of that.
+    pub is_held_back: bool,
     /// The name of the write in its last send, and when that was.
     pub named: Option<(WriteId, u64)>,
     /// Set while the outcome of the write is being found out.
@@ -97,6 +102,15 @@ impl Call {
             routes.lookup_before(&self.key)
         } else {
             routes.lookup(&self.key)
+        }
+    }
+
+    /// When the call ends if it is still waiting for its next try.
+    pub(super) fn expiry_ms(&self) -> u64 {
+        if self.attempts.is_held_back {
+            u64::MAX
+        } else {
+            self.deadline_ms
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use bytes::Bytes;
-use rangekv_proto::{Route, StoreId, INITIAL_TERM};
+use rangekv_proto::{RequestError, Route, StoreId, INITIAL_TERM};
 use std::hash::Hasher;
 use std::sync::Arc;
 
@@ -52,6 +52,18 @@ impl Lane {
     /// Whether nothing may be sent, because calls that were sent before may have to start over.
     pub fn is_recovering(&self) -> bool {
         self.ambiguous_results > 0 || !self.refused.is_empty()
+    }
+
+    /// What a lane that a full queue has refused adds to its pause, in milliseconds. Otherwise long pipelines would keep the store busy
+    /// with refusing them.
+    pub fn extra_pause_ms(&self) -> u64 {
+        match self.refused.first().and_then(|it| it.attempts.why.as_ref()) {
+            Some(RequestError::Busy {
+                retry_after_ms: 1..,
+                ..
+            }) => self.refused.len() as u64 / 2,
+            _ => 0,
+        }
     }
 
     pub fn is_empty(&self) -> bool {

@@ -57,6 +57,8 @@ pub struct Transactions {
     pub names: Arc<WriteNames>,
     started: AtomicU64,
     tokens: AtomicU64,
+    /// How long votes have lately taken at most, in milliseconds.
+    votes_ms: AtomicU64,
     cache: Arc<SharedCache>,
     policy: Policy,
     /// The units at which transactions have met lately, and the [names](work::Work::name) of those transactions. The next ones
@@ -133,6 +135,7 @@ impl Transactions {
             names: Arc::new(WriteNames::new(boot)),
             started: AtomicU64::new(0),
             tokens: AtomicU64::new(0),
+            votes_ms: AtomicU64::new(0),
             lock_resolver: LockResolver::new(cache.clone(), policy, sink),
             cache,
             policy,
@@ -150,6 +153,13 @@ impl Transactions {
     /// The first of `count` tokens that no other run has. They begin with [`run::TOKENS`].
     fn take_tokens(&self, count: u64) -> u64 {
         run::TOKENS | self.tokens.fetch_add(count, Ordering::Relaxed)
+    }
+
+    /// Takes in that all participants of an attempt have voted within so many milliseconds.
+    fn note_votes(&self, took_ms: u64) {
+        let earlier_ms = self.votes_ms.load(Ordering::Relaxed) * 7 / 8;
+        self.votes_ms
+            .store(took_ms.max(earlier_ms), Ordering::Relaxed);
     }
 
     /// An id that was never used.

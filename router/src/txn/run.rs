@@ -33,7 +33,7 @@ use self::offload::{Computed, Held};
 use self::reply_memory::ReplyMemory;
 use self::retries::Retries;
 use self::round::Round;
-use self::voting::Ballot;
+use self::voting::VoteTimes;
 use super::lock_resolver::LOCK_RESOLVER_TOKENS;
 use super::wire::{self, Answer, AttemptId};
 use super::work::{Next, Vote, Work};
@@ -47,8 +47,8 @@ use rangekv_proto::internal::txn_request::{Prepare, Reserve, Step};
 use rangekv_proto::internal::SequencerHint;
 use rangekv_proto::{Body, Mark, ReplySink, RequestError, Response, Route, StoreId};
 use std::any::Any;
-use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 
 /// The highest bits of the tokens of a run's requests. Other requests of a session have others.
@@ -57,6 +57,13 @@ pub const TOKENS: u64 = 0b110 << 61;
 /// A leader drops the reservations of an attempt that has been silent for 6 seconds. So it hears of it after this time,
 /// in milliseconds.
 const STAY_MS: u64 = 2_000;
+
+/// A batch waits for so many milliseconds for a unit that some of its members can do without.
+const WAIT_BUDGET_MS: u64 = 200;
+/// On slow disks it waits for the time of so many votes. Otherwise batches would fall apart, and their parts wait for each other.
+const WAIT_BUDGET_VOTES: u64 = 16;
+/// After so many conflicts, a batch reserves all units that its members share. It would meet them one by one, each in a try of its own.
+const CONFLICTS_MAX: u32 = 2;
 
 /// The answer to a transaction: the client's reply, or why there is none.
 pub type Ended = Result<Bytes, Failure>;
@@ -111,11 +118,11 @@ enum Role {
     Own {
         may_forward: bool,
     },
-    ForOthers(Sequenced),
+    ForOthers(BatchContext),
 }
 
 /// What a sequencer knows of a batch of forwarded transactions.
-pub(super) struct Sequenced {
+pub(super) struct BatchContext {
     /// The unit at which their doors look for their idempotency records.
     pub anchor: Bytes,
     /// The oldest hint of the members, and of the batches that they have met.
@@ -137,14 +144,15 @@ enum Stage {
     Reserving {
         groups: Vec<Vec<Reserve>>,
         then: Box<Next>,
+        since_ms: u64,
     },
     ReadingOptimistically,
     Stepping,
-    Voting(Ballot),
+    Voting(VoteTimes),
     /// A sequencer has the transaction.
     Forwarded(Forwarding),
     /// The lock resolver asks what has become of the participants, or of the transaction whose sequencer is lost.
-    Settling(Ballot, Option<Forwarding>),
+    Settling(VoteTimes, Option<Forwarding>),
     /// Another thread has the work.
     Computing(Computed),
     /// Other nodes are asked. These have answered.
@@ -186,7 +194,7 @@ impl TxnRun {
     }
 
     /// Says that the run serves transactions which their doors have forwarded. The doors count them.
-    pub(super) fn for_others(mut self, batch: Sequenced) -> Self {
+    pub(super) fn for_others(mut self, batch: BatchContext) -> Self {
         self.units
             .extend(batch.waits_for.clone().map(|unit| (unit, true)));
         self.retries.conflicts = self.units.len() as u32;
@@ -194,7 +202,7 @@ impl TxnRun {
         self
     }
 
-    fn sequenced(&self) -> Option<&Sequenced> {
+    fn sequenced(&self) -> Option<&BatchContext> {
         match &self.role {
             Role::ForOthers(batch) => Some(batch),
             Role::Own { .. } => None,
@@ -206,7 +214,7 @@ impl TxnRun {
         self.sequenced().is_some_and(|it| it.waits_for.is_none())
     }
 
-    /// See [`Sequenced::hint`].
+    /// See [`BatchContext::hint`].
     pub(super) fn hint(&self) -> Option<&SequencerHint> {
         self.sequenced()?.hint.as_ref()
     }
@@ -242,7 +250,9 @@ impl TxnRun {
         let is_only_token = token == self.round.first_token;
         let flow = match &self.stage {
             Stage::Computing(_) if is_only_token => self.on_computed(io),
-            Stage::Forwarded(_) if is_only_token => self.sequencer_answered(response, io),
+            Stage::Forwarded(sent) if is_only_token => {
+                self.sequencer_answered(sent.place.sent_to(), response, io)
+            }
             Stage::Inquiring(_) if is_only_token => self.on_answer(response, io),
             _ => self.on_range_response(self.round.find(token)?, response, io),
         };
@@ -251,20 +261,33 @@ impl TxnRun {
 
     fn on_range_response(&mut self, call: usize, response: Response, io: Io<'_>) -> Flow {
         if response == Err(RequestError::AtWork) {
-            if !self.holds_up_others() || !matches!(self.stage, Stage::Reserving { .. }) {
-                self.timer_ms = self.timer_ms.max(self.retries.note_progress(io.now_ms));
-            }
-            return Flow::Wait;
+            return self.on_at_work(io);
         }
         self.round.close(call);
         self.reply_memory
             .add(response.as_ref().map_or(0, Bytes::len), io.stores);
         match self.stage {
             // Once `Prepare` is sent, the ranges decide.
-            Stage::Voting(ballot) => self.voted(ballot, call, response, io),
+            Stage::Voting(times) => self.voted(times, call, response, io),
             _ if self.reply_memory.is_exceeded() => Flow::End(Err(reply_memory::no_memory())),
             _ => self.heard(call, response, io),
         }
+    }
+
+    /// A leader works on a request, or lets it wait for a unit.
+    fn on_at_work(&mut self, io: Io<'_>) -> Flow {
+        let until_ms = self.retries.note_progress(io.now_ms);
+        if let Some(unit) = self.awaited().cloned() {
+            if let Some(flow) = self.rejoin_sequencer(unit, io) {
+                return flow;
+            }
+            self.stay(true, io);
+            if self.holds_up_others() {
+                return Flow::Wait;
+            }
+        }
+        self.timer_ms = self.timer_ms.max(until_ms);
+        Flow::Wait
     }
 
     /// When [`on_timer`](Self::on_timer) has something to do.
@@ -278,7 +301,7 @@ impl TxnRun {
     pub fn on_timer(&mut self, io: Io<'_>) -> Option<Ended> {
         if self.attempt.id.is_some() && io.now_ms >= self.attempt.stay_ms {
             self.attempt.stay_ms = io.now_ms + STAY_MS;
-            self.stay(io);
+            self.stay(false, io);
         }
         if io.now_ms < self.next_timer() {
             return None;
@@ -289,15 +312,14 @@ impl TxnRun {
                 self.silent(io)
             }
             Stage::Forwarded(_) => self.fence(io),
-            Stage::Reserving { groups, .. } => {
-                let unit = groups.last().map(|group| self.awaited(group).clone());
-                Flow::End(Err(Failure::Conflict(unit.unwrap_or_default())))
-            }
-            &Stage::Voting(ballot) => {
+            Stage::Reserving { .. } => Flow::End(Err(Failure::Conflict(
+                self.awaited().cloned().unwrap_or_default(),
+            ))),
+            &Stage::Voting(times) => {
                 self.round.close_all();
-                self.count_votes(ballot, io)
+                self.count_votes(times, io)
             }
-            Stage::Settling(ballot, _) => self.settled(*ballot, io),
+            Stage::Settling(times, _) => self.settled(*times, io),
             Stage::Inquiring(_) => self.end_inquiry(io),
             Stage::Computing(_) => Flow::Wait,
         };
@@ -372,8 +394,13 @@ impl TxnRun {
             }
             // Each range that is reserved first costs a round trip, and most of these units follow from predictions.
             Next::SpeculativeRun { asks, .. } if self.attempt.id.is_none() => {
+                let takes_all =
+                    self.sequenced().is_some() && self.retries.conflicts >= CONFLICTS_MAX;
+                let mut seen = BTreeSet::new();
                 for (unit, write) in asks.iter().flat_map(|ask| &ask.units) {
-                    if self.is_contended(unit, io) && self.work.waits_for(unit) {
+                    if takes_all && !seen.insert(unit)
+                        || self.is_contended(unit, io) && self.work.decide_to_wait(unit)
+                    {
                         *self.units.entry(unit.clone()).or_default() |= write;
                     }
                 }
@@ -496,20 +523,33 @@ impl TxnRun {
         }
         let groups = groups.into_iter().rev().map(|(_, group)| group).collect();
         let then = Box::new(then);
-        self.stage = Stage::Reserving { groups, then };
+        self.stage = Stage::Reserving {
+            groups,
+            then,
+            since_ms: io.now_ms,
+        };
         self.reserve_next(io)
     }
 
-    /// The unit that is taken to be held while these are waited for: one that some members of a batch can do without, or else the first.
-    fn awaited<'a>(&self, group: &'a [Reserve]) -> &'a Bytes {
-        let optional = group
-            .iter()
-            .find(|it| self.holds_up_others() && self.work.wait_budget_ms(&it.unit).is_some());
-        &optional.unwrap_or(&group[0]).unit
+    /// Whether members of a batch wait for this unit only because others need it.
+    fn is_optional(&self, unit: &Bytes) -> bool {
+        self.holds_up_others() && self.work.is_optional(unit)
+    }
+
+    /// The unit that is taken to be held while units are being reserved: an optional one, or else the first.
+    fn awaited(&self) -> Option<&Bytes> {
+        let Stage::Reserving { groups, .. } = &self.stage else {
+            return None;
+        };
+        let mut units = groups.last()?.iter().map(|it| &it.unit);
+        units
+            .clone()
+            .find(|it| self.is_optional(it))
+            .or(units.next())
     }
 
     fn reserve_next(&mut self, io: Io<'_>) -> Flow {
-        let Stage::Reserving { groups, then } = &mut self.stage else {
+        let Stage::Reserving { groups, then, .. } = &mut self.stage else {
             return Flow::Wait;
         };
         let Some(group) = groups.last().cloned() else {
@@ -519,13 +559,14 @@ impl TxnRun {
         let participant = self.attempt.participant(&group[0].unit, &self.routes.cache);
         let participant =
             participant.expect("all leaders were known, and routes do not change during a try");
-        let wait_budget_ms = self
-            .work
-            .wait_budget_ms(self.awaited(&group))
-            .filter(|_| self.holds_up_others());
-        self.timer_ms = wait_budget_ms.map_or(self.retries.deadline_ms, |ms| {
-            self.retries.deadline_ms.min(io.now_ms + ms)
-        });
+        // The leader's first word that the request waits must be able to come in time.
+        self.timer_ms = self.retries.deadline_ms.max(io.now_ms + STAY_MS);
+        if self.holds_up_others() {
+            let is_optional = group.iter().any(|it| self.is_optional(&it.unit));
+            let least_ms = if is_optional { WAIT_BUDGET_MS } else { STAY_MS };
+            self.timer_ms =
+                io.now_ms + least_ms.max(WAIT_BUDGET_VOTES * self.shared.votes_ms.load(Relaxed));
+        }
         let body = self.step(
             participant,
             Step {

@@ -7,7 +7,8 @@
 //! Each process has a sequencer. A door chooses one by its [hints](sequencer_hints).
 //! Batches are ordinary transactions, so two sequencers are safe, only slower.
 //!
-//! Members that need a unit which somebody holds for long wait for it together, in a *waiting batch*. The others go on meanwhile.
+//! Members that need a unit which somebody holds for long, or whose range has no leader, wait for it together in a *waiting batch*. The others
+//! go on meanwhile. A unit has one waiting batch at a time, so batches don't fall apart when all locks are slow.
 //!
 //! Invariants:
 //! - Each request is answered once.
@@ -16,8 +17,9 @@
 
 use super::batch::{Batch, Fate};
 use super::expiring_set::ExpiringSet;
-use super::run::{Ended, Io, Sequenced};
-use super::work::Member;
+use super::run::{BatchContext, Ended, Io};
+use super::wire::Place;
+use super::work::{Member, Work};
 use super::{count, sequencer_hints, Failure, Transactions, TxnRun};
 use crate::dispatch::IdHasher;
 use bytes::Bytes;
@@ -34,17 +36,15 @@ const MEMBERS_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// After a batch that had to postpone members, the next one may have so many at least.
 const MEMBERS_MIN: usize = 8;
-/// The most members that a sequencer has at a time, and the most bytes of their requests. It returns further ones.
+/// The most members that a sequencer has at a time, and the most bytes of their requests.
 const QUEUE_MAX: usize = 4096;
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// A member whose queue has not moved for so many milliseconds is returned.
+/// A member is returned if the batches before it have failed for so many milliseconds.
 const QUEUED_MS_MAX: u64 = 2_500;
 /// A batch tries for so many milliseconds. Then each member's door tries by itself, and needs only its own ranges.
 const BATCH_MS: u64 = 2_000;
-/// A waiting batch tries for so many, and longer while its queue moves.
+/// A waiting batch tries for so many, and for as long as a leader lets it wait.
 const WAITING_BATCH_MS: u64 = 3_000;
-/// Waiting batches for different units begin so far apart, in milliseconds. On a slow disk each would else cause the next one.
-const WAITING_BATCHES_APART_MS: u64 = 1_000;
 /// So often the doors of all members hear that the sequencer is at work, in milliseconds.
 const AT_WORK_MS: u64 = 400;
 /// A unit is contended if members that have met here write it within so many milliseconds.
@@ -70,13 +70,20 @@ struct Waiter {
     hint: Option<SequencerHint>,
     /// Another member had one of its keys when it came.
     has_met: bool,
+    /// The unit at which its last batch was held up. It belongs in a waiting batch, and other members pass it.
+    waits_for: Option<Bytes>,
 }
 
 struct Running {
     run: TxnRun,
     waiters: Vec<Waiter>,
+}
+
+impl Running {
     /// The unit of a waiting batch.
-    waits_for: Option<Bytes>,
+    fn waits_for(&self) -> Option<&Bytes> {
+        self.waiters[0].waits_for.as_ref()
+    }
 }
 
 /// See the module's documentation.
@@ -97,8 +104,6 @@ pub struct Sequencer {
     members_max: usize,
     written: ExpiringSet,
     at_work_ms: u64,
-    /// When a batch may begin to wait for another unit.
-    may_wait_ms: u64,
     /// The time of the last member, in microseconds since the Unix epoch.
     last_us: u64,
 }
@@ -122,7 +127,6 @@ impl Sequencer {
             members_max: MEMBERS_MAX,
             written: ExpiringSet::new(CONTENDED_MS),
             at_work_ms: 0,
-            may_wait_ms: 0,
             last_us: 0,
         }
     }
@@ -135,9 +139,12 @@ impl Sequencer {
         token: u64,
         now_ms: u64,
     ) {
-        let has_room = self.load.0 < QUEUE_MAX && self.load.1 + request.len() <= QUEUE_BYTES_MAX;
+        if self.load.0 >= QUEUE_MAX || self.load.1 + request.len() > QUEUE_BYTES_MAX {
+            let full = RequestError::backpressure("the sequencer's queue is full", 50);
+            return sink.complete(token, Err(full));
+        }
         let request = SequencerRequest::decode(request).ok();
-        let Some(request) = request.filter(|it| has_room && anchor(it).is_some()) else {
+        let Some(request) = request.filter(|it| anchor(it).is_some()) else {
             return sink.complete(token, returned());
         };
         if self.load.0 == 0 {
@@ -147,7 +154,7 @@ impl Sequencer {
         for key in &request.keys {
             *self.keys.entry(*key).or_default() += 1;
         }
-        self.may_start |= !has_met || self.running.iter().any(|it| it.waits_for.is_some());
+        self.may_start |= !has_met || self.running.iter().any(|it| it.waits_for().is_some());
         self.load = (self.load.0 + 1, self.load.1 + request.member.len());
         let now_us = (self.unix_micros)();
         let hint = request.hint.clone().map(|it| SequencerHint {
@@ -162,6 +169,7 @@ impl Sequencer {
             token,
             since_ms: now_ms,
             has_met,
+            waits_for: None,
         });
     }
 
@@ -183,9 +191,6 @@ impl Sequencer {
         self.drive(io, |run| run.on_timer(io));
         if io.now_ms >= self.at_work_ms {
             self.at_work_ms = io.now_ms + AT_WORK_MS;
-            self.give_back(|it| {
-                (io.now_ms >= it.moved_ms + QUEUED_MS_MAX).then(SequencerReply::default)
-            });
             let running = self.running.iter().flat_map(|it| &it.waiters);
             running
                 .chain(&self.queue)
@@ -194,7 +199,7 @@ impl Sequencer {
         while std::mem::take(&mut self.may_start) {
             let waiters = self.take_free();
             self.may_start = !waiters.is_empty() && !self.queue.is_empty();
-            self.start(waiters, None, io);
+            self.start(waiters, io);
         }
     }
 
@@ -207,40 +212,40 @@ impl Sequencer {
         }
     }
 
-    /// Takes the members of the next batch: those whose keys no running batch has, nor an earlier member that stays behind. Each
-    /// shares a key with an earlier one, so that no queue waits for another queue's ranges and locks.
+    /// Takes the members of the next batch, which all have one anchor. A member that waits for a unit stays behind while a waiting batch
+    /// does so. Any other stays behind if a running batch has one of its keys, or an earlier member that stays behind.
     fn take_free(&mut self) -> Vec<Waiter> {
-        let running = self
-            .running
-            .iter()
-            .filter(|it| it.waits_for.is_none())
-            .flat_map(|it| &it.waiters);
-        let mut held: HashSet<u64, Hasher> =
-            running.flat_map(|it| &it.request.keys).copied().collect();
+        let running = self.running.iter().filter(|it| it.waits_for().is_none());
+        let keys = running
+            .flat_map(|it| &it.waiters)
+            .flat_map(|it| &it.request.keys);
+        let mut held: HashSet<u64, Hasher> = keys.copied().collect();
         let (mut free, mut bytes) = (Vec::<Waiter>::new(), 0);
-        let mut own = HashSet::<u64, Hasher>::default();
         for waiter in std::mem::take(&mut self.queue) {
             let request = &waiter.request;
             let fits = free.first().is_none_or(|first| {
                 first.request.evaluator == request.evaluator
                     && anchor(&first.request) == anchor(request)
-                    && request.keys.iter().any(|key| own.contains(key))
+                    && first.waits_for == waiter.waits_for
                     && free.len() < self.members_max
                     && bytes + request.member.len() <= BATCH_BYTES_MAX
             });
-            if fits && !request.keys.iter().any(|key| held.contains(key)) {
+            let is_behind = || match &waiter.waits_for {
+                Some(unit) => self.running.iter().any(|it| it.waits_for() == Some(unit)),
+                None => request.keys.iter().any(|key| held.contains(key)),
+            };
+            if fits && !is_behind() {
                 bytes += request.member.len();
-                own.extend(&request.keys);
                 free.push(waiter);
             } else {
-                held.extend(&request.keys);
+                held.extend(request.keys.iter().filter(|_| waiter.waits_for.is_none()));
                 self.queue.push_back(waiter);
             }
         }
         free
     }
 
-    fn start(&mut self, free: Vec<Waiter>, waits_for: Option<Bytes>, io: Io<'_>) {
+    fn start(&mut self, free: Vec<Waiter>, io: Io<'_>) {
         let (mut members, mut waiters) = (Vec::new(), Vec::new());
         for waiter in free {
             let request = &waiter.request;
@@ -267,24 +272,24 @@ impl Sequencer {
             .iter()
             .map(|it| io.now_ms.saturating_sub(it.since_ms))
             .sum();
+        let waits_for = waiters[0].waits_for.clone();
         let batch = Box::new(Batch::new(self.shared.clone(), members));
         let run = TxnRun::new(
             self.shared.clone(),
             batch,
             io.now_ms + waits_for.as_ref().map_or(BATCH_MS, |_| WAITING_BATCH_MS),
         );
-        let sequenced = Sequenced {
+        let sequenced = BatchContext {
             anchor: anchor(&waiters[0].request)
                 .cloned()
                 .expect("it was checked"),
             hint: sequencer_hints::oldest(waiters.iter().flat_map(|it| &it.hint)),
             queued_ms,
-            waits_for: waits_for.clone(),
+            waits_for,
         };
         let mut running = Running {
             run: run.for_others(sequenced),
             waiters,
-            waits_for,
         };
         match running.run.begin(io) {
             Some(ended) => self.end(running, ended, io),
@@ -294,16 +299,9 @@ impl Sequencer {
 
     /// Answers the members of a batch that has ended, or lets them queue again.
     fn end(&mut self, running: Running, ended: Ended, io: Io<'_>) {
-        let (
-            Running {
-                run,
-                waiters,
-                waits_for,
-            },
-            now_ms,
-        ) = (running, io.now_ms);
+        let (waited_for, now_ms) = (running.waits_for().cloned(), io.now_ms);
+        let Running { run, waiters } = running;
         let batch: &Batch = run.work().expect("a sequencer runs batches");
-        let unknown = |why: String| Err(RequestError::OutcomeUnknown(why));
         let kept = (0..waiters.len())
             .filter(|at| batch.fate(*at).0 != Fate::Postponed)
             .count();
@@ -314,58 +312,89 @@ impl Sequencer {
         };
         self.members_max = wanted.clamp(MEMBERS_MIN, MEMBERS_MAX);
         let held = match &ended {
-            Err(Failure::Conflict(unit)) if !unit.is_empty() && waits_for.is_none() => {
-                self.may_wait(unit, now_ms).then_some(unit)
-            }
+            Err(Failure::Conflict(unit)) if !unit.is_empty() => Some(unit),
             _ => None,
+        };
+        let routes = self.shared.cache.snapshot().cache;
+        let is_lost = |unit: &Bytes| routes.lookup(unit).and_then(|it| Place::of(it)).is_none();
+        let is_anchor_lost = held.is_some() && anchor(&waiters[0].request).is_some_and(is_lost);
+        let all_need_it = held.is_some_and(|unit| !batch.is_optional(unit));
+        let needs = |at, unit| {
+            all_need_it
+                || batch
+                    .units(at)
+                    .any(|(own, _)| own == unit || is_lost(unit) && is_lost(own))
         };
         let moved_ms = (ended.is_ok() || held.is_some()).then_some(now_ms);
         let hint = self.pass_on(&waiters, run.hint(), moved_ms);
-        let (is_shared, mut again, mut waiting) = (waiters.len() > 1, Vec::new(), Vec::new());
+        match &waited_for {
+            Some(unit) => self.end_wait(unit, ended.is_ok(), now_ms),
+            None if moved_ms.is_none() => self.give_back(|it| {
+                let is_behind =
+                    it.waits_for.is_none() && anchor(&it.request) == anchor(&waiters[0].request);
+                (is_behind && now_ms >= it.moved_ms + QUEUED_MS_MAX).then(SequencerReply::default)
+            }),
+            None => {}
+        }
+        let have_met = waiters.len() > 1 || run.has_met_others();
+        let (mut again, mut others) = (Vec::new(), Vec::new());
         for (at, mut waiter) in waiters.into_iter().enumerate() {
-            waiter.hint = hint.clone();
+            (waiter.hint, waiter.waits_for) = (hint.clone(), None);
             waiter.moved_ms = moved_ms.unwrap_or(waiter.moved_ms);
-            let response = match (batch.fate(at), &ended) {
-                ((Fate::Included, Some(reply)), Ok(_)) => {
-                    let has_met = is_shared || waiter.has_met || run.has_met_others();
-                    let mut contended = self.contended(batch.written(at), now_ms);
-                    contended.truncate(if has_met { CONTENDED_MAX } else { 0 });
-                    let (reply, hint) = (Some(reply), hint.clone());
-                    Ok(SequencerReply {
+            let (fate, reply) = batch.fate(at);
+            match (
+                if is_anchor_lost { Fate::Fenced } else { fate },
+                &ended,
+                held,
+            ) {
+                (Fate::Included, Ok(_), _) => {
+                    assert!(reply.is_some(), "a member has not settled");
+                    let mut contended = self.contended(batch.units(at), now_ms);
+                    contended.truncate(if have_met || waiter.has_met {
+                        CONTENDED_MAX
+                    } else {
+                        0
+                    });
+                    let hint = hint.clone();
+                    let reply = SequencerReply {
                         reply,
                         hint,
                         contended,
-                    }
-                    .encode_to_vec()
-                    .into())
+                    };
+                    self.answer(waiter, Ok(reply.encode_to_vec().into()));
                 }
-                ((Fate::Included, None), Ok(_)) => unreachable!("a member has not settled"),
-                ((Fate::Included, _), Err(Failure::Door(error))) if error.may_have_effect() => {
-                    unknown(error.to_string())
+                (Fate::Included, Err(Failure::Door(error)), _) if error.may_have_effect() => {
+                    self.answer(waiter, Err(RequestError::OutcomeUnknown(error.to_string())));
                 }
-                ((Fate::Fenced, _), _) => Err(RequestError::Unavailable(
-                    "its address is out of date".into(),
-                )),
-                ((Fate::Included, _), _) if held.is_some_and(|unit| batch.needs(at, unit)) => {
-                    waiting.push(waiter);
-                    continue;
+                (Fate::Fenced, ..) => {
+                    let why = "its address is out of date";
+                    self.answer(waiter, Err(RequestError::Unavailable(why.into())));
+                }
+                (Fate::Included, _, Some(unit)) if !needs(at, unit) => others.push(waiter),
+                (Fate::Included, _, Some(unit)) if waited_for.is_none() => {
+                    waiter.waits_for = Some(unit.clone());
+                    again.push(waiter);
                 }
                 // At their doors they would wait for the same unit, one by one.
-                ((Fate::Postponed, _), _) | ((Fate::Included, _), Err(Failure::Conflict(_)))
+                (Fate::Postponed, ..) | (Fate::Included, Err(Failure::Conflict(_)), None)
                     if now_ms < waiter.moved_ms + QUEUED_MS_MAX =>
                 {
-                    again.push(waiter);
-                    continue;
+                    again.push(waiter)
                 }
-                _ => returned(),
-            };
-            self.answer(waiter, response);
+                _ => self.answer(waiter, returned()),
+            }
         }
         again
             .into_iter()
             .rev()
-            .for_each(|waiter| self.queue.push_front(waiter));
-        // Members with different anchors share no batch. Their doors send them again, to where the others are.
+            .for_each(|it| self.queue.push_front(it));
+        // Without newer members, of which one might need the same unit again.
+        self.start(others, io);
+        self.redirect();
+    }
+
+    /// Gives back the members whose hint has changed, since different anchors share no batch. Their doors send them to where the others are.
+    fn redirect(&mut self) {
         self.give_back(|waiter| {
             let hint = waiter
                 .hint
@@ -377,20 +406,15 @@ impl Sequencer {
             })
         });
         self.may_start = true;
-        self.start(waiting, held.cloned(), io);
     }
 
-    /// Whether a waiting batch may begin for this unit. If so, it counts as begun.
-    fn may_wait(&mut self, unit: &Bytes, now_ms: u64) -> bool {
-        let is_due = now_ms >= self.may_wait_ms;
-        if is_due {
-            self.may_wait_ms = now_ms + WAITING_BATCHES_APART_MS;
+    /// The waiting batch of a unit has ended. The members behind it queue like all others, or are returned if it has failed.
+    fn end_wait(&mut self, unit: &Bytes, is_free: bool, now_ms: u64) {
+        let waits = |it: &Waiter| it.waits_for.as_ref() == Some(unit);
+        self.give_back(|it| (waits(it) && !is_free).then(SequencerReply::default));
+        for waiter in self.queue.iter_mut().filter(|it| waits(it)) {
+            (waiter.waits_for, waiter.moved_ms) = (None, now_ms);
         }
-        is_due
-            || self
-                .running
-                .iter()
-                .any(|it| it.waits_for.as_ref() == Some(unit))
     }
 
     /// Tells the members that have waited for a batch when it has made way, and lets all agree on the oldest hint. Returns that.
@@ -418,8 +442,12 @@ impl Sequencer {
     }
 
     /// Those of a member's written units that an earlier member has just written.
-    fn contended<'a>(&self, written: impl Iterator<Item = &'a Bytes>, now_ms: u64) -> Vec<Bytes> {
-        let mut units: Vec<&Bytes> = written.collect();
+    fn contended<'a>(
+        &self,
+        units: impl Iterator<Item = &'a (Bytes, bool)>,
+        now_ms: u64,
+    ) -> Vec<Bytes> {
+        let mut units: Vec<&Bytes> = units.filter(|it| it.1).map(|it| &it.0).collect();
         units.sort_unstable();
         units.dedup();
         let was_written = |unit: &&Bytes| {

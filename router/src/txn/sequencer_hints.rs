@@ -6,7 +6,6 @@
 //!
 //! A wrong hint costs time, and decides nothing.
 
-use super::HINTS_MS;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_proto::internal::SequencerHint;
@@ -14,6 +13,8 @@ use std::collections::BTreeMap;
 
 /// The most units and scripts for which a door has hints.
 const HINTS_MAX: usize = 8192;
+/// A door keeps a hint for so many milliseconds. Under overload, the replies that renew it are seconds apart.
+const KEPT_MS: u64 = 10_000;
 /// A hint lasts so many microseconds. So two queues that one transaction has joined come apart again.
 const LIFETIME_US: u64 = 60_000_000;
 
@@ -70,6 +71,6 @@ impl SequencerHints {
                 all.clear();
             }
         }
-        all.extend(keys.map(|key| (key, (hint.clone(), now_ms + HINTS_MS))));
+        all.extend(keys.map(|key| (key, (hint.clone(), now_ms + KEPT_MS))));
     }
 }

@@ -136,13 +136,13 @@ pub trait Work: Any + Send {
 
     /// Whether the transaction should wait for a unit of its last speculative run that another one holds. It should not if only a prediction has
     /// led there. Then its next try does without that prediction.
-    fn waits_for(&mut self, _unit: &Bytes) -> bool {
+    fn decide_to_wait(&mut self, _unit: &Bytes) -> bool {
         true
     }
 
-    /// For how many milliseconds it waits for this unit; `None` = until its deadline.
-    fn wait_budget_ms(&self, _unit: &Bytes) -> Option<u64> {
-        None
+    /// Whether some members of a batch name this unit, and others don't.
+    fn is_optional(&self, _unit: &Bytes) -> bool {
+        false
     }
 
     /// What the transaction shares with others that probably use the same units, if it does not name them all: for example its

@@ -18,12 +18,22 @@ use rangekv_net::frame::request_bytes;
 use rangekv_net::poll::Waker;
 use rangekv_net::Sent;
 use rangekv_pd::pace::{Pacer, STALL_US};
-use rangekv_proto::{ReplySink, Request, RequestError, StoreId};
+use rangekv_proto::{Body, BrokenLanes, ReplySink, Request, RequestError, StoreId};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Metrics, Refusal};
 use rangekv_store::worker::stuck::{is_turned_away, turn_away};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
+
+/// Messages of transactions up to this size may exceed the limits by as many again. Most of them end locks for which requests wait.
+const SHORT_BYTES: usize = 256;
+
+/// The worker is behind if a round leaves requests for so many more rounds, and at least so many requests.
+const BEHIND_ROUNDS: usize = 25;
+const BEHIND_REQUESTS_MIN: usize = 2_048;
+/// So often the senders of requests that rounds have left hear that the worker is at work, ns.
+const AT_WORK_NS: u64 = 500_000_000;
 
 /// What may wait in a mailbox.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +62,8 @@ pub struct Mailbox {
     limits: Limits,
     /// Requests that wait for the consumer's helpers, and their bytes.
     passed_on: [AtomicUsize; 2],
+    /// See [`BEHIND_ROUNDS`]. Commands in lanes then wait at their doors: the limits would let in many seconds of costly ones.
+    is_behind: AtomicBool,
     metrics: Arc<Metrics>,
     /// How quick the consumer is, and its disk.
     pub pacer: Mutex<Pacer>,
@@ -67,7 +79,12 @@ struct Mail {
     requests_since_ns: u64,
     /// The same for those that the consumer took last.
     taken_since_ns: u64,
+    /// How many it took.
+    taken: usize,
+    /// See [`AT_WORK_NS`].
+    told_ns: u64,
     request_bytes: usize,
+    broken: BrokenLanes,
     /// The consumer sleeps, or is about to.
     asleep: bool,
     closed: bool,
@@ -101,6 +118,7 @@ pub fn mailbox(limits: Limits, metrics: Arc<Metrics>, waker: Arc<Waker>) -> (Arc
         waker,
         limits,
         metrics,
+        is_behind: AtomicBool::new(false),
         passed_on: Default::default(),
         pacer: Mutex::default(),
         busy_percent: Arc::default(),
@@ -176,8 +194,9 @@ impl Mailbox {
     pub fn requests(&self, calls: impl Iterator<Item = Sent<Request>>) {
         let mut refused: Vec<(Arc<dyn ReplySink>, u64)> = Vec::new();
         let mut queue = self.queue.lock();
-        let closed = queue.closed;
+        let (closed, mut full) = (queue.closed, false);
         let [passed, passed_bytes] = self.passed_on.each_ref().map(|n| n.load(Ordering::Relaxed));
+        let is_behind = self.is_behind.load(Ordering::Relaxed) && !queue.is_stuck;
         for (request, sink, token) in calls {
             let bytes = request_bytes(&request);
             // An empty queue takes one request of any size: a limit is no size check.
@@ -185,10 +204,18 @@ impl Mailbox {
                 queue.requests + passed,
                 queue.request_bytes + passed_bytes + bytes,
             );
-            let full = waiting >= self.limits.requests_max
+            // Once one does not fit, those behind it are refused: their order survives a retry.
+            full |= waiting >= self.limits.requests_max
                 || (waiting > 0 && all_bytes > self.limits.request_bytes_max);
-            // Once one is refused, so are those behind it: their order survives a retry.
-            if closed || full || !refused.is_empty() {
+            let frees_locks = matches!(request.body, Body::Txn(_))
+                && bytes <= SHORT_BYTES
+                && waiting < 2 * self.limits.requests_max;
+            if closed
+                || full && !frees_locks
+                || is_behind && request.lane.connection().is_some()
+                || queue.broken.refusal(request.lane).is_some()
+            {
+                queue.broken.break_off(request.lane);
                 refused.push((sink, token));
                 continue;
             }
@@ -212,17 +239,16 @@ impl Mailbox {
         self.wake(queue);
         let count = self.metrics.refused.of(Refusal::Mailbox);
         count.add(refused.len() as u64);
-        for (sink, token) in refused {
+        for (sink, token) in &refused {
             let error = if closed {
                 RequestError::Unavailable("this store is shutting down".into())
             } else {
-                RequestError::Busy {
-                    reason: "the worker's mailbox is full".into(),
-                    retry_after_ms: 20,
-                }
+                RequestError::backpressure("the worker's mailbox is full", 20)
             };
-            sink.complete(token, Err(error));
+            sink.deposit(*token, Err(error));
         }
+        refused.dedup_by(|a, b| Arc::ptr_eq(&a.0, &b.0));
+        refused.iter().for_each(|(sink, _)| sink.nudge());
     }
 
     /// Says whether the consumer is stuck.
@@ -279,7 +305,7 @@ impl Inbox {
         }
         let requests = std::mem::take(&mut queue.requests);
         let (since_ns, closed) = (queue.requests_since_ns, queue.closed);
-        queue.taken_since_ns = since_ns;
+        (queue.taken, queue.taken_since_ns) = (requests, since_ns);
         queue.request_bytes = 0;
         queue.is_nudged = false;
         let called_ns = queue.called_ns.take();
@@ -308,7 +334,7 @@ impl Inbox {
     /// Puts requests that were taken back before those that have come since.
     pub fn put_back(&self, requests: Vec<Event>) {
         if requests.is_empty() {
-            return;
+            return self.mailbox.is_behind.store(false, Ordering::Relaxed);
         }
         let bytes = |event: &Event| match event {
             Event::Request { request, .. } => request_bytes(request),
@@ -318,7 +344,19 @@ impl Inbox {
         queue.requests += requests.len();
         queue.request_bytes += requests.iter().map(bytes).sum::<usize>();
         queue.requests_since_ns = queue.taken_since_ns;
+        let handled = queue.taken.saturating_sub(requests.len());
+        let is_behind = requests.len() > BEHIND_REQUESTS_MIN.max(BEHIND_ROUNDS * handled)
+            || queue.request_bytes > self.mailbox.limits.request_bytes_max;
+        self.mailbox.is_behind.store(is_behind, Ordering::Relaxed);
+        let (now_ns, mut senders) = (clock::mono_ns(), Vec::new());
+        if now_ns >= queue.told_ns.max(queue.taken_since_ns) + AT_WORK_NS {
+            (queue.told_ns, senders) = (now_ns, first_of_lanes(&requests));
+        }
         queue.events.splice(..0, requests);
+        drop(queue);
+        senders
+            .iter()
+            .for_each(|(sink, token)| sink.at_work(*token));
     }
 
     /// So many requests that were taken, and so many bytes, wait for helpers. They count towards the limits.
@@ -342,6 +380,27 @@ impl Inbox {
     pub fn awake(&self) {
         self.mailbox.queue.lock().asleep = false;
     }
+}
+
+/// The sinks and tokens of these requests, without those that follow another one of their lane.
+fn first_of_lanes(requests: &[Event]) -> Vec<(Arc<dyn ReplySink>, u64)> {
+    let mut seen = BTreeSet::new();
+    let first = |event: &Event| match event {
+        Event::Request {
+            request,
+            sink,
+            token,
+            ..
+        } => {
+            let is_first = request
+                .lane
+                .connection()
+                .is_none_or(|it| seen.insert((it, request.range)));
+            is_first.then(|| (sink.clone(), *token))
+        }
+        _ => None,
+    };
+    requests.iter().filter_map(first).collect()
 }
 
 #[cfg(test)]
@@ -411,6 +470,51 @@ mod tests {
         assert_eq!(tokens(&events), [0, 1, 2]);
         mailbox.request(request(1), sink.clone(), 9);
         assert!(sink.0.lock().is_empty());
+    }
+
+    #[test]
+    fn commands_wait_at_their_doors_until_a_worker_has_caught_up() {
+        let (mailbox, inbox) = mailbox(Limits::default());
+        let sink = Arc::new(Answers::default());
+        let lane = rangekv_proto::LaneTag::new(std::num::NonZeroU64::MIN, true);
+        let send = |token| mailbox.request(Request { lane, ..request(1) }, sink.clone(), token);
+        (0..3_000).for_each(send);
+        let mut events = Vec::new();
+        assert_eq!(inbox.take(&mut events), Taken::Open);
+        assert_eq!(first_of_lanes(&events).len(), 1);
+        inbox.put_back(events.split_off(10));
+        assert_eq!(inbox.take(&mut Vec::new()), Taken::Open);
+        send(3_000);
+        inbox.put_back(Vec::new());
+        send(3_001);
+        let answers = sink.0.lock();
+        let refused = answers
+            .iter()
+            .filter(|it| it.1 != Err(RequestError::AtWork));
+        assert_eq!(Vec::from_iter(refused.map(|it| it.0)), [3_000]);
+    }
+
+    #[test]
+    fn no_request_overtakes_a_refused_one_of_its_connection() {
+        let (mailbox, inbox) = mailbox(small());
+        let send = |token, connection: u64, is_first| {
+            let lane = rangekv_proto::LaneTag::new(connection.try_into().unwrap(), is_first);
+            mailbox.request(
+                Request { lane, ..request(1) },
+                Arc::new(Answers::default()),
+                token,
+            );
+        };
+        (0..4).for_each(|token| send(token, 1, token == 0));
+        assert_eq!(inbox.take(&mut Vec::new()), Taken::Open);
+        for (token, connection, is_first) in
+            [(4, 1, false), (5, 2, false), (6, 1, true), (7, 1, false)]
+        {
+            send(token, connection, is_first);
+        }
+        let mut events = Vec::new();
+        assert_eq!(inbox.take(&mut events), Taken::Open);
+        assert_eq!(tokens(&events), [5, 6, 7]);
     }
 
     #[test]

@@ -36,6 +36,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
+/// Further writes wait at their doors while a range has so many bytes to replicate. A link would drop much more, and a round that
+/// logs it all might outlast the election timeout.
+const BACKLOG_BYTES_MAX: usize = 16 << 20;
+
 /// The result of an evaluation.
 pub(super) struct Evaluation {
     pub reply: Bytes,
@@ -93,6 +97,14 @@ impl Replica {
         if let Body::Outcome { id, term } = waiter.request.body {
             return self.tell_outcome(ctx, waiter, id, term);
         }
+        match self.overflowed.refusal(waiter.request.lane) {
+            Some(error) => self.refuse(waiter, Refusal::Blocked, error),
+            None => self.take_up(ctx, waiter),
+        }
+    }
+
+    /// Admits a request that has just arrived, or is [no longer blocked](Self::take_unblocked).
+    pub fn take_up(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter) {
         // A batch's first step follows the `Commit` of the batch before it. Requests that have waited for that one go in between.
         if matches!(waiter.request.body, Body::Txn(_)) && self.has_turns() {
             self.take_turns(ctx);
@@ -151,14 +163,34 @@ impl Replica {
         if self.waiting.len() < ctx.config.waiting_max {
             self.waiting.push_back(waiter)
         } else {
-            self.refuse_crowded(waiter, ctx.config.waiting_max)
+            self.refuse_at_arrival(waiter, ctx.config.waiting_max)
         }
     }
 
-    pub(super) fn refuse_crowded(&self, waiter: Waiter, waiting: usize) {
-        let why = format!("{waiting} requests wait in range {}", self.range);
-        let error = RequestError::busy(why, 50);
-        self.refuse(waiter, Refusal::Blocked, error);
+    fn crowded(&self, waiting: usize) -> RequestError {
+        RequestError::backpressure(
+            format!("{waiting} requests wait in range {}", self.range),
+            50,
+        )
+    }
+
+    /// Refuses a request that has no room to wait for its turn, and those of its lane that have yet to arrive.
+    pub(super) fn refuse_at_arrival(&mut self, waiter: Waiter, waiting: usize) {
+        self.overflowed.break_off(waiter.request.lane);
+        self.refuse(waiter, Refusal::Blocked, self.crowded(waiting));
+    }
+
+    /// Refuses a request that has its turn, and no room to wait for something else.
+    pub(super) fn refuse_crowded(&mut self, waiter: Waiter, waiting: usize) {
+        self.refuse_in_turn(waiter, Refusal::Blocked, self.crowded(waiting));
+    }
+
+    /// Refuses a request that has its turn. After backpressure it is sent again, so later ones of its lane must not pass it.
+    fn refuse_in_turn(&mut self, waiter: Waiter, reason: Refusal, error: RequestError) {
+        if let Some(lead) = self.lead.as_mut().filter(|_| error.is_backpressure()) {
+            lead.lanes.break_off(waiter.request.lane);
+        }
+        self.refuse(waiter, reason, error);
     }
 
     /// Whether requests must wait: this leader has yet to apply an entry of its term (own-entry-first, E1), a split or
@@ -260,11 +292,13 @@ impl Replica {
         }
         let in_flight = self.bytes_in_flight();
         let range = self.range;
-        (in_flight > ctx.config.overlay_bytes_max).then(|| {
-            let why = format!("{in_flight} bytes of writes in flight in range {range}");
-            let error = RequestError::busy(why, 50);
-            (Refusal::Overlay, error)
-        })
+        (in_flight > ctx.config.overlay_bytes_max || self.overlay.bytes() > BACKLOG_BYTES_MAX).then(
+            || {
+                let why = format!("{in_flight} bytes of writes in flight in range {range}");
+                let error = RequestError::backpressure(why, 50);
+                (Refusal::Overlay, error)
+            },
+        )
     }
 
     /// The model that evaluates a command, unless the command is refused before that.
@@ -299,7 +333,7 @@ impl Replica {
     ) {
         let model = match self.model(ctx, evaluator, read_only, &command) {
             Ok(model) => model,
-            Err((reason, error)) => return self.refuse(waiter, reason, error),
+            Err((reason, error)) => return self.refuse_in_turn(waiter, reason, error),
         };
         let descriptor = self.descriptor.as_ref().expect("a leader is initialised");
         let has_disk_space = !self.is_short_of_disk_space(ctx.full_stores);
@@ -408,7 +442,8 @@ impl Replica {
     fn park(&mut self, ctx: &Ctx<'_>, waiter: Waiter, wait: Wait, units: &[Bytes]) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         if lead.parked.len() >= PARKED_MAX {
-            return self.refuse_crowded(waiter, PARKED_MAX);
+            let why = format!("{PARKED_MAX} clients are blocked in range {}", self.range);
+            return self.refuse(waiter, Refusal::Blocked, RequestError::busy(why, 50));
         }
         let units = units.iter().map(|unit| watch::hash(unit));
         lead.parked.wait(waiter, wait, units, ctx.now.mono_ns);

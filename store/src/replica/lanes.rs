@@ -5,7 +5,7 @@
 //! are not delayed.
 //!
 //! A command may also be [handed back](rangekv_model::eval::Txn::hand_back), as a script is that reaches into another range. That
-//! *breaks* its lane: later requests are refused, up to the next one that is the first of its lane. The door sends them again.
+//! [breaks](BrokenLanes) its lane, and so does backpressure.
 //!
 //! Invariants:
 //! - A request is evaluated only if all earlier ones of its lane are evaluated or refused.
@@ -15,12 +15,9 @@
 use super::{Ctx, Lead, Replica, Waiter};
 use crate::bugs::{self, Bug};
 use crate::metrics::Refusal;
-use rangekv_proto::{LaneTag, RequestError};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use rangekv_proto::{BrokenLanes, LaneTag};
+use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU64;
-
-/// So many broken lanes are certainly remembered. A connection has one at most.
-const BROKEN_KEPT: usize = 1 << 15;
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -28,8 +25,7 @@ pub(super) struct Lanes {
     stalled: BTreeMap<NonZeroU64, Stalled>,
     /// The requests in all queues.
     queued: usize,
-    /// `broken.1` has the older ones.
-    broken: (BTreeSet<NonZeroU64>, BTreeSet<NonZeroU64>),
+    broken: BrokenLanes,
 }
 
 #[derive(Default)]
@@ -55,27 +51,11 @@ impl Lanes {
         }
     }
 
-    /// The request with this tag was handed back.
+    /// The request with this tag has had its turn, and its door will send it again.
     pub fn break_off(&mut self, tag: LaneTag) {
-        if self.broken.0.len() >= BROKEN_KEPT {
-            self.broken.1 = std::mem::take(&mut self.broken.0);
+        if !bugs::active(Bug::LaneNotBroken) {
+            self.broken.break_off(tag);
         }
-        let connection = tag
-            .connection()
-            .filter(|_| !bugs::active(Bug::LaneNotBroken));
-        self.broken.0.extend(connection);
-    }
-
-    /// Whether the request with this tag follows one that was handed back.
-    fn is_broken(&mut self, tag: LaneTag) -> bool {
-        let (Some(connection), (newer, older)) = (tag.connection(), &mut self.broken) else {
-            return false;
-        };
-        if tag.is_first() {
-            newer.remove(&connection);
-            older.remove(&connection);
-        }
-        newer.contains(&connection) || older.contains(&connection)
     }
 
     /// Takes back a request that has lost its place in the lock table. It goes before its lane's queue. Returns it if it has
@@ -129,7 +109,7 @@ impl Replica {
     #[inline]
     pub(super) fn enter_lane(&mut self, ctx: &Ctx<'_>, waiter: Waiter) -> Option<Waiter> {
         let lanes = &self.lead.as_ref().expect("only a leader admits").lanes;
-        if lanes.stalled.is_empty() && lanes.broken.0.is_empty() && lanes.broken.1.is_empty() {
+        if lanes.stalled.is_empty() && lanes.broken.is_empty() {
             return Some(waiter);
         }
         self.enter_disturbed_lane(ctx, waiter)
@@ -145,18 +125,16 @@ impl Replica {
                 stalled.queue.push_back(waiter);
                 lanes.queued += 1;
             }
-            Some(_) => self.refuse_crowded(waiter, ctx.config.waiting_max),
+            Some(_) => self.refuse_at_arrival(waiter, ctx.config.waiting_max),
         }
         None
     }
 
     fn unless_broken(&mut self, waiter: Waiter) -> Option<Waiter> {
         let lanes = &mut self.lead.as_mut().expect("only a leader admits").lanes;
-        if !lanes.is_broken(waiter.request.lane) {
+        let Some(error) = lanes.broken.refusal(waiter.request.lane) else {
             return Some(waiter);
-        }
-        let why = "an earlier command of the connection needs other ranges";
-        let error = RequestError::busy(why, 0);
+        };
         self.refuse(waiter, Refusal::Blocked, error);
         None
     }

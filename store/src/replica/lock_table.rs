@@ -669,15 +669,18 @@ impl<W> LockTable<W> {
         }
     }
 
-    /// The requests whose doors should wait for the answer, however late it comes: all commands, groups, and the other transactions that
-    /// wait for slow work or in a queue that moves. A door that gave up on a command could not say that it had no effect.
-    pub fn worth_waiting_for(&self) -> impl Iterator<Item = &W> {
-        let waiting = self.waiting.iter().filter(|(place, waiting)| {
-            !matches!(waiting.who, Who::Attempt(it) if !it.is_group())
-                || waiting.moved_ns.is_some()
-                || self.waits_for_transaction(**place).is_none()
-        });
-        waiting.filter_map(|(_, waiting)| waiting.request.as_ref())
+    /// All waiting requests. Their doors should wait for the answers: only this table knows whether a queue moves.
+    pub fn requests(&self) -> impl Iterator<Item = &W> {
+        self.waiting.values().filter_map(|it| it.request.as_ref())
+    }
+
+    /// A transaction waits in a queue of another range, whose leader bounds that. So the queues behind it count as moving.
+    pub fn note_progress(&mut self, holder: Attempt, now_ns: u64) {
+        let behind = self
+            .waiting
+            .values_mut()
+            .filter(|it| it.holder == Some(holder));
+        behind.for_each(|it| it.moved_ns = Some(now_ns));
     }
 
     /// Removes the requests that have waited for one and the same transaction for `limit_ns`. So a queue that moves may be of any

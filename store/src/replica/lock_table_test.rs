@@ -221,7 +221,7 @@ fn who_waits_too_long_for_a_transaction_is_found() {
     table.ask("a", Who::Command, touched(&[("a", Write)]));
     table.ask("behind a", Who::Command, touched(&[("a", Read)]));
     table.ask("b", Who::Command, touched(&[("b", Write)]));
-    let behind: Vec<_> = table.0.worth_waiting_for().copied().collect();
+    let behind: Vec<_> = table.0.requests().copied().collect();
     assert_eq!(behind, ["a", "behind a", "b"]);
     assert_eq!(table.0.awaited_since(&unit("a")), Some(0));
     let taken = table.0.take_impatient(0, |_| 0);

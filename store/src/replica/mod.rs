@@ -60,8 +60,8 @@ use quiesce::Sleep;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{RawNode, StateRole};
 use rangekv_proto::{
-    Body, ClusterVersion, Epoch, LeaderHint, RangeDescriptor, RangeId, ReplicaId, ReplySink,
-    Request, RequestError, Response, StoreId, WriteId,
+    Body, BrokenLanes, ClusterVersion, Epoch, LeaderHint, RangeDescriptor, RangeId, ReplicaId,
+    ReplySink, Request, RequestError, Response, StoreId, WriteId,
 };
 use ready::{InReady, Syncing};
 use slow::SlowWork;
@@ -276,7 +276,11 @@ pub struct Replica {
     metrics: Arc<Metrics>,
     overlay: Overlay,
     pending: VecDeque<Pending>,
+    /// The applied index and the last one, when clients were last [told to wait](Self::tell_at_work).
+    told_at: (u64, u64),
     waiting: VecDeque<Waiter>,
+    /// Lanes of which a request has not fitted into a queue. Their earlier requests may still wait there.
+    overflowed: BrokenLanes,
     /// Index of a proposed split or step of a merge. Nothing is proposed until it is applied
     /// (nothing-behind-a-split, E3).
     barrier: Option<u64>,
@@ -348,7 +352,9 @@ impl Replica {
             metrics,
             overlay: Overlay::default(),
             pending: VecDeque::new(),
+            told_at: (0, 0),
             waiting: VecDeque::new(),
+            overflowed: BrokenLanes::default(),
             barrier: None,
             lead: None,
             peers: BTreeMap::new(),

@@ -42,6 +42,7 @@ use crate::locks::Attempt;
 use crate::measure::activity::Served;
 use crate::meta::Merging;
 use crate::metrics::{Metrics, Refusal};
+use crate::notices::NOTES;
 use crate::overlay::Overlay;
 use crate::payload::{Limits, Writes};
 use crate::watch::{self, Memory};
@@ -657,7 +658,7 @@ impl Replica {
     pub(super) fn turn_away(&mut self, waiter: Waiter, attempt: Attempt) {
         self.drop_steps(attempt);
         let why = format!("range {} is about to change", self.range);
-        let error = RequestError::busy(why, 50);
+        let error = RequestError::backpressure(why, 50);
         self.refuse(waiter, Refusal::Blocked, error);
     }
 
@@ -795,9 +796,19 @@ impl Replica {
     }
 
     /// Tells the clients of slow requests, and of those that wait for units, that their requests are being worked on.
-    pub fn tell_at_work(&self) {
+    /// So are writes in a backlog that shrinks.
+    pub fn tell_at_work(&mut self) {
         if let Some(lead) = &self.lead {
-            let behind = lead.table.worth_waiting_for().chain(lead.lanes.waiters());
+            let (applied, last) =
+                std::mem::replace(&mut self.told_at, (self.applied.index, lead.proposed));
+            let backlog = self
+                .pending
+                .iter()
+                .take_while(|it| self.applied.index > applied && it.index <= last);
+            backlog
+                .filter(|it| it.token != NOTES)
+                .for_each(|it| it.sink.at_work(it.token));
+            let behind = lead.table.requests().chain(lead.lanes.waiters());
             for waiter in lead.slow.at_work().chain(behind) {
                 waiter.sink.at_work(waiter.token);
             }

@@ -149,9 +149,9 @@ impl<D> GroupView<D> {
 /// Ticks between two publications of how far the replicas of leaders are.
 const PROGRESS_TICKS: u64 = 5;
 
-/// Ticks between two signs to clients whose requests are slow. Several fit into the time after which a router gives a
+/// Nanoseconds between two signs to clients whose requests are slow. It counts no ticks, which are rare under overload. Several fit into the time after which a router gives a
 /// request up.
-const AT_WORK_TICKS: u64 = 10;
+const AT_WORK_NS: u64 = 500_000_000;
 
 /// See the module's documentation.
 pub struct Worker {
@@ -483,7 +483,7 @@ impl Worker {
             r.take_turns(&mut ctx);
             for waiter in r.take_unblocked() {
                 if let Some(waiter) = r.unless_out_of_memory(waiter) {
-                    r.request(&mut ctx, waiter);
+                    r.take_up(&mut ctx, waiter);
                 }
             }
             if !r.merges.asked.is_empty() {
@@ -709,7 +709,9 @@ impl Worker {
             return false;
         }
         assert!(self.assignments.is_empty(), "a tick without all replicas");
-        self.next_tick_ns = now.mono_ns + self.config.tick_ms * 1_000_000;
+        let next_tick_ns = now.mono_ns + self.config.tick_ms * 1_000_000;
+        let tells = std::mem::replace(&mut self.next_tick_ns, next_tick_ns) / AT_WORK_NS
+            < next_tick_ns / AT_WORK_NS;
         self.ticks += 1;
         self.traces.tick(now.mono_ns);
         self.follow_setting(now);
@@ -749,8 +751,8 @@ impl Worker {
                 self.dirty.insert(*range);
             }
         }
-        if self.ticks.is_multiple_of(AT_WORK_TICKS) {
-            self.replicas.values().for_each(Replica::tell_at_work);
+        if tells {
+            self.replicas.values_mut().for_each(Replica::tell_at_work);
         }
         if self.ticks.is_multiple_of(PROGRESS_TICKS) {
             self.publish_progress();

@@ -30,7 +30,10 @@ impl Session {
         if token & (token::NODE_REQUEST | token::QUESTION) != 0 {
             return self.on_other_response(token, response, now_ms, stores);
         }
-        if response == Err(RequestError::AtWork) {
+        if response
+            .as_ref()
+            .is_err_and(|it| *it == RequestError::AtWork || it.is_backpressure())
+        {
             // The commands behind it get more time as well.
             self.pipeline.renew_deadlines(now_ms);
         }

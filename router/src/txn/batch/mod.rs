@@ -42,8 +42,6 @@ const CALLS_MAX: usize = 8192;
 const BYTES_MAX: usize = 4 << 20;
 /// Later tries go without predictions. One may have led to a range that does not answer.
 const PREDICTING_TRIES_MAX: u32 = 6;
-/// Members that don't name a held unit wait for it for so many milliseconds.
-const WAIT_BUDGET_MS: u64 = 200;
 
 /// An idempotency record holds a reply of up to so many bytes.
 const REPLY_BYTES_MAX: usize = 1 << 10;
@@ -117,19 +115,13 @@ impl Batch {
         (self.entries[at].fate, self.entries[at].run.reply.clone())
     }
 
-    /// The units that the member at this place may have written. Some come several times.
-    pub(super) fn written(&self, at: usize) -> impl Iterator<Item = &Bytes> {
-        let units = self.entries[at]
+    /// The units of the member at this place, and whether it may write them. Some come several times.
+    pub(super) fn units(&self, at: usize) -> impl Iterator<Item = &(Bytes, bool)> {
+        self.entries[at]
             .run
             .calls
             .iter()
-            .flat_map(|it| &it.ask.units);
-        units.filter_map(|(unit, writes)| writes.then_some(unit))
-    }
-
-    /// Whether the member at this place can't do without a unit: it names the unit, or nobody does.
-    pub(super) fn needs(&self, at: usize, unit: &Bytes) -> bool {
-        self.entries[at].run.calls_on(unit).next().is_some() || self.wait_budget_ms(unit).is_none()
+            .flat_map(|it| &it.ask.units)
     }
 
     fn included(&self) -> impl Iterator<Item = &Entry> {
@@ -312,7 +304,7 @@ impl Work for Batch {
         Next::Again
     }
 
-    fn waits_for(&mut self, unit: &Bytes) -> bool {
+    fn decide_to_wait(&mut self, unit: &Bytes) -> bool {
         // A reader that avoided busy units would get one of them further in each try.
         if self.is_read_only() {
             return true;
@@ -321,13 +313,15 @@ impl Work for Batch {
         let is_predicted = calls().next().is_some() && !calls().any(|call| call.is_certain);
         if is_predicted {
             self.predictor.avoided.insert(unit.clone());
+        } else {
+            self.predictor.avoided.remove(unit);
         }
         !is_predicted
     }
 
-    fn wait_budget_ms(&self, unit: &Bytes) -> Option<u64> {
+    fn is_optional(&self, unit: &Bytes) -> bool {
         let names = |entry: &Entry| entry.run.calls_on(unit).next().is_some();
-        (self.included().any(names) && !self.included().all(names)).then_some(WAIT_BUDGET_MS)
+        self.included().any(names) && !self.included().all(names)
     }
 
     fn name(&self) -> Option<Name> {

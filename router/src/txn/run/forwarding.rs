@@ -8,6 +8,7 @@
 
 use super::{Failure, Flow, Io, Role, Stage, TxnRun};
 use crate::bugs::{self, Bug};
+use crate::cache::SentTo;
 use crate::retry::DoorError;
 use crate::txn::expiring_set::hash;
 use crate::txn::wire::{AttemptId, Place};
@@ -21,9 +22,12 @@ use std::sync::Arc;
 /// A sequencer counts as lost after so many milliseconds without a word.
 const SILENCE_MS: u64 = 1_500;
 
-/// A transaction goes to so many sequencers at most, and has so many milliseconds to find the next one.
-const FORWARDS_MAX: u32 = 5;
+/// A transaction goes to so many sequencers at most, and has so many milliseconds to find the next one, or to run by itself.
+pub(super) const FORWARDS_MAX: u32 = 5;
 const LEFT_MS: u64 = 2 * SILENCE_MS;
+
+/// A transaction waits for its units by itself for so many milliseconds, before it goes back to a sequencer.
+const ALONE_MS: u64 = 400;
 
 /// The sequencer hears of so many units of a transaction. The contended ones come first.
 const KEYS_MAX: usize = 128;
@@ -32,7 +36,7 @@ const KEYS_MAX: usize = 128;
 pub(super) struct Forwarding {
     shared: Arc<Transactions>,
     id: AttemptId,
-    place: Place,
+    pub place: Place,
     anchor: Bytes,
     /// The hashes under which its hint was looked up.
     keys: Vec<u64>,
@@ -65,8 +69,15 @@ impl TxnRun {
         let keys: Vec<u64> = keys.take(KEYS_MAX).collect();
         let hint = shared.sequencers.get(&keys, io.now_ms);
         let hint = hint.or_else(|| Some(sequencer_hints::new(Bytes::clone(units.first()?))))?;
-        let place = Place::of(self.routes.cache.lookup(&hint.unit)?)
-            .filter(|it| !io.stores.is_silent(it.store))?;
+        let place = self
+            .routes
+            .cache
+            .lookup(&hint.unit)
+            .and_then(|it| Place::of(it));
+        let Some(place) = place.filter(|it| !io.stores.is_silent(it.store)) else {
+            io.stores.want_route(&hint.unit);
+            return None;
+        };
         let mut open = shared.forwarded.lock();
         let (id, anchor) = (shared.next_id(), hint.unit.clone());
         open.insert(id.number);
@@ -106,13 +117,22 @@ impl TxnRun {
     }
 
     /// Takes in the sequencer's response.
-    pub(super) fn sequencer_answered(&mut self, response: Response, io: Io<'_>) -> Flow {
+    pub(super) fn sequencer_answered(
+        &mut self,
+        asked: SentTo,
+        response: Response,
+        io: Io<'_>,
+    ) -> Flow {
         let answer = match response.map(SequencerReply::decode) {
             Ok(Ok(answer)) => answer,
             Err(RequestError::AtWork) => {
                 self.timer_ms = io.now_ms + SILENCE_MS;
                 self.retries.extend(io.now_ms + SILENCE_MS);
                 return Flow::Wait;
+            }
+            Err(error) if error.is_backpressure() => {
+                self.role = Role::Own { may_forward: true };
+                return self.retries.after_error(asked, &error, false, io.now_ms);
             }
             // It was not sent, or its address is out of date.
             Err(RequestError::Unavailable(_) | RequestError::Busy { .. }) => {
@@ -138,7 +158,10 @@ impl TxnRun {
         }
         match answer.reply {
             Some(_) => self.done_at_sequencer(answer.reply),
-            None => self.returned(),
+            None => {
+                self.retries.extend(io.now_ms + LEFT_MS);
+                self.returned()
+            }
         }
     }
 
@@ -166,6 +189,17 @@ impl TxnRun {
             self.shared.cache.suspect(&sent.place.sent_to());
         }
         self.forward_again(io);
+    }
+
+    /// Leaves the queue of a unit for the sequencer, if it can. The queue passes only one transaction at a time.
+    pub(super) fn rejoin_sequencer(&mut self, unit: Bytes, io: Io<'_>) -> Option<Flow> {
+        let may = matches!(self.stage, Stage::Reserving { since_ms, .. } if io.now_ms >= since_ms + ALONE_MS)
+            && self.retries.forwards + 1 < FORWARDS_MAX
+            && io.stores.cluster_version() >= ClusterVersion::BATCHES;
+        may.then(|| self.work.for_sequencer())??;
+        self.forward_again(io);
+        self.note_conflicts(std::slice::from_ref(&unit), None, io.now_ms);
+        Some(self.retries.after_conflict(Some(unit)))
     }
 
     /// Lets the transaction go to another sequencer. Hundreds that went on by themselves would pass their units one by one.

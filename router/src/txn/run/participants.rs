@@ -91,8 +91,8 @@ impl TxnRun {
         sends
     }
 
-    /// Lets the leaders keep what they have reserved, while the transaction waits for something else.
-    pub(super) fn stay(&mut self, io: Io<'_>) {
+    /// Lets the leaders keep what they have reserved, while the transaction waits for something else. `wait`: that is a unit.
+    pub(super) fn stay(&mut self, wait: bool, io: Io<'_>) {
         if !matches!(
             self.stage,
             Stage::Stepping | Stage::Reserving { .. } | Stage::Computing(_)
@@ -105,7 +105,13 @@ impl TxnRun {
             {
                 // Nobody waits for the response: if the reservations are lost, `Prepare` hears of it.
                 let (body, token) = (
-                    self.step(index, Step::default()),
+                    self.step(
+                        index,
+                        Step {
+                            wait,
+                            ..Step::default()
+                        },
+                    ),
                     self.shared.take_tokens(1),
                 );
                 self.attempt.participants[index].place.send(

@@ -5,12 +5,15 @@
 
 use super::{Failure, Flow};
 use crate::cache::SentTo;
-use crate::retry::{Action, Attempt, DoorError, Policy};
+use crate::retry::{Action, Attempt, Backpressure, DoorError, Policy};
 use bytes::Bytes;
 use rangekv_proto::RequestError;
 
 /// So many tries that end in a conflict pass their time on to the next one.
 const CONFLICTS_WITH_TIME_MAX: u32 = 10;
+
+/// The pause before asking again for a unit whose holder is stuck, in milliseconds.
+const STUCK_PAUSE_MS: u64 = 250;
 
 /// See the module's documentation.
 pub(super) struct Retries {
@@ -19,6 +22,8 @@ pub(super) struct Retries {
     pub deadline_ms: u64,
     /// The deadline with which each try begins. None begins after it.
     tries_until_ms: u64,
+    /// The deadline before anything has put it off.
+    pub first_deadline_ms: u64,
     /// How often the current try has [made progress](Self::note_progress), and the most of any earlier try.
     progress: u32,
     progress_max: u32,
@@ -27,11 +32,12 @@ pub(super) struct Retries {
     at_once: u32,
     /// Tries that ended because a range was busy.
     busy: u32,
+    backpressure: Backpressure,
     /// Tries that ended at a held unit.
     pub conflicts: u32,
     /// Tries that the work wanted to be repeated.
     pub repeats: u32,
-    /// Tries that ended at a sequencer that was lost, or was the wrong one.
+    /// How often it was allowed to go to a sequencer once more.
     pub forwards: u32,
     /// What the client hears if there is no time for another try.
     pub why: Failure,
@@ -46,11 +52,13 @@ impl Retries {
             policy,
             deadline_ms,
             tries_until_ms: deadline_ms,
+            first_deadline_ms: deadline_ms,
             progress: 0,
             progress_max: 0,
             disturbed: 0,
             at_once: 0,
             busy: 0,
+            backpressure: Backpressure::default(),
             conflicts: 0,
             repeats: 0,
             forwards: 0,
@@ -120,6 +128,15 @@ impl Retries {
         Flow::Again(pause_ms)
     }
 
+    /// A leader has refused to let the transaction wait for this unit any longer, because its holder is stuck.
+    pub fn after_stuck_holder(&mut self, unit: Bytes, now_ms: u64) -> Flow {
+        (self.why, self.conflicts) = (Failure::Conflict(unit), self.conflicts + 1);
+        if now_ms + STUCK_PAUSE_MS >= self.first_deadline_ms {
+            return Flow::End(Err(self.why.clone()));
+        }
+        Flow::Again(STUCK_PAUSE_MS)
+    }
+
     /// What follows a request that came back with an error. `news`: the routes have changed.
     pub fn after_error(
         &mut self,
@@ -128,6 +145,14 @@ impl Retries {
         news: bool,
         now_ms: u64,
     ) -> Flow {
+        match self.backpressure.pause_ms(&self.policy, error, now_ms) {
+            Some(Ok(pause_ms)) => {
+                self.extend(now_ms + self.policy.at_work_ms);
+                return Flow::Again(pause_ms);
+            }
+            Some(Err(error)) => return Flow::End(Err(Failure::Door(error))),
+            None => {}
+        }
         let is_busy = matches!(error, RequestError::Busy { .. });
         self.disturbed += 1;
         self.busy += u32::from(is_busy);

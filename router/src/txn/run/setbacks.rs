@@ -1,5 +1,6 @@
 //! Handles a failed try of a transaction.
 
+use super::forwarding::FORWARDS_MAX;
 use super::offload::Held;
 use super::{candidate, Ended, Failure, Flow, Io, Role, Stage, TxnRun, Unknown};
 use crate::cache::SentTo;
@@ -13,11 +14,18 @@ use rangekv_proto::internal::SequencerHint;
 use rangekv_proto::{Body, RequestError, Route};
 use std::sync::Arc;
 
+/// After so many failed tries, a batch goes on without the members that need a range without a leader.
+const DISTURBED_MAX: u32 = 4;
+
 impl TxnRun {
     /// Asks who leads ranges, and for ranges that are not known at all.
     pub(super) fn seek(&mut self, unknown: Vec<Unknown>, io: Io<'_>) -> Flow {
         // Nothing is prepared, and all begins anew when the leaders are known.
         self.let_go(io);
+        let gives_way = self.holds_up_others() && self.retries.disturbed >= DISTURBED_MAX;
+        if let Some((unit, _)) = unknown.first().filter(|_| gives_way) {
+            return Flow::End(Err(Failure::Conflict(unit.clone())));
+        }
         let mut routes: Vec<Arc<Route>> = Vec::new();
         for (unit, route) in unknown {
             match route {
@@ -86,10 +94,15 @@ impl TxnRun {
         if let Role::ForOthers(batch) = &mut self.role {
             batch.hint = sequencer_hints::oldest(batch.hint.iter().chain(&hint));
         }
-        if self.work.gives_way() {
+        // A leader refuses to let it wait only if the holder is stuck.
+        let is_stuck = matches!(self.stage, Stage::Reserving { .. });
+        if self.work.gives_way() || is_stuck && self.sequenced().is_some() {
             return Flow::End(Err(Failure::Conflict(unit)));
         }
-        if self.work.waits_for(&unit) {
+        if is_stuck {
+            return self.retries.after_stuck_holder(unit, io.now_ms);
+        }
+        if self.work.decide_to_wait(&unit) {
             let writes = !self.work.only_reads(&unit);
             self.units.entry(unit.clone()).or_insert(writes);
         }
@@ -121,6 +134,13 @@ impl TxnRun {
     pub(super) fn fall_back(&mut self, ended: &Ended, io: Io<'_>) -> bool {
         let failure = match ended {
             Err(Failure::Door(error)) if error.may_have_effect() => return false,
+            // It would wait for the same range, or unit.
+            Err(Failure::Door(DoorError::Unavailable(_)))
+                if io.now_ms >= self.retries.first_deadline_ms =>
+            {
+                return false
+            }
+            Err(Failure::Conflict(unit)) if !unit.is_empty() => return false,
             Err(failure) if io.now_ms < self.retries.deadline_ms => failure,
             _ => return false,
         };
@@ -131,7 +151,7 @@ impl TxnRun {
         if let Some(name) = name {
             self.shared.unpredictable.note(&name, io.now_ms);
         }
-        self.work = Held(Some(slower));
+        (self.work, self.retries.forwards) = (Held(Some(slower)), FORWARDS_MAX);
         (self.retries.why, self.role) = (failure.clone(), Role::Own { may_forward: false });
         true
     }

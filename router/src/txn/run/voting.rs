@@ -18,7 +18,7 @@ const VOTES_MS: u64 = 1_000;
 
 /// The times of a vote.
 #[derive(Clone, Copy)]
-pub(super) struct Ballot {
+pub(super) struct VoteTimes {
     /// When the transaction was sent.
     pub asked_ms: u64,
     /// When the client is told that the outcome is unknown.
@@ -38,18 +38,18 @@ impl TxnRun {
             Err(unknown) => return self.seek(unknown, io),
         };
         self.round.replies = vec![Vote::Missing; asks.len()];
-        let ballot = Ballot {
+        let times = VoteTimes {
             asked_ms: io.now_ms,
             until_ms: self.retries.deadline_ms.max(io.now_ms + VOTES_MS),
         };
         let sends = self.prepares(shares, fill);
-        self.enter(Stage::Voting(ballot), sends, ballot.until_ms, io)
+        self.enter(Stage::Voting(times), sends, times.until_ms, io)
     }
 
     /// Takes in a participant's response to its `Prepare`.
     pub(super) fn voted(
         &mut self,
-        ballot: Ballot,
+        times: VoteTimes,
         call: usize,
         response: Response,
         io: Io<'_>,
@@ -76,11 +76,11 @@ impl TxnRun {
                 return self.not_taken(asked, answer, io);
             }
         }
-        self.count_votes(ballot, io)
+        self.count_votes(times, io)
     }
 
     /// Decides the try, unless votes may still come.
-    pub(super) fn count_votes(&mut self, ballot: Ballot, io: Io<'_>) -> Flow {
+    pub(super) fn count_votes(&mut self, times: VoteTimes, io: Io<'_>) -> Flow {
         let is_refused = self.attempt.has(ParticipantState::has_failed);
         if self.round.open > 0 && (!is_refused || self.work.wants_all_votes()) {
             return Flow::Wait;
@@ -92,8 +92,10 @@ impl TxnRun {
         let (id, participants) = (self.id(), self.attempt.addresses(|_| true));
         if self.attempt.has(|state| state != ParticipantState::Yes) {
             count(&self.shared.metrics.disturbed);
-            return self.settle(participants, ballot.asked_ms, None, io);
+            return self.settle(participants, times.asked_ms, None, io);
         }
+        self.shared
+            .note_votes(io.now_ms.saturating_sub(times.asked_ms));
         self.shared
             .lock_resolver
             .commit(id, participants, io.now_ms, io.stores);
@@ -115,7 +117,7 @@ impl TxnRun {
         self.shared
             .lock_resolver
             .settle(id, addresses, io.now_ms, io.stores);
-        self.stage = Stage::Settling(Ballot { asked_ms, until_ms }, forwarding);
+        self.stage = Stage::Settling(VoteTimes { asked_ms, until_ms }, forwarding);
         self.timer_ms = io.now_ms + POLL_MS;
         Flow::Wait
     }
@@ -151,7 +153,7 @@ impl TxnRun {
     }
 
     /// Looks whether the lock resolver knows the outcome.
-    pub(super) fn settled(&mut self, ballot: Ballot, io: Io<'_>) -> Flow {
+    pub(super) fn settled(&mut self, times: VoteTimes, io: Io<'_>) -> Flow {
         let id = self.id();
         match self.shared.lock_resolver.take_outcome(id) {
             Some(AttemptOutcome::Committed(replies))
@@ -174,7 +176,7 @@ impl TxnRun {
                 }
                 self.committed(io)
             }
-            Some(AttemptOutcome::Aborted) if io.now_ms >= ballot.asked_ms + MARKS_KEPT_MS => {
+            Some(AttemptOutcome::Aborted) if io.now_ms >= times.asked_ms + MARKS_KEPT_MS => {
                 self.count_unknown();
                 self.attempt.participants.clear();
                 let why = "this process has stood still";
@@ -185,7 +187,7 @@ impl TxnRun {
                 self.retries.after_loss("a leader was lost")
             }
             // The ranges that have voted keep their locks until the lock resolver knows the outcome (unknown-is-over).
-            None if io.now_ms >= ballot.until_ms => {
+            None if io.now_ms >= times.until_ms => {
                 self.count_unknown();
                 self.shared.lock_resolver.lose_interest(id);
                 self.attempt.participants.clear();

@@ -213,6 +213,7 @@ impl Transactions {
     fn workspace(&mut self, attempt: Attempt, now_ns: u64) -> &mut Workspace {
         let workspace = self.workspaces.entry(attempt).or_default();
         workspace.active_ns = now_ns;
+        workspace.since_ns.get_or_insert(now_ns);
         workspace
     }
 

@@ -42,6 +42,15 @@ pub enum Door {
 }
 
 impl super::Transactions {
+    /// Whether an attempt has held its units for longer than anybody waits, as when another of its ranges has no majority.
+    pub(super) fn is_stuck(&self, attempt: Attempt, now_ns: u64) -> bool {
+        let prepared = self.participant_of(attempt).filter(|it| !it.is_busy);
+        let since_ns = prepared
+            .map(|it| it.since_ns)
+            .or_else(|| self.workspaces.get(&attempt)?.since_ns);
+        since_ns.is_some_and(|it| now_ns >= it + WAITS_NS)
+    }
+
     /// Removes the marks that have stayed only for their idempotency records, and that nobody will ask for.
     fn remove_answered_marks(&mut self, now_ns: u64) {
         let over = self.participants.iter().filter(|(_, it)| {

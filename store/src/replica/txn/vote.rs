@@ -93,6 +93,8 @@ pub(super) struct Workspace {
     pub bytes: usize,
     /// When it last asked for something, monotonic ns.
     pub active_ns: u64,
+    /// When it began, or has last waited in another range, monotonic ns.
+    pub since_ns: Option<u64>,
     /// Another thread evaluates its commands.
     pub is_evaluated: bool,
     /// What its commands have noted for others.
@@ -370,8 +372,8 @@ fn as_step(kind: Kind) -> (Step, Option<Prepare>) {
 impl Replica {
     /// Handles a `Step` or `Prepare`.
     pub(super) fn vote(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, attempt: Attempt, kind: Kind) {
-        let (step, prepare) = as_step(kind);
-        let (number, reserve, waits) = (step.number, step.reserve, step.wait);
+        let (mut step, prepare) = as_step(kind);
+        let number = step.number;
         // Without a term, several leaders could accept it.
         if waiter.request.term == 0 {
             return self.refuse_malformed(waiter);
@@ -398,21 +400,10 @@ impl Replica {
             let error = RequestError::OutcomeUnknown(why.into());
             return self.refuse(waiter, Refusal::Invalid, error);
         }
-        if !reserve.is_empty() {
-            let (who, wanted) = (Who::Attempt(attempt), wanted(reserve));
-            let table = &mut lead.table;
-            if let Some(unit) = table.obstacle(who, &wanted, waiter.place).cloned() {
-                // ordered-waiting
-                if waits && count == 0 && table.waiting() < ctx.config.waiting_max {
-                    ctx.metrics.lock_waits.increment();
-                    let place = waiter.place;
-                    return table.wait(waiter, who, place, wanted, false, ctx.now.mono_ns);
-                }
-                return self.locked(ctx, waiter, attempt, unit);
-            }
-            lead.reserve(attempt, &wanted, ctx.now.mono_ns);
-            lead.txns.workspace(attempt, ctx.now.mono_ns).sequencer = step.sequencer;
-        }
+        let Some(waiter) = self.reserve_for_step(ctx, waiter, attempt, &mut step) else {
+            return;
+        };
+        let lead = self.lead.as_mut().expect("only a leader votes");
         let commands = step.commands.unwrap_or_default();
         let evaluator = EvaluatorId(commands.evaluator as u8);
         if prepare.is_none() && step.speculative_run.is_none() && commands.commands.is_empty() {
@@ -455,6 +446,46 @@ impl Replica {
             earlier: 0,
         };
         self.evaluate_participant(ctx, waiter, &*model, task);
+    }
+
+    /// Reserves the units that a step names, and returns its request. Otherwise that waits, or is refused.
+    fn reserve_for_step(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        waiter: Waiter,
+        attempt: Attempt,
+        step: &mut Step,
+    ) -> Option<Waiter> {
+        let lead = self.lead.as_mut().expect("only a leader votes");
+        let (who, place, now_ns) = (Who::Attempt(attempt), waiter.place, ctx.now.mono_ns);
+        if step.reserve.is_empty() {
+            if step.wait {
+                lead.table.note_progress(attempt, now_ns);
+                lead.txns.workspace(attempt, now_ns).since_ns = Some(now_ns);
+            }
+            return Some(waiter);
+        }
+        let wanted = wanted(std::mem::take(&mut step.reserve));
+        let Some(unit) = lead.table.obstacle(who, &wanted, place).cloned() else {
+            lead.reserve(attempt, &wanted, now_ns);
+            lead.txns.workspace(attempt, now_ns).sequencer = step.sequencer.take();
+            return Some(waiter);
+        };
+        // The attempt would keep its other units while it waits, and so spread the outage of one range to others.
+        let is_stuck = lead
+            .table
+            .attempts_at(&unit)
+            .any(|it| lead.txns.is_stuck(it, now_ns));
+        // ordered-waiting
+        if !step.wait || step.number > 0 || is_stuck {
+            self.locked(ctx, waiter, attempt, unit);
+        } else if lead.table.waiting() >= ctx.config.waiting_max {
+            self.refuse_crowded(waiter, ctx.config.waiting_max);
+        } else {
+            ctx.metrics.lock_waits.increment();
+            lead.table.wait(waiter, who, place, wanted, false, now_ns);
+        }
+        None
     }
 
     fn evaluate_participant(

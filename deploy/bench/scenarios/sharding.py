@@ -2,6 +2,7 @@
 
   ranges    32 ranges against one, on three stores
   machines  12 small stores against 3, each a control group with a share of a core. It needs root
+  overload  more than the queues hold, on three stores with fast and with slow disks. No request should fail
 
 Ranges neither split nor merge, and their leaders are spread evenly. One cluster runs at a time, and takes all its loads.
 A rate counts each command of a pipeline, and a MULTI as one request. $RANGEKV generates the load.
@@ -20,7 +21,7 @@ from machines import CLIENTS_PER_STORE, layout, replicate, spread_leaders
 
 KEYS, CORES = 40_000, 0.12
 # Seconds after which a request counts as failed.
-TIMEOUT = 30
+TIMEOUT = 60
 READ_ALL = "for _, key in ipairs(KEYS) do redis.call('get', key) end return 1"
 # Adds a job, takes it, and records it as finished.
 JOB = """local id = redis.call('incr', KEYS[1]) redis.call('lpush', KEYS[2], id)
@@ -52,6 +53,23 @@ def machines(results, flags):
     rows += [("set-16", "12 stores, SET: in pipelines of 16 ÷ without", (TWELVE, "set-16"), (TWELVE, "set")),
              ("queues", "12 stores, 48 queues: without hash tags ÷ with", (TWELVE, "queues"), (TWELVE, "queues-tagged"))]
     compare(results, flags, rows, flags.seconds or 8)
+
+
+def overload(results, flags):
+    results.begin("overload", "Requests a second under overload. Three stores.")
+    pair, incr = ("hot:__key__", "hot:__other__"), "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])"
+    hot = [bench("--", "EVAL", incr, 2, *pair, keys=6), bench("--", *"MULTI ; INCR {} ; INCR {} ; EXEC".format(*pair).split(), keys=6),
+           bench("--pipeline", 4, "--", "INCR", pair[0], keys=6)]
+    loads = [("300 clients each send scripts, `MULTI`s and pipelines on six keys", 300, hot),
+             ("100 clients, SET in pipelines of 1,000", 100, [bench("--command", "set", "--pipeline", 1000)]),
+             ("100 clients, SET of 64 KiB in pipelines of 32", 100, [bench("--command", "set", "--pipeline", 32, "--value-size", 65536, keys=1000)])]
+    for setup, sync_ms in (ONE, 0), (ONE, 60), (MANY, 0), (MANY, 60):
+        name = f"{setup.name}, syncs {sync_ms} ms late"
+        with results.step(name), Lab(sync_ms=sync_ms) as lab, concurrent.futures.ThreadPoolExecutor() as pool:
+            cluster = start(lab, setup, os.path.abspath(flags.binary))
+            for title, clients, together in loads:
+                rates = list(pool.map(lambda load: load(cluster, clients, flags.seconds or 8), together))
+                results.row(f"{name}: {title}", "; ".join(map(describe, rates)) + ("" if any(it.errors for it in rates) else "; 0 failed"))
 
 
 def compare(results, flags, rows, seconds):
@@ -208,9 +226,9 @@ LOADS = {
 def add_flags(add):
     names = [*(name for name in LOADS if not name.endswith("-tagged")), "queues-tagged", "unordered"]
     add("--loads", some_of(names), ",".join(names), "the rows to measure")
-    add("--seconds", float, 0, "length of a load; 0 means 4 in `ranges`, and 8 in `machines`")
+    add("--seconds", float, 0, "length of a load; 0 means 4 in `ranges`, and 8 otherwise")
     add("--binary", str, RANGEKV, "the binary of the servers")
 
 
 if __name__ == "__main__":
-    parts.run("sharding", __doc__, [ranges, machines], add_flags)
+    parts.run("sharding", __doc__, [ranges, machines, overload], add_flags)

@@ -424,7 +424,7 @@ impl Cluster {
         faults: Faults,
         workload: Workload,
         trace: bool,
-        configure: fn(&mut Cluster),
+        configure: impl FnOnce(&mut Cluster),
     ) -> Result<Cluster, String> {
         let mut rng = stream(seed, "cluster");
         let tuning = draw_tuning(seed, &faults, &workload, &mut rng);

@@ -4,6 +4,7 @@
 //! prints the command that repeats it.
 
 mod checker;
+mod races;
 mod scaling;
 
 use rangekv_sim::cluster::Cluster;
@@ -624,7 +625,7 @@ mod seeds {
     }
 }
 
-/// Each planted bug is found by some seed among the first [`SEEDS`](planted::SEEDS).
+/// Each planted bug is found by some seed among the first [`SEEDS`](planted::SEEDS), or by its test in [`races`].
 #[cfg(feature = "planted-bugs")]
 mod planted {
     use super::*;
@@ -661,6 +662,13 @@ mod planted {
     fn all_are_found(chosen: impl Fn(&RunParameters) -> bool) {
         let mut missed = Vec::new();
         for (bug, kind) in bugs::all().into_iter().filter(|it| chosen(&it.1)) {
+            if let Some(race) = races::finds(bug) {
+                race();
+                plant(Some(bug)).unwrap();
+                missed.extend(std::panic::catch_unwind(race).is_ok().then_some(bug));
+                plant(None).unwrap();
+                continue;
+            }
             match found_by(bug, |seed| RunParameters {
                 seed,
                 ..kind.clone()

@@ -1,21 +1,21 @@
 //! What commands over many ranges cost, and whom they hold up.
 
 use rangekv_model::slots::slot;
-use rangekv_sim::measures::scripted::{Scripted, RANGES};
+use rangekv_sim::measures::scripted::{Scripted, Setup, RANGES};
 
 /// Scripts have no spaces, since those separate arguments.
-const COUNT: &str = "redis.call('incr',KEYS[1]);redis.call('incr',KEYS[2])";
+pub const COUNT: &str = "redis.call('incr',KEYS[1]);redis.call('incr',KEYS[2])";
 const COMPARE: &str = "assert(redis.call('get',KEYS[1])==redis.call('get',KEYS[2]))";
 
 /// A key without a hash tag in this range.
-fn key(prefix: &str, range: usize) -> String {
+pub fn key(prefix: &str, range: usize) -> String {
     let is_inside = |key: &String| usize::from(slot(key.as_bytes())) * RANGES / 16_384 == range;
     let mut keys = (0..10_000).map(|n| format!("{prefix}:{n}"));
     keys.find(is_inside).unwrap()
 }
 
 /// Three stores. Connection `c` goes to node `c % 3`.
-fn with_connections(count: usize) -> Scripted {
+pub fn with_connections(count: usize) -> Scripted {
     let mut cluster = Scripted::new(3);
     (0..count).for_each(|c| _ = cluster.connect(c % 3));
     cluster
@@ -118,19 +118,119 @@ fn a_read_only_script_is_answered_while_transactions_keep_locking_its_keys() {
     }
 }
 
+/// Clients send these `kinds` of transactions on pairs of so many `keys`. Each must count once. Returns how many pass in a virtual second.
+fn overload(setup: Setup, clients: usize, keys: usize, kinds: &[&str], rounds: usize) -> u64 {
+    let (mut cluster, mut sent, mut counts) = (Scripted::with(setup), 0, vec![0; keys]);
+    let names = Vec::from_iter((0..keys).map(|n| key(&format!("hot{n}"), n % RANGES)));
+    (0..clients).for_each(|c| _ = cluster.connect(c % setup.stores));
+    let began_ms = cluster.now_ms();
+    cluster.load(rounds, |c| {
+        sent += 1;
+        let [a, b] = [sent, sent + 1 + sent / 7 % (keys - 1)].map(|n| n % keys);
+        (counts[a], counts[b]) = (counts[a] + 1, counts[b] + 1);
+        let kind = kinds[c / setup.stores % kinds.len()].replace("COUNT", COUNT);
+        kind.replace("$a", &names[a]).replace("$b", &names[b])
+    });
+    let rate = sent as u64 * 1_000 / (cluster.now_ms() - began_ms);
+    for (name, count) in names.iter().zip(counts) {
+        cluster.send(0, &format!("INCRBY {name} 0"));
+        assert_eq!(cluster.replies(0), [format!(":{count}\r\n")], "{setup:?}");
+    }
+    println!("{setup:?}: {rate} a second");
+    rate
+}
+
+const KINDS: [&str; 3] = [
+    "EVAL COUNT 2 $a $b",
+    "MULTI\nINCR $a\nINCR $b\nEXEC",
+    "INCR $a\nINCR $b\nINCRBY $a 0\nINCRBY $b 0",
+];
+/// A script that writes to the log joins no batch.
+const ALONE: &str = "EVAL COUNT;redis.log(redis.LOG_WARNING,'x') 2 $a $b";
+
 /// One by one, these transactions would need far longer than their deadlines.
-/// With syncs of 60 ms it fails: see `docs/LIMITS.md`.
 #[test]
 fn overload_of_a_few_keys_on_slow_disks_causes_no_errors() {
-    let (mut cluster, mut sent) = (Scripted::with_syncs_of(20, 3), 0);
-    (0..300).for_each(|c| _ = cluster.connect(c % 3));
-    cluster.load(4, |c| {
-        sent += 1;
-        let [a, b] = [sent, sent + 1 + sent / 7 % 5].map(|n| key("hot", n % 6));
-        match c / 3 % 3 {
-            0 => format!("EVAL {COUNT} 2 {a} {b}"),
-            1 => format!("MULTI\nINCR {a}\nINCR {b}\nEXEC"),
-            _ => format!("INCR {a}\nINCR {b}\nINCR {a}\nINCR {b}"),
-        }
+    for sync_ms in [60, 120] {
+        let rate = overload(
+            Setup {
+                sync_ms,
+                ..Setup::default()
+            },
+            300,
+            6,
+            &KINDS,
+            3,
+        );
+        assert!(rate * sync_ms > 2_000, "less than two for each sync");
+    }
+}
+
+#[test]
+fn transactions_that_join_no_batch_wait_behind_holders_that_wait_elsewhere() {
+    overload(
+        Setup {
+            sync_ms: 60,
+            ..Setup::default()
+        },
+        180,
+        3,
+        &[ALONE],
+        0,
+    );
+}
+
+#[test]
+fn full_queues_make_pipelines_wait_and_keep_their_order() {
+    let mut cluster = Scripted::with(Setup {
+        sync_ms: 20,
+        waiting_max: 16,
+        ..Setup::default()
     });
+    (0..36).for_each(|c| _ = cluster.connect(c % 3));
+    let (a, b, value) = (key("a", 0), key("b", 1), "v".repeat(2_000));
+    let replies = cluster.replies_to_load(3, |c| match c {
+        0..6 => format!("EVAL {COUNT} 2 {a} {b}"),
+        _ => format!("INCRBY {a} 0\nSET {{{a}}}v{c} {value}\nINCR {{{a}}}n{c}\n").repeat(8),
+    });
+    for (c, replies) in replies.iter().enumerate() {
+        assert_eq!(replies.iter().find(|it| it.starts_with(b"-")), None);
+        for (count, three) in (1..).zip(replies.chunks(3)).filter(|_| c >= 6) {
+            assert_eq!(three[2], format!(":{count}\r\n"));
+        }
+    }
+}
+
+/// Some clients keep asking for a hot key together with a key of the lost range, or with one that is locked until that range is back.
+#[test]
+fn a_lost_range_does_not_hold_up_those_who_share_a_hot_key_with_its_clients() {
+    let mut cluster = Scripted::with(Setup {
+        stores: 6,
+        sync_ms: 10,
+        ..Setup::default()
+    });
+    (0..12).for_each(|c| _ = cluster.connect(c % 3));
+    let [hot, free, locked, lost] = [
+        key("hot", 0),
+        key("free", 2),
+        key("locked", 4),
+        key("lost", 1),
+    ];
+    cluster.crash(4);
+    cluster.crash(5);
+    cluster.send(0, &format!("MSET {locked} 1 {lost} 1"));
+    assert!(cluster.replies(0)[0].starts_with(b"-UNKNOWN"));
+    for form in &KINDS[..2] {
+        let form = form.replace("COUNT", COUNT).replace("$a", &hot);
+        let began_ms = cluster.now_ms();
+        let replies = cluster.replies_to_load(2, |c| {
+            form.replace("$b", [&lost, &locked, &free, &free][c / 3])
+        });
+        for replies in &replies[6..] {
+            assert_eq!(replies.iter().find(|it| it.starts_with(b"-")), None);
+            let mean_ms =
+                (cluster.now_ms() - began_ms) / (replies.len() / form.lines().count()) as u64;
+            assert!(mean_ms < 200, "{mean_ms} ms for each");
+        }
+    }
 }

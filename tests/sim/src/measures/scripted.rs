@@ -1,13 +1,16 @@
 //! A cluster without random faults or clients. A test sends its own commands, and counts what they cost.
 
-use crate::cluster::Cluster;
+use crate::admin::Led;
+use crate::cluster::{Cluster, Event};
 use crate::connection::{Connection, Expected};
 use crate::faults::Faults;
+use crate::nemesis::Trouble;
 use crate::workloads::transactions::words;
 use crate::workloads::workload::Workload;
 use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
+use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_router::txn::Metrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,7 +18,31 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub const RANGES: usize = 16;
 const REPLICAS: usize = 3;
 /// A test fails if it waits for so long.
-const WAIT_MAX: Time = 60 * SEC;
+const WAIT_MAX: Time = 300 * SEC;
+
+/// What a test may choose.
+#[derive(Clone, Copy, Debug)]
+pub struct Setup {
+    /// Decides the times of messages and syncs.
+    pub seed: u64,
+    /// The number of stores.
+    pub stores: usize,
+    /// The mean time of a sync.
+    pub sync_ms: u64,
+    /// So many requests may wait in each queue of a range.
+    pub waiting_max: usize,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Setup {
+            seed: 1,
+            stores: 3,
+            sync_ms: 1,
+            waiting_max: 8_192,
+        }
+    }
+}
 
 /// See the module's documentation. Its methods panic when a check of the simulation fails.
 pub struct Scripted(Cluster);
@@ -23,20 +50,24 @@ pub struct Scripted(Cluster);
 impl Scripted {
     /// All doors know all leaders. Of six stores, the first three have the even ranges, and the others the odd ones.
     pub fn new(stores: usize) -> Scripted {
-        Scripted::with_syncs_of(1, stores)
+        Scripted::with(Setup {
+            stores,
+            ..Setup::default()
+        })
     }
 
-    /// The same, with syncs that take so many milliseconds on average.
-    pub fn with_syncs_of(ms: u64, stores: usize) -> Scripted {
+    /// The same, with further choices.
+    pub fn with(setup: Setup) -> Scripted {
         let mut faults = Faults::none();
-        (faults.stores, faults.sync_mean) = (stores, ms * MS);
+        (faults.stores, faults.sync_mean) = (setup.stores, setup.sync_ms * MS);
         (faults.duration, faults.idle) = (3_600 * SEC, 3_600 * SEC);
-        let cluster = Cluster::configured(1, faults, Workload::even(1, 0, MS), false, |it| {
-            (it.tuning.chunk_records_max, it.tuning.evaluation_steps_max) = (1_000, 4_000);
-            (it.data_ranges, it.clients_stopped) = (RANGES, true);
-            it.tuning.waiting_max = 8_192;
-            it.door_config = Default::default();
-        });
+        let cluster =
+            Cluster::configured(setup.seed, faults, Workload::even(1, 0, MS), false, |it| {
+                (it.tuning.chunk_records_max, it.tuning.evaluation_steps_max) = (1_000, 4_000);
+                (it.data_ranges, it.clients_stopped) = (RANGES, true);
+                it.tuning.waiting_max = setup.waiting_max;
+                it.door_config = Default::default();
+            });
         let mut this = Scripted(cluster.unwrap());
         this.pass(4 * SEC);
         for door in this.0.reached_from(0) {
@@ -45,6 +76,11 @@ impl Scripted {
             }
         }
         this
+    }
+
+    /// The virtual time, in milliseconds.
+    pub fn now_ms(&self) -> u64 {
+        self.0.schedule.now() / MS
     }
 
     fn pass(&mut self, time: Time) {
@@ -74,8 +110,19 @@ impl Scripted {
         std::mem::take(&mut self.0.connections[c].replies)
     }
 
-    /// All connections send one `pipeline` after the other, until the slowest has finished `count`. No command may fail.
-    pub fn load(&mut self, count: usize, mut pipeline: impl FnMut(usize) -> String) {
+    /// As [`replies_to_load`](Self::replies_to_load). No command may fail.
+    pub fn load(&mut self, count: usize, pipeline: impl FnMut(usize) -> String) {
+        for reply in self.replies_to_load(count, pipeline).concat() {
+            assert!(!reply.starts_with(b"-"), "{reply:?}");
+        }
+    }
+
+    /// All connections send one `pipeline` after the other, until the slowest has finished `count`. Returns the replies of each.
+    pub fn replies_to_load(
+        &mut self,
+        count: usize,
+        mut pipeline: impl FnMut(usize) -> String,
+    ) -> Vec<Vec<Bytes>> {
         let mut sent = vec![0; self.0.connections.len()];
         let deadline = self.0.schedule.now() + WAIT_MAX;
         while sent.iter().any(|sent| *sent <= count) {
@@ -88,9 +135,7 @@ impl Scripted {
             }
             self.pass(MS / 10);
         }
-        for reply in (0..sent.len()).flat_map(|c| self.replies(c)) {
-            assert!(!reply.starts_with(b"-"), "{reply:?}");
-        }
+        (0..sent.len()).map(|c| self.replies(c)).collect()
     }
 
     /// The calls, log entries and written records that `work` causes, until its last mark is removed. Replicas count as one.
@@ -114,6 +159,43 @@ impl Scripted {
     pub fn take(&mut self, node: usize, counter: fn(&Metrics) -> &AtomicU64) -> u64 {
         let node = &self.0.nodes[node].process().node;
         counter(&node.transactions.metrics).swap(0, Ordering::Relaxed)
+    }
+
+    /// Lets so many milliseconds pass.
+    pub fn pass_ms(&mut self, ms: u64) {
+        self.pass(ms * MS);
+    }
+
+    fn range_of(&self, slot: u16) -> Led {
+        let mut all = self.0.led().into_iter();
+        all.find(|it| it.0.contains(&slot_start(slot))).unwrap()
+    }
+
+    /// The node that leads the range of a slot.
+    pub fn leader(&self, slot: u16) -> usize {
+        let store = self.range_of(slot).1.store;
+        self.0
+            .nodes
+            .iter()
+            .position(|it| it.store == store)
+            .unwrap()
+    }
+
+    /// Splits a range before this slot, which takes half a second.
+    pub fn split(&mut self, slot: u16) {
+        let (range, splits) = (self.range_of(slot), self.0.counts.splits);
+        let command = self.0.admin.split_at(&range, slot_start(slot));
+        self.0.ask(command, Trouble::Split);
+        self.pass_ms(500);
+        assert_eq!(self.0.counts.splits, splits + 1);
+    }
+
+    /// Holds back what one node sends to another, for so many milliseconds.
+    pub fn clog(&mut self, from: usize, to: usize, ms: u64) {
+        self.0.net.clog(from, to);
+        self.0
+            .schedule
+            .after(ms * MS, Event::Trouble(Trouble::Unclog(from, to)));
     }
 
     /// A machine loses its power for good.

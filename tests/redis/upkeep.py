@@ -23,14 +23,15 @@ def migrate(*keys, options=()):
 
 # Values of all types arrive with their expiry, and are gone here.
 first.set("text", "x" * 200_000, ex=1000)
-first.rpush("list", *range(1000))
+# The list is so long that another thread dumps it.
+first.rpush("list", *range(20_000))
 first.zadd("sorted", {str(n): n / 2 for n in range(300)})
 first.xadd("stream", {"a": "b"}, id="5-1")
 first.xgroup_create("stream", "group", 0)
 assert migrate("text", "list", "sorted", "stream", "missing") in ("OK", True)
 assert first.exists("text", "list", "sorted", "stream") == 0
 assert there.get("text") == "x" * 200_000 and 900 < there.ttl("text") <= 1000
-assert there.lrange("list", 0, -1) == [str(n) for n in range(1000)]
+assert there.lrange("list", 0, -1) == [str(n) for n in range(20_000)]
 assert there.zscore("sorted", "299") == 149.5
 assert there.xinfo_groups("stream")[0]["name"] == "group"
 assert migrate("missing") == "NOKEY"

@@ -210,6 +210,9 @@ impl Moving<'_> {
         let record_key = keys::record_key(self.job.from_db, key);
         let units = [migrate::mark(&record_key), record_key].map(|unit| (unit, Bytes::new()));
         let commands = ["DUMP", "PTTL"].map(|name| self.encode(&command(name, key)));
+        // A slow evaluation begins to watch its units only when it ends, so its stamp would be too old for them.
+        let watch = exec::optimistic_read_arguments(&units, commands[1..].to_vec());
+        self.evaluate(key, true, &watch).await?;
         let look = exec::optimistic_read_arguments(&units, commands.to_vec());
         let seen = self.evaluate(key, true, &look).await?;
         let unreadable = || {

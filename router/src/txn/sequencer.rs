@@ -52,7 +52,7 @@ const CONTENDED_MS: u64 = 100;
 /// A door hears of so many contended units of a member.
 const CONTENDED_MAX: usize = 8;
 
-/// Makes a member of what [`Work::for_sequencer`](super::work::Work::for_sequencer) has encoded; `None` if that is malformed. It gets the
+/// Makes a member of what [`Work::for_sequencer`] has encoded; `None` if that is malformed. It gets the
 /// microseconds since the Unix epoch as well.
 pub type Decoder = fn(&Bytes, u64) -> Option<Box<dyn Member>>;
 

@@ -523,7 +523,7 @@ impl Cluster {
         connection.send(args);
     }
 
-    /// Extends the deadlines of connection `c`, because a store has said that it is working on one of its commands.
+    /// Extends the deadlines of connection `c`, because a store has said that it is working on one of its commands, or has a full queue.
     pub(crate) fn give_more_time(&mut self, c: usize) {
         let at_work = self.door_config.policy.at_work_ms * MS * 5 / 4;
         let late_at = self.schedule.now() + at_work + self.answer_time_max();

@@ -276,7 +276,7 @@ impl Cluster {
             if self.connections[connection].generation != generation {
                 continue;
             }
-            if !is_final(&response) {
+            if !is_final(&response) || response.as_ref().is_err_and(RequestError::is_backpressure) {
                 self.give_more_time(connection);
             }
             self.drive(connection, |session, now_ms, stores| {

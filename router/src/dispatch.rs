@@ -390,7 +390,7 @@ impl Dispatcher {
         let Some(Some(call)) = self.in_flight.get_mut(at) else {
             return;
         };
-        call.attempts.is_at_work = true;
+        (call.attempts.is_at_work, call.attempts.is_extended) = (true, true);
         let (asked, until_ms) = (call.attempts.last, now_ms + self.policy.at_work_ms);
         let count = self.connection.map_or(1, |_| usize::MAX);
         let lane = self.in_flight.range_mut(at..).take(count).flatten();

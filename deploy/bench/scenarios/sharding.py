@@ -23,6 +23,7 @@ KEYS, CORES = 40_000, 0.12
 # Seconds after which a request counts as failed.
 TIMEOUT = 60
 READ_ALL = "for _, key in ipairs(KEYS) do redis.call('get', key) end return 1"
+RATE_LIMIT = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('expire', KEYS[1], 600) end return n"
 # Adds a job, takes it, and records it as finished.
 JOB = """local id = redis.call('incr', KEYS[1]) redis.call('lpush', KEYS[2], id)
 return redis.call('zadd', KEYS[3], id, redis.call('rpop', KEYS[2]))"""
@@ -37,7 +38,7 @@ Rate = collections.namedtuple("Rate", "per_second errors note", defaults=[""])
 
 def ranges(results, flags):
     results.begin("ranges", f"Requests a second on 32 ranges ÷ on one. Three stores, {KEYS:,} keys, {ONE.clients} clients.")
-    names = "set get set-16 get-16 mixed-16 zipf-16 mset mget multi eval-ro search brpop".split()
+    names = "set get set-16 get-16 mixed-16 script-16 zipf-16 mset mget multi eval-ro search brpop".split()
     rows = [(name, LOADS[name][0], (MANY, name), (ONE, name)) for name in names]
     rows += [(name, f"32 ranges, {LOADS[name][0]}: between ranges ÷ with a hash tag", (MANY, name), (MANY, f"{name}-tagged"))
              for name in ("copy", "lmove", "lmove-pair")]
@@ -209,6 +210,7 @@ LOADS = {
     "script": ("a script on one key", bench("--", "EVAL", "return redis.call('incr', KEYS[1])", 1, "counter:__key__")),
     "set-16": ("SET in pipelines of 16", bench("--command", "set", "--pipeline", 16)),
     "mixed-16": ("half GET, half SET in pipelines of 16", bench("--command", "mixed", "--pipeline", 16)),
+    "script-16": ("scripts on one key each, in pipelines of 16", bench("--pipeline", 16, "--", "EVAL", RATE_LIMIT, 1, "rate:__key__")),
     "mset": ("MSET of 10", bench("--command", "mset10")),
     "multi": ("`MULTI` of two SETs", bench("--", *"MULTI ; SET key:__key__ __value__ ; SET key:__other__ __value__ ; EXEC".split())),
     "search": ("`FT.SEARCH` by a tag, which finds 10 of 10,000", search),

@@ -2,7 +2,7 @@
 
 use super::scaling::{key, with_connections, COUNT};
 use rangekv_model::slots::slot;
-use rangekv_sim::measures::scripted::{Scripted, RANGES};
+use rangekv_sim::measures::scripted::{Scripted, Setup, RANGES};
 
 /// The test that finds this planted bug.
 #[cfg(feature = "planted-bugs")]
@@ -13,8 +13,15 @@ pub fn finds(bug: &str) -> Option<fn()> {
             Some(a_late_read_of_two_stores_sees_no_write_without_an_earlier_one)
         }
         "forwarded_twice" => Some(a_door_that_hears_nothing_from_its_sequencer_runs_nothing_twice),
+        "expiry_over_locks" => Some(a_read_expires_no_key_that_a_transaction_has_replaced),
         _ => None,
     }
+}
+
+fn key_led_by(cluster: &Scripted, node: usize) -> String {
+    let mut keys = (0..RANGES).map(|range| key("key", range));
+    keys.find(|key| cluster.leader(slot(key.as_bytes())) == node)
+        .unwrap()
 }
 
 /// pipeline-in-order
@@ -40,11 +47,7 @@ fn a_split_lets_no_command_pass_one_that_waits_for_a_lock() {
 fn a_late_read_of_two_stores_sees_no_write_without_an_earlier_one() {
     let mut cluster = with_connections(3);
     let (reader, far, writer) = (0, 1, 2);
-    let [a, b] = [reader, far].map(|node| {
-        let mut keys = (0..RANGES).map(|range| key("key", range));
-        keys.find(|key| cluster.leader(slot(key.as_bytes())) == node)
-            .unwrap()
-    });
+    let [a, b] = [reader, far].map(|node| key_led_by(&cluster, node));
     cluster.send(writer, &format!("SET {a} 0\nSET {b} 0"));
     cluster.replies(writer);
     cluster.clog(reader, far, 100);
@@ -52,6 +55,27 @@ fn a_late_read_of_two_stores_sees_no_write_without_an_earlier_one() {
     cluster.pass_ms(1);
     cluster.send(writer, &format!("SET {a} 1\nSET {b} 1"));
     assert_eq!(cluster.replies(reader), ["*2\r\n$1\r\n1\r\n$1\r\n1\r\n"]);
+}
+
+/// only-the-holder-writes
+#[test]
+fn a_read_expires_no_key_that_a_transaction_has_replaced() {
+    let mut cluster = Scripted::with(Setup {
+        sync_ms: 20,
+        ..Setup::default()
+    });
+    let [writer, reader] = [0, 1].map(|node| cluster.connect(node));
+    let [b, a] = [writer, reader].map(|node| key_led_by(&cluster, node));
+    cluster.send(writer, &format!("SET {a} 0 PX 300"));
+    cluster.replies(writer);
+    cluster.send(writer, &format!("MSET {a} 1 {b} 1"));
+    // The `Prepare` arrives, and the `Commit` is late.
+    cluster.pass_ms(5);
+    cluster.clog(writer, reader, 600);
+    assert_eq!(cluster.replies(writer), ["+OK\r\n"]);
+    cluster.pass_ms(300);
+    cluster.send(reader, &format!("STRLEN {a}"));
+    assert_eq!(cluster.replies(reader), [":1\r\n"]);
 }
 
 /// forwarded-once

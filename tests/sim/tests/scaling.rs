@@ -104,6 +104,24 @@ fn a_range_without_a_majority_holds_up_only_its_own_members_of_a_group() {
     }
 }
 
+/// members-fail-alone
+#[test]
+fn a_stuck_key_fails_no_earlier_command_of_a_pipeline_with_scripts() {
+    let mut cluster = Scripted::new(6);
+    let [holder, client] = [0, 1].map(|node| cluster.connect(node));
+    let [a, b, held, lost] = [key("a", 0), key("b", 2), key("held", 4), key("lost", 1)];
+    cluster.crash(4);
+    cluster.crash(5);
+    cluster.send(holder, &format!("MSET {held} 1 {lost} 1"));
+    cluster.pass_ms(100);
+    let script = format!("EVAL {COUNT} 2 {a} {b}");
+    cluster.send(
+        client,
+        &format!("{script}\n{script}\nINCR {a}\nINCR {b}\nINCR {held}"),
+    );
+    assert_eq!(cluster.replies(client)[2..4], [":3\r\n"; 2]);
+}
+
 #[test]
 fn a_read_only_script_is_answered_while_transactions_keep_locking_its_keys() {
     let (a, b) = (key("a", 0), key("b", 1));

@@ -139,9 +139,15 @@ impl PipelineBatch {
                 Step::Members(self.members, Err(error))
             }
             Err(Failure::Conflict(unit)) if self.keys.contains(&unit) => Step::StartAgain,
-            Err(Failure::Conflict(_) | Failure::Door(_)) => {
+            Err(failure) => {
                 if let Some(script) = &self.script {
                     cx.door.transactions.unpredictable.note(script, cx.now_ms);
+                    // The wait for one member's key must not use up the time of the others.
+                    let has_waited =
+                        cx.now_ms + cx.door.config.deadline_ms / 2 >= cx.command.deadline_ms;
+                    if has_waited && matches!(failure, Failure::Conflict(_)) {
+                        return Step::Woken;
+                    }
                 }
                 Step::OneByOne(self.members)
             }

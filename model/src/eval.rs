@@ -213,6 +213,8 @@ pub struct Context<'a> {
     pub end: &'a [u8],
     /// The version that all nodes understand. Records of later versions must not be written.
     pub cluster: ClusterVersion,
+    /// `None` outside a node.
+    pub cache: Option<&'a dyn crate::cache::CacheState>,
 }
 
 /// The most bytes of values in one reply of a range. A link between stores carries a little more at once.

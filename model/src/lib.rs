@@ -2,6 +2,7 @@
 //!
 //! [`eval`] is the contract. The models are crates of their own: `model/redis`, `model/dynamo`, and the state in `pd`.
 
+pub mod cache;
 pub mod eval;
 pub mod footprint;
 pub mod journal;

@@ -55,6 +55,7 @@ pub fn call_bytes(call: &PeerCall) -> usize {
         | PeerCall::PubSub(bytes)
         | PeerCall::Metadata(bytes)
         | PeerCall::Quarantine(bytes)
+        | PeerCall::Eviction(bytes)
         | PeerCall::Reads(bytes)
         | PeerCall::Sequencer(bytes) => bytes.len() + CALL_OVERHEAD_BYTES,
     }

@@ -62,8 +62,6 @@ pub struct Vitals {
     pub busy_percent: u64,
     /// As in [`Heartbeat`].
     pub is_staging: bool,
-    /// Keys that the process has evicted.
-    pub evicted_keys: u64,
     /// Clients use the nodes as sentinels.
     pub has_sentinel_clients: bool,
     /// For each master name, the store that this node's subscribers of `+switch-master` take for the master; 0 = it has none.
@@ -238,7 +236,6 @@ impl HeartbeatState {
             slow: self.slow.clone(),
             busy_percent: vitals.busy_percent,
             is_staging: vitals.is_staging,
-            evicted_keys: vitals.evicted_keys,
             has_sentinel_clients: vitals.has_sentinel_clients,
             announced_gateways: vitals.announced_gateways,
         };
@@ -366,7 +363,6 @@ fn differs(known: &RangeReport, now: &RangeReport) -> bool {
         || known.term != now.term
         || known.lagging != now.lagging
         || known.is_burden != now.is_burden
-        || known.redis_bytes != now.redis_bytes
         // Any key that divides the load will do. A different one need not be reported.
         || known.load_key.is_empty() != now.load_key.is_empty()
         || known.size_bytes.abs_diff(now.size_bytes) > (known.size_bytes / 8).clamp(1 << 20, 64 << 20)

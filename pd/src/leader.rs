@@ -108,8 +108,6 @@ pub struct StoreStatus {
     pub is_staging: bool,
     /// Since when each heartbeat has said that the store is busy.
     pub busy_since_ms: Option<u64>,
-    /// Keys that its process has evicted.
-    pub evicted_keys: u64,
 }
 
 /// A range's state according to the last report of its leader.
@@ -123,8 +121,6 @@ pub struct RangeStatus {
     pub size_bytes: u64,
     /// Approximate number of records.
     pub keys: u64,
-    /// The keys and values of its Redis records; `None` = they are not counted.
-    pub redis_bytes: Option<u64>,
     /// Reads per second.
     pub reads: u64,
     /// Writes per second.
@@ -526,7 +522,6 @@ impl Leader {
             is_staging: heartbeat.is_staging,
             busy_since_ms: (heartbeat.busy_percent >= BUSY_PERCENT)
                 .then(|| busy_since_ms.unwrap_or(now_ms)),
-            evicted_keys: heartbeat.evicted_keys,
         };
         self.stores.insert(store, status);
         self.has_sentinel_clients |= heartbeat.has_sentinel_clients;
@@ -624,7 +619,6 @@ impl Leader {
                 lagging_since_ms: (!report.lagging.is_empty()).then_some(lagging_since_ms),
                 size_bytes: report.size_bytes,
                 keys: report.keys,
-                redis_bytes: report.redis_bytes,
                 reads: report.reads,
                 writes: report.writes,
                 lagging: report.lagging.iter().copied().map(ReplicaId).collect(),
@@ -789,26 +783,9 @@ impl Leader {
             catching_up: voters_behind > 0 || !self.is_ready(state),
             voters_behind,
             slow: self.slow.of(StoreId(heartbeat.store)).cloned(),
-            redis_bytes: self.redis_bytes(),
-            evicted_keys: self.stores.values().map(|it| it.evicted_keys).sum(),
             has_sentinel_clients: self.has_sentinel_clients,
             gateways: self.gateways.stores().collect(),
         }
-    }
-
-    /// The bytes of all Redis records; `None` = some range is not known, or not counted.
-    fn redis_bytes(&self) -> Option<u64> {
-        let (mut sum, mut next) = (0, crate::keys::PLACEMENT_END);
-        for route in self
-            .routes
-            .iter()
-            .filter(|it| it.range.id != PLACEMENT_RANGE)
-        {
-            let bytes = self.ranges.get(&route.range.id)?.redis_bytes?;
-            (route.range.start == next).then_some(())?;
-            (sum, next) = (sum + bytes, &route.range.end);
-        }
-        next.is_empty().then_some(sum)
     }
 
     /// The next steps of the running operators on ranges that `store` leads.

@@ -361,6 +361,7 @@ impl Cluster {
             start: &[],
             end: &[0x10],
             cluster: ClusterVersion::CURRENT,
+            cache: None,
         };
         let mut txn = Txn::new(&self.records);
         let reply = PlacementModel.evaluate(&context, &encode(kind), &mut txn);

@@ -50,6 +50,8 @@ impl ClusterVersion {
     pub const SEARCH: ClusterVersion = ClusterVersion(9);
     /// DynamoDB's doors know the result that says that a key of an index is empty.
     pub const EMPTY_KEYS: ClusterVersion = ClusterVersion(9);
+    /// Nodes heed the settings of databases and the limits of users, confine users to databases, and exchange eviction reports.
+    pub const TENANTS: ClusterVersion = ClusterVersion(9);
     /// Each program that may open the data directory keeps its statistics up to date.
     pub const STATISTICS: ClusterVersion = ClusterVersion(9);
 }

@@ -8,6 +8,7 @@ mod broken_lanes;
 mod bugs;
 pub mod cluster_version;
 pub mod convert;
+pub mod database_settings;
 pub mod frame;
 pub mod hex;
 pub mod outcome;

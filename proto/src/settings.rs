@@ -138,7 +138,7 @@ settings! {
     CLIENTS_MAX = Redis, "maxclients", "10000", Integer(1, u32::MAX as i64),
         "Redis: connections that each node takes, if its limit of open files allows so many";
     MEMORY_MAX = Redis, "maxmemory", "0", Memory,
-        "Redis: bytes of keys and values in the whole cluster, each counted once, such as 4gb; 0 = as many as the disks hold";
+        "Redis: bytes of keys and values of all databases without a maxmemory of their own, each counted once, such as 4gb; 0 = as many as the disks hold";
     POLICY = Redis, "maxmemory-policy", "noeviction", Word(&POLICIES),
         "Redis: which keys are evicted beyond maxmemory, such as allkeys-lru; noeviction = writes are refused";
     EVENTS = Redis, "notify-keyspace-events", "", Events,

@@ -370,6 +370,8 @@ pub enum PeerCall {
     Metadata(Bytes),
     /// The commands that have crashed a store, which all nodes refuse for a while.
     Quarantine(Bytes),
+    /// `internal::EvictionReport`, encoded.
+    Eviction(Bytes),
     /// Is answered at once. It measures the round trip.
     Ping,
     /// A transaction for the other node's sequencer: `internal::SequencerRequest`, encoded.
@@ -387,6 +389,7 @@ impl PeerCall {
             | PeerCall::PubSub(_)
             | PeerCall::Metadata(_)
             | PeerCall::Quarantine(_)
+            | PeerCall::Eviction(_)
             | PeerCall::Reads(_)
             | PeerCall::Ping => true,
             PeerCall::Sequencer(_) => false,
@@ -398,9 +401,10 @@ impl PeerCall {
     #[inline]
     pub fn message(&self) -> Option<&Bytes> {
         match self {
-            PeerCall::PubSub(bytes) | PeerCall::Metadata(bytes) | PeerCall::Quarantine(bytes) => {
-                Some(bytes)
-            }
+            PeerCall::PubSub(bytes)
+            | PeerCall::Metadata(bytes)
+            | PeerCall::Quarantine(bytes)
+            | PeerCall::Eviction(bytes) => Some(bytes),
             PeerCall::Range(_)
             | PeerCall::Heartbeat(_)
             | PeerCall::Sequencer(_)

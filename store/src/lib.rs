@@ -15,7 +15,6 @@ pub mod checksum;
 pub mod clocks;
 pub mod codec;
 pub mod config;
-pub mod counted;
 pub mod engine;
 pub mod event;
 pub mod journal;
@@ -40,6 +39,7 @@ pub mod trace;
 pub mod watch;
 pub mod wire;
 pub mod worker;
+pub mod write_observer;
 
 /// Ends the process. A storage fault concerns this store alone, and another replica takes over.
 pub fn fatal(doing: &str, error: &dyn std::fmt::Display) -> ! {

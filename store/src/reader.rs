@@ -168,6 +168,7 @@ impl LocalReader {
                 &route.range.end
             },
             cluster: self.shared.cluster_version(),
+            cache: None,
         };
         let led = (&*cell, generation);
         let moment = Moment::new(&*self.engine, &self.shared.marks, model, led);

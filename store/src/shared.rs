@@ -6,7 +6,6 @@
 //! Invariant lease-ends-first (I8): the worker clears a lease *before* any message leaves that may end it.
 
 use crate::clocks;
-use crate::counted::CountedSpans;
 use crate::event::Now;
 use crate::journal::OpenJournals;
 use crate::measure::load::Samples;
@@ -15,6 +14,7 @@ use crate::metrics::Metrics;
 use crate::moment::Marks;
 use crate::notices::Notices;
 use crate::sync::{AtomicI64, AtomicU32, AtomicU64, RwLock};
+use crate::write_observer::ObserverSlot;
 use rangekv_model::eval::Lookups;
 use rangekv_model::footprint::Footprint;
 use rangekv_proto::{
@@ -242,8 +242,8 @@ pub struct StoreShared {
     presence: RwLock<BTreeMap<StoreId, Presence>>,
     /// Stores to which no range but range 1 sends Raft messages. So they get neither data nor votes.
     pub fenced: Arc<RwLock<Vec<StoreId>>>,
-    /// The spans whose bytes somebody counts.
-    pub counted: CountedSpans,
+    /// Sees the writes that replicas apply.
+    pub observer: ObserverSlot,
     /// The states of replicas that are being compared.
     pub checksums: crate::checksum::Checksums,
     /// The spans whose written units somebody follows.

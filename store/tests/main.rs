@@ -28,7 +28,7 @@ mod support;
 
 // `threads` includes files of `src/`, which look for these modules in `crate`.
 use rangekv_store::{
-    bugs, checksum, clocks, counted, engine, event, journal, measure, meta, metrics, notices,
-    worker,
+    bugs, checksum, clocks, engine, event, journal, measure, meta, metrics, notices, worker,
+    write_observer,
 };
 use threads::{moment, reader, shared, sync};

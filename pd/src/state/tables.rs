@@ -196,6 +196,7 @@ mod tests {
             start: b"",
             end: crate::keys::PLACEMENT_END,
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         };
         let before = records.clone();
         let mut txn = Txn::new(&before);

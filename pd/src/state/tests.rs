@@ -42,6 +42,7 @@ const RANGE_1: Context<'_> = Context {
     start: b"",
     end: keys::PLACEMENT_END,
     cluster: rangekv_proto::ClusterVersion::CURRENT,
+    cache: None,
 };
 
 impl Range1 {

@@ -49,7 +49,7 @@ impl Replica {
         if bugs::active(Bug::AppliedIndexApart) {
             let mut apart = WriteBatch::default();
             apart.put(record.0, record.1);
-            ctx.counted.write(&**ctx.engine, &apart);
+            ctx.observer.write(&**ctx.engine, &apart);
         } else {
             round.batch.put(record.0, record.1);
         }

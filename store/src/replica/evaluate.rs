@@ -73,6 +73,7 @@ pub(super) fn context<'a>(
             &descriptor.end
         },
         cluster: ctx.cluster,
+        cache: None,
     }
 }
 

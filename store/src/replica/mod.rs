@@ -36,7 +36,6 @@ mod unwritten;
 
 use crate::admin::merge::{Drive, Merges};
 use crate::config::Config;
-use crate::counted::CountedSpans;
 use crate::engine::StateEngine;
 use crate::event::{Now, Offloaded};
 use crate::meta::Applied;
@@ -49,6 +48,7 @@ use crate::storage::GroupStorage;
 use crate::trace::Traces;
 use crate::watch::Memory;
 use crate::worker::Evaluators;
+use crate::write_observer::ObserverSlot;
 use bytes::Bytes;
 use election::Campaign;
 use large::Collected;
@@ -221,8 +221,8 @@ pub struct Ctx<'a> {
     pub answers: &'a mut Completions,
     /// Marks of units, for readers on other threads.
     pub marks: &'a Arc<Marks>,
-    /// All writes of ranges' records pass it.
-    pub counted: &'a CountedSpans,
+    /// Sees the writes that replicas apply.
+    pub observer: &'a ObserverSlot,
     /// Takes the states that are pinned for checksums.
     pub checksums: &'a crate::checksum::Checksums,
     /// The spans whose written units somebody follows.

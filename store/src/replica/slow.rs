@@ -153,6 +153,7 @@ impl SlowEvaluation {
             start: crate::meta::user_start(&self.start),
             end: &self.end,
             cluster: self.cluster,
+            cache: None,
         };
         let (model, limits) = (&*self.model, self.limits);
         let applied = self.unwritten.over(&*self.state);

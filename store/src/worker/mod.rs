@@ -277,7 +277,7 @@ macro_rules! ctx {
             counter: &mut $self.counter,
             answers: &mut $self.answers,
             marks: &$self.shared.marks,
-            counted: &$self.shared.counted,
+            observer: &$self.shared.observer,
             checksums: &$self.shared.checksums,
             journals: &$self.shared.journals,
             offloaded: &mut $self.offloaded,
@@ -894,7 +894,7 @@ fn write_batch(ctx: &mut Ctx<'_>, round: &mut Round<'_>, applying: &Mutex<()>) -
         let alone = applying.lock();
         let write = || {
             ctx.journals.during(&round.batch, || {
-                ctx.counted.write(&**ctx.engine, &round.batch)
+                ctx.observer.write(&**ctx.engine, &round.batch)
             })
         };
         ctx.marks.during(&mut round.marks, write);

@@ -58,6 +58,7 @@ fn evaluate(txn: &mut Txn<'_>, (start, end): &Span, now_ms: u64, command: &Bytes
             start,
             end,
             cluster,
+            cache: None,
         },
         command,
         txn,

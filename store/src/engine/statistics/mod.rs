@@ -29,7 +29,7 @@ use bytes::Bytes;
 use journal::Journal;
 use parking_lot::Mutex;
 use rangekv_model::eval::{View, Visitor};
-use rangekv_model::statistics::{RecordModel, StatisticsView, Summary};
+use rangekv_model::statistics::{Counts, RecordModel, StatisticsView, Summary};
 use recount::Recount;
 use snapshot::CountedSnapshot;
 use staging::CountingStager;
@@ -184,6 +184,35 @@ impl Statistics {
             records.round() as u64,
             (bytes * self.compression(&table)).round() as u64 + in_files(&listed_end, end),
         )
+    }
+
+    /// Visits the prefix and the estimated counts of each bucket with records in `[start, end)`; an empty `end` = no bound. It reads no
+    /// record. A bucket that a bound cuts is divided by its bytes in files. Without any, it counts where it begins.
+    pub fn each_bucket(&self, start: &Bytes, end: &Bytes, mut visit: impl FnMut(&[u8], Counts)) {
+        let table = self.state.lock().table.clone();
+        let end = if end.is_empty() {
+            table::prefix(END)
+        } else {
+            end.clone()
+        };
+        let inside = table::inside(start, &end);
+        for (id, bucket) in table.range(table::touched(start, &end)) {
+            let mut counts = bucket.counts;
+            if !inside.contains(&id) {
+                let (from, to) = table::clip(id, start, &end);
+                let (first, next) = (table::prefix(id), table::prefix(table::successor(id)));
+                let share = match self.engine.approximate_size(&first, &next) {
+                    0 => f64::from(u8::from(from == first)),
+                    whole => self.engine.approximate_size(&from, &to) as f64 / whole as f64,
+                };
+                for field in counts.fields() {
+                    *field = (*field as f64 * share.min(1.0)).round() as i64;
+                }
+            }
+            if counts.records > 0 {
+                table::with_prefix(id, |prefix| visit(prefix, counts));
+            }
+        }
     }
 
     fn compression(&self, table: &Table) -> f64 {

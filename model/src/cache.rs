@@ -1,0 +1,22 @@
+//! The contract between a data model and its node's eviction (`docs/design/eviction.md`).
+
+/// What a node knows about the use of keys. None of it is in the Raft log, so a read stays a read. Each `key` is a record key.
+pub trait CacheState: Send + Sync {
+    /// Notes an access. `seed` has random bits.
+    fn touch(&self, key: &[u8], writes: bool, seed: u64);
+
+    /// The time since the last access; 0 if that is not known.
+    fn idle_ms(&self, key: &[u8]) -> u64;
+
+    /// A logarithmic count of the accesses, from 0 to 255, as in Redis.
+    fn frequency(&self, key: &[u8]) -> u64;
+
+    /// The databases whose writes are refused for `maxmemory`, as bits.
+    fn full_databases(&self) -> u32;
+}
+
+impl std::fmt::Debug for dyn CacheState + '_ {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("CacheState")
+    }
+}

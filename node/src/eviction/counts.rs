@@ -1,0 +1,189 @@
+//! Counts the bytes of each bounded database in the ranges that this store leads.
+//!
+//! A count is the size of a snapshot by the store's statistics, plus all changes since. For a change, the worker reads the record that it
+//! replaces. It reads nothing for a database without a bound.
+
+use super::victims::Hand;
+use super::{database_in, DATABASES};
+use crate::Node;
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use rangekv_model::eval::continue_if;
+use rangekv_model::statistics::Sum;
+use rangekv_model_redis::layout::keys;
+use rangekv_proto::internal::RangeUsage;
+use rangekv_proto::RangeDescriptor;
+use rangekv_store::engine::{StateEngine, WriteBatch};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
+use std::sync::Arc;
+
+/// The counts, in key order. Workers share the lock while they write, so a new count's snapshot lies between two writes.
+#[derive(Default)]
+pub(super) struct Counts(RwLock<Vec<Arc<Count>>>);
+
+/// One range, within the same bounds and term.
+pub(super) struct Count {
+    pub range: RangeDescriptor,
+    pub term: u64,
+    /// The range's part of Redis's keys.
+    pub span: (Bytes, Bytes),
+    /// The counted databases, as bits.
+    databases: u32,
+    bytes: [AtomicI64; DATABASES],
+    is_measured: AtomicBool,
+    /// A part of the span was cleared, or the count is no longer kept.
+    is_lost: AtomicBool,
+    /// By database.
+    pub hands: Mutex<BTreeMap<u8, Hand>>,
+}
+
+impl Count {
+    /// `None` if the range has no Redis keys.
+    fn new(range: RangeDescriptor, term: u64, databases: u32) -> Option<Arc<Count>> {
+        let (start, end) = rangekv_store::meta::spans(&range).data;
+        let span = (
+            start.max(keys::slot_start(0)),
+            end.min(keys::slot_start(keys::SLOTS)),
+        );
+        let (bytes, is_measured, is_lost, hands) = Default::default();
+        (span.0 < span.1).then(|| {
+            Arc::new(Count {
+                range,
+                term,
+                span,
+                databases,
+                bytes,
+                is_measured,
+                is_lost,
+                hands,
+            })
+        })
+    }
+
+    pub fn bytes(&self, db: u8) -> u64 {
+        self.bytes[usize::from(db)].load(SeqCst).max(0) as u64
+    }
+
+    fn add(&self, key: &[u8], bytes: impl FnOnce() -> i64) {
+        if let Some(db) = database_in(self.databases, key) {
+            self.bytes[usize::from(db)].fetch_add(bytes(), SeqCst);
+        }
+    }
+
+    /// Adds the statistics of a snapshot, and scans what they lack. Blocks.
+    fn measure(&self, snapshot: &rangekv_store::engine::Snapshot) {
+        let (mut start, end) = self.span.clone();
+        let statistics = snapshot.statistics().expect("a node's engine has them");
+        while start < end && !self.is_lost.load(SeqCst) {
+            let sum = Sum {
+                now_ms: 0,
+                wants: &|bucket| database_in(self.databases, bucket).is_some(),
+                may_read: &mut || true,
+                add: &mut |bucket, it| self.add(bucket, || it.bytes),
+            };
+            let rest;
+            (rest, start) = statistics.sum(&start, &end, sum);
+            snapshot.scan(&rest, &start, &mut |key, record| {
+                self.add(key, || (key.len() + record.len()) as i64);
+                continue_if(!self.is_lost.load(SeqCst))
+            });
+        }
+        self.is_measured.store(true, SeqCst);
+    }
+
+    pub fn usage(&self) -> RangeUsage {
+        let mut hands = self.hands.lock();
+        hands.retain(|db, _| self.bytes(*db) > 0);
+        let used = (0..keys::DATABASES).filter(|db| self.bytes(*db) > 0);
+        RangeUsage {
+            start: self.span.0.clone(),
+            end: self.span.1.clone(),
+            version: self.range.epoch.version,
+            term: self.term,
+            databases: used
+                .map(|db| hands.entry(db).or_default().usage(db, self.bytes(db)))
+                .collect(),
+        }
+    }
+}
+
+impl Counts {
+    /// The counts that are true now.
+    pub fn measured(&self) -> Vec<Arc<Count>> {
+        let is_true = |it: &&Arc<Count>| it.is_measured.load(SeqCst) && !it.is_lost.load(SeqCst);
+        self.0
+            .read_recursive()
+            .iter()
+            .filter(is_true)
+            .cloned()
+            .collect()
+    }
+
+    /// Counts these `databases` in the ranges that `node` leads now, and nothing else.
+    pub async fn follow(&self, node: &Arc<Node>, databases: u32) {
+        let identity = |it: &Count| (it.range.id, it.range.epoch.version, it.term, it.databases);
+        let mut old = BTreeMap::from_iter(
+            self.0
+                .read_recursive()
+                .iter()
+                .map(|it| (identity(it), it.clone())),
+        );
+        let led = node.led_data().into_iter().filter(|_| databases != 0);
+        let (mut all, mut new) = (Vec::new(), Vec::new());
+        for count in led.filter_map(|(range, term)| Count::new(range, term, databases)) {
+            let kept = old
+                .remove(&identity(&count))
+                .filter(|it| !it.is_lost.load(SeqCst));
+            new.extend(kept.is_none().then(|| count.clone()));
+            all.push(kept.unwrap_or(count));
+        }
+        if old.is_empty() && new.is_empty() {
+            return;
+        }
+        old.values().for_each(|it| it.is_lost.store(true, SeqCst));
+        all.sort_by(|a, b| a.span.cmp(&b.span));
+        let this = node.clone();
+        // A worker may hold the lock while it waits for the disk.
+        let replace = move || {
+            let mut counts = this.eviction.counts.0.write();
+            *counts = all;
+            this.engine.snapshot()
+        };
+        if let Ok(snapshot) = node.world.blocking(replace).await {
+            node.world.spawn_blocking(Box::new(move || {
+                new.iter().for_each(|it| it.measure(&snapshot))
+            }));
+        }
+    }
+
+    /// Writes a batch, and counts its changes.
+    pub fn write(&self, engine: &dyn StateEngine, batch: &WriteBatch) {
+        let counts = self.0.read();
+        if !counts.is_empty() {
+            for (start, end) in &batch.delete_ranges {
+                let cleared = counts
+                    .iter()
+                    .filter(|it| it.span.0 < *end && *start < it.span.1);
+                cleared.for_each(|it| it.is_lost.store(true, SeqCst));
+            }
+            // The last write of a key counts.
+            for (key, value) in
+                BTreeMap::from_iter(batch.puts.iter().map(|(key, value)| (key, value)))
+            {
+                let at = counts.partition_point(|it| it.span.1 <= *key);
+                let Some(count) = counts.get(at).filter(|it| it.span.0 <= *key) else {
+                    continue;
+                };
+                count.add(key, || {
+                    let mut bytes = value
+                        .as_ref()
+                        .map_or(0, |value| (key.len() + value.len()) as i64);
+                    engine.peek(key, &mut |old| bytes -= (key.len() + old.len()) as i64);
+                    bytes
+                });
+            }
+        }
+        engine.write(batch);
+    }
+}

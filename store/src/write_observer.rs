@@ -1,0 +1,29 @@
+//! Lets the node see the writes that replicas apply. Installed snapshots pass it by.
+
+use crate::engine::{StateEngine, WriteBatch};
+use std::sync::{Arc, OnceLock};
+
+/// Is called on the workers' threads.
+pub trait WriteObserver: Send + Sync {
+    /// Writes `batch` to `engine`. It may first read the records that the batch replaces.
+    fn write(&self, engine: &dyn StateEngine, batch: &WriteBatch);
+}
+
+/// The observer of a store, if it has one.
+#[derive(Default)]
+pub struct ObserverSlot(pub OnceLock<Arc<dyn WriteObserver>>);
+
+impl ObserverSlot {
+    pub(crate) fn write(&self, engine: &dyn StateEngine, batch: &WriteBatch) {
+        match self.0.get() {
+            Some(observer) => observer.write(engine, batch),
+            None => engine.write(batch),
+        }
+    }
+}
+
+impl std::fmt::Debug for ObserverSlot {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ObserverSlot")
+    }
+}

@@ -12,6 +12,7 @@ use crate::pb::{Cutover, Restore, Scope, SetRestore};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use prost::Message;
+use rangekv_model::cache::CacheState;
 use rangekv_model::eval::{Context, Evaluator, Txn, UnitChange};
 use rangekv_model::keyspace::TABLE_TAG;
 use rangekv_model_dynamo::keys as items;
@@ -280,11 +281,15 @@ impl Closed {
     }
 }
 
-/// The Redis model of a store, behind its [`Closed`].
-pub struct GuardedRedis(pub Arc<Closed>);
+/// The Redis model of a store, behind its [`Closed`], and with its node's access statistics.
+pub struct GuardedRedis(pub Arc<Closed>, pub Option<Arc<dyn CacheState>>);
 
 impl Evaluator for GuardedRedis {
     fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+        let context = &Context {
+            cache: self.1.as_deref(),
+            ..*context
+        };
         match self.0.redis() {
             0 => RedisModel.evaluate(context, command, txn),
             closed => redis::evaluate(closed, context, command, txn),

@@ -62,6 +62,7 @@ impl Store {
             start: b"",
             end: b"",
             cluster: ClusterVersion::CURRENT,
+            cache: None,
         };
         let mut txn = Txn::new(&self.records);
         let reply = model.evaluate(&context, &command, &mut txn);
@@ -75,7 +76,7 @@ impl Store {
     fn redis(&mut self, db: u8, words: &[&'static str]) -> String {
         let args: Vec<Bytes> = words.iter().map(|word| Bytes::from(*word)).collect();
         let reply = self.evaluate(
-            &GuardedRedis(self.closed.clone()),
+            &GuardedRedis(self.closed.clone(), None),
             encode_command(Protocol::Resp2, db, &args),
         );
         String::from_utf8_lossy(&reply).into_owned()
@@ -163,7 +164,7 @@ fn the_sweep_passes_a_closed_database_by() {
     store.hand_over(0, 7).unwrap();
     store.now_ms = 100;
     store.evaluate(
-        &GuardedRedis(store.closed.clone()),
+        &GuardedRedis(store.closed.clone(), None),
         sweep::command(&Bytes::new(), 100),
     );
     assert_eq!(
@@ -178,7 +179,7 @@ fn a_wait_is_judged_by_the_database_of_its_keys() {
     store.hand_over(0, 7).unwrap();
     for db in [0, 3] {
         let wait = await_command(&"name".into(), 0, [record_key(db, b"queue")].into_iter());
-        let reply = store.evaluate(&GuardedRedis(store.closed.clone()), wait);
+        let reply = store.evaluate(&GuardedRedis(store.closed.clone(), None), wait);
         assert_eq!(reply.starts_with(b"-LOADING"), db == 0, "{reply:?}");
     }
 }

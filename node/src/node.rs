@@ -57,6 +57,7 @@ pub struct NodeParts {
     pub placement: Arc<Placement>,
     /// What the store's data models heed of restores.
     pub closed: Arc<Closed>,
+    pub eviction: Arc<Eviction>,
     /// The signal of the store's [`WatchedPlacement`](crate::placement::writes::WatchedPlacement).
     pub placement_writes: Arc<Notify>,
     /// Identifies this process to other stores.
@@ -145,10 +146,10 @@ impl Node {
                 *fenced.write() = closed::fenced(&set.records)
             }));
         }
-        Ok(Arc::new(Node {
+        let node = Arc::new(Node {
             heartbeats: Heartbeats::new(&identity, reports, parts.heartbeat_trigger),
             backups: Backups::new(parts.buckets, parts.closed, &metadata),
-            eviction: Eviction::new(&metadata, machine.clone()),
+            eviction: parts.eviction,
             jobs: Jobs::new(parts.placement_writes),
             consistency: Consistency::default(),
             activity: Activity::default(),
@@ -170,7 +171,9 @@ impl Node {
             recovery,
             client,
             metadata,
-        }))
+        });
+        Eviction::attach(&node);
+        Ok(node)
     }
 
     /// The tasks by which the cluster learns of this store: its registration, its heartbeats, and the search for stores that have

@@ -102,10 +102,6 @@ pub trait Machine: Send + Sync {
     /// disk first, so this may block.
     fn vitals(&self, is_slow: bool) -> Vitals;
 
-    /// Says whether writes must ask [`Eviction::is_full`](crate::eviction::Eviction::is_full) first. It is called at least ten times a
-    /// second while there is a `maxmemory` or a policy.
-    fn set_may_be_full(&self, may_be: bool);
-
     /// Begins a span of background work on `range`; `None` = nothing is traced.
     fn begin_span(
         &self,

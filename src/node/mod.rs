@@ -15,7 +15,6 @@ pub mod worker;
 pub mod prepare;
 pub mod running;
 
-mod access_statistics;
 mod cpu;
 pub mod exports;
 pub mod files;

@@ -33,7 +33,6 @@ use crossbeam::channel::{unbounded, Receiver};
 use rangekv_model_redis::script::busy;
 use rangekv_net::poll::ports::{Entrance, Ports};
 use rangekv_node::identity::membership::Membership;
-use rangekv_node::metadata::Metadata;
 use rangekv_node::placement::Placement;
 use rangekv_node::sequencer::{SequencerDriver, SequencerMail, SequencerMailbox};
 use rangekv_node::{Node, NodeParts, Task};
@@ -152,12 +151,12 @@ pub async fn prepare(
         heartbeat_trigger: stores.heartbeat_trigger.clone(),
         placement: stores.placement.clone(),
         closed: opened.closed,
+        eviction: opened.eviction,
         placement_writes: opened.placement_writes,
         boot_id: opened.boot_id,
         buckets: options.buckets.clone(),
         has_own_keys: options.dynamo_credentials_file.is_some(),
     })?;
-    super::access_statistics::start(&node, memory.cache);
     start_sequencer(node.clone(), stores.clone(), sequencer_mail)
         .context("the thread of the sequencer")?;
     let syncers = Syncers::start(mailbox.clone()).context("the threads that sync the raft log")?;
@@ -175,7 +174,7 @@ pub async fn prepare(
         options.disk_reserve_bytes,
         options.log_history_bytes,
     )));
-    let (hub, pubsub) = publish(&stores, &node.metadata)?;
+    let (hub, pubsub) = publish(&stores, &node)?;
     let running = Arc::new(Running {
         snapshots: SnapshotReceiver::new(options, &node, &machine, snapshots.clone()),
         process: process.clone(),
@@ -281,18 +280,16 @@ fn post_office(
 }
 
 /// Starts what tells this node's clients of messages, and of written keys.
-fn publish(
-    stores: &Arc<NodeStores>,
-    metadata: &Arc<Metadata>,
-) -> anyhow::Result<(Arc<Hub>, Inbound)> {
+fn publish(stores: &Arc<NodeStores>, node: &Node) -> anyhow::Result<(Arc<Hub>, Inbound)> {
     let hub = Arc::<Hub>::default();
     let follower = hub.clone();
-    metadata.watch(Box::new(move |set, _| {
+    node.metadata.watch(Box::new(move |set, _| {
         let values = Values::new(&set.records);
         follower.news.set_classes(events(&values));
         busy::set_threshold(values.number(&BUSY_AFTER) as u64);
     }));
-    let pubsub = Inbound::start(hub.clone(), metadata.clone()).context("the Pub/Sub thread")?;
+    let pubsub = Inbound::start(hub.clone(), node.metadata.clone(), node.eviction.clone())
+        .context("the Pub/Sub thread")?;
     // The clock may have gone back since the last start. Then others take this process for another one a little later.
     hub.news.introduce(stores.me, clock::wall_ms());
     notices::start(&hub, stores.clone(), &stores.shared).context("the thread for notices")?;

@@ -6,6 +6,7 @@
 
 use super::quarantine;
 use parking_lot::Mutex;
+use rangekv_node::eviction::Eviction;
 use rangekv_node::metadata::Metadata;
 use rangekv_proto::{PeerCall, ReplySink, RequestError, StoreId};
 use rangekv_router_redis::pubsub::Hub;
@@ -45,9 +46,15 @@ struct Message {
 
 impl Inbound {
     /// Starts the thread, which ends with the last of this and its links.
-    pub fn start(hub: Arc<Hub>, metadata: Arc<Metadata>) -> io::Result<Self> {
+    pub fn start(
+        hub: Arc<Hub>,
+        metadata: Arc<Metadata>,
+        eviction: Arc<Eviction>,
+    ) -> io::Result<Self> {
         let (messages, received) = channel();
-        super::spawn_thread("pubsub", move || hand_out(&hub, &metadata, &received))?;
+        super::spawn_thread("pubsub", move || {
+            hand_out(&hub, &metadata, &eviction, &received)
+        })?;
         Ok(Inbound {
             messages,
             links: Mutex::default(),
@@ -83,7 +90,7 @@ impl Incoming {
     }
 }
 
-fn hand_out(hub: &Hub, metadata: &Metadata, received: &Receiver<Message>) {
+fn hand_out(hub: &Hub, metadata: &Metadata, eviction: &Eviction, received: &Receiver<Message>) {
     let mut answered: Vec<Arc<dyn ReplySink>> = Vec::new();
     while let Ok(first) = received.recv() {
         let rest = received.try_iter().take(BATCH_MAX - 1);
@@ -92,6 +99,7 @@ fn hand_out(hub: &Hub, metadata: &Metadata, received: &Receiver<Message>) {
             let response = match &message.ask {
                 PeerCall::Metadata(copy) => metadata.answer(copy),
                 PeerCall::Quarantine(list) => quarantine::answer(list),
+                PeerCall::Eviction(report) if is_current => eviction.answer(report),
                 PeerCall::PubSub(ask) if is_current => hub.answer_encoded(ask),
                 _ => Err(RequestError::Unavailable(
                     "of a link before this one".into(),
@@ -132,7 +140,7 @@ mod tests {
                 .files,
         )
         .unwrap();
-        let inbound = Inbound::start(Arc::default(), metadata).unwrap();
+        let inbound = Inbound::start(Arc::default(), metadata, Eviction::new(0)).unwrap();
         let (answers, answered) = mpsc::channel();
         let sink: Arc<dyn ReplySink> = Arc::new(Answers(answers));
         let (old, other) = (inbound.link(StoreId(2)), inbound.link(StoreId(3)));

@@ -199,6 +199,7 @@ impl NodeStores {
             | PeerCall::PubSub(_)
             | PeerCall::Metadata(_)
             | PeerCall::Quarantine(_)
+            | PeerCall::Eviction(_)
             | PeerCall::Ping => false,
         };
         let (refused, others): (Vec<_>, Vec<_>) = calls.partition(|call| is_client(&call.0));
@@ -238,7 +239,10 @@ impl NodeStores {
                 None
             }
             // Messages of other nodes leave the link before this, and a node sends none to itself.
-            PeerCall::PubSub(_) | PeerCall::Metadata(_) | PeerCall::Quarantine(_) => {
+            PeerCall::PubSub(_)
+            | PeerCall::Metadata(_)
+            | PeerCall::Quarantine(_)
+            | PeerCall::Eviction(_) => {
                 let why = "a node sends no message to itself".into();
                 sink.complete(token, Err(RequestError::Invalid(why)));
                 None

@@ -12,7 +12,6 @@ use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use prost::Message;
-use rangekv_model_redis::cache;
 use rangekv_net::dial::Dialer;
 use rangekv_net::tls::HTTP1;
 use rangekv_node::backups::barriers::Standstill;
@@ -230,11 +229,6 @@ impl Machine for RealMachine {
             pace: self.mailbox.pacer.lock().pace(clock::mono_ns() / 1_000),
             ..Vitals::default()
         }
-    }
-
-    fn set_may_be_full(&self, may_be: bool) {
-        cache::set_time(clock::now_ms());
-        cache::set_may_be_full(may_be);
     }
 
     fn begin_span(

@@ -203,6 +203,7 @@ impl KeyRestore<'_> {
             start: b"",
             end: b"",
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         };
         let args = [command.arg(), name.clone()];
         let command = encode_command(Protocol::Resp2, self.databases.1, &args);

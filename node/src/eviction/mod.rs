@@ -1,405 +1,434 @@
-//! Keeps Redis's data within `maxmemory`: docs/design/eviction.md.
+//! Keeps each Redis database within its `maxmemory`: docs/design/eviction.md.
 //!
-//! Each store counts the bytes of the ranges that it leads, and its heartbeats bring the sum of all. [`balance`] says how many must go,
-//! and [`victims`] which keys. Nothing of this runs while `maxmemory` is 0.
+//! Each store [counts] the bytes of the ranges that it leads, and reports them to all others with a [histogram] of their ranks. So all know
+//! the cluster's [usage], and arrive at the same cutoff. Each [evictor] removes its share of the [victims] up to that rank.
+//!
+//! Invariants:
+//! - **evicted-by-own-policy**: a key is evicted only if its database's policy allows that, and its database's bound is exceeded.
+//! - **refused-at-the-door**: no range answers `OOM`. So whether a command is refused does not depend on where its keys lie.
 
-mod balance;
+mod access_statistics;
+mod counts;
+mod evictor;
+mod histogram;
+mod usage;
 mod victims;
 
-use crate::metadata::Metadata;
-use crate::sweep;
-use crate::world::Machine;
 use crate::Node;
-use balance::Balance;
+use access_statistics::{count_after, AccessStatistics};
 use bytes::Bytes;
-use futures::future::join_all;
+use counts::Counts;
+use futures::future::{join, join_all, pending, select};
 use parking_lot::Mutex;
-use rangekv_model::eval::{continue_if, View};
-use rangekv_model::statistics::Sum;
-use rangekv_model_redis::cache::{self, Policy};
+use prost::Message;
+use rangekv_model::cache::CacheState;
+pub use rangekv_model_redis::cache::Memory;
+use rangekv_model_redis::cache::Order;
 use rangekv_model_redis::layout::keys;
-use rangekv_proto::internal::HeartbeatReply;
-use rangekv_proto::{RangeDescriptor, RangeId};
-use rangekv_router_redis::settings::{Values, MEMORY_MAX, POLICY};
-use rangekv_store::counted::Growth;
+use rangekv_proto::internal::{Accesses, EvictionReport, RangeUsage};
+use rangekv_proto::{ClusterVersion, PeerCall, RequestError, Response};
+use rangekv_store::engine::{StateEngine, WriteBatch};
+use rangekv_store::write_observer::WriteObserver;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::pin::pin;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
-use victims::{Hand, Search, Victim};
+use usage::{Limits, Pool, Usage};
 
-/// The time between two looks at the balance.
+const DATABASES: usize = keys::DATABASES as usize;
+
+/// The time between two looks at the counts.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// A store that refuses writes asks so often whether others have made room, ms.
-const FULL_REPORT_EVERY_MS: u64 = 200;
+/// A store reports, and evicts, this often. It does so at once for one part in [`NEWS_DIVISOR`] of a bound.
+const REPORT_EVERY_MS: u64 = 200;
+const NEWS_DIVISOR: u64 = 100;
 
-/// For so long after other stores have evicted keys, or have had no reason to, a store that can evict none lets the data grow a fifth
-/// beyond the limit, ms.
-const RELIEF_MS: u64 = 3_000;
+/// Eviction is behind if a pool has been a fifth above its bound for so long.
+const BEHIND_AFTER_MS: u64 = 300_000;
 
-/// Each write looks at the balance when less than this is left below the limit, bytes.
-const NEAR_BYTES: u64 = 32 << 20;
+/// A new process evicts after this time, even without the access statistics of the others.
+const COPY_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Keys of one command.
-const EVICTED_AT_ONCE: usize = 200;
-
-/// What the store's heartbeats, its doors and [`run`] share.
+/// What the store's workers, its doors and [`run`] share.
 #[derive(Default)]
 pub struct Eviction {
+    statistics: AccessStatistics,
+    counts: Counts,
+    /// The databases whose reads, and whose writes, count as accesses; as bits.
+    tracked: [AtomicU32; 2],
+    /// See [`CacheState::full_databases`].
+    full: AtomicU32,
     state: Mutex<State>,
-    /// A setting has changed, or a sum has come.
+    /// The limits have changed.
     changed: Notify,
+    node: OnceLock<Weak<Node>>,
 }
 
+/// Times are those of the store's monotonic clock.
 #[derive(Default)]
 struct State {
-    /// `maxmemory`, and its policy.
-    limit: u64,
-    policy: Option<Policy>,
-    counts: BTreeMap<RangeId, Arc<Count>>,
-    /// The last sum of the cluster's bytes, and this store's part in it.
-    heard: Option<(u64, Report)>,
-    /// What this process has evicted so far.
-    freed_bytes: u64,
-    evicted_keys: u64,
-    evicted_elsewhere: u64,
-    /// Until then, other stores are taken to be making room, monotonic ms.
-    relieved_until_ms: u64,
-    /// The policy allows none of the keys here to be evicted.
-    is_stuck: bool,
+    limits: Limits,
+    usage: Usage,
+    /// The newest cluster metadata that another store has.
+    revision: u64,
+    /// The access statistics of the time before this process are here, or are not needed.
+    has_statistics: bool,
+    /// Of the last look.
+    now_ms: u64,
+    /// The time of the last report, and this store's bytes of each database then.
+    reported: (u64, [u64; DATABASES]),
+    /// Since when each pool has been far above its bound, by its databases.
+    behind_since_ms: BTreeMap<u32, u64>,
+    /// Keys by database, and by store.
+    evicted_here: [u64; DATABASES],
+    evicted_elsewhere: BTreeMap<u64, u64>,
 }
 
-/// The bytes of Redis's records in a range that this store leads.
-struct Count {
-    range: RangeDescriptor,
-    term: u64,
-    /// The range's part of Redis's keys, which may be empty.
-    span: (Bytes, Bytes),
-    /// Absent until a snapshot is read: its bytes, and the changes since.
-    measured: OnceLock<(u64, Arc<Growth>)>,
-}
-
-/// What a heartbeat says.
-#[derive(Clone, Default)]
-pub struct Report {
-    /// The version and the bytes of each range that is counted.
-    ranges: BTreeMap<RangeId, (u64, u64)>,
-    freed_bytes: u64,
-    /// Keys that this process has evicted.
-    pub evicted_keys: u64,
-}
-
-impl Report {
-    /// The bytes of `range`, if it is counted within these bounds.
-    pub fn bytes(&self, range: &RangeDescriptor) -> Option<u64> {
-        let (version, bytes) = *self.ranges.get(&range.id)?;
-        (version == range.epoch.version).then_some(bytes)
-    }
-}
-
-impl Count {
-    fn new(range: RangeDescriptor, term: u64) -> Count {
-        let (start, end) = rangekv_store::meta::spans(&range).data;
-        let span = (
-            start.max(keys::slot_start(0)),
-            end.min(keys::slot_start(keys::SLOTS)),
-        );
-        Count {
-            range,
-            term,
-            span,
-            measured: OnceLock::new(),
-        }
-    }
-
-    fn bytes(&self) -> Option<u64> {
-        if self.span.0 >= self.span.1 {
-            return Some(0);
-        }
-        let (bytes, growth) = self.measured.get()?;
-        Some(bytes.saturating_add_signed(growth.bytes()?))
-    }
-
-    /// Whether the span was cleared, so that it must be read again.
-    fn is_lost(&self) -> bool {
-        self.measured.get().is_some_and(|it| it.1.bytes().is_none())
-    }
-
-    /// Sums up the span's statistics, and scans what they lack, unless the count is dropped by all others first. Blocks.
-    fn measure(self: &Arc<Self>, node: &Node) {
-        let (mut start, end) = self.span.clone();
-        let (snapshot, growth) =
-            node.shared
-                .counted
-                .begin(&*node.engine, start.clone(), end.clone());
-        let (statistics, mut bytes) = (snapshot.statistics().expect("a node's engine has them"), 0);
-        while start < end {
-            let sum = Sum {
-                now_ms: 0,
-                wants: &|_| true,
-                may_read: &mut || true,
-                add: &mut |_, it| bytes += it.bytes as u64,
-            };
-            let rest;
-            (rest, start) = statistics.sum(&start, &end, sum);
-            snapshot.scan(&rest, &start, &mut |key, record| {
-                bytes += (key.len() + record.len()) as u64;
-                continue_if(Arc::strong_count(self) > 1)
-            });
-            if Arc::strong_count(self) == 1 {
-                return;
-            }
-        }
-        self.measured.get_or_init(|| (bytes, growth));
-    }
-}
-
-impl State {
-    /// `None` = there is no limit, or no sum has been heard.
-    fn balance(&self) -> Option<Balance> {
-        let (total, report) = self.heard.as_ref().filter(|_| self.limit > 0)?;
-        let mut balance = Balance {
-            limit: self.limit,
-            total: *total,
-            freed: self.freed_bytes - report.freed_bytes,
-            ..Balance::default()
-        };
-        for count in self.counts.values() {
-            if let Some(then) = report.bytes(&count.range) {
-                balance.own_then += then;
-                // It is read again after it was cleared.
-                balance.own_now += count.bytes().unwrap_or(0);
-            }
-        }
-        Some(balance)
-    }
-
-    /// Whether writes are refused beyond the limit.
-    fn may_refuse(&self) -> bool {
-        self.policy.is_none() || self.is_stuck
-    }
+/// The database of a record key, if it is among these bits.
+fn database_in(databases: u32, key: &[u8]) -> Option<u8> {
+    keys::slot_and_database(key)
+        .map(|it| it.1)
+        .filter(|db| databases >> db & 1 != 0)
 }
 
 impl Eviction {
-    /// Follows the settings in `metadata`.
-    pub(crate) fn new(metadata: &Metadata, machine: Arc<dyn Machine>) -> Arc<Eviction> {
-        let eviction = Arc::<Eviction>::default();
-        let this = eviction.clone();
-        metadata.watch(Box::new(move |set, _| {
-            let values = Values::new(&set.records);
-            let limit = values.number(&MEMORY_MAX) as u64;
-            let policy = Policy::named(values.text(&POLICY));
-            let mut state = this.state.lock();
-            if (state.limit, state.policy) != (limit, policy) {
-                (state.limit, state.policy, state.is_stuck) = (limit, policy, false);
-                machine.set_may_be_full(limit > 0);
-                this.changed.notify_one();
+    /// The access statistics take up to `table_bytes`, once a policy needs them.
+    pub fn new(table_bytes: u64) -> Arc<Eviction> {
+        Arc::new(Eviction {
+            statistics: AccessStatistics::new(table_bytes),
+            ..Eviction::default()
+        })
+    }
+
+    /// Follows the node's settings, and the writes of its store.
+    pub(crate) fn attach(node: &Arc<Node>) {
+        let this = node.eviction.clone();
+        this.node.get_or_init(|| Arc::downgrade(node));
+        node.shared.observer.0.get_or_init(|| this.clone());
+        node.metadata.watch(Box::new(move |set, _| {
+            let (limits, mut state) = (Limits::new(&set.records), this.state.lock());
+            if limits == state.limits {
+                return;
             }
+            let reads = limits.with_policy(|it| {
+                matches!(
+                    it.order,
+                    Order::LeastRecentlyUsed | Order::LeastFrequentlyUsed
+                )
+            });
+            this.tracked[0].store(reads, Relaxed);
+            this.tracked[1].store(
+                reads | limits.with_policy(|it| it.order == Order::LeastRecentlyModified),
+                Relaxed,
+            );
+            if state.limits.pools.is_empty() {
+                state.usage = Usage::default();
+            }
+            state.limits = limits;
+            state.behind_since_ms.clear();
+            this.add_usage(&mut state, Vec::new());
+            this.changed.notify_waiters();
         }));
-        eviction
     }
 
-    /// Whether writes are refused for `maxmemory`. `now_ms` is the monotonic clock.
-    pub fn is_full(&self, now_ms: u64) -> bool {
+    /// The bound of a database, as `INFO` shows it.
+    pub fn memory(&self, db: u8) -> Memory {
         let state = self.state.lock();
-        let is_relieved = state.policy.is_some() && now_ms < state.relieved_until_ms;
-        let most = state
-            .limit
-            .saturating_add(if is_relieved { state.limit / 5 } else { 0 });
-        state.may_refuse() && state.balance().is_some_and(|it| it.estimate() > most)
-    }
-
-    /// What to say in the next heartbeat.
-    pub fn report(&self) -> Report {
-        let state = self.state.lock();
-        let counted = state
-            .counts
-            .iter()
-            .filter_map(|(id, it)| Some((*id, (it.range.epoch.version, it.bytes()?))));
-        Report {
-            ranges: counted.collect(),
-            freed_bytes: state.freed_bytes,
-            evicted_keys: state.evicted_keys,
+        let pool = state.limits.pools.iter().find(|it| it.has(db));
+        Memory {
+            limit_bytes: pool.map_or(0, |it| it.limit_bytes),
+            used_bytes: pool.map(|it| state.usage.bytes(*it)),
+            policy: state.limits.policies[usize::from(db)].clone(),
         }
-    }
-
-    /// Takes in the reply to the heartbeat with `report`.
-    pub fn hear(&self, report: Report, reply: &HeartbeatReply, now_ms: u64) {
-        let mut state = self.state.lock();
-        let elsewhere = reply.evicted_keys.saturating_sub(report.evicted_keys);
-        if elsewhere > std::mem::replace(&mut state.evicted_elsewhere, elsewhere) {
-            state.relieved_until_ms = now_ms + RELIEF_MS;
-        }
-        if let Some(total) = reply.redis_bytes.filter(|_| state.limit > 0) {
-            state.heard = Some((total, report));
-            self.changed.notify_one();
-        }
-    }
-
-    /// The bytes of Redis's records in the whole cluster; `None` = they are not counted.
-    pub fn used_bytes(&self) -> Option<u64> {
-        self.state.lock().balance().map(|it| it.estimate())
     }
 
     /// The keys that the running processes of the cluster have evicted.
     pub fn evicted_keys(&self) -> u64 {
         let state = self.state.lock();
-        state.evicted_keys + state.evicted_elsewhere
+        state
+            .evicted_here
+            .iter()
+            .chain(state.evicted_elsewhere.values())
+            .sum()
     }
 
-    /// The keys that this process has evicted.
-    pub fn evicted_here(&self) -> u64 {
-        self.state.lock().evicted_keys
+    /// The keys of a database that this process has evicted.
+    pub fn evicted_here(&self, db: u8) -> u64 {
+        self.state.lock().evicted_here[usize::from(db)]
+    }
+
+    /// A sentence about each bound that is not kept.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let state = self.state.lock();
+        let problem = |pool: &Pool| {
+            let what = match Vec::from_iter(pool.members())[..] {
+                [db] => format!("database {db} takes more than its `maxmemory`"),
+                _ => "Redis's keys take more than `maxmemory`".into(),
+            };
+            if self.is_full(*pool) {
+                return Some(what);
+            }
+            let is_behind =
+                state.now_ms > state.behind_since_ms.get(&pool.databases)? + BEHIND_AFTER_MS;
+            is_behind.then(|| what + ", since eviction does not keep up")
+        };
+        state.limits.pools.iter().filter_map(problem).collect()
+    }
+
+    /// Answers a [`PeerCall::Eviction`].
+    pub fn answer(&self, message: &Bytes) -> Response {
+        // Slices would keep the whole message in memory.
+        let report = EvictionReport::decode(&message[..])
+            .map_err(|error| RequestError::Invalid(error.to_string()))?;
+        if let Some(page) = report.wanted_page {
+            return Ok(self
+                .statistics
+                .page(page)
+                .map_or(Bytes::new(), |it| it.encode_to_vec().into()));
+        }
+        self.statistics.merge(&report.accesses.unwrap_or_default());
+        let mut state = self.state.lock();
+        state
+            .evicted_elsewhere
+            .insert(report.store, report.evicted_keys);
+        state.revision = state.revision.max(report.revision);
+        self.add_usage(&mut state, report.ranges);
+        Ok(Bytes::new())
+    }
+
+    /// Whether this store may evict. After a restart or a partition, it may have old limits or lack access statistics.
+    fn is_up_to_date(&self, node: &Node) -> bool {
+        let (metadata, state) = (node.metadata.current(), self.state.lock());
+        metadata.is_some_and(|it| it.revision >= state.revision)
+            && (state.has_statistics || node.world.uptime() > COPY_TIME_MAX)
+    }
+
+    fn is_full(&self, pool: Pool) -> bool {
+        self.full_databases() & pool.databases != 0
+    }
+
+    fn is_tracked(&self, key: &[u8], writes: bool) -> bool {
+        let databases = self.tracked[usize::from(writes)].load(Relaxed);
+        databases != 0 && database_in(databases, key).is_some()
+    }
+
+    fn add_usage(&self, state: &mut State, ranges: Vec<RangeUsage>) {
+        ranges
+            .into_iter()
+            .for_each(|it| state.usage.add(it, state.now_ms));
+        let mut full = 0;
+        for pool in &state.limits.pools {
+            if state.usage.is_full(*pool, &state.limits) {
+                full |= pool.databases;
+            }
+            if state.usage.bytes(*pool) > pool.limit_bytes + pool.limit_bytes / 5 {
+                state
+                    .behind_since_ms
+                    .entry(pool.databases)
+                    .or_insert(state.now_ms);
+            } else {
+                state.behind_since_ms.remove(&pool.databases);
+            }
+        }
+        self.full.store(full, Relaxed);
+    }
+
+    /// Brings the usage of this store's ranges up to date, and returns it.
+    fn own_usage(&self) -> Vec<RangeUsage> {
+        let ranges = Vec::from_iter(self.counts.measured().iter().map(|it| it.usage()));
+        self.add_usage(&mut self.state.lock(), ranges.clone());
+        ranges
+    }
+
+    fn own_bytes(&self) -> [u64; DATABASES] {
+        let counts = self.counts.measured();
+        std::array::from_fn(|db| counts.iter().map(|it| it.bytes(db as u8)).sum())
+    }
+
+    fn forget_hands(&self, of: impl Fn(u8) -> bool) {
+        self.counts
+            .measured()
+            .iter()
+            .for_each(|it| it.hands.lock().retain(|db, _| !of(*db)));
+    }
+
+    /// Sends a report to all stores, and waits for none. The next one makes up for a lost one, except for its accesses.
+    fn report(&self, node: &Node) {
+        let bytes = self.own_bytes();
+        self.state.lock().reported = (node.world.now_ms(), bytes);
+        let report = EvictionReport {
+            store: node.identity.store,
+            ranges: self.own_usage(),
+            accesses: Some(self.statistics.take_unreported()),
+            wanted_page: None,
+            revision: node.metadata.latest().revision,
+            evicted_keys: self.state.lock().evicted_here.iter().sum(),
+        };
+        let message = Bytes::from(report.encode_to_vec());
+        for store in peers(node) {
+            node.stores.call(
+                store,
+                PeerCall::Eviction(message.clone()),
+                &crate::responses::once().0,
+                0,
+            );
+        }
+    }
+
+    fn is_report_due(&self, now_ms: u64) -> bool {
+        let (bytes, mut state) = (self.own_bytes(), self.state.lock());
+        state.now_ms = now_ms;
+        state.usage.forget_lost(now_ms);
+        let (then_ms, then) = state.reported;
+        let is_news = |pool: &Pool| {
+            let changes = pool
+                .members()
+                .map(usize::from)
+                .map(|db| bytes[db].abs_diff(then[db]));
+            changes.sum::<u64>() > pool.limit_bytes / NEWS_DIVISOR
+        };
+        now_ms >= then_ms + REPORT_EVERY_MS
+            || state.limits.pools.iter().any(is_news)
+            || self.statistics.has_many_unreported()
     }
 }
 
-/// Evicts for as long as the process lives.
+impl CacheState for Eviction {
+    fn touch(&self, key: &[u8], writes: bool, seed: u64) {
+        if self.is_tracked(key, writes) {
+            self.statistics.note(key, seed);
+        }
+    }
+
+    fn idle_ms(&self, key: &[u8]) -> u64 {
+        if self.is_tracked(key, true) {
+            self.statistics.idle_ms(key)
+        } else {
+            0
+        }
+    }
+
+    /// Unless the policy notes reads, it follows from the samples for hot keys.
+    fn frequency(&self, key: &[u8]) -> u64 {
+        if self.is_tracked(key, false) {
+            return self.statistics.of(key).map_or(0, |it| it.count.into());
+        }
+        self.node
+            .get()
+            .and_then(Weak::upgrade)
+            .map_or(0, |node| count_after(node.activity.accesses(key)))
+    }
+
+    fn full_databases(&self) -> u32 {
+        self.full.load(Relaxed)
+    }
+}
+
+impl WriteObserver for Eviction {
+    fn write(&self, engine: &dyn StateEngine, batch: &WriteBatch) {
+        for (key, value) in &batch.puts {
+            if self.is_tracked(key, true) && value.is_some() && keys::is_metadata(key) {
+                self.statistics.note_applied(key);
+            }
+        }
+        self.counts.write(engine, batch);
+    }
+}
+
+/// The other stores that can take a report.
+fn peers(node: &Node) -> impl Iterator<Item = rangekv_proto::StoreId> + '_ {
+    let is_understood = node.shared.cluster_version() >= ClusterVersion::TENANTS;
+    node.stores
+        .others()
+        .into_iter()
+        .filter(move |it| is_understood && !node.stores.is_silent(*it))
+}
+
+/// Counts, reports and evicts for as long as the process lives.
 pub(crate) async fn run(node: Arc<Node>) {
-    let (eviction, world) = (node.eviction.clone(), node.world.clone());
-    let mut evictor = Evictor {
-        node,
-        hand: Hand::default(),
-        is_counting: Arc::default(),
-        reported_ms: 0,
-    };
+    let eviction = &node.eviction;
+    node.world.spawn(copy_statistics(node.clone()));
+    node.world.spawn(keep_reporting(node.clone()));
+    let mut earlier = Limits::default();
     loop {
-        evictor.count();
-        if evictor.evict().await {
+        let changed = pin!(eviction.changed.notified());
+        let limits = eviction.state.lock().limits.clone();
+        eviction.forget_hands(|db| limits.policy(db) != earlier.policy(db));
+        let evictors = join_all(limits.pools.iter().map(|pool| evictor::run(&node, *pool)));
+        // A change drops the victims that were chosen by the old limits.
+        select(changed, pin!(join(evictors, pending::<()>()))).await;
+        earlier = limits;
+    }
+}
+
+/// It sleeps while no database has a bound, or a policy that needs access statistics.
+async fn keep_reporting(node: Arc<Node>) {
+    let (eviction, world) = (&node.eviction, &node.world);
+    loop {
+        let changed = eviction.changed.notified();
+        eviction
+            .statistics
+            .set_time(world.uptime().as_millis() as u64);
+        let bounded: u32 = eviction
+            .state
+            .lock()
+            .limits
+            .pools
+            .iter()
+            .map(|it| it.databases)
+            .sum();
+        eviction.counts.follow(&node, bounded).await;
+        if bounded | eviction.tracked[1].load(Relaxed) == 0 {
+            changed.await;
             continue;
         }
-        let is_used = {
-            let state = eviction.state.lock();
-            state.limit > 0 || state.policy.is_some()
-        };
-        let pause = if evictor.hand.is_stuck() {
-            Duration::from_millis(cache::TICK_MS)
-        } else {
-            LOOK_EVERY
-        };
-        if is_used {
-            world.timeout(pause, eviction.changed.notified()).await;
-        } else {
-            eviction.changed.notified().await;
+        if node.shared.cluster_version() >= ClusterVersion::TENANTS
+            && eviction.is_report_due(world.now_ms())
+        {
+            eviction.report(&node);
         }
+        world.sleep(LOOK_EVERY).await;
     }
 }
 
-struct Evictor {
-    node: Arc<Node>,
-    hand: Hand,
-    /// A thread reads new ranges.
-    is_counting: Arc<AtomicBool>,
-    /// When a heartbeat was last asked for because writes are refused, monotonic ms.
-    reported_ms: u64,
-}
-
-impl Evictor {
-    /// Has all ranges that this store leads counted, and no others.
-    fn count(&mut self) {
-        let (node, mut state) = (self.node.clone(), self.node.eviction.state.lock());
-        let led = if state.limit > 0 {
-            node.led_data()
-        } else {
-            Vec::new()
-        };
-        let mut earlier = std::mem::take(&mut state.counts);
-        for (range, term) in led {
-            let is_current = |it: &Arc<Count>| {
-                (it.range.epoch.version, it.term) == (range.epoch.version, term) && !it.is_lost()
-            };
-            let count = earlier.remove(&range.id).filter(is_current);
-            let count = count.unwrap_or_else(|| Arc::new(Count::new(range, term)));
-            state.counts.insert(count.range.id, count);
+/// Gives a new process the access statistics of another store.
+async fn copy_statistics(node: Arc<Node>) {
+    while node
+        .metadata
+        .confirmed(&*node.world, Duration::from_secs(60))
+        .await
+        .is_none()
+    {}
+    while node.eviction.tracked[1].load(Relaxed) != 0 && !node.stores.others().is_empty() {
+        let mut has_copy = false;
+        // Any one of them may be new, too.
+        for store in Vec::from_iter(peers(&node)) {
+            for page in 0.. {
+                let asked = EvictionReport {
+                    wanted_page: Some(page),
+                    ..Default::default()
+                };
+                let reply = node
+                    .client
+                    .ask(store, PeerCall::Eviction(asked.encode_to_vec().into()))
+                    .await;
+                has_copy |= reply.as_ref().is_ok_and(Bytes::is_empty);
+                let Some(Ok(accesses)) =
+                    reply.ok().filter(|it| !it.is_empty()).map(Accesses::decode)
+                else {
+                    break;
+                };
+                node.eviction.statistics.merge(&accesses);
+                node.world.sleep(LOOK_EVERY).await;
+            }
         }
-        if state.limit == 0 {
-            state.heard = None;
+        if has_copy {
+            break;
         }
-        let uncounted = state.counts.values().filter(|it| it.bytes().is_none());
-        let new = Vec::from_iter(uncounted.cloned());
-        if !new.is_empty() && !self.is_counting.swap(true, Ordering::AcqRel) {
-            let is_counting = self.is_counting.clone();
-            self.node.world.spawn_blocking(Box::new(move || {
-                new.into_iter().for_each(|count| count.measure(&node));
-                is_counting.store(false, Ordering::Release);
-                node.heartbeats.report_soon();
-            }));
-        }
+        node.world.sleep(Duration::from_secs(1)).await;
     }
-
-    /// Evicts a part of what must go. Returns whether it has.
-    async fn evict(&mut self) -> bool {
-        let (node, now_ms) = (self.node.clone(), self.node.world.now_ms());
-        let eviction = &node.eviction;
-        let (balance, policy, may_refuse, mut counts) = {
-            let state = eviction.state.lock();
-            let counts = Vec::from_iter(state.counts.values().cloned());
-            (state.balance(), state.policy, state.may_refuse(), counts)
-        };
-        node.machine.set_may_be_full(
-            may_refuse && balance.is_some_and(|it| it.estimate() + NEAR_BYTES > it.limit),
-        );
-        let Some(balance) = balance else { return false };
-        if balance.others_may_evict() {
-            eviction.state.lock().relieved_until_ms = now_ms + RELIEF_MS;
-        }
-        let is_full = may_refuse && balance.estimate() > balance.limit;
-        if balance.is_news() || is_full && now_ms >= self.reported_ms + FULL_REPORT_EVERY_MS {
-            self.reported_ms = now_ms;
-            node.heartbeats.report_soon();
-        }
-        let (Some(policy), bytes @ 1..) = (policy, balance.excess()) else {
-            return false;
-        };
-        counts.sort_by(|a, b| a.span.cmp(&b.span));
-        let spans = Vec::from_iter(counts.iter().map(|it| it.span.clone()));
-        let search = Search {
-            policy,
-            bytes,
-            closed: node.backups.closed.redis(),
-            now_ms: node.time_ms(),
-            seed: node.world.random(),
-        };
-        let (mut hand, engine) = (std::mem::take(&mut self.hand), node.engine.clone());
-        let choose = move || (hand.choose(&*engine as &dyn View, &spans, &search), hand);
-        let victims;
-        (victims, self.hand) = node.world.blocking(choose).await.unwrap_or_default();
-        let count_of = |victim: &Victim| {
-            let count = counts.iter().find(|it| it.range.contains(&victim.key));
-            count.expect("it was found there")
-        };
-        let by_range = victims.chunk_by(|a, b| count_of(a).range.contains(&b.key));
-        let removals = by_range
-            .flat_map(|it| it.chunks(EVICTED_AT_ONCE))
-            .map(|it| remove(&node, count_of(&it[0]), policy, it));
-        let removed = join_all(removals).await;
-        let mut state = eviction.state.lock();
-        state.is_stuck = self.hand.is_stuck();
-        for (keys, bytes) in removed.iter().flatten() {
-            (state.evicted_keys, state.freed_bytes) =
-                (state.evicted_keys + keys, state.freed_bytes + bytes);
-        }
-        removed.iter().flatten().any(|it| it.1 > 0)
-    }
-}
-
-/// Evicts victims of one range, and has their elements swept. Returns how many keys and bytes have gone; `None` = the range has refused.
-async fn remove(
-    node: &Arc<Node>,
-    count: &Count,
-    policy: Policy,
-    victims: &[Victim],
-) -> Option<(u64, u64)> {
-    let existing = victims.iter().filter(|it| it.exists);
-    let command = cache::command(policy, existing.map(|it| it.key.clone()));
-    let reply = node.write_redis(&count.range, count.term, command).await?;
-    let evicted = cache::Evicted::parse(&reply)?.keys;
-    let owners = victims.iter().filter(|it| it.leaves_garbage());
-    let (owners, mut swept) = (Vec::from_iter(owners.map(|it| it.key.clone())), 0);
-    while let removed @ 1.. = sweep::sweep(node, &count.range, count.term, &owners).await {
-        swept += removed;
-    }
-    let bytes = victims.iter().map(|it| it.bytes).sum();
-    Some((evicted, if evicted + swept > 0 { bytes } else { 0 }))
+    node.eviction.state.lock().has_statistics = true;
 }

@@ -1,35 +1,43 @@
-//! Chooses the keys to evict.
+//! Finds the keys to evict.
 //!
-//! A *hand* goes round the Redis records that this store leads, as in the clock algorithm. Keys lie in hash order, so the next few hundred
-//! are a random sample. The least worthy eighth of them may go.
+//! A *hand* goes round one database's records in one range, as in the clock algorithm. It takes keys up to the cluster's cutoff, and remembers
+//! the ranks of the others for one *lap*. A sample of neighbours would not do: keys with one hash tag lie in the order of their names, which is
+//! often that of their ages.
 
+use super::access_statistics::AccessStatistics;
+use super::histogram::{share, Histogram};
 use bytes::Bytes;
-use rangekv_model::eval::View;
+use rangekv_model::eval::{continue_if, View};
 use rangekv_model_redis::cache::Policy;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::{Value, ValueKind};
-use std::ops::ControlFlow;
+use rangekv_proto::internal::DatabaseUsage;
+use std::collections::VecDeque;
+use std::sync::Arc;
 
-/// One key in so many of a sample may go. Redis takes one in five.
-const SAMPLE_FACTOR: u64 = 8;
+/// A page ends after so many candidates, records or bytes.
+const KEYS_MAX: usize = 512;
+const RECORDS_MAX: usize = 8_192;
+const BYTES_MAX: u64 = 8 << 20;
 
-/// A sample has at least so many keys, unless it reaches one of the bounds on what is read.
-const KEYS_MIN: usize = 512;
-const RECORDS_MAX: usize = 32_768;
-const BYTES_MAX: u64 = 64 << 20;
+/// A hand reads at most so many pages before the stores compare their ranks again.
+const PAGES_MAX: usize = 16;
 
 /// Of one key, so many records and bytes are read at most.
 const KEY_RECORDS_MAX: usize = 2_048;
 const KEY_BYTES_MAX: u64 = 1 << 20;
 
-/// A key to remove.
+/// A lap is remembered in about so many segments.
+const SEGMENTS: u64 = 32;
+
+/// A key that may be removed.
 #[derive(Debug)]
-pub struct Victim {
-    worth: u64,
+pub(super) struct Victim {
+    rank: u64,
     /// Its record key.
     pub key: Bytes,
     /// Of its records, as far as they were read.
-    pub bytes: u64,
+    bytes: u64,
     records: usize,
     /// It has not expired, and is no remainder of a deleted key.
     pub exists: bool,
@@ -47,153 +55,227 @@ impl Victim {
     }
 }
 
-/// What is looked for.
-pub struct Search {
-    pub policy: Policy,
-    /// So many bytes are to go.
+/// What a hand looks for.
+pub(super) struct Search<'a> {
+    pub view: &'a dyn View,
+    pub statistics: &'a AccessStatistics,
+    pub span: &'a (Bytes, Bytes),
+    pub db: u8,
+    /// The database's bytes in the span.
     pub bytes: u64,
-    /// The databases that a restore has closed, as bits.
-    pub closed: u32,
+    pub policy: Policy,
+    /// The highest rank of a victim.
+    pub cutoff: u64,
     /// The time by which keys expire.
     pub now_ms: u64,
     /// Random bits.
     pub seed: u64,
 }
 
-/// See the module's documentation.
 #[derive(Default)]
-pub struct Hand {
-    next: Bytes,
-    /// How often it has passed the end since it last found a victim.
-    barren_turns: u32,
-}
-
-#[derive(Default)]
-struct Sample {
+struct Page {
     candidates: Vec<Victim>,
-    candidate_bytes: u64,
+    /// What was read, of any database.
     records: usize,
     bytes: u64,
+    /// What was read of the database's keys that must stay, and whether elements of these were skipped.
+    kept_bytes: u64,
+    has_skipped: bool,
 }
 
-impl Sample {
-    fn is_enough(&self, search: &Search) -> bool {
-        let is_large = self.candidates.len() >= KEYS_MIN
-            && self.candidate_bytes / SAMPLE_FACTOR >= search.bytes;
-        is_large || self.records >= RECORDS_MAX || self.bytes >= BYTES_MAX
+impl Page {
+    fn is_full(&self) -> bool {
+        self.candidates.len() >= KEYS_MAX || self.records >= RECORDS_MAX || self.bytes >= BYTES_MAX
     }
 
     /// Takes in a record. Returns where to go on, if not with the next one.
-    fn visit(&mut self, search: &Search, key: &[u8], record: &[u8]) -> Option<Bytes> {
+    fn visit(&mut self, search: &Search<'_>, key: &[u8], record: &[u8]) -> Option<Bytes> {
         let prefix = keys::user_key_prefix(key)?;
-        let bytes = (key.len() + record.len()) as u64;
+        let (was_full, bytes) = (self.is_full(), (key.len() + record.len()) as u64);
+        (self.records, self.bytes) = (self.records + 1, self.bytes + bytes);
         if let Some(victim) = self.candidates.last_mut().filter(|it| it.key == prefix) {
             (victim.bytes, victim.records) = (victim.bytes + bytes, victim.records + 1);
-            self.records += 1;
-            self.bytes += bytes;
-            self.candidate_bytes += bytes;
             return victim.is_large().then(|| keys::after_user_key(prefix));
         }
-        if self.is_enough(search) {
-            return Some(Bytes::copy_from_slice(key));
+        if was_full {
+            return Some(Bytes::copy_from_slice(prefix));
         }
-        (self.records, self.bytes) = (self.records + 1, self.bytes + bytes);
         let (slot, db) = keys::slot_and_database(key)?;
-        if search.closed & 1 << db != 0 {
-            return Some(keys::database_start(slot, db + 1));
+        if db != search.db {
+            return Some(keys::database_start(
+                slot + u16::from(db > search.db),
+                search.db,
+            ));
         }
         let value = (prefix.len() == key.len()).then(|| Value::parse(record));
         let live = value.filter(|it| !it.is_expired(search.now_ms));
-        let worth = match live {
-            Some(value) => search
-                .policy
-                .worth(key, &value, search.seed)
-                .filter(|_| value.kind != ValueKind::Unknown),
+        let Policy { is_volatile, order } = search.policy;
+        let rank = match live {
+            Some(it)
+                if it.kind == ValueKind::Unknown || is_volatile && it.expires_at_ms.is_none() =>
+            {
+                None
+            }
+            Some(it) => Some(
+                search
+                    .statistics
+                    .rank(order, key, it.expires_at_ms, search.seed),
+            ),
             // A value that is being uploaded has no own record yet, and stays.
-            None => Some(0).filter(|_| !keys::is_upload(key)),
+            None => (!keys::is_upload(key)).then_some(0),
         };
-        let Some(worth) = worth else {
+        let Some(rank) = rank else {
+            self.kept_bytes += bytes;
             let is_one_record =
                 value.is_some_and(|it| it.kind == ValueKind::String || it.is_packed());
+            self.has_skipped |= !is_one_record;
             return (!is_one_record).then(|| keys::after_user_key(prefix));
         };
-        self.candidate_bytes += bytes;
+        let (key, exists) = (Bytes::copy_from_slice(prefix), live.is_some());
         self.candidates.push(Victim {
-            worth,
-            key: Bytes::copy_from_slice(prefix),
+            rank,
+            key,
             bytes,
             records: 1,
-            exists: live.is_some(),
+            exists,
         });
         None
     }
 
-    /// Reads `[start, end)` until the sample is large enough. Returns where it has stopped, if before the end.
-    fn read(
-        &mut self,
-        view: &dyn View,
-        search: &Search,
-        mut start: Bytes,
-        end: &Bytes,
-    ) -> Option<Bytes> {
-        while start < end {
-            if self.is_enough(search) {
-                return Some(start);
-            }
-            let mut next = None;
-            view.scan(&start, end, &mut |key, record| {
-                next = self.visit(search, key, record);
-                next.as_ref()
-                    .map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()))
+    /// Reads from `next` on, and moves `next` behind the page.
+    fn read(search: &Search<'_>, next: &mut Bytes) -> Page {
+        let (mut page, end) = (Page::default(), &search.span.1);
+        while *next < end && !page.is_full() {
+            let mut resume = None;
+            search.view.scan(next, end, &mut |key, record| {
+                resume = page.visit(search, key, record);
+                continue_if(resume.is_none())
             });
-            start = next?;
+            *next = resume.filter(|it| it < end).unwrap_or_else(|| end.clone());
         }
-        None
+        page
     }
 }
 
+/// See the module's documentation.
+#[derive(Clone, Default)]
+pub(super) struct Hand {
+    lap: Lap,
+    /// The segments of the last lap that lie ahead.
+    ahead: VecDeque<Segment>,
+    /// The sum of all segments.
+    ranks: Histogram,
+    /// At least so many bytes can't be evicted; `None` until a lap has ended.
+    kept_bytes: Option<u64>,
+}
+
+/// What a hand has seen since it was at the start of its range.
+#[derive(Clone, Default)]
+struct Lap {
+    /// Empty at the start.
+    next: Bytes,
+    segments: VecDeque<Segment>,
+    /// The ranks behind the last segment.
+    rest: Histogram,
+    /// The database's bytes in the range when the lap began.
+    bytes: u64,
+    candidate_bytes: u64,
+    kept_bytes: u64,
+    has_skipped: bool,
+    has_large_candidate: bool,
+}
+
+/// The end of some neighbouring keys, and their ranks.
+type Segment = (Bytes, Arc<Histogram>);
+
 impl Hand {
-    /// Whether it has gone all the way round without finding a key that may be evicted.
-    pub fn is_stuck(&self) -> bool {
-        self.barren_turns >= 2
+    /// What the other stores are told, if the database has so many `bytes` in the range now.
+    pub fn usage(&mut self, db: u8, bytes: u64) -> DatabaseUsage {
+        self.kept_bytes = self.kept_bytes.min(Some(bytes));
+        let Lap {
+            candidate_bytes,
+            kept_bytes,
+            ..
+        } = self.lap;
+        let estimate = share(bytes, kept_bytes, kept_bytes + candidate_bytes);
+        let evictable = self
+            .ranks
+            .scaled(bytes - self.kept_bytes.unwrap_or(estimate))
+            .0;
+        DatabaseUsage {
+            db: db.into(),
+            bytes,
+            kept_bytes: self.kept_bytes.unwrap_or(0),
+            evictable,
+        }
     }
 
-    /// Reads the next sample of `spans`, which are in order. Returns its victims in key order.
-    pub fn choose(
-        &mut self,
-        view: &dyn View,
-        spans: &[(Bytes, Bytes)],
-        search: &Search,
-    ) -> Vec<Victim> {
-        let (mut sample, began) = (Sample::default(), std::mem::take(&mut self.next));
-        let mut stopped = spans
+    /// Reads at least one page, and goes on until it has victims of `wanted` bytes or the lap ends. Returns them in key order.
+    pub fn choose(&mut self, search: &Search<'_>, mut wanted: u64) -> Vec<Victim> {
+        let mut victims = Vec::new();
+        for _ in 0..PAGES_MAX {
+            let lap = &mut self.lap;
+            if lap.next.is_empty() {
+                (lap.next, lap.bytes) = (search.span.0.clone(), search.bytes);
+            }
+            let mut page = Page::read(search, &mut lap.next);
+            page.candidates.sort_unstable_by_key(|it| it.rank);
+            lap.kept_bytes += page.kept_bytes;
+            lap.has_skipped |= page.has_skipped;
+            let mut survivors = Vec::new();
+            for it in page.candidates {
+                lap.candidate_bytes += it.bytes;
+                lap.has_large_candidate |= it.is_large();
+                if wanted > 0 && it.rank <= search.cutoff {
+                    wanted = if it.is_large() {
+                        0
+                    } else {
+                        wanted.saturating_sub(it.bytes)
+                    };
+                    victims.push(it);
+                } else {
+                    survivors.push((it.rank, it.bytes));
+                }
+            }
+            self.remember(search, survivors.into_iter().collect());
+            if wanted == 0 || self.lap.next.is_empty() {
+                break;
+            }
+        }
+        let segments = self
+            .ahead
             .iter()
-            .find_map(|(start, end)| sample.read(view, search, start.max(&began).clone(), end));
-        if stopped.is_none() {
-            self.barren_turns += 1;
-            stopped = spans
-                .iter()
-                .find_map(|(start, end)| sample.read(view, search, start.clone(), end.min(&began)));
-        }
-        self.next = stopped.unwrap_or_default();
-        let mut victims = sample.candidates;
-        victims.sort_unstable_by_key(|it| it.worth);
-        victims.truncate(victims.len().div_ceil(SAMPLE_FACTOR as usize));
-        let mut left = search.bytes;
-        victims.retain(|victim| {
-            let taken = if victim.is_large() {
-                left
-            } else {
-                victim.bytes
-            };
-            let after = left.saturating_sub(taken);
-            std::mem::replace(&mut left, after) > 0
-        });
-        if !victims.is_empty() {
-            self.barren_turns = 0;
-        }
+            .chain(&self.lap.segments)
+            .map(|it| &it.1 .0);
+        self.ranks = Histogram::sum(segments.chain([&self.lap.rest.0])).quantiles();
         victims.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         victims
+    }
+
+    /// Takes in the ranks of the page that was just read, in the place of those of the last lap.
+    fn remember(&mut self, search: &Search<'_>, page: Histogram) {
+        let lap = &mut self.lap;
+        lap.rest = Histogram::sum([&lap.rest.0, &page.quantiles().0].into_iter());
+        if lap.rest.0.len() > KEYS_MAX * PAGES_MAX {
+            lap.rest = std::mem::take(&mut lap.rest).quantiles();
+        }
+        self.ahead.retain(|(end, _)| *end > lap.next);
+        let has_ended = lap.next == search.span.1;
+        if has_ended || lap.rest.bytes() > search.bytes / SEGMENTS {
+            let ranks = std::mem::take(&mut lap.rest).quantiles();
+            lap.segments.push_back((lap.next.clone(), Arc::new(ranks)));
+        }
+        if has_ended {
+            let lap = std::mem::take(lap);
+            // The hand skips the elements of a large collection, so it knows their size only if all such collections stay.
+            let unread = lap.bytes.saturating_sub(lap.candidate_bytes);
+            self.kept_bytes = Some(if lap.has_large_candidate || !lap.has_skipped {
+                lap.kept_bytes
+            } else {
+                unread
+            });
+            self.ahead = lap.segments;
+        }
     }
 }
 
@@ -204,45 +286,42 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn garbage_goes_first_and_keys_without_expiries_never() {
-        let key = |n: u64| keys::record_key((n % 2) as u8, n.to_string().as_bytes());
-        let mut records = BTreeMap::from_iter((0..200).map(|n| {
-            (
-                key(n),
-                string(0, (n < 100).then_some(1_000 + n), &[b"value"]),
-            )
-        }));
-        let (spans, mut hand) = (
-            [(keys::slot_start(0), keys::slot_start(keys::SLOTS))],
-            Hand::default(),
-        );
-        let policy = Policy::named("volatile-ttl").unwrap();
+    fn garbage_goes_first_and_keys_without_expiries_or_of_other_databases_never() {
+        let key = |n: u64| keys::record_key((n % 3) as u8, n.to_string().as_bytes());
+        let record = |n: u64| string(0, (n < 100).then_some(1_000 + n), &[b"value"]);
+        let size = |from: u64| {
+            (from..200)
+                .step_by(3)
+                .map(|n| (key(n).len() + record(n).len()) as u64)
+                .sum()
+        };
         let search = Search {
-            policy,
-            bytes: u64::MAX,
-            closed: 0b10,
+            view: &BTreeMap::from_iter((0..200).map(|n| (key(n), record(n)))),
+            statistics: &AccessStatistics::new(0),
+            span: &(keys::slot_start(0), keys::slot_start(keys::SLOTS)),
+            db: 1,
+            bytes: size(1),
+            policy: Policy::named("volatile-ttl").unwrap(),
+            cutoff: 1_010,
             now_ms: 1_002,
             seed: 0,
         };
-        let mut chosen = Vec::from_iter(
-            hand.choose(&records, &spans, &search)
+        let mut hand = Hand::default();
+        assert_eq!(hand.usage(1, 9).evictable, [(0, 9)].into());
+        for (wanted, expected) in [(1, &[1][..]), (u64::MAX, &[1, 4, 7, 10])] {
+            let chosen = hand
+                .choose(&search, wanted)
                 .into_iter()
-                .map(|it| (it.key, it.exists)),
-        );
-        let mut expected = [0, 2, 4, 6, 8, 10, 12].map(|n| (key(n), n > 2));
-        chosen.sort();
-        expected.sort();
-        assert_eq!(chosen, expected);
-        assert_eq!(
-            hand.choose(&records, &spans, &Search { bytes: 1, ..search })
-                .len(),
-            1
-        );
-
-        (0..100).for_each(|n| drop(records.remove(&key(n))));
-        for is_stuck in [false, true] {
-            assert!(hand.choose(&records, &spans, &search).is_empty());
-            assert_eq!(hand.is_stuck(), is_stuck);
+                .map(|it| (it.key, it.exists));
+            assert_eq!(
+                BTreeMap::from_iter(chosen),
+                expected.iter().map(|n| (key(*n), *n > 1)).collect()
+            );
         }
+        let usage = hand.usage(1, size(13));
+        assert_eq!(
+            (usage.kept_bytes, usage.evictable.keys().next()),
+            (size(100), Some(&1_013))
+        );
     }
 }

@@ -106,9 +106,9 @@ checks! {
         "their commands get no answer",
         "`redis-cli SCRIPT KILL`, `FUNCTION KILL` or `CLIENT UNPAUSE`";
     OVER_MAXMEMORY = "over-maxmemory", Critical,
-        "Redis's keys take more than `maxmemory`, and none can be evicted",
+        "a Redis database exceeds its `maxmemory`, and too few keys may be evicted; or eviction has been a fifth behind for 5 minutes",
         "writes get `OOM`",
-        "delete keys, or `redis-cli CONFIG SET` a higher `maxmemory` or another `maxmemory-policy`";
+        "delete keys, or set a higher `maxmemory` or another policy, by `rangekv ctl database set` or `CONFIG SET`";
     TOO_MANY_CLIENTS = "too-many-clients", Critical,
         "a node has refused Redis connections for three seconds",
         "new connections get `ERR max number of clients reached`",

@@ -88,9 +88,12 @@ pub(crate) fn complete(node: &Node, status: &mut Status) {
         replace_reports(status, found);
     }
     let mut found = node.health.findings();
-    if node.eviction.is_full(node.world.now_ms()) {
-        found.push(OVER_MAXMEMORY.of_cluster("Redis's keys take more than `maxmemory`"));
-    }
+    found.extend(
+        node.eviction
+            .problems()
+            .into_iter()
+            .map(|it| OVER_MAXMEMORY.of_cluster(it)),
+    );
     show(status, found);
 }
 

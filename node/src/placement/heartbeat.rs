@@ -5,7 +5,6 @@
 //! to [`orders`](super::orders).
 
 use crate::client::Client;
-use crate::eviction::{self};
 use crate::health::Finding;
 use crate::identity::book::{AddressBook, StoreEntry};
 use crate::identity::durable::DurableError;
@@ -257,36 +256,19 @@ impl Node {
     }
 
     /// Sends a heartbeat, and does not wait for the answer.
-    fn report(self: &Arc<Self>, mut vitals: Vitals) {
-        let counted = self.add_counts(&mut vitals);
+    fn report(self: &Arc<Self>, vitals: Vitals) {
         let (ticket, heartbeat) = self
             .heartbeats
             .state
             .lock()
             .build(self.world.now_ms(), vitals);
-        let sent = self.clone().send_heartbeat(ticket, heartbeat, counted);
+        let sent = self.clone().send_heartbeat(ticket, heartbeat);
         let trigger = self.heartbeats.trigger.clone();
         self.world
             .spawn(sent.map(move |()| trigger.wake.notify_one()));
     }
 
-    /// Adds the bytes of Redis's records, and the evicted keys.
-    fn add_counts(&self, vitals: &mut Vitals) -> eviction::Report {
-        let counted = self.eviction.report();
-        for report in &mut vitals.led {
-            let range = report.range.as_ref();
-            report.redis_bytes = range.and_then(|range| counted.bytes(&range.into()));
-        }
-        vitals.evicted_keys = counted.evicted_keys;
-        counted
-    }
-
-    async fn send_heartbeat(
-        self: Arc<Self>,
-        ticket: u64,
-        heartbeat: Heartbeat,
-        counted: eviction::Report,
-    ) {
+    async fn send_heartbeat(self: Arc<Self>, ticket: u64, heartbeat: Heartbeat) {
         let (state, standing) = (&self.heartbeats.state, &self.heartbeats.standing);
         let stopping = heartbeat.stopping && standing.stopping.load(Relaxed);
         let heartbeat = heartbeat.encode_to_vec().into();
@@ -308,7 +290,6 @@ impl Node {
                 standing.answered_ms.store(self.world.now_ms(), Relaxed);
                 standing.stop_is_known.fetch_or(stopping, Relaxed);
                 self.learn(news, &reply.stores);
-                self.eviction.hear(counted, &reply, self.world.now_ms());
                 standing
                     .has_sentinel_clients
                     .fetch_or(reply.has_sentinel_clients, Relaxed);
@@ -485,7 +466,6 @@ impl Node {
                 missed: self.missed(&d),
                 load_key,
                 divided_percent,
-                redis_bytes: None,
                 is_burden,
             }
         };

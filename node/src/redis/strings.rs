@@ -4,8 +4,10 @@ use crate::client::{Target, REQUEST_TIME_MAX};
 use crate::request_memory as request;
 use crate::Node;
 use bytes::Bytes;
+use rangekv_model::cache::CacheState;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::reservation::copies;
@@ -39,6 +41,9 @@ pub enum Failure {
 
 /// Sets a string, whatever was there; returns when it is on a majority's disks.
 pub async fn set(node: &Node, key: &Bytes, value: &Bytes) -> Result<(), Failure> {
+    if node.eviction.full_databases() & 1 != 0 {
+        return Err(Failure::Invalid(CommandError::MemoryExceeded.to_string()));
+    }
     let words = [Bytes::from_static(b"SET"), key.clone(), value.clone()];
     checked(command(node, key, false, &words).await?).map(drop)
 }

@@ -10,6 +10,7 @@ use rangekv_model::eval::Evaluator;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
 use rangekv_node::create_initial_ranges;
+use rangekv_node::eviction::Eviction;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::placement::writes::WatchedPlacement;
 use rangekv_proto::{ClusterVersion, EvaluatorId, StoreId};
@@ -44,6 +45,8 @@ pub struct Opened {
     pub evaluators: Evaluators,
     /// What they heed of restores. Nothing is closed yet.
     pub closed: Arc<Closed>,
+    /// They tell it which keys are used.
+    pub eviction: Arc<Eviction>,
     /// They signal each write to range 1.
     pub placement_writes: Arc<Notify>,
     /// The indexes over what it has applied.
@@ -87,12 +90,16 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
         clock: Arc::new(clock::mono_ns),
     };
     let search = Search::new(journals, usize::try_from(memory.search)?);
+    let eviction = Eviction::new(memory.cache / 6);
     let evaluators = Evaluators::new([
         (
             EvaluatorId::PLACEMENT,
             Arc::new(WatchedPlacement(placement_writes.clone())) as Arc<dyn Evaluator>,
         ),
-        (EvaluatorId::REDIS, Arc::new(GuardedRedis(closed.clone()))),
+        (
+            EvaluatorId::REDIS,
+            Arc::new(GuardedRedis(closed.clone(), Some(eviction.clone()))),
+        ),
         (EvaluatorId::DYNAMO, Arc::new(DynamoModel)),
         (EvaluatorId::LOAD, Arc::new(LoadModel(closed.clone()))),
         (EvaluatorId::SEARCH, Arc::new(search.model(closed.clone()))),
@@ -124,6 +131,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
         shared,
         evaluators,
         closed,
+        eviction,
         placement_writes,
         search,
         boot_id,

@@ -116,6 +116,7 @@ impl<'a> Replica<'a> {
             start: &[keys::TAG],
             end: &[keys::TAG + 1],
             cluster: ClusterVersion::IMPORTS,
+            cache: None,
         };
         let mut txn = Txn::new(&self.records);
         evaluation(&context, &mut txn)?;

@@ -1,0 +1,196 @@
+//! Evicts this store's share of each pool's excess.
+
+use super::counts::Count;
+use super::histogram::{share, Histogram};
+use super::usage::Pool;
+use super::victims::{Search, Victim};
+use super::{LOOK_EVERY, NEWS_DIVISOR, REPORT_EVERY_MS};
+use crate::{sweep, Node};
+use futures::future::join_all;
+use futures::stream::{self, StreamExt};
+use rangekv_model::eval::View;
+use rangekv_model_redis::cache::{self, Policy};
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Keys of one command.
+const EVICTED_AT_ONCE: usize = 200;
+
+/// So many hands of a pool move at the same time.
+const HANDS_MAX: usize = 4;
+/// One hand takes so many bytes before another one helps.
+const PORTION_BYTES: u64 = 256 << 10;
+
+/// The other hands wait no longer for a locked key, or for the elements of a large one. The sweep removes those anyway.
+const REMOVAL_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// A pool that has been within its bound for so long forgets what its hands have seen.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
+
+/// Evicts until it is dropped.
+pub(super) async fn run(node: &Arc<Node>, pool: Pool) {
+    let (eviction, world) = (&node.eviction, &node.world);
+    let mut evicted_at = world.uptime();
+    loop {
+        let excess = eviction
+            .state
+            .lock()
+            .usage
+            .bytes(pool)
+            .saturating_sub(pool.limit_bytes);
+        let is_urgent = excess > pool.limit_bytes / NEWS_DIVISOR && !eviction.is_full(pool);
+        let is_due =
+            excess > 0 && world.since(evicted_at) >= Duration::from_millis(REPORT_EVERY_MS);
+        if (is_urgent || is_due) && eviction.is_up_to_date(node) {
+            if world.since(evicted_at) > FORGET_AFTER {
+                eviction.forget_hands(|db| pool.has(db));
+            }
+            evicted_at = world.uptime();
+            evict(node, pool).await;
+        }
+        world.sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn evict(node: &Arc<Node>, pool: Pool) {
+    let eviction = &node.eviction;
+    eviction.own_usage();
+    let (limits, excess, all) = {
+        let state = eviction.state.lock();
+        let excess = state.usage.bytes(pool).saturating_sub(pool.limit_bytes);
+        (
+            state.limits.clone(),
+            excess,
+            state.usage.evictable(pool, &state.limits),
+        )
+    };
+    // What the other stores are evicting now is not reported yet.
+    let excess = excess.min(excess / 2 + pool.limit_bytes / NEWS_DIVISOR + 1);
+    let (cutoff, closed) = (all.cutoff(excess), node.backups.closed.redis());
+    let mut hands = Vec::new();
+    for count in eviction.counts.measured() {
+        for usage in count
+            .usage()
+            .databases
+            .into_iter()
+            .filter(|it| pool.has(it.db) && closed >> it.db & 1 == 0)
+        {
+            let (db, ranks) = (usage.db as u8, Histogram(usage.evictable));
+            let is_unknown =
+                ranks.bytes_up_to(0) > 0 || ranks.bytes() + usage.kept_bytes < usage.bytes;
+            let planned = |policy| Move {
+                count: count.clone(),
+                db,
+                policy,
+                cutoff,
+                wanted: 0,
+            };
+            hands.extend(
+                limits
+                    .policy(db)
+                    .map(|it| (ranks.bytes_up_to(cutoff), is_unknown, planned(it))),
+            );
+        }
+    }
+    // A hand evicts whole keys, so a small share is not divided.
+    let mut rest = share(
+        excess,
+        hands.iter().map(|it| it.0).sum(),
+        all.bytes_up_to(cutoff),
+    );
+    let most = PORTION_BYTES.max(rest / HANDS_MAX as u64);
+    hands.sort_by_key(|it| Reverse(it.0));
+    let Some(any) = (node.world.random() as usize).checked_rem(hands.len()) else {
+        return;
+    };
+    let mut moves = Vec::new();
+    for (at, (bytes, is_unknown, planned)) in hands.into_iter().enumerate() {
+        let wanted = rest.min(bytes).min(most);
+        rest -= wanted;
+        if wanted > 0 || is_unknown || at == any {
+            moves.push(Move { wanted, ..planned });
+        }
+    }
+    stream::iter(moves)
+        .for_each_concurrent(HANDS_MAX, |it| it.run(node))
+        .await;
+    eviction.report(node);
+}
+
+/// One move of the hand of a database in a range.
+#[derive(Clone)]
+struct Move {
+    count: Arc<Count>,
+    db: u8,
+    policy: Policy,
+    cutoff: u64,
+    /// The bytes to evict. If there are none, the hand only looks for new candidates.
+    wanted: u64,
+}
+
+impl Move {
+    async fn run(self, node: &Arc<Node>) {
+        let (
+            Move {
+                count,
+                db,
+                policy,
+                cutoff,
+                wanted,
+            },
+            this,
+        ) = (self.clone(), node.clone());
+        let (now_ms, seed) = (node.time_ms(), node.world.random());
+        let mut hand = count.hands.lock().get(&db).cloned().unwrap_or_default();
+        let choose = move || {
+            let (view, statistics) = (&*this.engine as &dyn View, &this.eviction.statistics);
+            let search = Search {
+                view,
+                statistics,
+                span: &count.span,
+                db,
+                bytes: count.bytes(db),
+                policy,
+                cutoff,
+                now_ms,
+                seed,
+            };
+            (hand.choose(&search, wanted), hand)
+        };
+        let Ok((victims, hand)) = node.world.blocking(choose).await else {
+            return;
+        };
+        let removals = victims
+            .chunks(EVICTED_AT_ONCE)
+            .map(|it| self.remove(node, it));
+        node.world
+            .timeout(REMOVAL_TIME_MAX, join_all(removals))
+            .await;
+        // Until now the other stores had to count on these victims.
+        self.count.hands.lock().insert(db, hand);
+    }
+
+    /// Evicts keys, and has their elements swept. If the range refuses, the next lap finds them again.
+    async fn remove(&self, node: &Arc<Node>, victims: &[Victim]) {
+        let Count { range, term, .. } = &*self.count;
+        let existing = victims
+            .iter()
+            .filter(|it| it.exists)
+            .map(|it| it.key.clone());
+        let reply = node
+            .write_redis(range, *term, cache::command(self.policy, existing))
+            .await;
+        let Some(evicted) = reply.and_then(|it| cache::Evicted::parse(&it)) else {
+            return;
+        };
+        node.eviction.state.lock().evicted_here[usize::from(self.db)] += evicted.keys;
+        let owners = Vec::from_iter(
+            victims
+                .iter()
+                .filter(|it| it.leaves_garbage())
+                .map(|it| it.key.clone()),
+        );
+        while sweep::sweep(node, range, *term, &owners).await > 0 {}
+    }
+}

@@ -55,6 +55,7 @@ fn within_at(
         start,
         end,
         cluster: rangekv_proto::ClusterVersion::CURRENT,
+        cache: None,
     };
     let view: &dyn View = &records.clone();
     let mut txn = Txn::new(view);
@@ -526,6 +527,7 @@ fn transactions_and_effects_use_several_keys_and_batches_do_not() {
             start: b"",
             end: b"",
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         };
         let mut txn = Txn::new(records);
         DynamoModel.evaluate(&context, &command.encode(), &mut txn);
@@ -572,6 +574,7 @@ fn an_empty_key_has_its_own_result_only_if_all_doors_know_it() {
             start,
             end,
             cluster,
+            cache: None,
         };
         invalid(&context, Invalid::EmptyKey("why".into()))
     };

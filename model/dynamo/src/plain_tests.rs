@@ -17,6 +17,7 @@ const CONTEXT: Context<'static> = Context {
     start: &[],
     end: &[],
     cluster: ClusterVersion::CURRENT,
+    cache: None,
 };
 
 fn table() -> Table {

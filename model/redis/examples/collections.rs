@@ -31,6 +31,7 @@ impl Keyspace {
             start: &[],
             end: &[],
             cluster: ClusterVersion::CURRENT,
+            cache: None,
         };
         let mut txn = Txn::new(&self.records);
         let reply = RedisModel.evaluate(&context, command, &mut txn);

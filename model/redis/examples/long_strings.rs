@@ -35,6 +35,7 @@ impl Keyspace {
             start: b"",
             end: b"",
             cluster: ClusterVersion::CURRENT,
+            cache: None,
         };
         let command = encode_command(Protocol::Resp2, 0, args);
         let begun = Instant::now();

@@ -89,7 +89,7 @@ impl Call<'_, '_> {
     /// The value at a record key, if it exists now. Removes it if it has expired.
     pub fn read(&mut self, key: &Bytes) -> Option<Value<Bytes>> {
         let value = self.inspect(key)?;
-        crate::cache::touch(key, self.writes, self.context.seed);
+        crate::cache::touch(self.context, key, self.writes);
         Some(value)
     }
 

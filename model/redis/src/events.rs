@@ -218,7 +218,7 @@ impl Call<'_, '_> {
     /// Emits the events of a key whose own record is about to be set.
     #[inline]
     pub(crate) fn before_put(&mut self, key: &[u8]) {
-        crate::cache::touch(key, true, self.context.seed);
+        crate::cache::touch(self.context, key, true);
         if self.is_subscribed(Classes(Classes::NEW.0 | Classes::EXPIRED.0)) && !self.overwrites(key)
         {
             self.notify_key(Classes::NEW, "new", key);

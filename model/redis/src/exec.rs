@@ -444,6 +444,7 @@ mod tests {
             start: &keyspace.start,
             end: &keyspace.end,
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         };
         for line in [
             "SRANDMEMBER {k}s -100000",
@@ -475,6 +476,7 @@ mod tests {
                 start: &keys::slot_start(0),
                 end: &keys::slot_start(keys::SLOTS),
                 cluster: rangekv_proto::ClusterVersion::CURRENT,
+                cache: None,
             };
             let mut txn = Txn::new(&records);
             if let Some(memory) = memory {

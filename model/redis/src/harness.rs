@@ -147,6 +147,7 @@ impl Keyspace {
             start: &self.start,
             end: &self.end,
             cluster: self.cluster,
+            cache: None,
         }
     }
 

@@ -145,11 +145,6 @@ fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes 
     if txn.subscriptions() & UNITS != 0 {
         txn.set_author(codec::split_author(encoded).0);
     }
-    // The commands within a transaction or a script are not asked again: it must not stop halfway.
-    if cache::refuses(&command.args) {
-        txn.refuse();
-        return CommandError::MemoryExceeded.to_reply();
-    }
     let size_max = (WRITTEN_RECORDS_FREE, WRITTEN_BYTES_MAX);
     match txn.bounded(size_max, |txn| run(context, &command, txn)) {
         Some(Ran::Done(reply)) => answer::done(&txn.take_messages(), reply),
@@ -431,6 +426,7 @@ mod tests {
             start: b"",
             end: b"",
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         };
         let reply = RedisModel.evaluate(&context, &short.into(), &mut Txn::new(&view));
         assert!(reply.starts_with(b"-ERR malformed command"));

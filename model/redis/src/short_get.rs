@@ -101,7 +101,7 @@ pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> 
         let missed = u32::from(found.is_none());
         let reply = found.unwrap_or_else(|| Some(reply::nil(protocol)))?;
         if missed == 0 {
-            crate::cache::touch(key, false, context.seed);
+            crate::cache::touch(context, key, false);
         }
         txn.spend(1 + (bytes / BYTES_PER_STEP) as u64);
         txn.count(Lookups {
@@ -179,6 +179,7 @@ mod tests {
                         start,
                         end,
                         cluster: ClusterVersion::CURRENT,
+                        cache: None,
                     };
                     let view = Everywhere(record);
                     let (short, mut general) = (Txn::new(&view), Txn::new(&view));

@@ -105,6 +105,7 @@ impl Keyspace {
             start: &keys::slot_start(0),
             end: &keys::slot_start(keys::SLOTS),
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         };
         let command = encode_command(Protocol::Resp2, 0, args);
         let mut txn = Txn::new(&self.view);

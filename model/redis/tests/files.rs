@@ -30,6 +30,7 @@ impl Records {
             start: &[],
             end: &[],
             cluster: ClusterVersion::CURRENT,
+            cache: None,
         };
         let mut txn = Txn::new(&self.0);
         evaluation(&context, &mut txn).unwrap();

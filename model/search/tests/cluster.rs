@@ -252,6 +252,7 @@ impl Cluster {
                 start,
                 end,
                 cluster: ClusterVersion::CURRENT,
+                cache: None,
             },
             command,
             &mut txn,

@@ -5,7 +5,9 @@ use crate::node::running::Running;
 use crate::procfs;
 use bytes::Bytes;
 use rand::Rng;
+use rangekv_model::cache::CacheState;
 use rangekv_node::backups;
+use rangekv_node::eviction::Memory;
 use rangekv_node::sentinel::{self, cluster_view};
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink};
@@ -47,6 +49,14 @@ impl Node for NodeInfo {
 
     fn cluster_version(&self) -> ClusterVersion {
         self.node.shared.cluster_version()
+    }
+
+    fn full_databases(&self) -> u32 {
+        self.node.eviction.full_databases()
+    }
+
+    fn memory(&self, db: u8) -> Option<Memory> {
+        Some(self.node.eviction.memory(db))
     }
 
     fn lookups(&self) -> Option<Lookups> {
@@ -134,7 +144,7 @@ impl Node for NodeInfo {
                 line("rangekv_node", node.identity.name.clone());
                 line("rangekv_grpc", node.membership.addresses().grpc.clone());
             }
-            "memory" => memory(lines, node.eviction.used_bytes()),
+            "memory" => memory(lines),
             "cpu" => {
                 if let Some(stat) = procfs::stat() {
                     line("used_cpu_sys", format!("{:.6}", stat.system_seconds));
@@ -169,8 +179,9 @@ impl Node for NodeInfo {
 }
 
 /// There is no allocator's count: what the system has given is what is used. Tools compare `used_memory` with `maxmemory`, though. So
-/// while that is set, it is what that bounds: `data_bytes`.
-fn memory(lines: &mut Vec<(String, String)>, data_bytes: Option<u64>) {
+/// for a database with that bound, the door has given the size of the data instead.
+fn memory(lines: &mut Vec<(String, String)>) {
+    let is_bounded = lines.iter().any(|(name, _)| name == "used_memory");
     let mut size = |name: &str, bytes: u64| {
         lines.push((name.to_owned(), bytes.to_string()));
         lines.push((format!("{name}_human"), human_bytes(bytes)));
@@ -183,9 +194,8 @@ fn memory(lines: &mut Vec<(String, String)>, data_bytes: Option<u64>) {
     };
     // The system notes a peak a little later than it comes.
     let peak = procfs::peak_memory().unwrap_or(used).max(used);
-    size("used_memory", data_bytes.unwrap_or(used));
-    if let Some(bytes) = data_bytes {
-        size("used_memory_dataset", bytes);
+    if !is_bounded {
+        size("used_memory", used);
     }
     size("used_memory_rss", used);
     size("used_memory_peak", peak);

@@ -4,7 +4,8 @@
 //! \0\0rights\0 | the user's name and rules, encoded as the arguments of a command
 //! ```
 //!
-//! The database of that encoding is 1 if the client tracks keys, else 0. Version 0.1.0 ignores it.
+//! The database of that encoding is 1 if the client tracks keys, else 0. Version 0.1.0 ignores it. While databases are full, the last rule is
+//! a zero byte and their bits, in 4 bytes.
 //!
 //! A script without such an argument may do everything. Invariant: a client can't forge the argument. Only the last
 //! argument counts, and the door appends one whenever the user is restricted or the client's last argument looks like one.
@@ -25,12 +26,17 @@ pub struct Caller {
     pub rights: Rights,
     /// The client wants to hear which keys the script has [read](crate::script::messages::Message::Read).
     pub is_tracking: bool,
+    /// The databases whose writes were refused for `maxmemory` when the script was sent, as bits.
+    pub full: u32,
 }
 
 /// Appends a user's rights to a command as its client has sent it, if the command runs a script and needs them.
-pub fn attach(args: &mut Vec<Bytes>, name: &Bytes, rights: &Rights, is_tracking: bool) {
-    if (is_tracking || !rights.allow_everything() || is_marked(args)) && runs_script(args) {
-        let words = [vec![name.clone()], rights.rules()].concat();
+pub fn attach(args: &mut Vec<Bytes>, name: &Bytes, rights: &Rights, is_tracking: bool, full: u32) {
+    if (is_tracking || full != 0 || !rights.allow_everything() || is_marked(args))
+        && runs_script(args)
+    {
+        let mut words = [vec![name.clone()], rights.rules()].concat();
+        words.extend((full != 0).then(|| [&[0][..], &full.to_be_bytes()].concat().into()));
         args.push(
             [
                 MARK,
@@ -54,14 +60,18 @@ pub fn caller(args: &[Bytes]) -> Option<Caller> {
         let command = decode_command(&attached.slice(MARK.len()..)).ok()?;
         let (words, is_tracking) = (command.args, command.db == 1);
         let (name, mut rights) = (words[0].clone(), Rights::default());
-        words[1..]
-            .iter()
-            .try_for_each(|rule| rights.apply(rule))
-            .ok()?;
+        let mut full = 0;
+        for rule in &words[1..] {
+            match &rule[..] {
+                [0, bits @ ..] => full = u32::from_be_bytes(bits.try_into().ok()?),
+                _ => rights.apply(rule).ok()?,
+            }
+        }
         Some(Caller {
             name,
             rights,
             is_tracking,
+            full,
         })
     };
     Some(read().unwrap_or_default())

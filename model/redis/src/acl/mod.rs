@@ -1,16 +1,18 @@
-//! The permissions of a Redis user: commands, keys and channels, by the rules of Redis 7.4.
+//! The permissions of a Redis user: commands, keys and channels, by the rules of Redis 7.4. Databases follow Valkey 9.1.
 //!
 //! The door checks each command. A script runs elsewhere, so its user's rights [travel with it](carried). Names and
 //! passwords are the door's affair.
 
 pub mod carried;
+mod databases;
 mod needs;
 mod selector;
 
+pub use databases::Databases;
 pub use selector::{has_blank, Selector};
 
 use super::reply;
-use crate::table::spec::Spec;
+use crate::table::spec::{self, Spec};
 use bytes::Bytes;
 use needs::Needs;
 
@@ -32,6 +34,8 @@ pub enum Lack {
     Key = 1,
     /// To use a channel.
     Channel = 2,
+    /// To use a database. It is checked first, but the numbers are part of the format of messages.
+    Database = 3,
 }
 
 /// Why a command is not allowed.
@@ -39,7 +43,7 @@ pub enum Lack {
 pub struct Denial {
     /// The kind of `object`.
     pub lack: Lack,
-    /// The name of the command, key or channel.
+    /// The name of the command, key or channel, or the number of the database.
     pub object: Bytes,
 }
 
@@ -73,30 +77,48 @@ impl Rights {
         self.root.allows_everything()
     }
 
-    /// Checks a command. If all selectors refuse it, the denial is that of the selector that came furthest.
-    pub fn check(&self, spec: &'static Spec, args: &[Bytes]) -> Result<(), Denial> {
+    /// Whether any selector lacks a database.
+    pub fn are_confined(&self) -> bool {
+        self.selectors().any(|it| it.databases != Databases::ALL)
+    }
+
+    /// The databases that a command such as `INFO` or `MONITOR` may show: those of the selectors that allow it.
+    pub fn visible_databases(&self, args: &[Bytes]) -> Databases {
+        if !self.are_confined() {
+            return Databases::ALL;
+        }
+        let Some(needs) = spec::lookup(&args[0]).map(|spec| Needs::of(spec, args)) else {
+            return Databases::NONE;
+        };
+        // Such a command does not depend on the selected database.
+        let allowing = self.selectors().filter(|it| it.check(&needs, 0).is_ok());
+        allowing.fold(Databases::NONE, |all, it| all.union(it.databases))
+    }
+
+    /// Checks a command in database `db`. If all selectors refuse it, the denial is that of the selector that came furthest.
+    pub fn check(&self, spec: &'static Spec, db: u8, args: &[Bytes]) -> Result<(), Denial> {
         let needs = Needs::of(spec, args);
-        let mut furthest = (Lack::Command, 0);
+        let mut furthest = (false, Lack::Database, 0);
         for selector in self.selectors() {
-            match selector.check(&needs) {
+            match selector.check(&needs, db) {
                 Ok(()) => return Ok(()),
-                Err(lacking) => furthest = furthest.max(lacking),
+                Err((lack, at)) => furthest = furthest.max((lack != Lack::Database, lack, at)),
             }
         }
-        let (lack, at) = furthest;
-        let object = match lack {
-            Lack::Command => needs.name().into(),
-            Lack::Key | Lack::Channel => args[at].clone(),
+        let (_, lack, at) = furthest;
+        let object = match at {
+            0 => needs.name().into(),
+            _ => args[at].clone(),
         };
         Err(Denial { lack, object })
     }
 
     /// Only the selectors that allow a command, which finds its keys as it runs.
-    pub fn narrowed(&self, spec: &'static Spec, args: &[Bytes]) -> Rights {
+    pub fn narrowed(&self, spec: &'static Spec, db: u8, args: &[Bytes]) -> Rights {
         let needs = Needs::of(spec, args);
         let mut kept = self
             .selectors()
-            .filter(|it| it.check(&needs).is_ok())
+            .filter(|it| it.check(&needs, db).is_ok())
             .cloned();
         Rights {
             root: kept.next().unwrap_or_default(),
@@ -105,12 +127,12 @@ impl Rights {
     }
 
     /// The error for a `SORT` with patterns, unless the user may read all keys. `None` for other commands.
-    pub fn sort_refusal(&self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
+    pub fn sort_refusal(&self, spec: &'static Spec, db: u8, args: &[Bytes]) -> Option<Bytes> {
         let needs = spec.is_sort().then(|| Needs::of(spec, args))?;
         let option = needs.sort_pattern()?;
         let text =
             format!("ERR {option} option of SORT denied due to insufficient ACL permissions.");
-        (!self.narrowed(spec, args).read_all()).then(|| reply::error(&text))
+        (!self.narrowed(spec, db, args).read_all()).then(|| reply::error(&text))
     }
 
     /// Whether a subscription to a channel, or to a pattern, may go on.
@@ -121,6 +143,12 @@ impl Rights {
     /// Whether the user may learn the name of a key. Any right to the key suffices, as it does for `EXISTS`.
     pub fn cover_key(&self, key: &[u8]) -> bool {
         self.selectors().any(|selector| selector.allows_key(key, 0))
+    }
+
+    /// As [`cover_key`](Self::cover_key), for a key whose database is known.
+    pub fn cover_key_in(&self, db: u8, key: &[u8]) -> bool {
+        self.selectors()
+            .any(|it| it.databases.contains(db) && it.allows_key(key, 0))
     }
 
     /// Whether a key pattern lets the user learn the key's value.
@@ -147,7 +175,7 @@ impl Rights {
 
 impl Lack {
     /// All kinds, each at the index of its number.
-    pub const ALL: [Lack; 3] = [Lack::Command, Lack::Key, Lack::Channel];
+    pub const ALL: [Lack; 4] = [Lack::Command, Lack::Key, Lack::Channel, Lack::Database];
 
     /// The `reason` in `ACL LOG`.
     pub fn name(self) -> &'static str {
@@ -155,6 +183,7 @@ impl Lack {
             Lack::Command => "command",
             Lack::Key => "key",
             Lack::Channel => "channel",
+            Lack::Database => "database",
         }
     }
 }
@@ -164,6 +193,7 @@ impl Denial {
     pub fn text(&self, user: &[u8]) -> String {
         match self.lack {
             Lack::Command => self.full_text(user),
+            Lack::Database => "No permissions to access database".into(),
             lack => format!("No permissions to access a {}", lack.name()),
         }
     }
@@ -174,6 +204,9 @@ impl Denial {
         let verb = match self.lack {
             Lack::Command => "run",
             Lack::Key | Lack::Channel => "access",
+            Lack::Database => {
+                return format!("User {user} has no permissions to access database {object}");
+            }
         };
         let kind = self.lack.name();
         format!("User {user} has no permissions to {verb} the '{object}' {kind}")

@@ -2,10 +2,13 @@
 //!
 //! Invariant: every key that the command's arguments name is checked. They are found as for routing.
 
+use super::Databases;
 use crate::number;
+use crate::table::action::{Action, Broadcast, Local};
 use crate::table::key_specs::{self, Movable};
-use crate::table::spec::{self, Channels, Flags, Spec};
+use crate::table::spec::{self, Channels, Flags, Group, Scope, Spec};
 use crate::table::subcommands::{self, Subcommand};
+use crate::types::generic::keyspace;
 use bytes::Bytes;
 use std::ops::Range;
 
@@ -33,6 +36,34 @@ impl<'a> Needs<'a> {
     /// Such as `get`, or `config|get`.
     pub fn name(&self) -> &'static str {
         self.sub.map_or(self.spec.name, |sub| sub.name)
+    }
+
+    /// The index of an argument that names a database outside `allowed`. It is 0 if the command itself needs such a database.
+    pub fn refused_database(&self, allowed: Databases, selected: u8) -> Option<usize> {
+        if allowed == Databases::ALL {
+            return None;
+        }
+        let Needs { spec, sub, args } = *self;
+        let has = |flag| sub.map_or(spec.flags, |sub| sub.flags).contains(flag);
+        let needs_all = has(Flags::ALL_DATABASES) || has(Flags::ADMIN) && !has(Flags::ANY_DATABASE);
+        let needs_selected = match sub {
+            Some(sub) => sub.has_key() || has(Flags::READS_DATABASE),
+            None => matches!(spec.scope, Scope::Data | Scope::Keyspace),
+        } || spec.group == Group::Search;
+        if needs_all || needs_selected && !allowed.contains(selected) {
+            return Some(0);
+        }
+        // A number that is no database gets the command's own error.
+        let (at, named) = match (spec.action, spec.movable) {
+            (Action::Local(Local::Select), _) => (1, keyspace::parse_database(args.get(1)?).ok()?),
+            (_, Movable::SameInDatabase) => (2, keyspace::move_destination(args)?),
+            (_, Movable::DatabaseOption) => (0, keyspace::copy_destination(args)?),
+            (Action::Broadcast(Broadcast::Subscribers), _) => {
+                return args.iter().position(|arg| !allowed.cover_channel(arg));
+            }
+            _ => return None,
+        };
+        (!allowed.contains(named)).then_some(at)
     }
 
     /// The index of the first key that `allows` refuses. It is given a key and the bits of the rights needed.

@@ -1,16 +1,16 @@
-//! One set of rules about commands, keys and channels.
+//! One set of rules about commands, keys, channels and databases.
 //!
 //! The rules about commands are kept in order, and the last one that names a command decides.
 
 use super::needs::{Needs, READ, WRITE};
-use super::Lack;
+use super::{Databases, Lack};
 use crate::glob;
 use crate::table::command_docs::{self, CATEGORIES};
 use crate::table::spec::Channels;
 use crate::table::spec::{self, Flags};
 use crate::table::subcommands;
 
-const SYNTAX: &str = "Syntax error";
+pub(super) const SYNTAX: &str = "Syntax error";
 const UNKNOWN: &str = "Unknown command or category name in ACL";
 const AFTER_ALL_KEYS: &str = "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not \
                               have any effect. Try 'resetkeys' to start with an empty list of patterns";
@@ -32,6 +32,8 @@ pub struct Selector {
     keys: Vec<(Vec<u8>, u8)>,
     all_channels: bool,
     channels: Vec<Vec<u8>>,
+    /// The databases in which the other rules apply.
+    pub databases: Databases,
 }
 
 /// The commands that a rule names.
@@ -90,6 +92,7 @@ impl Selector {
         let mut rules = self.key_rules();
         rules.extend((!self.all_channels).then(|| b"resetchannels".to_vec()));
         rules.extend(self.channel_rules());
+        rules.extend(self.databases.rule());
         rules.extend(self.command_rules());
         rules.join(&b' ')
     }
@@ -99,6 +102,7 @@ impl Selector {
         [
             self.key_rules_with(b"%RW~"),
             self.channel_rules(),
+            Vec::from_iter(self.databases.rule()),
             self.command_rules(),
         ]
         .concat()
@@ -120,6 +124,9 @@ impl Selector {
             b"resetkeys" => (self.all_keys, self.keys) = (false, Vec::new()),
             b"allchannels" | b"&*" => (self.all_channels, self.channels) = (true, Vec::new()),
             b"resetchannels" => (self.all_channels, self.channels) = (false, Vec::new()),
+            b"alldbs" => self.databases = Databases::ALL,
+            b"resetdbs" => self.databases = Databases::NONE,
+            [b'd', b'b', b'=', list @ ..] => self.databases = Databases::parse(list)?,
             b"allcommands" | b"+@all" => (self.all_commands, self.commands) = (true, Vec::new()),
             b"nocommands" | b"-@all" => (self.all_commands, self.commands) = (false, Vec::new()),
             [b'~' | b'%', ..] if self.all_keys => return Err(AFTER_ALL_KEYS),
@@ -157,7 +164,11 @@ impl Selector {
     }
 
     pub(super) fn allows_everything(&self) -> bool {
-        self.all_commands && self.commands.is_empty() && self.all_keys && self.all_channels
+        self.all_commands
+            && self.commands.is_empty()
+            && self.all_keys
+            && self.all_channels
+            && self.databases == Databases::ALL
     }
 
     pub(super) fn reads_all(&self) -> bool {
@@ -173,7 +184,7 @@ impl Selector {
                 .any(|(pattern, rights)| rights & needed == needed && glob::matches(pattern, key))
     }
 
-    /// A pattern is allowed only by a rule with the very same pattern.
+    /// A pattern is allowed only by a rule with the very same pattern. Its messages are filtered by database later.
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let allows = |rule: &Vec<u8>| {
             if is_pattern {
@@ -182,11 +193,15 @@ impl Selector {
                 glob::matches(rule, name)
             }
         };
-        self.all_channels || self.channels.iter().any(allows)
+        (self.all_channels || self.channels.iter().any(allows))
+            && (is_pattern || self.databases.cover_channel(name))
     }
 
     /// The error has the index of the argument that is not allowed.
-    pub(super) fn check(&self, needs: &Needs<'_>) -> Result<(), (Lack, usize)> {
+    pub(super) fn check(&self, needs: &Needs<'_>, db: u8) -> Result<(), (Lack, usize)> {
+        if let Some(at) = needs.refused_database(self.databases, db) {
+            return Err((Lack::Database, at));
+        }
         let rule = self
             .commands
             .iter()

@@ -103,6 +103,7 @@ pub(crate) fn evaluate_in(txn: &mut Txn<'_>, protocol: Protocol, db: u8, args: &
         start: b"",
         end: b"",
         cluster: rangekv_proto::ClusterVersion::CURRENT,
+        cache: None,
     };
     let command = encode_command(protocol, db, args);
     RedisModel.evaluate(&context, &command, txn)

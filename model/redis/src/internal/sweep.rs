@@ -97,6 +97,8 @@ struct Sweeper {
     now_ms: u64,
     /// The databases that are [closed](crate::closed).
     closed: u32,
+    /// Those that refuse writes for `maxmemory`.
+    full: u32,
     owner: Owner,
     /// Records looked at, and their bytes.
     visited: usize,
@@ -164,7 +166,8 @@ impl Sweeper {
                 Some(next)
             }
             Judged::Garbage => {
-                if upload::kept_until_ms(key, record).is_some_and(|at| at > self.now_ms) {
+                if upload::kept_until_ms(key, record, self.full).is_some_and(|at| at > self.now_ms)
+                {
                     self.has_upload = true;
                     return keys::after_version(key);
                 }
@@ -233,6 +236,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     let mut page = Sweeper {
         now_ms: call.context.now_ms,
         closed: call.txn.closed(),
+        full: call.context.cache.map_or(0, |it| it.full_databases()),
         ..Sweeper::default()
     };
     let is_full = |it: &Sweeper| it.visited >= limit || it.bytes > PAGE_BYTES_MAX;

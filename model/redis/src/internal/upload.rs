@@ -82,14 +82,6 @@ pub fn part(key: &Bytes, upload: Option<u64>, offset: u64, bytes: Bytes) -> [Byt
     [Internal::Upload.arg(), key.clone(), version, offset, bytes]
 }
 
-/// Whether a command goes on with an upload that has begun.
-pub(crate) fn continues(args: &[Bytes]) -> bool {
-    match Internal::parse(&args[0]) {
-        Some(Internal::Upload) => args.get(2).is_some_and(|version| !version.is_empty()),
-        other => matches!(other, Some(Internal::With)),
-    }
-}
-
 /// The index of the key whose value is at `position` among a command's arguments. `None` if that value can't be
 /// uploaded.
 pub fn key_of_value(name: &str, position: usize) -> Option<usize> {
@@ -144,10 +136,10 @@ fn uploaded(call: &Call<'_, '_>, key: &[u8], version: u64) -> Result<u64, Comman
     mark.map(|(length, _)| length).ok_or(GIVEN_UP)
 }
 
-/// If `record` is the mark of an upload: until when the upload is kept, ms since the Unix epoch.
-pub(crate) fn kept_until_ms(key: &[u8], record: &[u8]) -> Option<u64> {
+/// If `record` is the mark of an upload: until when the upload is kept, ms since the Unix epoch. `full` has the bits of the full databases.
+pub(crate) fn kept_until_ms(key: &[u8], record: &[u8], full: u32) -> Option<u64> {
     let (_, touched_ms) = two_numbers(record).filter(|_| keys::is_upload(key))?;
-    let keep_ms = if crate::cache::is_full() {
+    let keep_ms = if full >> keys::slot_and_database(key)?.1 & 1 != 0 {
         KEEP_IF_FULL_MS
     } else {
         KEEP_MS
@@ -367,6 +359,7 @@ mod tests {
             start: b"",
             end: b"",
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         };
         let mut txn = Txn::new(&keyspace.records);
         RedisModel.evaluate(&context, &encode(&mset), &mut txn);

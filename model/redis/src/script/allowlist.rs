@@ -35,13 +35,13 @@ use Bound::{Checked as By, Instruction, Iterator, Own, Search, Sort};
 
 /// The names of the functions of a library, by their bound. The library `_G` has the global functions.
 pub const ALLOWED: &[(&str, Bound, &str)] = &[
-    ("_G", Instruction, "assert error gcinfo getmetatable ipairs next rawequal select tonumber tostring type"),
+    ("_G", Instruction, "assert error getmetatable ipairs next rawequal select tonumber tostring type"),
     // `prelude.lua` puts functions of its own before these.
     ("_G", Instruction, "pairs pcall rawget rawset setmetatable xpcall"),
     ("_G", By(heap), "collectgarbage"),
     ("_G", By(loadstring), "loadstring"),
     ("_G", By(unpack), "unpack"),
-    ("_G", Own, "load"),
+    ("_G", Own, "gcinfo load"),
     ("coroutine", By(coroutine), "create wrap"),
     ("coroutine", Instruction, "resume running status yield"),
     ("math", Instruction, "abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp ldexp log log10 max min"),

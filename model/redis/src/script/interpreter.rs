@@ -85,7 +85,7 @@ pub trait Host {
     /// Refuses writes from now on.
     fn forbid_writes(&mut self);
 
-    /// Takes writes beyond `maxmemory` from now on. Only a script within one range can.
+    /// Takes writes beyond `maxmemory` from now on.
     fn allow_oom(&mut self) {}
 }
 

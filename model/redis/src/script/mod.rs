@@ -321,6 +321,8 @@ struct Own {
     /// `None` = the script may do everything.
     caller: Option<Caller>,
     denials: usize,
+    /// The databases to which it may not add data, as bits.
+    full: u32,
     db: u8,
     is_read_only: bool,
     /// Microseconds since the Unix epoch.
@@ -349,8 +351,13 @@ impl Own {
         now_us: u64,
         is_monitored: bool,
     ) -> Self {
+        let caller = carried::caller(args);
         Own {
-            caller: carried::caller(args),
+            full: caller
+                .as_ref()
+                .filter(|_| !source.allows_oom)
+                .map_or(0, |it| it.full),
+            caller,
             denials: 0,
             db,
             is_read_only,
@@ -439,6 +446,13 @@ impl Own {
         if self.is_read_only && writes() {
             return refuse("ERR Write commands are not allowed from read-only scripts.");
         }
+        if let Some(error) = crate::cache::refusal(self.full, self.db, spec, args) {
+            return Ok(error);
+        }
+        // As in Redis, a script goes on after its first write command, even if that has changed nothing.
+        if self.full != 0 && spec.flags.contains(Flags::WRITE) && writes() {
+            self.full = 0;
+        }
         match spec.in_script {
             InScript::Time => Ok(self.time(protocol)),
             InScript::AsksNodes => match subcommands::check(spec, args) {
@@ -480,8 +494,8 @@ impl Own {
         // What no script may call has an error of its own.
         let is_callable = !spec.flags.contains(Flags::NOSCRIPT);
         let Caller { name, rights, .. } = self.caller.as_ref().filter(|_| is_callable)?;
-        let Err(denial) = rights.check(spec, args) else {
-            return rights.sort_refusal(spec, args);
+        let Err(denial) = rights.check(spec, self.db, args) else {
+            return rights.sort_refusal(spec, self.db, args);
         };
         let text = format!("ERR ACL failure in script: {}", denial.text(name));
         if self.denials < DENIALS_MAX {
@@ -494,7 +508,7 @@ impl Own {
     fn allows(&self, args: &[Bytes]) -> Option<bool> {
         let spec = spec::lookup(&args[0])?;
         let caller = self.caller.as_ref();
-        Some(caller.is_none_or(|caller| caller.rights.check(spec, args).is_ok()))
+        Some(caller.is_none_or(|caller| caller.rights.check(spec, self.db, args).is_ok()))
     }
 
     fn time(&self, protocol: Protocol) -> Bytes {
@@ -549,8 +563,6 @@ struct InRange<'e, 'v> {
     is_outside: bool,
     /// The script has called a command that the disk has no space for.
     is_refused: bool,
-    /// `maxmemory` does not stop it.
-    allows_oom: bool,
 }
 
 impl Host for InRange<'_, '_> {
@@ -575,13 +587,6 @@ impl Host for InRange<'_, '_> {
         if self.txn.size().1 > super::WRITTEN_BYTES_MAX && super::may_grow(&args) {
             return CommandError::TooMuch.to_reply();
         }
-        if !self.allows_oom && crate::cache::refuses(&args) {
-            return CommandError::MemoryExceeded.to_reply();
-        }
-        // As in Redis, a script goes on after its first write command, even if that has changed nothing.
-        self.allows_oom = self.allows_oom
-            || spec::lookup(&args[0])
-                .is_some_and(|spec| spec.flags.contains(Flags::WRITE) && !spec::only_reads(&args));
         if !self.txn.has_disk_space() && super::may_grow(&args) {
             self.is_refused = true;
             interpreter::abandon();
@@ -618,7 +623,7 @@ impl Host for InRange<'_, '_> {
     }
 
     fn allow_oom(&mut self) {
-        self.allows_oom = true;
+        self.own.full = 0;
     }
 }
 
@@ -646,7 +651,6 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
         commands: 0,
         is_outside: false,
         is_refused: false,
-        allows_oom: asked.source.allows_oom,
     };
     let slow = (steps > u64::MAX / 2).then(Slow::new);
     let start = Start {
@@ -938,6 +942,10 @@ impl Host for Replayed<'_> {
 
     fn forbid_writes(&mut self) {
         self.own.is_read_only = true;
+    }
+
+    fn allow_oom(&mut self) {
+        self.own.full = 0;
     }
 }
 

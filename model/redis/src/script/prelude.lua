@@ -35,7 +35,6 @@ local globals = {
   _VERSION = _VERSION,
   assert = assert,
   error = error,
-  gcinfo = gcinfo,
   getmetatable = getmetatable,
   ipairs = ipairs,
   next = next,
@@ -166,12 +165,17 @@ function globals.load(read, name)
   end
 end
 
+-- Scripts of all users share the heap and its strings. Its size would tell whether another script has seen a string, so it is hidden.
+function globals.gcinfo()
+  return 0
+end
+
 -- Other options would outlast the script.
 function globals.collectgarbage(option, value)
-  if option == nil or option == "collect" or option == "count" or option == "step" then
-    return collectgarbage(option, value)
+  if option == nil or option == "collect" or option == "step" then
+    collectgarbage(option, value)
   end
-  return 0
+  return option == "step" or 0
 end
 
 math.random = lift(function(...)

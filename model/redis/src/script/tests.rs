@@ -217,6 +217,7 @@ fn a_script_that_takes_too_long_is_given_up_and_begins_anew() {
         start: b"",
         end: b"",
         cluster: rangekv_proto::ClusterVersion::CURRENT,
+        cache: None,
     };
     let command = |script: &str| {
         let args = ["EVAL".to_owned(), script.to_owned(), "0".into()].map(Bytes::from);

@@ -178,6 +178,12 @@ impl Flags {
     pub(crate) const ONLY_READS: Flags = Flags(1 << 21);
     /// Its purpose is to delete whole keys; not shown as a flag.
     pub(crate) const DELETES: Flags = Flags(1 << 24);
+    /// Affects or shows other databases, so its user needs all of them. [`ADMIN`](Self::ADMIN) implies it.
+    pub(crate) const ALL_DATABASES: Flags = Flags(1 << 27);
+    /// Needs no database, although it has the flag [`ADMIN`](Self::ADMIN). Its reply is filtered, or concerns no database.
+    pub(crate) const ANY_DATABASE: Flags = Flags(1 << 28);
+    /// A subcommand that reads the selected database, although it names no key.
+    pub(crate) const READS_DATABASE: Flags = Flags(1 << 29);
 
     /// Flags with their names, in the order in which `COMMAND INFO` lists them.
     pub const NAMES: &'static [(Flags, &'static str)] = &[

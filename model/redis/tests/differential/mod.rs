@@ -146,6 +146,7 @@ impl Model {
             start: &keys::slot_start(0),
             end: &keys::slot_start(keys::SLOTS),
             cluster: ClusterVersion::CURRENT,
+            cache: None,
         };
         let command = encode_command(self.protocol, self.db, args);
         let mut txn = Txn::new(&self.records).with_subscriptions(self.subscriptions);

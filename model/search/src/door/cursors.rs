@@ -65,8 +65,11 @@ impl Cursors {
         now_ms: u64,
     ) -> Result<Bytes> {
         let mut open = self.0.lock();
-        if open.all.len() >= CURSORS_MAX {
-            return Err(format!("ERR Too many cursors: this node has {CURSORS_MAX}"));
+        let own = open.all.values().filter(|it| it.index.0 == command.db);
+        if open.all.len() >= CURSORS_MAX && own.count() >= CURSORS_MAX {
+            return Err(format!(
+                "ERR Too many cursors: this node has {CURSORS_MAX} in this database"
+            ));
         }
         open.last_id += 1;
         let id = open.last_id;
@@ -109,6 +112,7 @@ impl Cursors {
         let all = &mut self.0.lock().all;
         let is_there = all
             .get(&id)
+            .filter(|cursor| cursor.index.0 == command.db)
             .is_some_and(|cursor| cursor.rights == command.rights && cursor.is_live(now_ms));
         is_there.then(|| all.remove(&id)).flatten().ok_or_else(|| {
             format!(

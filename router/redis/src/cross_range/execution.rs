@@ -60,8 +60,8 @@ pub enum Round {
     Killed(Bytes),
     /// Its next step is slow. It is to be asked again on another thread, without replies.
     Offload,
-    /// A script has called this command, which [asks about nodes](script::asks_nodes). It goes on with the reply.
-    Inquire(Protocol, Vec<Bytes>),
+    /// A script has called this command in this database, and it [asks about nodes](script::asks_nodes). It goes on with the reply.
+    Inquire(Protocol, u8, Vec<Bytes>),
 }
 
 pub(super) type Then = fn(&mut Execution, Vec<Bytes>, &Routes) -> Round;
@@ -405,7 +405,7 @@ impl Execution {
             let spec = spec::lookup(&args[0]).expect("the script calls known commands");
             if script::asks_nodes(spec) {
                 (script.inquires, script.is_offloaded) = (true, false);
-                return Round::Inquire(protocol, args);
+                return Round::Inquire(protocol, db, args);
             }
             script.current = Some(Execution {
                 is_speculative: self.is_speculative,

@@ -440,9 +440,9 @@ impl Commands {
                 self.resumes = true;
                 Next::Offload
             }
-            Round::Inquire(protocol, args) => {
+            Round::Inquire(protocol, db, args) => {
                 let door = self.door.as_ref().filter(|_| !self.is_member);
-                let inquiry = Inquiry::new(door.ok_or(Next::GiveWay)?, &args, protocol);
+                let inquiry = Inquiry::new(door.ok_or(Next::GiveWay)?, db, &args, protocol);
                 Next::Inquire(self.inquiry.insert(inquiry).question())
             }
             Round::Last(pieces) if self.is_optimistic && pieces.iter().any(Ask::writes) => {

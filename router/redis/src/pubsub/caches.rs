@@ -2,12 +2,13 @@
 //!
 //! A client that [tracks](crate::session) keys is told of each key that it has read, once, when the key is written: it may
 //! read it again then. A client that listens to prefixes is told of every written key with one of them. As in Redis, the
-//! databases are not told apart.
+//! databases are not told apart, except that a confined user hears only of its own.
 //!
 //! Invariant: a key is [remembered](Caches::read) before it is read. So a write after the read finds it here.
 //! What a script reads is known only afterwards. Then [`Stamp`]s say whether a key may have been written meanwhile.
 
 use super::changes::Change;
+use super::confined::Confined;
 use crate::session::Client;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -168,26 +169,28 @@ impl Caches {
     }
 
     /// Units were written. A client that does not hear of its own write is still told of the next one by another.
-    pub(super) fn written(&self, mut units: Bytes) {
+    pub(super) fn written(&self, mut units: Bytes, confined: &Confined) {
+        let sees = |id: u64, db: u8, key: &[u8]| confined.allows(id, |it| it.cover_key_in(db, key));
         let mut table = self.table.lock();
         let mut all = BTreeSet::new();
         while let Some((unit, author)) = take_name(&mut units).zip(varint::take(&mut units).ok()) {
-            if let Some((_, _, key)) = keys::decode(&unit) {
-                all.insert((Bytes::copy_from_slice(&key), author));
+            if let Some((_, db, key)) = keys::decode(&unit) {
+                all.insert((Bytes::copy_from_slice(&key), author, db));
             }
         }
-        for (key, author) in &all {
+        for (key, author, db) in &all {
             table.stamp(key, *author);
-            let Some(mut readers) = table.keys.remove(key) else {
+            let Some(readers) = table.keys.remove(key) else {
                 continue;
             };
             let is_author = |id: &u64| {
                 let cacher = table.clients.get(id);
                 *author != 0 && cacher.is_some_and(|cacher| cacher.author == *author)
             };
-            if let Some(id) = readers.iter().copied().find(is_author) {
-                readers.remove(&id);
-                table.keys.insert(key.clone(), BTreeSet::from([id]));
+            let is_untold = |id: &u64| is_author(id) || !sees(*id, *db, key);
+            let (untold, readers): (BTreeSet<u64>, _) = readers.into_iter().partition(is_untold);
+            if !untold.is_empty() {
+                table.keys.insert(key.clone(), untold);
             }
             table.tell(key, readers);
         }
@@ -195,11 +198,13 @@ impl Caches {
             let Some(prefixes) = &cacher.prefixes else {
                 continue;
             };
-            let wanted = all.iter().filter(|(key, author)| {
+            let wanted = all.iter().filter(|(key, author, db)| {
                 let is_own = *author != 0 && cacher.author == *author;
-                !is_own && prefixes.iter().any(|prefix| key.starts_with(prefix))
+                !is_own
+                    && prefixes.iter().any(|prefix| key.starts_with(prefix))
+                    && sees(cacher.client.id, *db, key)
             });
-            let mut wanted: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).collect();
+            let mut wanted: Vec<Bytes> = wanted.map(|(key, ..)| key.clone()).collect();
             wanted.dedup();
             if !wanted.is_empty() {
                 cacher.tell(Some(wanted));

@@ -12,6 +12,7 @@
 
 pub mod caches;
 pub mod changes;
+mod confined;
 pub mod events;
 pub mod outbox;
 pub mod registry;
@@ -27,9 +28,11 @@ use crate::session::commands::pause::Pause;
 use crate::session::{Clients, HangUp};
 use bytes::Bytes;
 use caches::Caches;
+use confined::Confined;
 use events::News;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::memory::is_safe;
+use rangekv_model_redis::acl::Databases;
 use rangekv_model_redis::events::{self as key_events, Classes, Event};
 use rangekv_model_redis::glob;
 use rangekv_model_redis::script::{self, Source};
@@ -62,6 +65,7 @@ pub struct Hub {
     pub caches: Caches,
     /// Clients that see all commands, by id.
     pub monitors: Mutex<BTreeMap<u64, Arc<Outbox>>>,
+    pub(crate) confined: Confined,
 }
 
 /// Counters of a hub. They only grow.
@@ -153,12 +157,18 @@ impl Hub {
                 if !glob::matches(pattern, channel) {
                     continue;
                 }
+                // Subscribers of a single channel were checked when they subscribed.
+                let is_shared = Databases::NONE.cover_channel(channel);
+                let outboxes = subscribers
+                    .iter()
+                    .filter(|(id, _)| is_shared || self.confined.receives(**id, pattern, channel))
+                    .map(|(_, outbox)| outbox);
                 // Each pattern has a copy of the message.
                 if is_safe(payload.len()) {
                     let message = wire::push(&[b"pmessage", pattern, channel, payload]);
-                    taken += leave(subscribers.values(), &message);
+                    taken += leave(outboxes, &message);
                 } else {
-                    subscribers.values().for_each(|outbox| outbox.cut_off());
+                    outboxes.for_each(|outbox| outbox.cut_off());
                 }
             }
         }
@@ -292,7 +302,7 @@ impl Hub {
                 Answer::Count(1)
             }
             Ask::Written(units) => {
-                self.caches.written(units.clone());
+                self.caches.written(units.clone(), &self.confined);
                 Answer::Count(1)
             }
             Ask::TakenOver(bounds) => {
@@ -304,8 +314,17 @@ impl Hub {
                 Answer::Count(1)
             }
             Ask::Command(line) => {
-                leave(self.monitors.lock().values(), line);
+                self.show_command(line);
                 Answer::Count(1)
+            }
+        }
+    }
+
+    /// Leaves a line with the monitors that may see its database.
+    fn show_command(&self, line: &Bytes) {
+        for (id, outbox) in self.monitors.lock().iter() {
+            if self.confined.monitors(*id, line) {
+                outbox.push(line);
             }
         }
     }

@@ -153,7 +153,7 @@ pub(crate) fn move_destination(args: &[Bytes]) -> Option<u8> {
 }
 
 /// A database number, below [`keys::DATABASES`].
-fn parse_database(text: &[u8]) -> Result<u8, CommandError> {
+pub(crate) fn parse_database(text: &[u8]) -> Result<u8, CommandError> {
     let (min, max) = (i64::from(i32::MIN), i64::from(i32::MAX));
     let number = number::parse_int(text).ok_or(CommandError::NotInteger)?;
     if number < min || number > max {

@@ -4,7 +4,6 @@
 //! stored it. [`cache`] has the access statistics of keys.
 
 use super::dump;
-use crate::cache;
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::layout::value::{Value, ValueKind};
@@ -62,7 +61,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     if &subcommand[..] == b"help" {
         return Ok(reply::lines(call.protocol, HELP));
     }
-    let key = call.key(2);
+    let (key, cache) = (call.key(2), call.context.cache);
     let Some(value) = call.inspect(&key) else {
         return Ok(reply::nil(call.protocol));
     };
@@ -70,9 +69,11 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         b"encoding" => Ok(reply::bulk(encoding(&value).as_bytes())),
         b"refcount" => Ok(reply::int(references(&value))),
         b"freq" => Ok(reply::int(
-            cache::frequency(&key).ok_or(CommandError::NoFrequency)? as i64,
+            cache.ok_or(CommandError::NoFrequency)?.frequency(&key) as i64,
         )),
-        _ => Ok(reply::int(cache::idle_seconds(&key) as i64)),
+        _ => Ok(reply::int(
+            cache.map_or(0, |it| it.idle_ms(&key) / 1_000) as i64
+        )),
     }
 }
 

@@ -59,6 +59,7 @@ fn resp3_differs_in_types_and_numbers() {
         start: &[],
         end: &[],
         cluster: ClusterVersion::CURRENT,
+        cache: None,
     };
     for (line, expected) in [
         ("JSON.TYPE k", "*1 object"),

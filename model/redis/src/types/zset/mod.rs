@@ -433,6 +433,7 @@ mod tests {
             start: &keyspace.start,
             end: &keyspace.end,
             cluster: ClusterVersion::CURRENT,
+            cache: None,
         };
         let mut call = Call {
             context: &context,

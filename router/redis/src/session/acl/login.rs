@@ -39,7 +39,7 @@ pub(crate) struct Login {
     /// Commands below this number were checked by rights that have changed since.
     pub outdated_below: u64,
     /// Commands below this number were sent as another user.
-    earlier_user_below: u64,
+    pub earlier_user_below: u64,
     /// Number of the last command that changes users.
     pub changing: Option<u64>,
     /// Until when the connection waits for confirmed users, and takes in nothing.
@@ -50,7 +50,7 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    pub fn new(door: &Door) -> Self {
+    pub fn new(door: &Door, client_id: u64) -> Self {
         let generation = door.users_generation.load(Ordering::Acquire);
         let users = door.users();
         let mut login = Login {
@@ -68,6 +68,7 @@ impl Login {
             gave_up_ms: None,
         };
         login.set(login.user.clone(), login.users.are_open());
+        door.pubsub.confined.set(client_id, &login.user);
         login
     }
 
@@ -86,7 +87,9 @@ impl Door {
     }
 
     /// Replaces the users. Every command that is read after this call is checked by the new ones.
-    pub fn set_users(&self, users: Users) {
+    pub fn set_users(&self, mut users: Users) {
+        users.keep_limiters(&self.users());
+        self.clients.usages.keep_users(&users);
         *self.users.lock() = Arc::new(users);
         self.users_generation.fetch_add(1, Ordering::Release);
         for client in self.clients.all() {
@@ -134,15 +137,24 @@ impl Session {
             self.ending.is_cut |= self.login.changing != Some(self.pipeline.first());
             self.revoke();
         }
+        self.filter_messages();
+    }
+
+    /// Filters messages by the current user. It follows `revoke`, because a user without any rights is not confined.
+    fn filter_messages(&self) {
+        let confined = &self.door.pubsub.confined;
+        confined.set(self.client.id, &self.login.user);
     }
 
     fn set_user(&mut self, user: Arc<User>, is_logged_in: bool) {
         let rights = &user.rights;
-        if self.tracking.is_on() && *rights != self.login.user.rights && !rights.read_all() {
+        let reads_all = rights.read_all() && !rights.are_confined();
+        if self.tracking.is_on() && *rights != self.login.user.rights && !reads_all {
             // Its cache may have keys of whose changes it won't hear any more.
             self.client.leave_change(None);
         }
         self.login.set(user, is_logged_in);
+        self.follow_limit();
     }
 
     /// `AUTH [user] password`.
@@ -187,12 +199,16 @@ impl Session {
     }
 
     fn change_user(&mut self, user: Arc<User>, is_logged_in: bool) {
+        if self.login.user.name != DEFAULT {
+            self.door.clients.usages.collect(&self.client);
+        }
         self.client.set_user(user.name.clone());
         self.login.earlier_user_below = self.pipeline.next_number();
         self.set_user(user, is_logged_in);
         if !self.may_listen() {
             self.revoke();
         }
+        self.filter_messages();
     }
 
     /// Keeps a command back until the users are confirmed. Returns whether it does.

@@ -13,7 +13,7 @@ use crate::session::pipeline::Context;
 use crate::session::Session;
 use crate::users::refusals::Refusal;
 use bytes::Bytes;
-use rangekv_model_redis::acl::{carried, Denial, Lack};
+use rangekv_model_redis::acl::{carried, Databases, Denial, Lack};
 use rangekv_model_redis::codec::encode_command;
 use rangekv_model_redis::table::action::{Action, Multi};
 use rangekv_model_redis::table::spec::{self, Flags, Spec};
@@ -30,13 +30,14 @@ impl Session {
         if !spec.accepts(args.len()) || subcommands::check(spec, args).is_err() {
             return None;
         }
-        let Some(error) = self.not_allowed(spec, args) else {
+        let db = self.transaction.selected.unwrap_or(self.state.db);
+        let Some(error) = self.not_allowed(spec, db, args) else {
             let runs_now = self.transaction.queued().is_none();
             return self
                 .login
                 .user
                 .rights
-                .sort_refusal(spec, args)
+                .sort_refusal(spec, db, args)
                 .filter(|_| runs_now);
         };
         if spec.action == Action::Multi(Multi::Exec) {
@@ -48,7 +49,12 @@ impl Session {
     }
 
     /// The error if the client may not send this command. The refusal is logged.
-    pub(crate) fn not_allowed(&mut self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
+    pub(crate) fn not_allowed(
+        &mut self,
+        spec: &'static Spec,
+        db: u8,
+        args: &[Bytes],
+    ) -> Option<Bytes> {
         if let Some(error) = self.unconfirmed(spec, args) {
             return Some(error);
         }
@@ -56,7 +62,7 @@ impl Session {
             self.audit_refusal(b"", spec.name, b"", "not logged in");
             return Some(reply::error("NOAUTH Authentication required."));
         }
-        let denial = self.login.user.rights.check(spec, args).err()?;
+        let denial = self.login.user.rights.check(spec, db, args).err()?;
         self.state.note_command(spec, args);
         self.note_denial(&denial, self.log_context(), spec.name);
         Some(reply::error(&format!(
@@ -66,19 +72,25 @@ impl Session {
     }
 
     /// The error that takes the place of a queued command when its transaction is executed.
-    pub(crate) fn refuse_queued(&self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
+    pub(crate) fn refuse_queued(
+        &self,
+        spec: &'static Spec,
+        db: u8,
+        args: &[Bytes],
+    ) -> Option<Bytes> {
         if self.login.is_free {
             return None;
         }
         let rights = &self.login.user.rights;
-        let Err(denial) = rights.check(spec, args) else {
-            return rights.sort_refusal(spec, args);
+        let Err(denial) = rights.check(spec, db, args) else {
+            return rights.sort_refusal(spec, db, args);
         };
         self.note_denial(&denial, "multi", spec.name);
         let what = match denial.lack {
             Lack::Command => "execute the command or subcommand",
             Lack::Key => "touch the specified keys",
             Lack::Channel => "access one of the channels used as arguments",
+            Lack::Database => "access the database",
         };
         Some(reply::error(&format!(
             "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
@@ -94,14 +106,24 @@ impl Session {
             &user.name,
             &user.rights,
             self.tracking.follows_reads(),
+            self.door.node.full_databases(),
         );
+    }
+
+    /// The databases that the reply to a command such as `INFO` may show.
+    pub(crate) fn visible_databases(&self, args: &[Bytes]) -> Databases {
+        // A `RESET` behind a waiting command makes `default` the user, without its password.
+        if self.is_unauthenticated() {
+            return Databases::NONE;
+        }
+        self.login.user.rights.visible_databases(args)
     }
 
     /// Whether the user may send all the commands by which this connection receives messages.
     pub(crate) fn may_listen(&self) -> bool {
         let rights = &self.login.user.rights;
         let allows = |args: &[Bytes]| {
-            let is_allowed = |spec| rights.check(spec, args).is_ok();
+            let is_allowed = |spec| rights.check(spec, self.state.db, args).is_ok();
             !self.is_unauthenticated() && spec::lookup(&args[0]).is_some_and(is_allowed)
         };
         let subscribes = |(space, name): (Space, &Bytes)| {
@@ -145,13 +167,13 @@ impl Session {
         args: &mut Vec<Bytes>,
     ) -> Result<(), Bytes> {
         if !is_exec(sent_as) {
-            return self.check_one_again(&spec::all()[context.command], args);
+            return self.check_one_again(&spec::all()[context.command], context.db, args);
         }
         let mut commands = Vec::new();
         for command in exec::commands(args).unwrap_or_default() {
             let mut args = command.args.to_vec();
             if let Some(spec) = spec::lookup(&args[0]) {
-                self.check_one_again(spec, &mut args)
+                self.check_one_again(spec, command.db, &mut args)
                     .map_err(|error| aborted(&error))?;
             }
             commands.push(encode_command(command.protocol, command.db, &args));
@@ -160,10 +182,15 @@ impl Session {
         Ok(())
     }
 
-    fn check_one_again(&mut self, spec: &'static Spec, args: &mut Vec<Bytes>) -> Result<(), Bytes> {
+    fn check_one_again(
+        &mut self,
+        spec: &'static Spec,
+        db: u8,
+        args: &mut Vec<Bytes>,
+    ) -> Result<(), Bytes> {
         args.truncate(carried::typed(args).len());
-        let error = self.not_allowed(spec, args);
-        let error = error.or_else(|| self.login.user.rights.sort_refusal(spec, args));
+        let error = self.not_allowed(spec, db, args);
+        let error = error.or_else(|| self.login.user.rights.sort_refusal(spec, db, args));
         self.attach_rights(args);
         error.map_or(Ok(()), Err)
     }

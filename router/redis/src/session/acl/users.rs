@@ -12,6 +12,7 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::action::{Action, NodeCommand};
 use rangekv_model_redis::table::{command_docs, spec, subcommands};
+use rangekv_proto::ClusterVersion;
 use std::fmt::Write;
 
 const HELP: &[&str] = &[
@@ -79,7 +80,8 @@ impl Session {
             (b"genpass", [bits]) => return self.password(integer(bits)?),
             (b"dryrun", [name, command @ ..]) => {
                 let text = format!("ERR User '{}' not found", String::from_utf8_lossy(name));
-                return dry_run(users.get(name).ok_or_else(|| reply::error(&text))?, command);
+                let user = users.get(name).ok_or_else(|| reply::error(&text))?;
+                return dry_run(user, self.state.db, command);
             }
             (b"log", [reset]) if reset.eq_ignore_ascii_case(b"reset") => {
                 self.door.refusals.clear();
@@ -115,7 +117,8 @@ impl Session {
             Change::delete(&args[2..])
         } else {
             let incarnation = self.seed.wrapping_mul(command.number + 1);
-            Change::set(users, &args[2], &args[3..], incarnation)
+            let may_confine = self.door.node.cluster_version() >= ClusterVersion::TENANTS;
+            Change::set(users, &args[2], &args[3..], incarnation, may_confine)
         };
         change.map(NodeRequest::Users)
     }
@@ -154,6 +157,8 @@ fn list(reply: &mut Reply, all: impl ExactSizeIterator<Item = impl AsRef<[u8]>>)
 
 /// `ACL GETUSER`.
 fn describe<'a>(reply: &'a mut Reply, user: &User) -> &'a mut Reply {
+    // Redis has no such field, so only confined users show it.
+    let has_databases = user.rights.are_confined();
     let rules = |reply: &mut Reply, selector: &Selector| {
         reply
             .bulk(b"commands")
@@ -162,9 +167,18 @@ fn describe<'a>(reply: &'a mut Reply, user: &User) -> &'a mut Reply {
         reply
             .bulk(b"channels")
             .bulk(&selector.channel_rules().join(&b' '));
+        if has_databases {
+            let rule = selector.databases.rule();
+            reply
+                .bulk(b"databases")
+                .bulk(rule.as_deref().unwrap_or(b"alldbs"));
+        }
     };
     let flags = user.flags();
-    reply.map(6).bulk(b"flags").set(flags.len());
+    reply
+        .map(6 + usize::from(has_databases))
+        .bulk(b"flags")
+        .set(flags.len());
     for flag in flags {
         reply.bulk(flag.as_bytes());
     }
@@ -175,12 +189,12 @@ fn describe<'a>(reply: &'a mut Reply, user: &User) -> &'a mut Reply {
     rules(reply, &user.rights.root);
     reply.bulk(b"selectors").array(user.rights.others.len());
     for other in &user.rights.others {
-        rules(reply.map(3), other);
+        rules(reply.map(3 + usize::from(has_databases)), other);
     }
     reply
 }
 
-fn dry_run(user: &User, command: &[Bytes]) -> Result<Bytes, Bytes> {
+fn dry_run(user: &User, db: u8, command: &[Bytes]) -> Result<Bytes, Bytes> {
     let not_found = || {
         let name = String::from_utf8_lossy(&command[0]);
         reply::error(&format!("ERR Command '{name}' not found"))
@@ -193,7 +207,7 @@ fn dry_run(user: &User, command: &[Bytes]) -> Result<Bytes, Bytes> {
         CommandError::UnknownSubcommand { .. } | CommandError::LeftOut { .. } => not_found(),
         error => error.to_reply(),
     })?;
-    Ok(match user.rights.check(spec, command) {
+    Ok(match user.rights.check(spec, db, command) {
         Ok(()) => reply::ok(),
         Err(denial) => reply::bulk(denial.full_text(&user.name).as_bytes()),
     })

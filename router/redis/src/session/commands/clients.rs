@@ -147,6 +147,8 @@ pub struct Client {
     lost_redirect: AtomicBool,
     /// `CLIENT PAUSE` holds a command.
     is_paused: AtomicBool,
+    /// Commands wait because of the user's limit.
+    is_throttled: AtomicBool,
     /// Changes of the keys that this connection tracks.
     pub(crate) changes: Changes,
     /// Changes of the keys that others track, and redirect to this connection.
@@ -222,7 +224,7 @@ pub struct Clients {
     live: DashMap<u64, Arc<Client>>,
     /// The ids of the clients that must log in. Locked after `last_id`.
     unauthenticated_set: Mutex<BTreeSet<u64>>,
-    usages: Usages,
+    pub(in crate::session) usages: Usages,
 }
 
 impl Clients {
@@ -258,6 +260,15 @@ impl Clients {
     pub fn usage(&self) -> BTreeMap<Origin, Usage> {
         self.collect_usage();
         self.usages.sums()
+    }
+
+    /// The same with the names of the users, or else all that they have done `since_start`. A name may come several times.
+    pub fn usage_by_user(&self, since_start: bool) -> Vec<(Bytes, Usage)> {
+        if since_start {
+            self.collect_usage();
+            return self.usages.totals();
+        }
+        Vec::from_iter(self.usage().into_iter().map(|(of, it)| (of.user, it)))
     }
 
     /// The door's clock, as of the last [`note_time`](Self::note_time).
@@ -315,6 +326,7 @@ impl Clients {
             waits: AtomicU8::new(RUNS),
             lost_redirect: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
+            is_throttled: AtomicBool::new(false),
             changes: Changes::default(),
             redirected: Changes::default(),
         });
@@ -438,7 +450,7 @@ impl Clients {
     /// stay, as in Redis.
     pub(crate) fn end_idle(&self, now_ms: u64, idle_ms_max: u64) {
         for client in self.all() {
-            let waits = client.is_blocked();
+            let waits = client.is_blocked() || client.is_throttled.load(Ordering::Relaxed);
             let last_ms = client.seen.lock().last_ms;
             let idle_ms = now_ms.saturating_sub(last_ms);
             if idle_ms > idle_ms_max && !waits && client.is_a(ClientType::Normal) {
@@ -571,6 +583,11 @@ impl Client {
     /// Notes whether `CLIENT PAUSE` holds a command.
     pub(crate) fn set_paused(&self, is_paused: bool) {
         self.is_paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    /// Notes whether commands wait because of the user's limit. Such a client is not idle.
+    pub(crate) fn set_throttled(&self, is_throttled: bool) {
+        self.is_throttled.store(is_throttled, Ordering::Relaxed);
     }
 
     fn is_blocked(&self) -> bool {

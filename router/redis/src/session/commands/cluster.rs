@@ -223,7 +223,7 @@ impl Session {
         let spec = spec::lookup(command).expect("it has a row");
         let rights = Some(&self.login.user.rights)
             .filter(|it| !it.allow_everything())
-            .map(|it| it.narrowed(spec, args));
+            .map(|it| it.narrowed(spec, db, args));
         NodeRequest::Search(search::Command {
             name,
             args: args.to_vec(),

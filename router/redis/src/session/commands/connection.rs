@@ -9,6 +9,7 @@ use crate::session::jobs::keyspace_scan::integer;
 use crate::session::Session;
 use crate::settings::Values;
 use bytes::Bytes;
+use rangekv_model_redis::acl::Databases;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::layout::keys;
@@ -270,6 +271,17 @@ impl Session {
         let is_user = |name: &[u8]| self.login.users.get(name).is_some();
         let filter = Filter::parse(options, Purpose::List, is_user)?;
         let mut chosen = self.door.clients.all();
+        let visible = self.visible_databases(&["client".into(), "list".into()]);
+        if visible != Databases::ALL {
+            chosen.retain(|client| {
+                let name = client.user();
+                // The connections of all users begin in database 0, and subscribers may stay there.
+                let user = self.login.users.get(&name);
+                let theirs = user.map_or(Databases::NONE, |it| it.rights.root.databases);
+                name == self.login.user.name
+                    || client.has_state(|it| visible.contains(it.db) && theirs.contains(it.db))
+            });
+        }
         chosen.retain(|client| filter.includes_asker || client.id != self.client.id);
         chosen.retain(|client| filter.matches(client, now_ms));
         let mut text = String::new();

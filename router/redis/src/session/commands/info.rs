@@ -6,7 +6,9 @@ use crate::metrics::{DoorMetricsSnapshot, Outcomes, OTHER};
 use crate::session::{ClusterView, Door, Session};
 use crate::settings::{MEMORY_MAX, POLICY};
 use bytes::Bytes;
+use rangekv_model_redis::cache::Memory;
 use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::layout::keys::DATABASES;
 use rangekv_model_redis::reply::Reply;
 use rangekv_model_redis::table::modules::{self, MODULES};
 
@@ -109,21 +111,25 @@ impl Door {
 impl Session {
     /// Answers `INFO` with what this node knows: everything but the contents of the databases.
     pub(crate) fn info(&self, args: &[Bytes]) -> Bytes {
-        reply(&self.info_text(args), self.state.protocol)
+        reply(&self.info_text(args, self.state.db), self.state.protocol)
     }
 
-    /// The lines of the requested sections.
-    pub(crate) fn info_text(&self, args: &[Bytes]) -> String {
-        self.door.info_text(args, &self.here())
+    /// The lines of the requested sections. A user who may not see database `db` gets the memory of its first own one.
+    pub(crate) fn info_text(&self, args: &[Bytes], db: u8) -> String {
+        let visible = self.visible_databases(args);
+        let db = std::iter::once(db)
+            .chain(0..DATABASES)
+            .find(|db| visible.contains(*db));
+        self.door.info_text(args, db, &self.here())
     }
 }
 
 impl Door {
     /// The lines of the sections that an `INFO` requests. `here` is the host under which the client has reached this node.
-    pub(crate) fn info_text(&self, args: &[Bytes], here: &str) -> String {
+    pub(crate) fn info_text(&self, args: &[Bytes], db: Option<u8>, here: &str) -> String {
         let mut text = String::new();
         for section in SECTIONS.iter().filter(|section| shows(args, section)) {
-            let mut lines = own_lines(self, section, here);
+            let mut lines = own_lines(self, section, db, here);
             self.node.info(section, &mut lines);
             if !text.is_empty() {
                 text.push_str("\r\n");
@@ -177,19 +183,11 @@ pub fn human_bytes(bytes: u64) -> String {
     format!("{size:.2}{}", units[at])
 }
 
-fn own_lines(door: &Door, section: &str, here: &str) -> Vec<(String, String)> {
+fn own_lines(door: &Door, section: &str, db: Option<u8>, here: &str) -> Vec<(String, String)> {
     match section {
         "server" => server(door),
         "clients" => clients(door),
-        "memory" => {
-            let bytes = door.settings.text(&MEMORY_MAX);
-            let human = human_bytes(bytes.parse().expect("a checked number"));
-            lines([
-                ("maxmemory", bytes),
-                ("maxmemory_human", human),
-                ("maxmemory_policy", door.settings.text(&POLICY)),
-            ])
-        }
+        "memory" => memory(door, db),
         "persistence" => {
             let mut all = lines([
                 ("loading", u8::from(door.node.is_loading()).to_string()),
@@ -254,6 +252,38 @@ fn replication(view: &ClusterView, here: &str) -> Vec<(String, String)> {
             format!("ip={host},port={port},state=online,offset=0,lag=0"),
         )
     }));
+    all
+}
+
+fn memory(door: &Door, db: Option<u8>) -> Vec<(String, String)> {
+    let memory = db
+        .and_then(|db| door.node.memory(db))
+        .unwrap_or_else(|| Memory {
+            limit_bytes: door
+                .settings
+                .text(&MEMORY_MAX)
+                .parse()
+                .expect("a checked number"),
+            used_bytes: None,
+            policy: door.settings.text(&POLICY),
+        });
+    let size = |name: &str, bytes: u64| {
+        [
+            (name.into(), bytes.to_string()),
+            (format!("{name}_human"), human_bytes(bytes)),
+        ]
+    };
+    let mut all = size("maxmemory", memory.limit_bytes).to_vec();
+    all.push(("maxmemory_policy".into(), memory.policy));
+    if let Some(bytes) = memory.used_bytes {
+        all.extend(
+            [
+                size("used_memory", bytes),
+                size("used_memory_dataset", bytes),
+            ]
+            .concat(),
+        );
+    }
     all
 }
 
@@ -341,6 +371,7 @@ fn stats(door: &Door) -> Vec<(String, String)> {
         ("acl_access_denied_cmd", refusals("command")),
         ("acl_access_denied_key", refusals("key")),
         ("acl_access_denied_channel", refusals("channel")),
+        ("acl_access_denied_db", refusals("database")),
         ("pubsub_channels", channels.to_string()),
         ("pubsub_patterns", patterns.to_string()),
         ("pubsubshard_channels", shard_channels.to_string()),
@@ -458,7 +489,7 @@ mod tests {
         let node = Arc::<Resets>::default();
         let door = Arc::new(door(node.clone()));
         assert!(node.door.set(Arc::downgrade(&door)).is_ok());
-        let lines = own_lines(&door, "stats", "");
+        let lines = own_lines(&door, "stats", None, "");
         let received = ("total_net_input_bytes".to_owned(), "0".to_owned());
         assert!(lines.contains(&received), "{lines:?}");
     }
@@ -466,7 +497,7 @@ mod tests {
     #[test]
     fn nothing_is_left_to_save() {
         let door = door(Arc::<Resets>::default());
-        let text = door.info_text(&["INFO".into(), "persistence".into()], "");
+        let text = door.info_text(&["INFO".into(), "persistence".into()], None, "");
         for line in ["rdb_changes_since_last_save:0\r", "rdb_last_save_time:0\r"] {
             assert!(text.contains(line), "{text}");
         }

@@ -334,7 +334,12 @@ impl Session {
             return;
         };
         let protocol = self.state.protocol;
+        let before = self.output.buffer.len();
         let left = outbox.take(self.messages_buffer(), MOVED_BYTES, protocol);
+        // Other users send these messages, so they don't count towards this user's limit.
+        if let Some(throttle) = &mut self.throttle {
+            throttle.replies_bytes += self.output.buffer.len() - before;
+        }
         let pubsub = &mut self.pubsub;
         pubsub.left = left;
         pubsub.outbox.get_or_insert_with(|| outbox.clone());

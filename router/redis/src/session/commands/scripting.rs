@@ -130,9 +130,12 @@ pub(crate) enum Inquiry {
 
 impl Inquiry {
     /// Lets this node answer the command.
-    pub(crate) fn new(door: &Door, args: &[Bytes], protocol: Protocol) -> Self {
+    pub(crate) fn new(door: &Door, db: u8, args: &[Bytes], protocol: Protocol) -> Self {
         let asked = match &args[0].to_ascii_lowercase()[..] {
-            b"info" => Err(info::reply(&door.info_text(args, "localhost"), protocol)),
+            b"info" => Err(info::reply(
+                &door.info_text(args, Some(db), "localhost"),
+                protocol,
+            )),
             b"pubsub" => introspection(args, protocol),
             publish => {
                 let (shard, channel) = (publish == b"spublish", args[1].clone());

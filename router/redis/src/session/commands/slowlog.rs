@@ -14,7 +14,7 @@ use crate::session::acl::secrets;
 use crate::session::{Door, Session};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::acl::carried;
+use rangekv_model_redis::acl::{carried, Databases};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::number;
@@ -68,6 +68,8 @@ struct Entries {
 #[derive(Clone, Debug)]
 pub struct SlowEntry {
     id: i64,
+    /// The database that its client had selected.
+    db: u8,
     /// When it was answered, in seconds since the Unix epoch.
     pub unix_s: i64,
     /// From its arrival to its reply.
@@ -91,10 +93,19 @@ impl Door {
 }
 
 impl SlowLog {
-    fn add(&self, args: &[Bytes], unix_s: i64, took_us: u64, client: &Client, max_len: usize) {
+    fn add(
+        &self,
+        db: u8,
+        args: &[Bytes],
+        unix_s: i64,
+        took_us: u64,
+        client: &Client,
+        max_len: usize,
+    ) {
         let mut log = self.0.lock();
         let entry = SlowEntry {
             id: log.next_id,
+            db,
             unix_s,
             took_us,
             args: shortened(args),
@@ -143,13 +154,17 @@ impl Session {
     pub(crate) fn end_lap(&mut self, began_us: Option<u64>, args: &[Bytes]) {
         if let Some(began_us) = began_us {
             let now_us = self.door.node.unix_micros();
-            self.note(|| args.to_vec(), now_us.saturating_sub(began_us));
+            self.note(
+                self.state.db,
+                || args.to_vec(),
+                now_us.saturating_sub(began_us),
+            );
             self.telemetry.lap_us = Some(now_us);
         }
     }
 
     /// Logs a command if it is slow.
-    pub(crate) fn note(&self, args: impl FnOnce() -> Vec<Bytes>, took_us: u64) {
+    pub(crate) fn note(&self, db: u8, args: impl FnOnce() -> Vec<Bytes>, took_us: u64) {
         let settings = &self.door.settings;
         let (is_slow, is_latency) = (settings.is_slow(took_us), settings.is_latency(took_us));
         if !is_slow && !is_latency {
@@ -164,7 +179,9 @@ impl Session {
             .is_some_and(|name| name[..] == *Internal::Exec.name());
         if is_slow && !is_exec {
             let (client, max_len) = (&self.client, settings.slow_max_len());
-            self.door.slow.add(&args, unix_s, took_us, client, max_len);
+            self.door
+                .slow
+                .add(db, &args, unix_s, took_us, client, max_len);
         }
         if is_latency {
             let name = args.first().map_or(&b""[..], |name| name);
@@ -173,15 +190,20 @@ impl Session {
     }
 
     pub(crate) fn slowlog_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
+        let visible = self.visible_databases(args);
         let sub = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
         match (sub.as_str(), &args[2..]) {
-            ("get", []) => Ok(self.slowlog_get(GET_DEFAULT)),
+            ("get", []) => Ok(self.slowlog_get(visible, GET_DEFAULT)),
             ("get", [count]) => {
                 let text = "ERR count should be greater than or equal to -1";
                 let count = number::parse_int(count).filter(|count| *count >= -1);
-                Ok(self.slowlog_get(count.ok_or_else(|| reply::error(text))?))
+                Ok(self.slowlog_get(visible, count.ok_or_else(|| reply::error(text))?))
             }
-            ("len", []) => Ok(reply::int(self.door.slow.0.lock().entries.len() as i64)),
+            ("len", []) => {
+                let log = self.door.slow.0.lock();
+                let entries = log.entries.iter().filter(|it| visible.contains(it.db));
+                Ok(reply::int(entries.count() as i64))
+            }
             ("reset", []) => {
                 self.door.slow.trim(0);
                 Ok(reply::ok())
@@ -208,12 +230,13 @@ impl Session {
         }
     }
 
-    fn slowlog_get(&self, count: i64) -> Bytes {
+    fn slowlog_get(&self, visible: Databases, count: i64) -> Bytes {
         let log = self.door.slow.0.lock();
-        let count = usize::try_from(count).map_or(log.entries.len(), |n| n.min(log.entries.len()));
+        let entries = log.entries.iter().filter(|it| visible.contains(it.db));
+        let entries = Vec::from_iter(entries.take(usize::try_from(count).unwrap_or(usize::MAX)));
         let mut reply = Reply::new(self.state.protocol);
-        reply.array(count);
-        for entry in log.entries.iter().take(count) {
+        reply.array(entries.len());
+        for entry in entries {
             reply.array(6).int(entry.id).int(entry.unix_s);
             reply.int(i64::try_from(entry.took_us).unwrap_or(i64::MAX));
             reply.array(entry.args.len());

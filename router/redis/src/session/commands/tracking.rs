@@ -63,6 +63,7 @@ impl Drop for Tracking {
     fn drop(&mut self) {
         self.end();
         self.hub.monitors.lock().remove(&self.id);
+        self.hub.confined.remove(self.id);
     }
 }
 

@@ -53,6 +53,8 @@ pub(crate) struct Transaction {
     failed: bool,
     queued: Vec<(&'static Spec, Vec<Bytes>)>,
     queued_bytes: usize,
+    /// The database of the last queued `SELECT`.
+    pub selected: Option<u8>,
     /// A search is queued. It runs when the rest has taken effect, so no write may follow it.
     has_search: bool,
     /// Record keys with the stamps of their `WATCH`.
@@ -287,6 +289,7 @@ impl Session {
         }
         transaction.queued_bytes += bytes;
         if let Some(spec) = found {
+            transaction.selected = selected(args).or(transaction.selected);
             transaction.has_search |= spec.group == Group::Search;
             transaction.queued.push((spec, std::mem::take(args)));
         }
@@ -336,6 +339,13 @@ impl Session {
         if transaction.failed || transaction.unconfirmed > 0 {
             return Taken::Reply(reply::error(ABORTED));
         }
+        let (full, mut db) = (self.door.node.full_databases(), context.db);
+        for (spec, queued) in transaction.queued.iter().take_while(|_| full != 0) {
+            db = selected(queued).unwrap_or(db);
+            if let Some(error) = rangekv_model_redis::cache::refusal(full, db, spec, queued) {
+                return Taken::Reply(error);
+            }
+        }
         let mut db = context.db;
         let mut to_range = !transaction.watched.is_empty();
         let mut to_door = false;
@@ -344,7 +354,7 @@ impl Session {
         let number = self.pipeline.next_number();
         let mut commands = Vec::with_capacity(transaction.queued.len());
         for (place, (spec, queued)) in transaction.queued.iter_mut().enumerate() {
-            if let Some(error) = self.refuse_queued(spec, queued) {
+            if let Some(error) = self.refuse_queued(spec, db, queued) {
                 commands.push(encode_command(
                     context.protocol,
                     db,
@@ -401,6 +411,8 @@ impl Session {
         let is_awaited = match spec.action {
             Action::Multi(Multi::Watch)
             | Action::Node(NodeCommand::ConfigSet | NodeCommand::ChangeUsers) => true,
+            // It takes the rights of the user when it starts, and a `RESET` behind it would give it those of `default`.
+            Action::Node(NodeCommand::Search(_)) => !self.login.is_free,
             // They change the connection when they run.
             Action::Broadcast(Broadcast::Clients | Broadcast::Listen(_)) => true,
             Action::Broadcast(Broadcast::Scripts) => !args[1].eq_ignore_ascii_case(b"load"),

@@ -8,6 +8,7 @@
 
 use crate::session::commands::info;
 use bytes::Bytes;
+use rangekv_model_redis::acl::Databases;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys;
 use std::collections::BTreeMap;
@@ -29,6 +30,8 @@ pub(crate) struct KeyspaceMetrics {
     insists: bool,
     /// Whether pages count the hashes with fields that expire. Leaders of release 0.1 refuse to.
     pub has_subexpiry: bool,
+    /// The databases that the reply shows.
+    pub visible: Databases,
     /// For each database: keys, keys with an expiry, the sum of their remaining times, and hashes with fields that
     /// expire.
     databases: BTreeMap<u8, [u64; 4]>,
@@ -43,6 +46,7 @@ impl KeyspaceMetrics {
             before,
             insists,
             has_subexpiry: true,
+            visible: Databases::ALL,
             databases: BTreeMap::new(),
             records: 0,
             pages: 0,
@@ -91,6 +95,9 @@ impl KeyspaceMetrics {
         };
         let mut lines = self.before.clone();
         for (db, [keys, expiring, left_ms, hashes]) in &self.databases {
+            if !self.visible.contains(*db) {
+                continue;
+            }
             lines.push_str(&format!(
                 "db{db}:keys={},expires={},avg_ttl={}",
                 scaled(*keys),

@@ -470,9 +470,11 @@ impl Scanning {
             )
         } else {
             let insists = info::names(args, info::KEYSPACE);
-            let mut metrics = KeyspaceMetrics::new(insists, session.info_text(args));
+            let mut metrics =
+                KeyspaceMetrics::new(insists, session.info_text(args, command.context.db));
             metrics.has_subexpiry =
                 session.door.node.cluster_version() >= ClusterVersion::SUBEXPIRY;
+            metrics.visible = session.visible_databases(args);
             Ok(KeyspaceScan::info(metrics, protocol))
         };
         match scan {

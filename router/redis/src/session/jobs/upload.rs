@@ -159,10 +159,25 @@ impl Session {
         now_ms: u64,
         stores: &dyn Stores,
     ) -> bool {
+        // The connection leaves the limiter's queue even if it has no room for a command, or it would hold up the others.
+        if self.is_throttled() && !self.is_admitted(0, now_ms) {
+            return false;
+        }
         while self.accepts_more() {
             self.follow_users();
             parser.set_unauthenticated(self.is_unauthenticated());
-            match parser.step(buffer, args) {
+            let unparsed = buffer.len();
+            if self.throttle.is_some() && unparsed > 0 && !self.is_admitted(1, now_ms) {
+                return false;
+            }
+            let parsed = parser.step(buffer, args);
+            if let Some(throttle) = &mut self.throttle {
+                throttle.parsed_bytes += unparsed.saturating_sub(buffer.len());
+                throttle.is_in_command = matches!(parsed, Ok(Parsed::Nothing))
+                    && unparsed > 0
+                    && self.input.uploads.is_none();
+            }
+            match parsed {
                 Ok(Parsed::Command) if self.input.uploads.is_some() => {
                     self.execute_uploaded(args, now_ms, stores);
                 }
@@ -209,8 +224,11 @@ impl Session {
         }
         // The value is written to its range before the whole command can be checked.
         let checked = spec.zip(key.clone()).filter(|_| !refused);
-        let denied =
-            checked.and_then(|(spec, key)| self.not_allowed(spec, &[spec.name.into(), key]));
+        let denied = checked.and_then(|(spec, key)| {
+            let args = [spec.name.into(), key];
+            self.not_allowed(spec, self.state.db, &args)
+                .or_else(|| self.out_of_memory(spec, &args))
+        });
         let uploads = self.input.uploads.get_or_insert_default();
         uploads.refusal = uploads.refusal.take().or(denied);
         if key.is_none() && uploads.refusal.is_none() {

@@ -1,0 +1,60 @@
+//! The databases of a selector: the rules `db=1,3`, `alldbs` and `resetdbs` of Valkey 9.1.
+
+use super::selector::SYNTAX;
+use crate::number;
+
+/// A set of database numbers, as one bit for each database that is left out. The default has all databases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Databases([u64; 4]);
+
+impl Databases {
+    /// `alldbs`.
+    pub const ALL: Databases = Databases([0; 4]);
+    /// `resetdbs`.
+    pub const NONE: Databases = Databases([u64::MAX; 4]);
+
+    /// Whether `db` is in the set.
+    pub fn contains(self, db: u8) -> bool {
+        self.0[usize::from(db / 64)] & (1 << (db % 64)) == 0
+    }
+
+    /// Whether a channel is shared by all databases, or carries the keyspace events of a database in the set.
+    pub fn cover_channel(self, channel: &[u8]) -> bool {
+        let rest = channel.strip_prefix(b"__keyspace@");
+        let Some(rest) = rest.or_else(|| channel.strip_prefix(b"__keyevent@")) else {
+            return true;
+        };
+        let digits = rest.split(|byte| *byte == b'_').next();
+        let db = digits.and_then(number::parse_int);
+        let db = db.and_then(|db| u8::try_from(db).ok());
+        db.map_or(self == Databases::ALL, |db| self.contains(db))
+    }
+
+    /// The rule that gives this set. `None` for all databases, since Redis and release 0.1.0 don't know `alldbs`.
+    pub fn rule(self) -> Option<Vec<u8>> {
+        match self {
+            Databases::ALL => None,
+            Databases::NONE => Some(b"resetdbs".to_vec()),
+            _ => {
+                let all = (0..=u8::MAX).filter(|db| self.contains(*db));
+                let all = Vec::from_iter(all.map(|db| db.to_string()));
+                Some(format!("db={}", all.join(",")).into_bytes())
+            }
+        }
+    }
+
+    /// Reads the list behind `db=`. The error is Valkey's explanation.
+    pub(super) fn parse(list: &[u8]) -> Result<Self, &'static str> {
+        let mut set = Databases::NONE;
+        for digits in list.split(|byte| *byte == b',') {
+            let db = number::parse_int(digits).ok_or(SYNTAX)?;
+            let db = u8::try_from(db).map_err(|_| "The provided database ID is out of range")?;
+            set.0[usize::from(db / 64)] &= !(1 << (db % 64));
+        }
+        Ok(set)
+    }
+
+    pub(super) fn union(self, other: Databases) -> Databases {
+        Databases(std::array::from_fn(|i| self.0[i] & other.0[i]))
+    }
+}

@@ -71,6 +71,7 @@ pub fn context<'a>(start: &'a [u8], end: &'a [u8], now_ms: u64) -> Context<'a> {
         start,
         end,
         cluster: ClusterVersion::CURRENT,
+        cache: None,
     }
 }
 

@@ -48,6 +48,7 @@ impl State {
             start: &range.start,
             end: &range.end,
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         };
         let mut txn = Txn::new(&self.records);
         let reply = RedisModel.evaluate(&context, command, &mut txn);

@@ -141,6 +141,7 @@ mod tests {
             start: b"",
             end: b"",
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         };
         let records = std::collections::BTreeMap::new();
         let mut txn = Txn::new(&records);

@@ -17,6 +17,7 @@ pub mod server;
 pub mod session;
 pub mod settings;
 mod sync;
+pub mod tenant_load;
 pub mod users;
 
 // `tests/threads` puts a waker that loom knows in its place.

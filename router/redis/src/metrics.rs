@@ -39,7 +39,7 @@ pub const RESP_ERRORS: &[&str] = &[
 ];
 
 /// About as many as the threads that serve connections at the same time.
-const STRIPES: usize = 16;
+pub(crate) const STRIPES: usize = 16;
 
 /// The counters of one door.
 pub struct DoorMetrics {
@@ -68,8 +68,8 @@ pub struct Stripe {
     bytes_out: AtomicU64,
 }
 
-/// Buckets of each name.
-const BUCKETS: usize = LATENCY_BOUNDS_US.len() + 1;
+/// Buckets of a histogram of latencies.
+pub const BUCKETS: usize = LATENCY_BOUNDS_US.len() + 1;
 
 /// Outcomes of the requests of one name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

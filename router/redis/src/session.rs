@@ -35,6 +35,7 @@ mod rates;
 mod replies;
 mod start;
 mod tally;
+mod throttle;
 mod token;
 mod traced;
 mod usage;
@@ -96,6 +97,8 @@ pub struct Session {
     // What commands have set.
     state: ClientState,
     login: Login,
+    /// `None` = the user has no limit.
+    throttle: Option<throttle::Throttle>,
     transaction: Transaction,
     pubsub: Subscriptions,
     tracking: Tracking,
@@ -140,14 +143,15 @@ impl Session {
             Some(tracer) => Sampler::new(tracer.share(), tracer.seed()),
             None => Sampler::off(),
         };
-        Session {
+        let mut session = Session {
             input: Input::default(),
             pipeline: Pipeline::new(door.config.deadline_ms),
             calls,
             output: Output::new(),
             ending: Ending::new(),
             state: ClientState::default(),
-            login: Login::new(&door),
+            login: Login::new(&door, client.id),
+            throttle: None,
             transaction: Transaction::default(),
             pubsub: Subscriptions::new(door.pubsub.clone(), client.id),
             tracking: Tracking::new(door.pubsub.clone(), client.id),
@@ -166,7 +170,9 @@ impl Session {
             door,
             client,
             sink,
-        }
+        };
+        session.follow_limit();
+        session
     }
 
     /// Whether another command may be passed to [`execute`](Self::execute). If not, the driver
@@ -186,6 +192,7 @@ impl Session {
             && self.login.waits_until_ms.is_none()
             && !self.invalidations.looks_up()
             && !self.awaits_subscription()
+            && !self.is_throttled()
             && self.output.buffer.len() < self.output.turn_bytes_max
     }
 
@@ -257,7 +264,7 @@ impl Session {
             }
             spec = subcommands::row(spec, args);
         }
-        if let Some(reply) = self.in_subscriber_mode(spec, args) {
+        if let Some(reply) = self.refusal_by_state(spec, args) {
             return self.answer_instead(context, reply);
         }
         if self.door.pubsub.news.is_monitored() && spec.action != Action::Multi(Multi::Exec) {
@@ -324,6 +331,20 @@ impl Session {
         }
         self.await_reply(&command);
         self.push(command, stage, args);
+    }
+
+    /// The reply to a valid command that the state of the connection or of its database keeps from running.
+    #[inline]
+    fn refusal_by_state(&self, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+        self.in_subscriber_mode(spec, args)
+            .or_else(|| self.out_of_memory(spec, args))
+    }
+
+    /// The error for a command that `maxmemory` refuses.
+    #[inline]
+    fn out_of_memory(&self, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+        let full = (!spec.is_readonly()).then(|| self.door.node.full_databases())?;
+        rangekv_model_redis::cache::refusal(full, self.state.db, spec, args)
     }
 
     /// The command that is being taken in. Takes `args`.
@@ -396,6 +417,7 @@ impl Session {
             self.next_pubsub_timer(),
             self.login.waits_until_ms,
             self.invalidations.next_timer(),
+            self.throttle.as_ref().and_then(|it| it.due_ms),
         ];
         timers.into_iter().flatten().min()
     }
@@ -431,6 +453,11 @@ impl Session {
             self.send_chunks(now_ms, stores);
         }
         self.calls.flush(stores);
+        if self.throttle.is_some() {
+            self.charge_user(now_ms);
+            self.follow_limit();
+            self.client.set_throttled(self.is_throttled());
+        }
         debug_assert!(!rangekv_router::bugs::active(
             rangekv_router::bugs::Bug::FalseAssertion
         ));
@@ -457,9 +484,13 @@ impl Session {
     /// Ends the turn. Its replies are in [`replies`](Self::replies). `now_us` is called only if the
     /// turn has answered commands that it took in itself.
     pub fn end_turn(&mut self, now_us: impl FnOnce() -> u64) {
-        if self.telemetry.tally.has_fresh() {
-            self.telemetry.tally.end_turn(now_us(), &self.door.metrics);
+        let tally = &mut self.telemetry.tally;
+        let mut end_us = tally.turn_us();
+        if tally.has_fresh() {
+            end_us = now_us();
+            tally.end_turn(end_us, &self.door.metrics);
         }
+        tally.count_databases(end_us, &self.door.databases);
     }
 
     /// What `CLIENT LIST` shows of the connection.

@@ -127,6 +127,7 @@ impl Node {
             start: b"",
             end: b"",
             cluster: ClusterVersion::CURRENT,
+            cache: None,
         };
         let records = BTreeMap::new();
         let mut txn = Txn::new(&records).with_subscriptions(subscriptions & !UNITS);

@@ -38,6 +38,7 @@ fn eval(script: &'static str, steps: u64, on_read: impl Fn()) -> String {
         start: b"",
         end: b"",
         cluster: ClusterVersion::CURRENT,
+        cache: None,
     };
     let command = encode_command(Protocol::Resp2, 0, &["EVAL", script, "0"].map(Bytes::from));
     let view = Calls(on_read);

@@ -47,6 +47,7 @@ fn evaluate(data: &Mutex<Map>, command: &Bytes) -> Bytes {
         start: &[],
         end: &[],
         cluster: rangekv_proto::ClusterVersion::CURRENT,
+        cache: None,
     };
     let mut txn = Txn::new(&*data);
     let reply = RedisModel.evaluate(&context, command, &mut txn);

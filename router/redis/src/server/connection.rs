@@ -247,7 +247,10 @@ impl Connection {
             };
         }
         self.session.make_room();
-        let is_stuck = unsent > 0 && self.ready.read && !self.session.accepts_more();
+        let is_stuck = unsent > 0
+            && self.ready.read
+            && !self.session.accepts_more()
+            && !self.session.is_throttled();
         self.backlog.note(is_stuck, unsent < to_send, now_ms);
         if self.backlog_ends_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             self.cut_off(unsent);

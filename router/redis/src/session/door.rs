@@ -16,10 +16,12 @@ use super::tally;
 use crate::metrics::DoorMetrics;
 use crate::pubsub::{Hub, Limit};
 use crate::resp::Limits;
+use crate::tenant_load::Loads;
 use crate::users::refusals::Refusals;
 use crate::users::Users;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rangekv_model_redis::cache::Memory;
 use rangekv_model_redis::reply;
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink};
@@ -175,6 +177,16 @@ pub trait Node: Send + Sync {
     /// [`begin_turn`](super::Session::begin_turn).
     fn note_deletion(&self, _what: (Kind, u8), _user: &[u8], _count: u64, _began_us: u64) {}
 
+    /// The databases whose writes are refused for `maxmemory`, as bits.
+    fn full_databases(&self) -> u32 {
+        0
+    }
+
+    /// The bound of a database; `None` = the process keeps none.
+    fn memory(&self, _db: u8) -> Option<Memory> {
+        None
+    }
+
     /// Whether a restore or an import has closed all databases.
     fn is_loading(&self) -> bool {
         false
@@ -215,6 +227,8 @@ pub struct Door {
     pub clients: Arc<Clients>,
     /// The door's counters.
     pub metrics: DoorMetrics,
+    /// The requests of each database.
+    pub databases: Loads,
     /// The subscriptions. A process has one hub, even if it has several doors.
     pub pubsub: Arc<Hub>,
     /// Parameters that `CONFIG SET` changes.
@@ -259,6 +273,7 @@ impl Door {
             node,
             clients: pubsub.clients.clone(),
             metrics: tally::metrics(),
+            databases: Loads::default(),
             pubsub,
             settings: Settings::new(&config),
             tracer: None,

@@ -282,7 +282,7 @@ impl Session {
             .tally
             .turn_us()
             .saturating_sub(entry.began_us);
-        self.note(args, if waits { 0 } else { took_us });
+        self.note(entry.context.db, args, if waits { 0 } else { took_us });
     }
 }
 

@@ -37,6 +37,9 @@ impl Session {
     /// Allows the next turn to make replies. Called after each turn.
     pub fn make_room(&mut self) {
         self.output.turn_bytes_max = self.output.buffer.len() + TURN_BYTES;
+        if let Some(throttle) = &mut self.throttle {
+            throttle.replies_bytes = self.output.buffer.len();
+        }
     }
 
     /// Moves replies from the front of the pipeline to the buffer.
@@ -87,6 +90,7 @@ impl Session {
         self.telemetry
             .tally
             .replied(context.command, began_us, &reply, &self.door.metrics);
+        self.telemetry.tally.replied_in(context, began_us, &reply);
         if self.calls.is_tracing() {
             self.end_trace(number, &reply);
         }

@@ -8,6 +8,7 @@
 use super::pipeline::Context;
 use super::Session;
 use crate::metrics::{DoorMetrics, RESP_ERRORS};
+use crate::tenant_load::Loads;
 use bytes::Bytes;
 use rangekv_model_redis::table::spec::{self, Spec};
 
@@ -26,6 +27,17 @@ pub(super) struct Tally {
     fresh: Vec<(usize, u64)>,
     /// When this turn began.
     turn_us: u64,
+    /// The replies of this turn, for the counters of databases.
+    replies: Vec<Replies>,
+}
+
+/// Consecutive replies to commands of one database that were taken in together.
+struct Replies {
+    db: u8,
+    /// `None` = the commands may block, so their time says nothing.
+    began_us: Option<u64>,
+    count: u64,
+    errors: u64,
 }
 
 impl Tally {
@@ -85,6 +97,35 @@ impl Tally {
         match self.fresh.iter_mut().find(|(name, _)| *name == command) {
             Some((_, count)) => *count += 1,
             None => self.fresh.push((command, 1)),
+        }
+    }
+
+    /// Notes the same reply for the command's database.
+    #[inline]
+    pub(super) fn replied_in(&mut self, context: Context, began_us: u64, reply: &[u8]) {
+        let row = spec::all().get(context.command);
+        let is_timed = row.is_none_or(|it| !it.flags.contains(spec::Flags::BLOCKING));
+        let (db, began_us) = (context.db, is_timed.then_some(began_us));
+        let errors = u64::from(reply.first() == Some(&b'-'));
+        match self.replies.last_mut() {
+            Some(last) if last.db == db && last.began_us == began_us => {
+                last.count += 1;
+                last.errors += errors;
+            }
+            _ => self.replies.push(Replies {
+                db,
+                began_us,
+                count: 1,
+                errors,
+            }),
+        }
+    }
+
+    /// Adds the replies of a turn that ends at `now_us` to the counters of their databases.
+    pub(super) fn count_databases(&mut self, now_us: u64, databases: &Loads) {
+        for it in self.replies.drain(..) {
+            let took_us = it.began_us.map(|began_us| now_us.saturating_sub(began_us));
+            databases.count(self.stripe, it.db.into(), it.count, it.errors, took_us);
         }
     }
 

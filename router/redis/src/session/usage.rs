@@ -6,6 +6,7 @@
 //! Invariant: each command and byte of a connection is collected once.
 
 use super::Client;
+use crate::users::Users;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_router::last_minute::{LastMinute, Sum, PERIOD_MS};
@@ -61,6 +62,8 @@ pub(super) struct Usages(Mutex<Collected>);
 #[derive(Default)]
 struct Collected {
     minute: LastMinute<Origin, Usage>,
+    /// By user, since the start of the process.
+    totals: BTreeMap<Bytes, Usage>,
     /// The number of the present period.
     period: u64,
 }
@@ -86,7 +89,22 @@ impl Usages {
             name: client.name_up_to(NAME_BYTES_MAX),
             user: Bytes::copy_from_slice(&user[..user.len().min(NAME_BYTES_MAX)]),
         };
-        self.0.lock().minute.add(origin, &usage);
+        let mut collected = self.0.lock();
+        collected.minute.add(origin, &usage);
+        collected.totals.entry(user).or_default().add(&usage);
+    }
+
+    /// Forgets the totals of deleted users.
+    pub fn keep_users(&self, users: &Users) {
+        self.0
+            .lock()
+            .totals
+            .retain(|name, _| users.get(name).is_some());
+    }
+
+    /// All that was collected, by user.
+    pub fn totals(&self) -> Vec<(Bytes, Usage)> {
+        Vec::from_iter(self.0.lock().totals.clone())
     }
 
     /// Ends the present period if that is due at `now_ms`, after a call of `collect_all`.

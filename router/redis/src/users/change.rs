@@ -27,6 +27,8 @@ enum Kind {
         incarnation: u64,
         /// The password that the node was started with, if the user is `default`.
         required: Option<PasswordHash>,
+        /// All nodes can read rules about databases.
+        may_confine: bool,
     },
     Delete(Vec<Bytes>),
 }
@@ -38,6 +40,7 @@ impl Change {
         name: &Bytes,
         words: &[Bytes],
         incarnation: u64,
+        may_confine: bool,
     ) -> Result<Self, Bytes> {
         if has_blank(name) {
             return Err(reply::error(
@@ -55,6 +58,7 @@ impl Change {
             rules: join_selectors(words)?,
             incarnation,
             required: users.required.clone().filter(|_| name == DEFAULT),
+            may_confine,
         }))
     }
 
@@ -64,7 +68,7 @@ impl Change {
             [] => "nopass".into(),
             _ => [b">", password].concat().into(),
         };
-        Change::set(users, &DEFAULT.into(), &["resetpass".into(), rule], 0)
+        Change::set(users, &DEFAULT.into(), &["resetpass".into(), rule], 0, true)
     }
 
     /// `ACL DELUSER`. The error is the reply.
@@ -78,7 +82,7 @@ impl Change {
     /// Changes the records, and returns the reply. After an error they are unchanged; its text is for the client alone,
     /// since it may quote a password.
     pub fn apply(&self, records: &mut Records) -> Result<Bytes, String> {
-        let (mut user, rules, required) = match &self.0 {
+        let (mut user, rules, required, may_confine) = match &self.0 {
             Kind::Delete(names) => {
                 let removed = names
                     .iter()
@@ -90,7 +94,13 @@ impl Change {
                 rules,
                 incarnation,
                 required,
-            } => (stored(records, name, *incarnation), rules, required),
+                may_confine,
+            } => (
+                stored(records, name, *incarnation),
+                rules,
+                required,
+                may_confine,
+            ),
         };
         // Rules about passwords start from what the client sees. Other rules leave the node's password out of the record.
         let required = required
@@ -117,6 +127,12 @@ impl Change {
                 let rule = String::from_utf8_lossy(rule);
                 format!("Error in ACL SETUSER modifier '{rule}': {why}")
             })?;
+        }
+        if !may_confine && user.rights.are_confined() {
+            return Err(
+                "users can't be confined to databases until the upgrade of the cluster is finished"
+                    .into(),
+            );
         }
         if required.is_some() && user.takes_any_password {
             return Err(

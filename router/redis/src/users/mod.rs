@@ -7,14 +7,17 @@
 //! would let `default` in without one. So such a node is never open.
 
 mod change;
+pub(crate) mod limit;
 pub(crate) mod refusals;
 mod user;
 
 pub use change::Change;
+pub use limit::RateLimit;
 pub use user::PasswordHash;
 pub(crate) use user::User;
 
 use bytes::Bytes;
+use limit::{Limiter, SharedLimiter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -29,6 +32,8 @@ const PREFIX: &str = "redis/";
 /// All users at one moment.
 pub struct Users {
     by_name: BTreeMap<Bytes, Arc<User>>,
+    /// Of the users that have a limit, by name.
+    pub(crate) limiters: BTreeMap<Bytes, SharedLimiter>,
     /// The password that the node was started with.
     pub(crate) required: Option<PasswordHash>,
     /// If not, the node has just started, and may have missed changes.
@@ -50,10 +55,39 @@ impl Users {
             default.add_password(hash);
         }
         by_name.insert(default.name.clone(), Arc::new(default));
+        let limited = by_name
+            .values()
+            .filter(|it| it.limit != RateLimit::default());
+        let limiters = limited
+            .map(|it| (it.name.clone(), Limiter::shared(it.limit)))
+            .collect();
         Users {
             by_name,
+            limiters,
             required,
             are_confirmed,
+        }
+    }
+
+    /// The users that have a limit, and how many milliseconds their connections have waited for it.
+    pub fn limits(&self) -> Vec<(Bytes, RateLimit, u64)> {
+        Vec::from_iter(self.limiters.iter().map(|(name, limiter)| {
+            let limiter = limiter.lock();
+            (name.clone(), limiter.limit, limiter.waited_ms)
+        }))
+    }
+
+    /// Takes over the debts and queues of the users whose limits have not changed.
+    pub(crate) fn keep_limiters(&mut self, before: &Users) {
+        for (name, limiter) in &mut self.limiters {
+            let limit = limiter.lock().limit;
+            if let Some(old) = before
+                .limiters
+                .get(name)
+                .filter(|it| it.lock().limit == limit)
+            {
+                *limiter = Arc::clone(old);
+            }
         }
     }
 

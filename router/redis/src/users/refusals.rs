@@ -16,7 +16,7 @@ const NAME_BYTES_MAX: usize = 1024;
 /// What was refused, and to whom.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Refusal {
-    /// `auth`, `command`, `key` or `channel`.
+    /// `auth`, `command`, `key`, `channel` or `database`.
     reason: &'static str,
     /// `toplevel`, `multi` or `lua`.
     context: &'static str,

@@ -1,5 +1,6 @@
 //! One Redis user: passwords and rights, and the record in which they are kept.
 
+use super::RateLimit;
 use bytes::Bytes;
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::{decode_command, encode_command, Protocol};
@@ -51,6 +52,8 @@ pub(crate) struct User {
     skips_sanitizing: bool,
     pub passwords: Vec<PasswordHash>,
     pub rights: Rights,
+    /// Set by operators. No rule of `ACL SETUSER` changes it.
+    pub limit: RateLimit,
 }
 
 impl User {
@@ -71,7 +74,12 @@ impl User {
             b"sanitize-payload" => self.skips_sanitizing = false,
             b"nopass" => (self.takes_any_password, self.passwords) = (true, Vec::new()),
             b"resetpass" => (self.takes_any_password, self.passwords) = (false, Vec::new()),
-            b"reset" => *self = User::new(&self.name, self.incarnation),
+            b"reset" => {
+                *self = User {
+                    limit: self.limit,
+                    ..User::new(&self.name, self.incarnation)
+                }
+            }
             [b'>', ..] => self.add_password(PasswordHash::of(&rule[1..])),
             [b'#', ..] => self.add_password(PasswordHash::parse(&rule[1..])?),
             [b'<', ..] => self.remove_password(&PasswordHash::of(&rule[1..]))?,
@@ -131,13 +139,14 @@ impl User {
         self.flags().into_iter().map(Bytes::from).chain(hashes)
     }
 
-    /// The record: the name, the incarnation (8 bytes, big-endian) and the rules, encoded as the arguments of a command.
+    /// The record: the name, the incarnation (8 bytes, big-endian), the rules and the limit if there is one, encoded as the arguments of a command.
     pub fn encode(&self) -> Bytes {
         let mut words = vec![
             self.name.clone(),
             self.incarnation.to_be_bytes().to_vec().into(),
         ];
         words.extend(self.login_rules().chain(self.rights.rules()));
+        words.extend(self.limit.encode().map(Bytes::from));
         encode_command(Protocol::Resp2, 0, &words)
     }
 
@@ -148,7 +157,12 @@ impl User {
             return None;
         };
         let mut user = User::new(name, u64::from_be_bytes(incarnation[..].try_into().ok()?));
-        rules.iter().try_for_each(|rule| user.apply(rule)).ok()?;
+        for rule in rules {
+            match RateLimit::decode(rule) {
+                Some(limit) => user.limit = limit,
+                None => user.apply(rule).ok()?,
+            }
+        }
         Some(user)
     }
 }

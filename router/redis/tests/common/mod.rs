@@ -599,6 +599,7 @@ impl Inner {
             start: &range.descriptor.start,
             end: &range.descriptor.end,
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         }
     }
 

@@ -50,6 +50,7 @@ fn alone(map: &mut Map, command: &Bytes) -> Bytes {
         start: b"",
         end: b"",
         cluster: ClusterVersion::CURRENT,
+        cache: None,
     };
     let mut txn = Txn::new(&*map);
     let reply = RedisModel.evaluate(&context, command, &mut txn);

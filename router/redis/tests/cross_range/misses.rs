@@ -27,6 +27,7 @@ impl Keyspace {
             start: b"",
             end: b"",
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         };
         let misses = Classes::parse(b"Km").unwrap().subscriptions();
         let mut txn = Txn::new(&self.records).with_subscriptions(misses);

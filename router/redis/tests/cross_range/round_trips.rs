@@ -49,6 +49,7 @@ impl Keyspace {
             start: b"",
             end: b"",
             cluster: rangekv_proto::ClusterVersion::CURRENT,
+            cache: None,
         };
         let mut txn = Txn::new(&self.0).with_watches(&Undisturbed);
         let reply = RedisModel.evaluate(&context, command, &mut txn);

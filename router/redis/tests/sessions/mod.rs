@@ -4,9 +4,11 @@
 mod batches;
 mod blocking;
 use crate::common;
+mod databases;
 mod keyspace;
 mod pairs;
 mod ranges;
+mod rate_limits;
 mod scripts;
 mod server;
 mod single;

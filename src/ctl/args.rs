@@ -146,6 +146,12 @@ pub enum CtlSubcommand {
     /// List, split, merge and move ranges
     #[command(subcommand)]
     Range(RangeCommand),
+    /// Show the size and load of databases, tables and users, and configure Redis's databases
+    #[command(subcommand)]
+    Database(DatabaseCommand),
+    /// Limit the requests and bytes of a Redis user
+    #[command(subcommand)]
+    User(UserCommand),
     /// Manage access keys for DynamoDB
     #[command(subcommand)]
     Key(KeyCommand),
@@ -417,6 +423,39 @@ pub enum ConfigCommand {
     },
 }
 
+/// See [`CtlSubcommand::Database`].
+#[derive(Subcommand, Debug)]
+pub enum DatabaseCommand {
+    /// List Redis's databases and users and DynamoDB's tables, with their sizes, their settings and the load of the last minute
+    List,
+    /// Change settings of a Redis database. They take effect together, on every store
+    Set {
+        /// Number or name of the database
+        database: String,
+        /// Any of maxmemory=20gb, policy=allkeys-lru and name=cache. The value `default` removes a setting
+        #[arg(required = true, value_name = "SETTING=VALUE", value_parser = parse_setting)]
+        settings: Vec<(String, String)>,
+    },
+}
+
+/// See [`CtlSubcommand::User`].
+#[derive(Subcommand, Debug)]
+pub enum UserCommand {
+    /// Set what a user may do in a second on each node. Beyond that, its connections are slowed. `database list` shows the limits
+    Set {
+        /// Name of the user, as in ACL SETUSER
+        user: String,
+        /// Any of requests=1000 and bytes=10mb, which counts commands and replies together. 0 removes a limit
+        #[arg(required = true, value_name = "LIMIT=VALUE", value_parser = parse_setting)]
+        settings: Vec<(String, String)>,
+    },
+}
+
+fn parse_setting(typed: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = typed.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.into(), value.into()))
+}
+
 /// Prints a store's identity.
 #[derive(Args, Debug)]
 pub struct ProbeArgs {
@@ -448,6 +487,17 @@ impl CtlSubcommand {
             Self::Range(command) => command.command()?,
             Self::Placement(PlacementCommand::Members(command)) => command.command(),
             Self::Config(command) => command.command(),
+            Self::Database(DatabaseCommand::List) => CtlCommand::DatabaseList,
+            Self::Database(DatabaseCommand::Set { database, settings }) => {
+                CtlCommand::DatabaseSet {
+                    database: database.clone(),
+                    settings: settings.clone(),
+                }
+            }
+            Self::User(UserCommand::Set { user, settings }) => CtlCommand::UserSet {
+                user: user.clone(),
+                settings: settings.clone(),
+            },
             Self::Operators(OperatorsCommand::List) => CtlCommand::OperatorList,
             Self::Operators(OperatorsCommand::History) => CtlCommand::OperatorHistory,
             Self::Operators(OperatorsCommand::Cancel { id }) => {

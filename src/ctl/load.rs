@@ -1,10 +1,11 @@
-//! `rangekv ctl hot-keys`, `rangekv ctl clients` and `rangekv ctl timeline`, as tables for people.
+//! `rangekv ctl hot-keys`, `rangekv ctl clients`, `rangekv ctl database list` and `rangekv ctl timeline`, as tables for people.
 
 use super::table::{bytes, duration, table};
 use rangekv_backup::time_text;
 use rangekv_node::operator::clients::{ClientInfo, ClientLoad, SlowCommand};
 use rangekv_node::operator::history::{Period, Timeline};
 use rangekv_node::operator::hot_keys::{HotKeys, KeyInfo};
+use rangekv_node::operator::tenants::{TenantInfo, Tenants};
 
 /// Longer commands are cut off after so many characters. `--json` has all that `SLOWLOG` has.
 const COMMAND_CHARS_MAX: usize = 100;
@@ -125,6 +126,67 @@ pub fn clients(load: &ClientLoad) -> String {
     parts.extend(without("clients", &load.missing));
     let hidden = "Arguments, addresses and names need the role operator.";
     parts.extend((!load.has_names).then(|| hidden.into()));
+    parts.join("\n\n")
+}
+
+pub fn tenants(all: &Tenants) -> String {
+    let or = |text: &str, empty: &str| String::from(if text.is_empty() { empty } else { text });
+    let bound = |max: u64, text: String| if max == 0 { "none".to_owned() } else { text };
+    let row = |what: String, it: &TenantInfo, unset: &str| {
+        [
+            what,
+            or(&it.name, "-"),
+            it.keys.to_string(),
+            bytes(it.bytes),
+            it.maxmemory
+                .map_or(unset.into(), |max| bound(max, bytes(max))),
+            or(&it.policy, "-"),
+            it.answered.requests.to_string(),
+            it.p50_us.map_or("-".into(), micros),
+            it.p99_us.map_or("-".into(), micros),
+            it.answered.errors.to_string(),
+            it.evictions.to_string(),
+        ]
+    };
+    let databases = all.databases.iter();
+    let mut rows = Vec::from_iter(databases.map(|(db, it)| row(db.to_string(), it, "shared")));
+    rows.extend(all.tables.values().map(|it| row("table".into(), it, "-")));
+    let header = [
+        "DB",
+        "NAME",
+        "KEYS",
+        "SIZE",
+        "MAXMEMORY",
+        "POLICY",
+        "REQUESTS",
+        "P50",
+        "P99",
+        "ERRORS",
+        "EVICTED",
+    ];
+    let title = "databases and tables, with the requests of the last minute";
+    let tenants = titled(title, header, &[2, 3, 4, 6, 7, 8, 9, 10], rows.into_iter());
+    let users = all.users.iter().map(|(name, it)| {
+        [
+            or(name, "(all: names need the role operator)"),
+            it.requests.to_string(),
+            bytes(it.bytes),
+            bound(it.requests_max, it.requests_max.to_string()),
+            bound(it.bytes_max, bytes(it.bytes_max)),
+            duration(it.throttled_ms),
+        ]
+    });
+    let header = [
+        "USER",
+        "REQUESTS",
+        "TRAFFIC",
+        "MAX REQUESTS/S",
+        "MAX BYTES/S",
+        "THROTTLED",
+    ];
+    let title = "users in the last minute, and their limits on each node";
+    let mut parts = vec![tenants, titled(title, header, &[1, 2, 3, 4, 5], users)];
+    parts.extend(without("data and requests", &all.missing));
     parts.join("\n\n")
 }
 

@@ -32,6 +32,7 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         CtlCommand::Clients => load::clients(&parse(json)?),
         CtlCommand::NodeReport { .. }
         | CtlCommand::NodeClients
+        | CtlCommand::NodeTenants
         | CtlCommand::NodeKeys { .. }
         | CtlCommand::NodeHistory
         | CtlCommand::NodeJob { .. }
@@ -88,6 +89,9 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         CtlCommand::JobList => jobs(parse(json)?, names),
         CtlCommand::JobCancel { .. } => jobs(vec![parse(json)?], names),
         CtlCommand::SchedulerList => schedulers(&parse::<Vec<SchedulerInfo>>(json)?),
+        CtlCommand::DatabaseList => load::tenants(&parse(json)?),
+        CtlCommand::DatabaseSet { database, .. } => format!("database {database} is configured"),
+        CtlCommand::UserSet { user, .. } => format!("the limits of {user} are set, for each node"),
         CtlCommand::UserResetDefault => "the user default is as in a new cluster".into(),
         CtlCommand::Promote => match parse::<Promotion>(json)? {
             Promotion { loss: Some(it), .. } => format!("the cluster is open, but {it}"),

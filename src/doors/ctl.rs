@@ -24,10 +24,12 @@ pub async fn answer(
         }
     };
     let (may_read_keys, report) = (caller.has(Role::Kv), super::report::of(node));
-    if let CtlCommand::NodeReport { .. } | CtlCommand::NodeKeys { .. } | CtlCommand::NodeClients =
-        command
+    if let CtlCommand::NodeReport { .. }
+    | CtlCommand::NodeKeys { .. }
+    | CtlCommand::NodeClients
+    | CtlCommand::NodeTenants = command
     {
-        // Each of them may name keys.
+        // Each of them may name keys or users.
         caller.require(Role::Operator, "ctl report")?;
     }
     if let CtlCommand::NodeJob { .. } = command {

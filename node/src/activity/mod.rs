@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
 use rangekv_router::last_minute::LastMinute;
 use rangekv_router_redis::session::Door;
+use rangekv_router_redis::tenant_load::Loads;
 use rangekv_store::measure::activity::{Change, Note};
 use rangekv_store::metrics::Counter;
 use std::collections::{BTreeMap, VecDeque};
@@ -31,6 +32,8 @@ pub struct Activity {
     pub history: Mutex<History>,
     /// It knows its clients and their slow commands. Set when it opens; a placement node has none.
     pub redis_door: OnceLock<Weak<Door>>,
+    /// The requests of this node's DynamoDB door, by table.
+    pub tables: Loads,
     largest: largest::Largest,
     deletions: Mutex<deletions::Recorder>,
     /// The elections that this store has won since its start. Transfers don't count.
@@ -139,6 +142,10 @@ impl Activity {
             recent.columns.pop_front();
         }
         recent.keys.turn();
+        self.tables.turn();
+        if let Some(door) = self.redis_door.get().and_then(Weak::upgrade) {
+            door.databases.turn();
+        }
         true
     }
 

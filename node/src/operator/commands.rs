@@ -2,6 +2,7 @@
 
 use super::failure::Failure;
 use super::members::MembershipChange;
+use super::tenants::Tenants;
 use super::wire::{CtlCommand, NodeReport};
 use super::{clients, hot_keys, jobs, Cluster};
 use crate::consistency::{self, compare};
@@ -97,11 +98,7 @@ pub async fn carry_out(
 
         CtlCommand::PlacementAdd { store, learner } => {
             let store = cluster.find(&store, "").await?;
-            let wanted_change = if learner {
-                MembershipChange::Learner(store)
-            } else {
-                MembershipChange::Voter(store)
-            };
+            let wanted_change = joining(store, learner);
             encode(cluster.change(PLACEMENT_RANGE, wanted_change).await)
         }
         CtlCommand::PlacementRemove { store } => {
@@ -120,12 +117,26 @@ pub async fn carry_out(
         CtlCommand::JobCancel { job } => encode(jobs::cancel(node, &job).await),
         CtlCommand::NodeJob { job, order } => encode(external::answer(node, &job, order).await),
 
+        CtlCommand::DatabaseList => encode(Ok(Tenants::of_cluster(node, may_read_keys).await)),
+        CtlCommand::NodeTenants => encode(Ok(Tenants::of_node(node, false).await)),
+        CtlCommand::DatabaseSet { database, settings } => {
+            encode(cluster.set_database(&database, &settings).await)
+        }
+        CtlCommand::UserSet { user, settings } => encode(cluster.set_user(&user, &settings).await),
         CtlCommand::UserResetDefault => encode(cluster.reset_default_user().await),
         CtlCommand::Promote => encode(cluster.promote().await),
 
         CtlCommand::ConfigList => encode(cluster.settings().await),
         CtlCommand::ConfigGet { name } => encode(cluster.setting(&name).await),
         CtlCommand::ConfigSet { name, value } => encode(cluster.set(&name, &value).await),
+    }
+}
+
+fn joining(store: StoreId, is_learner: bool) -> MembershipChange {
+    if is_learner {
+        MembershipChange::Learner(store)
+    } else {
+        MembershipChange::Voter(store)
     }
 }
 

@@ -55,7 +55,7 @@ pub struct Period {
 }
 
 /// The upper bound of the bucket that has the answer at `percent`. The last bucket has none, and gets that of the one before it.
-fn percentile_us(latencies: &[u64], percent: u64) -> Option<u64> {
+pub(super) fn percentile_us(latencies: &[u64], percent: u64) -> Option<u64> {
     let rank = (latencies.iter().sum::<u64>() * percent)
         .div_ceil(100)
         .max(1);

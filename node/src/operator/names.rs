@@ -22,7 +22,7 @@ pub(super) fn shown(bytes: &[u8]) -> String {
 }
 
 /// The catalog of tables.
-pub(super) struct Names(Vec<TableRecord>);
+pub(super) struct Names(pub Vec<TableRecord>);
 
 impl Names {
     pub async fn read(node: &Node) -> Names {

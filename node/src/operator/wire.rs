@@ -37,6 +37,8 @@ pub enum CtlCommand {
     NodeKeys { largest: bool },
     /// for its part of `Clients`,
     NodeClients,
+    /// for its part of `DatabaseList`,
+    NodeTenants,
     /// for its whole history,
     NodeHistory,
     /// and for its own columns that began after this time.
@@ -204,6 +206,19 @@ pub enum CtlCommand {
     },
     /// → `null`
     UserResetDefault,
+    /// Changes the limits of a Redis user. → `null`
+    UserSet {
+        user: String,
+        settings: Vec<(String, String)>,
+    },
+    /// → [`Tenants`](super::tenants::Tenants)
+    DatabaseList,
+    /// → `null`
+    DatabaseSet {
+        /// Its number or name.
+        database: String,
+        settings: Vec<(String, String)>,
+    },
     /// Has a standby open. → [`Promotion`]
     Promote,
     /// → [`Setting`]
@@ -227,6 +242,8 @@ impl CtlCommand {
             | Self::NodeKeys { .. }
             | Self::Clients
             | Self::NodeClients
+            | Self::NodeTenants
+            | Self::DatabaseList
             | Self::NodeHistory
             | Self::NodeColumns { .. }
             | Self::StoreList
@@ -261,6 +278,8 @@ impl CtlCommand {
             | Self::PlacementAdd { .. }
             | Self::PlacementRemove { .. }
             | Self::UserResetDefault
+            | Self::UserSet { .. }
+            | Self::DatabaseSet { .. }
             | Self::Promote
             | Self::JobCancel { .. }
             | Self::OperatorCancel { .. }

@@ -21,11 +21,24 @@ use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
 use rangekv_router_dynamo::backend::{self, Backend, CrossRangeItems};
 use rangekv_router_dynamo::error::DynamoError;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Between two steps of work in the background, so that it takes nobody's place.
 const PAUSE: Duration = Duration::from_millis(5);
+
+tokio::task_local! {
+    static USED_TABLES: RefCell<BTreeSet<u32>>;
+}
+
+/// The result of a request, and the ids of the tables that it has looked up.
+pub async fn with_used_tables<F: Future>(request: F) -> (F::Output, BTreeSet<u32>) {
+    let work = async move { (request.await, USED_TABLES.with(RefCell::take)) };
+    USED_TABLES.scope(RefCell::default(), work).await
+}
 
 /// See the module's documentation.
 #[derive(Clone)]
@@ -82,7 +95,14 @@ impl Backend for Ranges {
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<TableRecord>>, DynamoError> {
-        self.catalog.table(&self.node.client, name).await
+        let found = self.catalog.table(&self.node.client, name).await?;
+        if let Some(table) = &found {
+            // Background work is no request, and is not counted.
+            USED_TABLES
+                .try_with(|all| all.borrow_mut().insert(table.id))
+                .ok();
+        }
+        Ok(found)
     }
 
     async fn tables(&self) -> Result<Vec<TableRecord>, DynamoError> {

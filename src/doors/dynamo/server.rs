@@ -18,7 +18,7 @@ use rangekv_net::audit::Outcome;
 use rangekv_net::gate::{Gate, Visitor};
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::request_memory;
-use rangekv_node::tables::{memory_budget, uuid, Ranges};
+use rangekv_node::tables::{memory_budget, uuid, with_used_tables, Ranges};
 use rangekv_proto::reservation::Reservation;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::{answer, Caller, OPERATIONS};
@@ -252,7 +252,8 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
     let tracer = door.node.get().and_then(|node| node.tracer.as_ref());
     let name = index.map_or("unknown", |index| OPERATIONS[index]);
     let word = |error: &DynamoError| error.kind.short_name();
-    let answered = Tracer::sampled(tracer, "dynamodb", name, word, pin!(work)).await;
+    let (answered, tables) =
+        with_used_tables(Tracer::sampled(tracer, "dynamodb", name, word, pin!(work))).await;
     audit::record(
         visitor.address,
         name,
@@ -273,6 +274,12 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
     }
     let took_us = began.elapsed().as_micros() as u64;
     stripe.answered(index.unwrap_or(usize::MAX), took_us, 1);
+    if let Some(node) = door.node.get() {
+        let (loads, errors) = (&node.activity.tables, u64::from(answered.is_err()));
+        for table in tables {
+            loads.count(0, table, 1, errors, Some(took_us));
+        }
+    }
     if let Err(error) = &answered {
         stripe.error(
             door.counters

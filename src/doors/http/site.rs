@@ -25,6 +25,7 @@ use rangekv_node::activity::history::Answered;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::identity::peers::Introduction;
 use rangekv_node::operator::failure::Failure as OperatorFailure;
+use rangekv_node::operator::tenants::Tenants;
 use rangekv_node::operator::{clients, hot_keys, Cluster};
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_router_redis::metrics::DoorMetrics;
@@ -45,6 +46,7 @@ const PATHS: &[&str] = &[
     "/timeline",
     "/hot-keys",
     "/clients",
+    "/databases",
     "/health",
     "/health/detailed",
     "/ready",
@@ -144,7 +146,7 @@ impl Site {
         Box::new(move || {
             let site = site.clone();
             Box::pin(async move {
-                let families = metrics::gather(&site)
+                let families = metrics::gather(&site, true)
                     .await
                     .map_err(|error| error.to_string());
                 let text =
@@ -205,6 +207,7 @@ pub fn routes(site: Arc<Site>) -> Router {
         .route("/timeline", get(timeline))
         .route("/hot-keys", get(get_hot_keys))
         .route("/clients", get(get_clients))
+        .route("/databases", get(get_databases))
         .route("/health", of_store(|site| health::health(&site.vitals())))
         .route("/ready", get(ready))
         .route(
@@ -303,6 +306,15 @@ async fn get_clients(
     reply(&head, Answer::json(&json!(load)))
 }
 
+async fn get_databases(
+    State(site): Shared,
+    Extension(caller): Extension<Caller>,
+    head: Parts,
+) -> Reply {
+    let tenants = Tenants::of_cluster(site.node()?, caller.has(Role::Kv)).await;
+    reply(&head, Answer::json(&json!(tenants)))
+}
+
 async fn health_detailed(State(site): Shared, head: Parts) -> Reply {
     let vitals = site.vitals();
     let answer = match site.running() {
@@ -382,7 +394,9 @@ async fn get_metrics(State(site): Shared, head: Parts) -> Reply {
     let accept = head.headers.get(header::ACCEPT);
     let accept = accept.and_then(|value| value.to_str().ok());
     let as_text = wants_text(query.text("format").as_deref(), accept)?;
-    let families = metrics::gather(&site).await;
+    let caller = head.extensions.get::<Caller>();
+    let with_names = caller.is_some_and(|it| it.has(Role::Kv));
+    let families = metrics::gather(&site, with_names).await;
     let families = families.map_err(|error| Failure::unavailable(error.to_string()))?;
     if !as_text {
         return reply(&head, Answer::json(&metrics::json(&families)));

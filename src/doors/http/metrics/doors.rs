@@ -88,7 +88,8 @@ pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
             let labels = [door(), ("kind", Cow::Borrowed(*kind))];
             errors.add(labels, Value::Whole(*count));
         }
-        latency.add([door()], histogram(&seen.snapshot));
+        let times = histogram(&seen.snapshot.latency_buckets, seen.snapshot.latency_sum_us);
+        latency.add([door()], times);
         if let Some(count) = seen.cut_off {
             cut_off.add([door()], Value::Whole(count));
         }
@@ -115,17 +116,17 @@ pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
     ]
 }
 
-fn histogram(snapshot: &DoorMetricsSnapshot) -> Value {
+pub(super) fn histogram(buckets: &[u64], sum_us: u64) -> Value {
     let mut count = 0;
     let mut at_most = Vec::with_capacity(LATENCY_BOUNDS_US.len());
-    for (bound, bucket) in LATENCY_BOUNDS_US.iter().zip(&snapshot.latency_buckets) {
+    for (bound, bucket) in LATENCY_BOUNDS_US.iter().zip(buckets) {
         count += bucket;
         at_most.push((*bound as f64 / 1e6, count));
     }
-    count += snapshot.latency_buckets.last().copied().unwrap_or(0);
+    count += buckets.last().copied().unwrap_or(0);
     Value::Histogram {
         at_most,
         count,
-        sum: snapshot.latency_sum_us as f64 / 1e6,
+        sum: sum_us as f64 / 1e6,
     }
 }

@@ -1,13 +1,12 @@
 //! `/metrics`: all metrics of this store, as text for Prometheus and as JSON for people.
 //!
 //! A scrape collects [`Family`]s from the places that count; nothing is stored here. Every family
-//! has a help text and a unit. Labels come from fixed lists, or have at most one value per store.
+//! has a help text and a unit. Labels come from fixed lists, or have at most one value per store or tenant.
 //! No family has a series per range or per key, so the number of series does not grow with the
 //! data. docs/METRICS.md is generated from the same families.
 
 mod backups;
 mod doors;
-mod eviction;
 mod health;
 mod imports;
 mod json;
@@ -16,6 +15,7 @@ mod process;
 mod pubsub;
 mod search;
 mod store;
+mod tenants;
 mod text;
 mod transactions;
 
@@ -27,16 +27,21 @@ pub use text::{text, CONTENT_TYPE};
 
 use super::site::Site;
 use rangekv_node::operator::backups::{backup_info, restore_infos};
+use rangekv_node::operator::tenants::Tenants;
 use rangekv_store::metrics::{Family, MetricKind, Unit, Value};
 use std::sync::Arc;
 use tokio::task::JoinError;
 
 /// Collects all metrics, sorted by name. While the store has no place in a cluster, the metrics
-/// that depend on it are missing.
-pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
-    let (placement, health) = match site.running() {
-        Some(node) => tokio::join!(placement::look(node), health::look(node)),
-        None => (None, None),
+/// that depend on it are missing. Users are told apart only `with_names`.
+pub async fn gather(site: &Arc<Site>, with_names: bool) -> Result<Vec<Family>, JoinError> {
+    let (placement, health, load) = match site.running() {
+        Some(node) => tokio::join!(
+            placement::look(node),
+            health::look(node),
+            Tenants::totals(node, with_names)
+        ),
+        None => (None, None, Tenants::default()),
     };
     let site = site.clone();
     // The engine's metrics and those from /proc need blocking reads.
@@ -47,7 +52,6 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
             families.extend(store::families(node));
             let barriers = &node.backups.barriers.lengths;
             families.extend(backups::of(backup_info(node).as_ref(), barriers));
-            families.extend(eviction::of(&node.eviction));
             families.extend(imports::of(&restore_infos(node)));
             families.extend(pubsub::of(&node.hub.metrics()));
             families.push(search::of(&node.search));
@@ -61,6 +65,7 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
     let mut families = read.await?;
     families.extend(placement.unwrap_or_default());
     families.extend(health);
+    families.extend(tenants::of(&load));
     families.sort_by_key(|family| family.name);
     Ok(families)
 }

@@ -71,6 +71,12 @@ fn all() -> Vec<Family> {
         ..Default::default()
     }]));
     families.push(health::of(&[]));
+    families.extend(tenants::of(&Tenants {
+        databases: [(0, Default::default())].into(),
+        tables: [(1, Default::default())].into(),
+        users: [("default".to_owned(), Default::default())].into(),
+        missing: Vec::new(),
+    }));
     families.extend(pubsub::of(&Default::default()));
     families.extend(transactions::of(&Default::default()));
     families.extend(transactions::of_ambiguous_results(&Default::default()));

@@ -52,6 +52,7 @@ static ASSETS: &[File] = &[
     script("timeline.js", include_str!("assets/timeline.js")),
     script("keys.js", include_str!("assets/keys.js")),
     script("clients.js", include_str!("assets/clients.js")),
+    script("tenants.js", include_str!("assets/tenants.js")),
     script("work.js", include_str!("assets/work.js")),
 ];
 

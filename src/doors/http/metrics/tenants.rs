@@ -1,0 +1,70 @@
+//! Metrics of Redis's databases and users, and of DynamoDB's tables.
+
+use super::doors::histogram;
+use super::{counter, gauge, Family, MetricKind, Unit, Value};
+use rangekv_node::operator::tenants::Tenants;
+use std::borrow::Cow;
+
+/// So many tables have series, and so many users.
+const SERIES_MAX: usize = 256;
+
+pub(super) fn of(all: &Tenants) -> Vec<Family> {
+    let mut sums = [
+        gauge("rangekv_tenant_keys", "Keys of a database or items of a table, in the ranges that this store leads. An estimate."),
+        gauge("rangekv_tenant_bytes", "Data of a database or table before compression, in the ranges that this store leads. An estimate."),
+        counter("rangekv_tenant_requests_total", "Requests that this node has answered, by database or table."),
+        counter("rangekv_tenant_errors_total", "Requests that this node has answered with an error, by database or table."),
+        counter("rangekv_tenant_evicted_keys_total", "Keys of a database that this store has evicted for maxmemory."),
+        gauge("rangekv_tenant_maxmemory_bytes", "A database's own maxmemory; 0 if it has none."),
+    ];
+    let mut latency = Family::new(
+        "rangekv_tenant_request_seconds",
+        MetricKind::Histogram,
+        Unit::Seconds,
+        "Latency of the requests that do not block, by database or table.",
+    );
+    let databases = all
+        .databases
+        .iter()
+        .map(|(db, it)| ("database", db.to_string(), it));
+    let tables = all.tables.values().map(|it| ("table", it.name.clone(), it));
+    for (label, name, it) in databases.chain(tables.take(SERIES_MAX)) {
+        let labels = [(label, Cow::from(name))];
+        let (load, bound) = (&it.answered, it.maxmemory.unwrap_or(0));
+        let values = [
+            it.keys,
+            it.bytes,
+            load.requests,
+            load.errors,
+            it.evictions,
+            bound,
+        ];
+        for (family, value) in sums.iter_mut().zip(values) {
+            family.add(labels.clone(), Value::Whole(value));
+        }
+        let mut buckets = load.latencies.clone();
+        buckets.resize(rangekv_router_redis::metrics::BUCKETS, 0);
+        latency.add(labels, histogram(&buckets, it.time_us));
+    }
+    let mut users = [
+        counter("rangekv_user_requests_total", "Redis commands that this node has answered, by user. A caller that may not read keys gets one sum, with an empty name."),
+        counter("rangekv_user_traffic_bytes_total", "Bytes received and sent, by Redis user."),
+        counter("rangekv_user_throttled_seconds_total", "Time for which connections have waited because of their user's present limit."),
+    ];
+    for (name, it) in all.users.iter().take(SERIES_MAX) {
+        let waited = Value::Number(it.throttled_ms as f64 / 1e3);
+        let values = [Value::Whole(it.requests), Value::Whole(it.bytes), waited];
+        for (family, value) in users.iter_mut().zip(values) {
+            family.add([("user", Cow::from(name.clone()))], value);
+        }
+    }
+    let evicted = counter(
+        "rangekv_evicted_keys_total",
+        "Keys that this store has evicted for maxmemory.",
+    );
+    let evicted = evicted.with(Value::Whole(
+        all.databases.values().map(|it| it.evictions).sum(),
+    ));
+    let families = sums.into_iter().chain(users).chain([latency, evicted]);
+    families.filter(|it| !it.samples.is_empty()).collect()
+}

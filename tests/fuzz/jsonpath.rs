@@ -26,6 +26,7 @@ pub fn check(input: &[u8]) -> bool {
         start: &[],
         end: &[],
         cluster: ClusterVersion::CURRENT,
+        cache: None,
     };
     let run = |records: &BTreeMap<Bytes, Bytes>, line: &str| {
         let line = format!("JSON.{line}");

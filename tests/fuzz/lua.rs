@@ -24,6 +24,7 @@ pub fn check(input: &[u8]) -> bool {
         start: &[],
         end: &[],
         cluster: ClusterVersion::CURRENT,
+        cache: None,
     };
     let records = BTreeMap::<Bytes, Bytes>::new();
     let mut txn = Txn::new(&records).with_steps(20_000);

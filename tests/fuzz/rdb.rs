@@ -39,6 +39,7 @@ fn load(input: &mut dyn Read) -> Result<(BTreeMap<Bytes, Bytes>, Values), Fault>
             start: &[],
             end: &[],
             cluster: ClusterVersion::CURRENT,
+            cache: None,
         };
         let mut txn = Txn::new(&records);
         import::put(&context, db, piece, &mut txn).map_err(Fault::Data)?;

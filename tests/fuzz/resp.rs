@@ -82,7 +82,7 @@ fn as_rules(commands: &[Vec<Bytes>]) {
     for args in commands {
         if let Some(spec) = spec::lookup(&args[0]) {
             let is_allowed =
-                rights.check(spec, args).is_ok() && rights.sort_refusal(spec, args).is_none();
+                rights.check(spec, 0, args).is_ok() && rights.sort_refusal(spec, 0, args).is_none();
             assert!(is_allowed || !rights.allow_everything());
         }
     }

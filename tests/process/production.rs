@@ -13,6 +13,11 @@ fn keys_are_evicted_or_writes_refused_beyond_maxmemory() {
 }
 
 #[test]
+fn a_confined_user_sees_no_other_database_on_any_node() {
+    check("../production/confined.py");
+}
+
+#[test]
 fn a_zone_is_lost_and_the_timeline_hot_keys_and_report_show_what_has_happened() {
     check("../production/insight.py");
 }
@@ -20,6 +25,11 @@ fn a_zone_is_lost_and_the_timeline_hot_keys_and_report_show_what_has_happened() 
 #[test]
 fn costly_keys_slow_commands_and_busy_clients_are_found_and_stores_are_named() {
     check("../production/hurts.py");
+}
+
+#[test]
+fn the_load_of_tenants_is_shown_and_limited_users_are_slowed() {
+    check("../production/tenants.py");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 """`maxmemory` and its policies, on a cluster whose three stores each lead a range."""
 
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -8,7 +9,7 @@ import redis
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "backup"))
 
-from clusters import Cluster, create_table, items, put, refused, run, until  # noqa: E402
+from clusters import BINARY, Cluster, create_table, items, put, refused, run, until  # noqa: E402
 
 LIMIT, VALUE = 2 << 20, "x" * 1000
 
@@ -147,7 +148,7 @@ def lfu(cluster):
 
 
 def queue_beside_cache(cluster):
-    """A store that has nothing to evict takes writes, since another one makes room. That holds after a quiet time, too."""
+    """A store that has nothing to evict takes writes, since another one makes room."""
     client = begin(cluster, "volatile-lru")
     # These tags lie in the first range and in the last.
     ranges = cluster.ask("ctl range list")[1:]
@@ -156,8 +157,6 @@ def queue_beside_cache(cluster):
     fill(client, "{b}job", 100)
     fill(client, "{a}cached", 2200, ex=1_000)
     settled(cluster)
-    # Longer than the store remembers that others have evicted keys.
-    time.sleep(4)
     client.set("{b}large", "x" * (LIMIT - settled(cluster) + 10_000))
     assert not is_full(client, "{b}next")
     settled(cluster)
@@ -178,13 +177,31 @@ def volatile(cluster):
     until("there is no limit", lambda: not is_full(client))
 
 
+def own_bounds(cluster):
+    """A cache evicts, a small database refuses, and the third one notices neither."""
+    cache, small, queue = (cluster.redis(db, db) for db in range(3))
+    cache.flushall()
+    for settings in "0 maxmemory=1mb policy=allkeys-lru", "1 maxmemory=100kb policy=noeviction", "2 policy=noeviction":
+        cluster.ask(f"ctl database set {settings}")
+    shown = [(it["maxmemory"], it["maxmemory_policy"]) for it in (client.info("memory") for client in (cache, small, queue))]
+    assert shown == [(1 << 20, "allkeys-lru"), (100 << 10, "noeviction"), (0, "noeviction")], shown
+    refused("OutOfMemoryError", fill, small, "k", 100_000)
+    kept = small.dbsize()
+    fill(queue, "lock", 2000, ex=1_000)
+    fill(cache, "k", 4000)
+    assert settled(cluster, 1 << 20) > 0.7 * (1 << 20)
+    assert small.dbsize() == kept and queue.dbsize() == 2000
+    status = subprocess.run([BINARY, "ctl", "status", "--endpoints", cluster.endpoints], capture_output=True, text=True)
+    assert "database 1 takes more" in status.stdout, status
+
+
 def main():
     cluster = Cluster("n", 3)
-    # A new leader has no access statistics, so the leaders must stay.
+    # The leaders stay where the test puts them.
     for scheduler in "leader-balance", "hot-leader-spread", "slow-store-relief", "range-split", "range-gather", "range-merge":
         cluster.ask(f"ctl config set {scheduler} off")
     cluster.ask("ctl config set election-timeout 5s")
-    for part in settings, counting, noeviction, lru, lfu, queue_beside_cache, volatile:
+    for part in settings, counting, noeviction, lru, lfu, queue_beside_cache, volatile, own_bounds:
         print(part.__name__)
         part(cluster)
 

@@ -172,6 +172,7 @@ def check_tools():
     node.ctl("config set leader-balance off", RANGEKV_SECURE="certs", RANGEKV_TOKEN=secret("token.operator.operator"))
     for client, has_names in ("reader", False), ("admin", True):
         assert json.loads(node.ctl(f"hot-keys --json --secure certs --client {client}"))["has_names"] == has_names
+        assert has_names or set(json.loads(node.ctl(f"database list --json --secure certs --client {client}"))["users"]) <= {""}
         assert json.loads(node.http("status", "GET /hot-keys", context(f"certs/client.{client}"))[1])["has_names"] == has_names
     client = node.redis()
     client.config_set("slowlog-log-slower-than", 0)

@@ -1,15 +1,16 @@
-"""Types docs/FROM_REDIS.md while BullMQ runs, and docs/FROM_DYNAMODB.md.
+"""Types docs/FROM_REDIS.md while BullMQ runs, docs/FROM_DYNAMODB.md, and docs/SEVERAL_REDIS.md.
 
 Each line of output in a guide must show. There, … stands for any text, and a number for any number.
 """
 
+import itertools
 import os
 import re
 import subprocess
 import sys
 from pathlib import Path
 
-from servers import BINARY, BUILD, PROGRAMS, ROOT, Cluster, Server, run, spawn, until
+from servers import BINARY, BUILD, PROGRAMS, ROOT, Cluster, Raw, Server, run, spawn, until
 
 from clusters import create_table, put
 
@@ -78,8 +79,9 @@ def from_redis(cluster):
         if command.endswith("--compare"):
             # Jobs were waiting, delayed and running at the cut-over.
             assert jobs("produce") - jobs("work")
-            application("work", new)
+            worker = application("work", new)
             until("no job is lost", lambda: jobs("produce") <= jobs("work"))
+            worker.kill()
 
     examples = {"kv1.example.com:50051": cluster.endpoints, "redis://old.example.com:6379": old.url, "redis://kv1.example.com:6379": new,
                 "export RANGEKV_SOURCE_PASSWORD=…": ""}
@@ -99,6 +101,24 @@ def from_dynamodb(cluster):
     until("the files are imported", lambda: cluster.dynamo().scan(TableName="archive", Select="COUNT")["Count"] == 300)
 
 
+def several_servers(cluster):
+    """After each command, each application writes: to its old server until its cut-over, and to its database from then on."""
+    cluster.redis().flushall()
+    node, servers, page = cluster.nodes[0], [Server() for _ in range(3)], "docs/SEVERAL_REDIS.md"
+    applications, writes = [server.connect() for server in servers], itertools.count(1)
+
+    def after(command):
+        if "cutover" in command:
+            db = int(command[-1])
+            applications[db] = Raw(node.host, node.ports["Redis"], db=db, username=["web", "worker", "login"][db], password=f"secret{db}")
+        count = next(writes)
+        assert [ask("INCRBY", "count", db + 1) for db, ask in enumerate(applications)] == [count, 2 * count, 3 * count]
+
+    examples = {f"redis://{name}.example.com:6379": server.url for name, server in zip(["cache", "jobs", "logins"], servers)}
+    examples |= {"kv1.example.com:50051": cluster.endpoints, "kv1.example.com:6379": node.address("Redis")}
+    type_guide("several", sessions(page), variables(block(page, "KV="), examples), after)
+
+
 def main():
     os.mkdir("bin")
     os.symlink(BINARY, "bin/rangekv")
@@ -107,6 +127,7 @@ def main():
     cluster = Cluster("n", 3, "--dynamo-bucket exports=bucket")
     from_redis(cluster)
     from_dynamodb(cluster)
+    several_servers(cluster)
 
 
 run(main)

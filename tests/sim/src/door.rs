@@ -64,6 +64,9 @@ impl Node for Process {
     fn unix_micros(&self) -> u64 {
         0
     }
+    fn full_databases(&self) -> u32 {
+        rangekv_model::cache::CacheState::full_databases(&*self.0.eviction)
+    }
     fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
     fn cluster_version(&self) -> ClusterVersion {
         self.0.shared.cluster_version()
@@ -237,7 +240,7 @@ impl Cluster {
         let counts = &mut self.counts;
         counts.forwarded += metrics.forwarded.load(Ordering::Relaxed);
         counts.local_reads += process.machine.gauges.lock().local_reads;
-        counts.evicted += process.node.eviction.evicted_here();
+        counts.evicted += process.node.eviction.evicted_here(0);
         counts.fenced += metrics.fenced.load(Ordering::Relaxed);
         counts.batches += metrics.batches.load(Ordering::Relaxed);
         counts.members += metrics.members.load(Ordering::Relaxed);

@@ -253,6 +253,9 @@ impl Cluster {
                 let answer = move || sink.complete(token, metadata.answer(&copy));
                 process.machine.world.spawn_blocking(Box::new(answer));
             }
+            PeerCall::Eviction(report) => {
+                sink.complete(token, process.node.eviction.answer(&report))
+            }
             PeerCall::Ping => sink.complete(token, Ok(Bytes::new())),
             PeerCall::Reads(request) => {
                 sink.complete(token, snapshot_read::answer(&request, &*process.machine))

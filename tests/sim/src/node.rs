@@ -25,6 +25,7 @@ use rangekv_backup::load::LoadModel;
 use rangekv_model::eval::View;
 use rangekv_model_redis::RedisModel;
 use rangekv_model_search::{Indexes, SearchModel};
+use rangekv_node::eviction::Eviction;
 use rangekv_node::identity::{Contacts, FirstStart};
 use rangekv_node::placement::writes::WatchedPlacement;
 use rangekv_node::placement::Placement;
@@ -287,7 +288,7 @@ impl Node {
         let log = Box::new(ObservedLog::new(log, self.log_copy.clone()));
         let shared = Arc::new(StoreShared::default());
         shared.raise_cluster_version(membership.versions().cluster);
-        let closed = Arc::<Closed>::default();
+        let (closed, eviction) = (Arc::<Closed>::default(), Eviction::new(0));
         let seed = self.seed ^ self.incarnation;
         let (statistics, state) = self.open_engine(seed);
         let engine = Arc::new(Cached::new(state.clone(), CACHE_BYTES, seed));
@@ -301,7 +302,7 @@ impl Node {
             (EvaluatorId::PLACEMENT, placement.clone() as _),
             (
                 EvaluatorId::REDIS,
-                Arc::new(GuardedRedis(closed.clone())) as _,
+                Arc::new(GuardedRedis(closed.clone(), Some(eviction.clone()))) as _,
             ),
             (EvaluatorId::LOAD, Arc::new(LoadModel(closed.clone())) as _),
             (EvaluatorId::DYNAMO, Arc::new(Items(state.clone())) as _),
@@ -333,7 +334,7 @@ impl Node {
             heartbeat_trigger: Arc::default(),
             gauges: Default::default(),
         });
-        let models = (closed, &*placement);
+        let models = (closed, eviction, &*placement);
         let node = self.start_node(
             &machine,
             (engine.clone(), statistics),
@@ -401,7 +402,7 @@ impl Node {
         &self,
         machine: &Arc<SimMachine>,
         (engine, statistics): (Arc<dyn StateEngine>, Arc<Statistics>),
-        (closed, placement): (Arc<Closed>, &WatchedPlacement),
+        (closed, eviction, placement): (Arc<Closed>, Arc<Eviction>, &WatchedPlacement),
         sends_heartbeats: bool,
     ) -> Result<Arc<rangekv_node::Node>, String> {
         let (world, shared) = (Arc::new(machine.world.clone()), machine.shared.clone());
@@ -421,6 +422,7 @@ impl Node {
             engine,
             statistics,
             closed,
+            eviction,
         };
         let node = rangekv_node::Node::new(parts).map_err(|e| e.to_string())?;
         let mut tasks = node.data_tasks();

@@ -75,6 +75,7 @@ pub(crate) fn read(state: &dyn View, kind: Kind) -> Bytes {
         start: b"",
         end: &[0x10],
         cluster: ClusterVersion::CURRENT,
+        cache: None,
     };
     PlacementModel.evaluate(&context, &encode(kind), &mut Txn::new(state))
 }

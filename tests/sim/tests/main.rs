@@ -4,6 +4,7 @@
 //! prints the command that repeats it.
 
 mod checker;
+mod eviction;
 mod races;
 mod scaling;
 

@@ -93,6 +93,7 @@ fn evaluate(model: &dyn Evaluator, state: &dyn View, command: &Bytes) -> Bytes {
         start: b"",
         end: b"",
         cluster: ClusterVersion::CURRENT,
+        cache: None,
     };
     model.evaluate(&context, command, &mut Txn::new(state))
 }

@@ -11,6 +11,9 @@ use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::slot_start;
+use rangekv_node::operator::CALL_TIME_MAX;
+use rangekv_proto::database_settings::DatabaseSettings;
+use rangekv_proto::internal::MetadataSet;
 use rangekv_router::txn::Metrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -196,6 +199,40 @@ impl Scripted {
         self.0
             .schedule
             .after(ms * MS, Event::Trouble(Trouble::Unclog(from, to)));
+    }
+
+    /// Hands the range of a slot to a node, which takes 50 ms.
+    pub fn transfer(&mut self, slot: u16, node: usize) {
+        let command = self
+            .0
+            .admin
+            .lead(&self.range_of(slot), self.0.nodes[node].store);
+        self.0.ask(Some(command), Trouble::Transfer);
+        self.pass_ms(50);
+    }
+
+    /// Changes a setting of a database, and waits until all nodes heed it.
+    pub fn set_database(&mut self, db: u8, setting: &str, value: &str) {
+        let node = self.0.nodes[0].process().node.clone();
+        let mut set = MetadataSet::clone(&node.metadata.latest());
+        DatabaseSettings::set(&mut set.records, db, setting, value).unwrap();
+        set.revision += 1;
+        node.world.clone().spawn(async move {
+            assert!(node
+                .metadata
+                .write(&node, set.revision - 1, set, CALL_TIME_MAX)
+                .await
+                .unwrap());
+        });
+        self.pass(3 * SEC);
+    }
+
+    /// A process is killed, and starts again when the others have elected new leaders.
+    pub fn restart(&mut self, node: usize) {
+        self.0.crash_node(node, false);
+        self.pass(3 * SEC);
+        self.0.start_node(node).unwrap();
+        self.pass(2 * SEC);
     }
 
     /// A machine loses its power for good.

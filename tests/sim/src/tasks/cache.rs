@@ -51,7 +51,7 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
         keys: Cell::new(0),
     };
     let configure = async {
-        let policy = ["volatile-random", "volatile-ttl"][door.draw(2) as usize];
+        let policy = ["volatile-random", "volatile-ttl", "volatile-lru"][door.draw(3) as usize];
         set(door, "maxmemory-policy", policy.into()).await;
         set(door, "notify-keyspace-events", "Ex".into()).await;
         let limit = if clients.is_tight {

@@ -280,6 +280,7 @@ mod tests {
                 start: b"",
                 end: b"",
                 cluster: rangekv_proto::ClusterVersion::CURRENT,
+                cache: None,
             };
             let model = Items(Arc::new(before.clone()));
             let reply = model.evaluate(&context, &op.command(&name), &mut txn);

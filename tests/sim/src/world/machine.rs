@@ -96,9 +96,6 @@ impl Machine for SimMachine {
         }
     }
 
-    /// The Redis model has one such flag for a whole program, so simulated stores never answer `OOM`.
-    fn set_may_be_full(&self, _: bool) {}
-
     fn begin_span(
         &self,
         _: &'static str,

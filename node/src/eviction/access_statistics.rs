@@ -24,13 +24,14 @@ const DECAY_TICKS: u32 = (60_000 / TICK_MS) as u32;
 
 /// The entries of one message. The other stores don't hear of further accesses between two reports.
 const ENTRIES_MAX: usize = 1 << 16;
+/// A page covers at most so many entries, used or not.
+const PAGE_ENTRIES: usize = 1 << 22;
 
 /// See the module's documentation.
 #[derive(Default)]
 pub(super) struct AccessStatistics {
     /// A hash has so many bits more than an index into the table.
     shift: u32,
-    /// It is made at the first access.
     table: OnceLock<Box<[AtomicU32]>>,
     clock_ms: AtomicU64,
     /// How far the clock is ahead of the store's uptime.
@@ -87,7 +88,8 @@ impl AccessStatistics {
         self.clock_ms.load(Relaxed) / TICK_MS + u64::from(TICKS_MAX) + 1
     }
 
-    fn table(&self) -> &[AtomicU32] {
+    /// The first call makes it, which may take a tenth of a second.
+    pub fn table(&self) -> &[AtomicU32] {
         self.table.get_or_init(|| {
             (0..=u32::MAX >> self.shift)
                 .map(|_| AtomicU32::new(0))
@@ -206,18 +208,36 @@ impl AccessStatistics {
         }
     }
 
-    /// A part of the table; `None` behind its end.
-    pub fn page(&self, number: u32) -> Option<Accesses> {
-        let page = self.table.get()?.chunks(ENTRIES_MAX).nth(number as usize)?;
-        let entries = (u64::from(number) * ENTRIES_MAX as u64..).zip(page);
-        let entries =
-            entries.map(|(at, entry)| at << self.shift << 32 | u64::from(entry.load(Relaxed)));
+    /// The used entries of the page that begins at this index, and its last entry in any case. `None` behind the table's end.
+    pub fn page(&self, first: u32) -> Option<Accesses> {
+        let page = self
+            .table
+            .get()?
+            .get(first as usize..)?
+            .chunks(PAGE_ENTRIES)
+            .next()?;
+        let entries = (u64::from(first)..)
+            .zip(page)
+            .map(|(at, entry)| (at, entry.load(Relaxed)));
+        let last = u64::from(first) + page.len() as u64 - 1;
+        let used = entries
+            .filter(|(at, entry)| *entry != 0 || *at == last)
+            .take(ENTRIES_MAX);
         Some(Accesses {
-            entries: entries.filter(|it| *it as u32 != 0).collect(),
+            entries: used
+                .map(|(at, entry)| at << self.shift << 32 | u64::from(entry))
+                .collect(),
             unknown_bits: self.shift,
             clock_ms: self.clock_ms.load(Relaxed),
         })
     }
+}
+
+/// The index at which the next page of another store's table begins.
+pub(super) fn behind(page: &Accesses) -> Option<u32> {
+    ((page.entries.last()? >> 32) as u32)
+        .checked_shr(page.unknown_bits)?
+        .checked_add(1)
 }
 
 #[cfg(test)]
@@ -233,7 +253,9 @@ mod tests {
             leader.set_time(at_ms);
             leader.note(key, 1);
         }
-        let pages = Vec::from_iter((0..).map_while(|number| leader.page(number)));
+        let pages = Vec::from_iter(std::iter::successors(leader.page(0), |it| {
+            leader.page(behind(it)?)
+        }));
         for (bytes, messages) in [
             (0, &pages),
             (4 << 20, &pages),

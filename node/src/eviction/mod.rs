@@ -15,7 +15,7 @@ mod usage;
 mod victims;
 
 use crate::Node;
-use access_statistics::{count_after, AccessStatistics};
+use access_statistics::{behind, count_after, AccessStatistics};
 use bytes::Bytes;
 use counts::Counts;
 use futures::future::{join, join_all, pending, select};
@@ -26,7 +26,7 @@ pub use rangekv_model_redis::cache::Memory;
 use rangekv_model_redis::cache::Order;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::internal::{Accesses, EvictionReport, RangeUsage};
-use rangekv_proto::{ClusterVersion, PeerCall, RequestError, Response};
+use rangekv_proto::{ClusterVersion, PeerCall, RequestError, Response, StoreId};
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use rangekv_store::write_observer::WriteObserver;
 use std::collections::BTreeMap;
@@ -119,11 +119,13 @@ impl Eviction {
                     Order::LeastRecentlyUsed | Order::LeastFrequentlyUsed
                 )
             });
+            let writes = reads | limits.with_policy(|it| it.order == Order::LeastRecentlyModified);
+            if writes != 0 {
+                // No worker has to wait for it then.
+                this.statistics.table();
+            }
             this.tracked[0].store(reads, Relaxed);
-            this.tracked[1].store(
-                reads | limits.with_policy(|it| it.order == Order::LeastRecentlyModified),
-                Relaxed,
-            );
+            this.tracked[1].store(writes, Relaxed);
             if state.limits.pools.is_empty() {
                 state.usage = Usage::default();
             }
@@ -339,7 +341,7 @@ impl WriteObserver for Eviction {
 }
 
 /// The other stores that can take a report.
-fn peers(node: &Node) -> impl Iterator<Item = rangekv_proto::StoreId> + '_ {
+fn peers(node: &Node) -> impl Iterator<Item = StoreId> + '_ {
     let is_understood = node.shared.cluster_version() >= ClusterVersion::TENANTS;
     node.stores
         .others()
@@ -394,7 +396,7 @@ async fn keep_reporting(node: Arc<Node>) {
     }
 }
 
-/// Gives a new process the access statistics of another store.
+/// Gives a new process the access statistics of the other stores.
 async fn copy_statistics(node: Arc<Node>) {
     while node
         .metadata
@@ -402,33 +404,33 @@ async fn copy_statistics(node: Arc<Node>) {
         .await
         .is_none()
     {}
-    while node.eviction.tracked[1].load(Relaxed) != 0 && !node.stores.others().is_empty() {
-        let mut has_copy = false;
+    let has_statistics = || node.eviction.state.lock().has_statistics;
+    while node.eviction.tracked[1].load(Relaxed) != 0
+        && !node.stores.others().is_empty()
+        && !has_statistics()
+    {
         // Any one of them may be new, too.
         for store in Vec::from_iter(peers(&node)) {
-            for page in 0.. {
-                let asked = EvictionReport {
-                    wanted_page: Some(page),
-                    ..Default::default()
-                };
-                let reply = node
-                    .client
-                    .ask(store, PeerCall::Eviction(asked.encode_to_vec().into()))
-                    .await;
-                has_copy |= reply.as_ref().is_ok_and(Bytes::is_empty);
-                let Some(Ok(accesses)) =
-                    reply.ok().filter(|it| !it.is_empty()).map(Accesses::decode)
-                else {
-                    break;
-                };
-                node.eviction.statistics.merge(&accesses);
-                node.world.sleep(LOOK_EVERY).await;
-            }
-        }
-        if has_copy {
-            break;
+            let is_copied = copy_from(&node, store).await.is_some();
+            node.eviction.state.lock().has_statistics |= is_copied;
         }
         node.world.sleep(Duration::from_secs(1)).await;
     }
     node.eviction.state.lock().has_statistics = true;
+}
+
+/// `None` if the store stops answering.
+async fn copy_from(node: &Node, store: StoreId) -> Option<()> {
+    let mut asked = EvictionReport {
+        wanted_page: Some(0),
+        ..Default::default()
+    };
+    while asked.wanted_page.is_some() {
+        let call = PeerCall::Eviction(asked.encode_to_vec().into());
+        let page = Accesses::decode(node.client.ask(store, call).await.ok()?).ok()?;
+        node.eviction.statistics.merge(&page);
+        asked.wanted_page = behind(&page);
+        node.world.sleep(LOOK_EVERY).await;
+    }
+    Some(())
 }

@@ -11,6 +11,10 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "backup"))
 
 from clusters import PATIENCE, Cluster, create_table, put, rangekv, refused, run, until  # noqa: E402
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "acceptance"))
+
+from pages import block  # noqa: E402
+
 
 def listed(cluster):
     return until("all stores answer", lambda: not (answer := cluster.ask("ctl database list"))["missing"] and answer)
@@ -79,9 +83,16 @@ def lost_store(cluster):
     until("the store is named", lambda: cluster.ask("ctl database list")["missing"] == ["n3"])
 
 
+def documents(cluster):
+    cluster.ask("ctl database set 3 name=default")
+    cluster.redis().execute_command("ACL", "SETUSER", "reports")
+    for command in *block("docs/OPERATIONS.md", "ctl database set"), *block("docs/OPERATIONS.md", "ctl user set"):
+        cluster.ask(command.partition("#")[0].removeprefix("rangekv "))
+
+
 def main():
     cluster = Cluster("n", 3)
-    for part in settings, load, limits, lost_store:
+    for part in settings, load, limits, documents, lost_store:
         print(part.__name__)
         part(cluster)
 

@@ -104,7 +104,7 @@ def from_dynamodb(cluster):
 def several_servers(cluster):
     """After each command, each application writes: to its old server until its cut-over, and to its database from then on."""
     cluster.redis().flushall()
-    node, servers, page = cluster.nodes[0], [Server() for _ in range(3)], "docs/SEVERAL_REDIS.md"
+    node, servers = cluster.nodes[0], [Server() for _ in range(3)]
     applications, writes = [server.connect() for server in servers], itertools.count(1)
 
     def after(command):
@@ -116,7 +116,7 @@ def several_servers(cluster):
 
     examples = {f"redis://{name}.example.com:6379": server.url for name, server in zip(["cache", "jobs", "logins"], servers)}
     examples |= {"kv1.example.com:50051": cluster.endpoints, "kv1.example.com:6379": node.address("Redis")}
-    type_guide("several", sessions(page), variables(block(page, "KV="), examples), after)
+    type_guide("several", sessions("docs/SEVERAL_REDIS.md"), variables(block("docs/SEVERAL_REDIS.md", "KV="), examples), after)
 
 
 def main():

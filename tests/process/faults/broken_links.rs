@@ -91,8 +91,8 @@ fn a_transaction_that_loses_its_link_does_not_block_its_keys() {
 #[test]
 fn a_snapshot_that_loses_its_connection_goes_on_where_it_was() {
     let mut cluster = Cluster::new(1);
-    // The snapshot takes two seconds.
-    let flags = ["--initial-ranges", "1", "--copy-rate", "4MiB"];
+    // The snapshot takes eight seconds. The debugger that breaks the links may take two to attach.
+    let flags = ["--initial-ranges", "1", "--copy-rate", "1MiB"];
     cluster.nodes[0].flags.extend(flags.map(String::from));
     cluster.start_all();
     cluster.wait_until_serving();

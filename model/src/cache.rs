@@ -1,5 +1,7 @@
 //! The contract between a data model and its node's eviction (`docs/design/eviction.md`).
 
+use crate::database::DatabaseSet;
+
 /// What a node knows about the use of keys. None of it is in the Raft log, so a read stays a read. Each `key` is a record key.
 pub trait CacheState: Send + Sync {
     /// Notes an access. `seed` has random bits.
@@ -11,8 +13,8 @@ pub trait CacheState: Send + Sync {
     /// A logarithmic count of the accesses, from 0 to 255, as in Redis.
     fn frequency(&self, key: &[u8]) -> u64;
 
-    /// The databases whose writes are refused for `maxmemory`, as bits.
-    fn full_databases(&self) -> u32;
+    /// The databases whose writes are refused for `maxmemory`.
+    fn full_databases(&self) -> DatabaseSet;
 }
 
 impl std::fmt::Debug for dyn CacheState + '_ {

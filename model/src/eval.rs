@@ -17,6 +17,7 @@ mod merge;
 pub use cancel::{attempt, give_up, is_given_up};
 pub use merge::{merge_records, merge_scan};
 
+use crate::database::ClosedDatabases;
 use crate::footprint::Footprint;
 use crate::memory::{make, RECORD_BYTES};
 use crate::statistics::StatisticsView;
@@ -300,8 +301,6 @@ pub struct Clearing<'a> {
     pub records_min: usize,
     /// The first unit at or after a key that others hold or wait for. No span may reach it.
     pub held: &'a dyn Fn(&[u8]) -> Option<Bytes>,
-    /// Whether others may write between the evaluation and the clearing. Their records in a span go with it.
-    pub is_later: bool,
 }
 
 thread_local! {
@@ -346,7 +345,7 @@ pub struct Txn<'a> {
     has_disk_space: bool,
     subscriptions: u32,
     /// See [`close`](Self::close).
-    closed: u32,
+    closed: ClosedDatabases,
     /// See [`with_micros`](Self::with_micros).
     micros: u16,
     notes: Vec<u8>,
@@ -378,7 +377,7 @@ impl<'a> Txn<'a> {
             parking: None,
             has_disk_space: true,
             subscriptions: 0,
-            closed: 0,
+            closed: ClosedDatabases::default(),
             micros: 0,
             notes: Vec::new(),
             author: 0,
@@ -495,14 +494,15 @@ impl<'a> Txn<'a> {
         Txn { clearing, ..self }
     }
 
-    /// Says which parts of the keyspace a restore has closed, in bits that the model defines. The evaluation then removes
+    /// Says which databases a restore or a migration has closed. The evaluation then removes
     /// records one by one, so that [`written`](Self::written) names all of them.
-    pub fn close(&mut self, closed: u32) {
+    pub fn close(&mut self, closed: ClosedDatabases) {
         (self.closed, self.clearing) = (closed, None);
     }
 
-    /// What is [closed](Self::close); 0 = nothing.
-    pub fn closed(&self) -> u32 {
+    /// What is [closed](Self::close).
+    #[inline]
+    pub fn closed(&self) -> ClosedDatabases {
         self.closed
     }
 
@@ -516,16 +516,12 @@ impl<'a> Txn<'a> {
         self.clearing.map(|clearing| clearing.records_min)
     }
 
-    /// See [`Clearing::is_later`]. A span must then not rely on any keys in it being absent.
-    pub fn clears_later(&self) -> bool {
-        self.clearing.is_some_and(|clearing| clearing.is_later)
-    }
-
     /// Removes all records of `[start, end)` at once, whatever lies there, up to the first unit that others hold. Returns
     /// where it stopped: `start` if nothing is removed.
     ///
     /// An evaluation that clears spans writes nothing else, and reads nothing afterwards: it would still find the
-    /// records. Both bounds must lie between [units](Evaluator::unit).
+    /// records. Both bounds must lie between [units](Evaluator::unit). Others may write before the span is cleared, so it must
+    /// not rely on any keys in it being absent.
     pub fn clear_span(&mut self, start: Bytes, end: Bytes) -> Bytes {
         assert!(
             self.writes.is_empty(),

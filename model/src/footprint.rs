@@ -2,7 +2,7 @@
 //! transaction across ranges.
 //!
 //! Every command pays for this, so a key is kept as one number, made of its first and its last bytes. The first bytes
-//! hold the Redis slot, or the table and the hash of the partition. Keys that differ only in their middle count as one.
+//! hold the Redis database and slot, or the table and the hash of the partition. Keys that differ only in their middle count as one.
 //! Only the placement of ranges depends on a footprint.
 
 /// Bytes that are kept of each end of a key.

@@ -1,4 +1,4 @@
-//! The spans whose keys lie in hash order: all Redis keys, one table, one index, or one generation of a stream's shards.
+//! The spans whose keys lie in hash order: one Redis database, one table, one index, or one generation of a stream's shards.
 
 /// First byte of the keys of all DynamoDB tables and indexes.
 pub const TABLE_TAG: u8 = 0x40;

@@ -3,6 +3,7 @@
 //! [`eval`] is the contract. The models are crates of their own: `model/redis`, `model/dynamo`, and the state in `pd`.
 
 pub mod cache;
+pub mod database;
 pub mod eval;
 pub mod footprint;
 pub mod journal;

@@ -1,7 +1,7 @@
 //! Hash slots, as in Redis Cluster, and where their records begin.
 //!
-//! The key of every Redis record begins with [`TAG`] and its slot, two bytes big-endian. The placement driver cuts new
-//! clusters at slots, and needs to know no more about Redis than this.
+//! The key of every record of database 0 begins with [`TAG`] and its slot, two bytes big-endian. The placement driver cuts new
+//! clusters at slots, and needs to know no more about Redis than this. For the other databases, see [`database`](crate::database).
 
 use bytes::Bytes;
 
@@ -64,15 +64,15 @@ pub fn slot(user_key: &[u8]) -> u16 {
     crc16(hash_tag(user_key)) % SLOTS
 }
 
-/// The first possible key of a slot, where ranges are cut. `slot` is at most [`SLOTS`], whose
-/// start is the exclusive end of all Redis records.
+/// The first possible key of a slot of database 0, where ranges are cut. `slot` is at most [`SLOTS`], whose
+/// start is the exclusive end of that database.
 pub fn slot_start(slot: u16) -> Bytes {
     debug_assert!(slot <= SLOTS, "slot {slot} of {SLOTS}");
     let [high, low] = slot.to_be_bytes();
     Bytes::copy_from_slice(&[TAG, high, low])
 }
 
-/// The slot in which `key` lies or, for a key outside the Redis keyspace, 0 before it and
+/// The slot in which `key` lies or, for a key outside the span of database 0, 0 before it and
 /// [`SLOTS`] after it. This also holds for bounds of ranges,
 /// which may be shorter than a record key.
 pub fn slot_at(key: &[u8]) -> u16 {

@@ -7,7 +7,7 @@
 //!
 //! A new format gets a named constant here, and the code that writes the format compares the cluster's version with that
 //! constant. All formats that are new in one release share one number: only the first of them raises
-//! [`ClusterVersion::CURRENT`]. Release 0.1.0 has version 8.
+//! [`ClusterVersion::CURRENT`]. Release 0.1.0 has version 8. A migration of data takes two more numbers: for its start and its end.
 //!
 //! Invariant: the cluster's version never goes back.
 
@@ -22,7 +22,7 @@ impl ClusterVersion {
     /// The oldest version that this program supports. Older data directories, nodes and clusters are refused.
     pub const OLDEST: ClusterVersion = ClusterVersion(8);
     /// The newest version that this program supports.
-    pub const CURRENT: ClusterVersion = ClusterVersion(9);
+    pub const CURRENT: ClusterVersion = ClusterVersion(13);
 
     /// Leaders know the internal Redis command `\0PIECE`.
     pub const PIECES: ClusterVersion = ClusterVersion(9);
@@ -54,6 +54,15 @@ impl ClusterVersion {
     pub const TENANTS: ClusterVersion = ClusterVersion(9);
     /// Each program that may open the data directory keeps its statistics up to date.
     pub const STATISTICS: ClusterVersion = ClusterVersion(9);
+    /// Nodes know both layouts of Redis's databases. A cluster stays at this version until its [migration](crate::migration) has ended.
+    pub const MIGRATION: ClusterVersion = ClusterVersion(12);
+    /// Each Redis database is a span of its own.
+    pub const SEPARATE_DATABASES: ClusterVersion = ClusterVersion(13);
+
+    /// Whether only development builds have had this version. No release knows its formats.
+    pub fn is_of_development_build(self) -> bool {
+        self < Self::OLDEST || matches!(self.0, 10 | 11)
+    }
 }
 
 impl Default for ClusterVersion {

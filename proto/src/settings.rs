@@ -3,6 +3,7 @@
 //! Values are stored in canonical form (`64MiB` as `67108864`, `30s` as `30000`). A setting without a record has its default, so a
 //! later version can change the default. A value that this version does not understand counts as not set.
 
+use crate::ClusterVersion;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -133,6 +134,8 @@ settings! {
         "Redis: entries of ACL LOG that each node keeps";
     BUSY_AFTER = Redis, "busy-reply-threshold", "0", Integer(0, i64::MAX),
         "Redis: milliseconds that a script may run before commands that wait for its keys get BUSY; 0 = for ever";
+    DATABASES = Redis, "databases", "16", Integer(16, 256),
+        "Redis: the number of databases that clients may select; it can only be raised";
     LATENCY = Redis, "latency-monitor-threshold", "0", Integer(0, i64::MAX),
         "Redis: milliseconds from which on LATENCY records a command; 0 = never";
     CLIENTS_MAX = Redis, "maxclients", "10000", Integer(1, u32::MAX as i64),
@@ -311,6 +314,28 @@ impl Values {
         self.text(setting).parse().expect("a checked number")
     }
 
+    /// Checks that a cluster of this version can have these values. The error says why not.
+    pub fn check_version(&self, cluster: ClusterVersion) -> Result<(), String> {
+        if cluster < ClusterVersion::SEPARATE_DATABASES
+            && self.text(&DATABASES) != DATABASES.default
+        {
+            return Err(
+                "it can be raised when all nodes are upgraded and the databases have migrated"
+                    .into(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that [`DATABASES`] is at least that of the cluster metadata. A lower one would hide keys.
+    pub fn check_raises_databases(&self, records: &BTreeMap<String, Bytes>) -> Result<(), String> {
+        let stored = Values::new(records).number(&DATABASES);
+        if self.number(&DATABASES) < stored {
+            return Err(format!("it is {stored}, and can only be raised"));
+        }
+        Ok(())
+    }
+
     /// Writes the settings of [`Scope::Redis`] that are set to the records of the cluster metadata.
     pub fn store(&self, records: &mut BTreeMap<String, Bytes>) {
         for setting in Scope::Redis.settings().filter(|it| self.has(it)) {
@@ -369,6 +394,7 @@ mod tests {
 
     #[test]
     fn names_are_sorted_and_unique_and_defaults_are_canonical() {
+        assert_eq!(DATABASES.record_name(), crate::migration::DATABASES);
         assert!(SETTINGS.is_sorted_by_key(|it| (it.scope as u8, it.name)));
         for setting @ Setting { name, default, .. } in SETTINGS {
             assert_eq!(SETTINGS.iter().filter(|it| it.name == *name).count(), 1);

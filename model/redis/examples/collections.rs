@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
@@ -49,7 +50,7 @@ impl Keyspace {
 
 fn encode(line: &str) -> Bytes {
     let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-    encode_command(Protocol::Resp2, 0, &args)
+    encode_command(Protocol::Resp2, Database::new(0), &args)
 }
 
 /// The CPU time of this thread, whatever else the machine does.

@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
@@ -37,7 +38,7 @@ impl Keyspace {
             cluster: ClusterVersion::CURRENT,
             cache: None,
         };
-        let command = encode_command(Protocol::Resp2, 0, args);
+        let command = encode_command(Protocol::Resp2, Database::new(0), args);
         let begun = Instant::now();
         let mut txn = Txn::new(&self.records);
         let reply = RedisModel.evaluate(&context, &command, &mut txn);

@@ -11,7 +11,7 @@ use super::float;
 use super::number::parse_int;
 use super::reply::{self, Reply};
 use crate::internal::Internal;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database};
 use crate::layout::meta::Meta;
 use crate::layout::position::End;
 use crate::layout::value::{Value, ValueKind};
@@ -48,7 +48,7 @@ pub fn await_command(name: &Bytes, waited_ms: u64, keys: impl Iterator<Item = By
         waited_ms.to_string().into(),
     ];
     let args: Vec<Bytes> = head.into_iter().chain(keys).collect();
-    encode_command(Protocol::Resp2, 0, &args)
+    encode_command(Protocol::Resp2, Database::ZERO, &args)
 }
 
 /// The timeout among the arguments of a blocking command, in milliseconds; 0 = none.
@@ -97,7 +97,7 @@ pub fn pops(spec: &Spec) -> bool {
 }
 
 /// The record keys whose writes may give a blocking command something.
-pub fn sources(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
+pub fn sources(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
     let moves = matches!(spec.plan, Plan::MoveElement | Plan::MoveLastElement);
     let keys = spec::keys(spec, args).take(if moves { 1 } else { usize::MAX });
     keys.map(|index| keys::record_key(db, &args[index]))

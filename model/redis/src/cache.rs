@@ -5,7 +5,7 @@ use crate::codec::{encode_command, Protocol};
 use crate::error::CommandError;
 use crate::events::{self, Classes};
 use crate::internal::Internal;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database, DatabaseSet, Layout};
 use crate::layout::value::Value;
 use crate::table::plan::Plan;
 use crate::table::spec::{self, Flags, Spec};
@@ -66,16 +66,17 @@ pub struct Memory {
     pub policy: String,
 }
 
-/// The error for a client's command in database `db`, if it may add data to one of the `full` databases, which are bits.
+/// The error for a client's command in database `db`, if it may add data to one of the `full` databases.
 /// A value that has been uploaded is not refused, since its chunks would stay.
 #[inline]
-pub fn refusal(full: u32, db: u8, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
-    (full != 0 && is_refused(full, db, spec, args)).then(|| CommandError::MemoryExceeded.to_reply())
+pub fn refusal(full: DatabaseSet, db: Database, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+    (!full.is_empty() && is_refused(full, db, spec, args))
+        .then(|| CommandError::MemoryExceeded.to_reply())
 }
 
 #[cold]
-fn is_refused(full: u32, db: u8, spec: &Spec, args: &[Bytes]) -> bool {
-    let is_full = |db: u8| full >> db & 1 != 0;
+fn is_refused(full: DatabaseSet, db: Database, spec: &Spec, args: &[Bytes]) -> bool {
+    let is_full = |db: Database| full.contains(db.number);
     let flags = subcommands::named(spec, args).map_or(spec.flags, |sub| sub.flags);
     let grows = flags.contains(Flags::DENYOOM)
         && !spec::only_reads(args)
@@ -98,7 +99,7 @@ pub(crate) fn touch(context: &Context<'_>, key: &[u8], writes: bool) {
 }
 
 /// The command that evicts the keys with these record keys, as far as `policy` still allows it.
-pub fn command(policy: Policy, keys: impl Iterator<Item = Bytes>) -> Bytes {
+pub fn command(layout: Layout, policy: Policy, keys: impl Iterator<Item = Bytes>) -> Bytes {
     let which = Bytes::from_static(if policy.is_volatile {
         b"volatile"
     } else {
@@ -106,7 +107,7 @@ pub fn command(policy: Policy, keys: impl Iterator<Item = Bytes>) -> Bytes {
     });
     encode_command(
         Protocol::Resp2,
-        0,
+        layout.first(),
         &Vec::from_iter([Internal::Evict.arg(), which].into_iter().chain(keys)),
     )
 }
@@ -139,6 +140,9 @@ impl Evicted {
 pub(crate) fn evict(call: &mut Call<'_, '_>) -> Outcome {
     let (is_volatile, mut evicted) = (call.args[1] == "volatile", 0);
     for key in &call.args[2..] {
+        if keys::slot_and_database(key).is_some_and(|(_, db)| !call.db.layout.serves(db)) {
+            continue;
+        }
         let value = call
             .contains(key)
             .then(|| call.txn.get(key))

@@ -7,7 +7,7 @@
 use super::codec::Protocol;
 use super::error::CommandError;
 use super::events::{self, Classes};
-use crate::layout::keys;
+use crate::layout::keys::{self, Database};
 use crate::layout::text::Text;
 use crate::layout::value::Value;
 use crate::types::hash::hash_expiry;
@@ -21,7 +21,7 @@ pub(crate) type Outcome = Result<Bytes, CommandError>;
 pub(crate) struct Call<'a, 'v> {
     pub context: &'a Context<'a>,
     pub protocol: Protocol,
-    pub db: u8,
+    pub db: Database,
     /// The command's name in lower case, for error messages.
     pub name: &'static str,
     /// The arguments, beginning with the name. Their number fits the command's arity.
@@ -44,7 +44,7 @@ impl<'a, 'v> Call<'a, 'v> {
     pub fn new(
         context: &'a Context<'a>,
         protocol: Protocol,
-        db: u8,
+        db: Database,
         args: &'a [Bytes],
         txn: &'a mut Txn<'v>,
     ) -> Self {
@@ -70,10 +70,10 @@ impl Call<'_, '_> {
         keys::record_key(self.db, &self.args[index])
     }
 
-    /// Whether an [import](crate::import) runs the command. Nobody else does in a closed database.
+    /// Whether an [import](crate::import) runs the command. Nobody else does in a database that is loading.
     #[inline]
     pub fn is_imported(&self) -> bool {
-        self.txn.closed() >> self.db & 1 != 0
+        self.txn.closed().loading.contains(self.db.number)
     }
 
     /// Expiry times up to this time have passed, ms since the Unix epoch. In an import none has: its source decides what expires.

@@ -1,7 +1,10 @@
 //! How a command travels from the router to the leader that evaluates it.
 //!
 //! ```text
-//! protocol (2 or 3), 1 byte | database, 1 byte | argc, varint | (length, varint | bytes) × argc
+//! header | argc, varint | (length, varint | bytes) × argc
+//!
+//! header, a byte each:        10 + protocol (2 or 3) | database | last database
+//! in the interleaved layout:  protocol | database
 //! ```
 //!
 //! A client that is not to hear of its own writes is named in front of the command: `A0 | its number, 8 bytes`.
@@ -10,7 +13,7 @@
 //! the router forwards without parsing. Varints are LEB128: 7 bits per byte, low bits first.
 //! Arguments are slices of the request's one buffer; nothing is copied.
 
-use crate::layout::keys::DATABASES;
+use crate::layout::keys::{Database, Layout};
 use bytes::Bytes;
 use rangekv_proto::varint::{self, VarintError};
 use std::ops::Deref;
@@ -91,8 +94,8 @@ impl Deref for Args {
 pub struct Command {
     /// The protocol version of the reply.
     pub protocol: Protocol,
-    /// The connection's database, below [`DATABASES`].
-    pub db: u8,
+    /// The connection's database.
+    pub db: Database,
     /// The command's name and its arguments; never empty.
     pub args: Args,
 }
@@ -109,7 +112,7 @@ pub enum CodecError {
     /// Neither RESP2 nor RESP3.
     #[error("unknown protocol {0}")]
     Protocol(u8),
-    /// Not below [`DATABASES`].
+    /// The layout has no such database.
     #[error("no database {0}")]
     Database(u8),
     /// A varint that exceeds 64 bits.
@@ -128,23 +131,24 @@ pub enum CodecError {
 
 /// Encodes a command in one allocation of exactly its size.
 ///
-/// `args` begins with the command's name and is not empty; `db` is below [`DATABASES`].
-pub fn encode_command(protocol: Protocol, db: u8, args: &[Bytes]) -> Bytes {
+/// `args` begins with the command's name and is not empty.
+pub fn encode_command(protocol: Protocol, db: Database, args: &[Bytes]) -> Bytes {
     encode(protocol, db, args)
 }
 
 /// As [`encode_command`], for arguments that are slices.
-pub fn encode_slices(protocol: Protocol, db: u8, args: &[&[u8]]) -> Bytes {
+pub fn encode_slices(protocol: Protocol, db: Database, args: &[&[u8]]) -> Bytes {
     encode(protocol, db, args)
 }
 
-fn encode(protocol: Protocol, db: u8, args: &[impl AsRef<[u8]>]) -> Bytes {
-    debug_assert!(!args.is_empty() && db < DATABASES);
+fn encode(protocol: Protocol, db: Database, args: &[impl AsRef<[u8]>]) -> Bytes {
+    debug_assert!(!args.is_empty());
+    let (header, header_bytes) = header(protocol, db);
     let args = args.iter().map(AsRef::as_ref);
     let sizes = args.clone().map(|a| varint::size(a.len() as u64) + a.len());
-    let size = 2 + varint::size(args.len() as u64) + sizes.sum::<usize>();
+    let size = header_bytes + varint::size(args.len() as u64) + sizes.sum::<usize>();
     let mut out = Vec::with_capacity(size);
-    out.extend_from_slice(&[protocol.version(), db]);
+    out.extend_from_slice(&header[..header_bytes]);
     varint::put(&mut out, args.len() as u64);
     for arg in args {
         varint::put(&mut out, arg.len() as u64);
@@ -152,6 +156,43 @@ fn encode(protocol: Protocol, db: u8, args: &[impl AsRef<[u8]>]) -> Bytes {
     }
     debug_assert_eq!(out.len(), size);
     out.into()
+}
+
+/// Added to the protocol's version in [`Layout::Separate`].
+const SEPARATE: u8 = 0x10;
+
+/// The header of a command, and how many of these bytes it has.
+#[inline]
+pub(crate) fn header(protocol: Protocol, db: Database) -> ([u8; 3], usize) {
+    match db.layout {
+        Layout::Interleaved => ([protocol.version(), db.number, 0], 2),
+        Layout::Separate { last } => ([SEPARATE | protocol.version(), db.number, last], 3),
+    }
+}
+
+/// What the [`header`] of a command without an author says, and its length.
+#[inline]
+pub(crate) fn read_header(bytes: &[u8]) -> Result<(Protocol, Database, usize), CodecError> {
+    let (first, number, layout, length) = match *bytes {
+        [first, number, ..] if first & SEPARATE == 0 => (first, number, Layout::Interleaved, 2),
+        [first, number, last, ..] => (first, number, Layout::Separate { last }, 3),
+        _ => return Err(CodecError::Truncated { at: bytes.len() }),
+    };
+    let protocol = match first & !SEPARATE {
+        2 => Protocol::Resp2,
+        3 => Protocol::Resp3,
+        _ => return Err(CodecError::Protocol(first)),
+    };
+    let db = layout
+        .database(number)
+        .ok_or(CodecError::Database(number))?;
+    Ok((protocol, db, length))
+}
+
+/// Whether the header of an encoded command, which may have an author, says [`Layout::Separate`].
+#[inline]
+pub(crate) fn is_separate(command: &[u8]) -> bool {
+    matches!(split_author(command).1, [first, ..] if first & SEPARATE != 0)
 }
 
 /// First byte of a command that names its author.
@@ -165,6 +206,7 @@ pub fn with_author(author: u64, command: &Bytes) -> Bytes {
 }
 
 /// The number of the author in front of an encoded command, and the command without it. 0 = there is no author.
+#[inline]
 pub fn split_author(command: &[u8]) -> (u64, &[u8]) {
     let named = command
         .strip_prefix(&[AUTHOR])
@@ -176,22 +218,9 @@ pub fn split_author(command: &[u8]) -> (u64, &[u8]) {
 
 /// Decodes what [`encode_command`] wrote; the arguments share the memory of `bytes`.
 pub fn decode_command(bytes: &Bytes) -> Result<Command, CodecError> {
-    let (protocol, db) = match bytes[..] {
-        [protocol, db, ..] => (protocol, db),
-        _ => return Err(CodecError::Truncated { at: bytes.len() }),
-    };
-    let protocol = match protocol {
-        2 => Protocol::Resp2,
-        3 => Protocol::Resp3,
-        AUTHOR if bytes.len() > 9 && bytes[9] != AUTHOR => {
-            return decode_command(&bytes.slice(9..));
-        }
-        other => return Err(CodecError::Protocol(other)),
-    };
-    if db >= DATABASES {
-        return Err(CodecError::Database(db));
-    }
-    let mut at = 2;
+    let (_, command) = split_author(bytes);
+    let (protocol, db, header_bytes) = read_header(command)?;
+    let mut at = bytes.len() - command.len() + header_bytes;
     let count = read_length(bytes, &mut at)?;
     if count == 0 {
         return Err(CodecError::Empty);
@@ -217,11 +246,8 @@ pub fn decode_command(bytes: &Bytes) -> Result<Command, CodecError> {
 
 /// The database, the number of arguments with the name, the name, and the argument behind it, which is empty if there is
 /// none. `None` if the command is malformed there. Much cheaper than [`decode_command`].
-pub fn beginning(bytes: &[u8]) -> Option<(u8, usize, &[u8], &[u8])> {
-    let [2 | 3, db, ..] = *bytes else {
-        return None;
-    };
-    let mut at = 2;
+pub fn beginning(bytes: &[u8]) -> Option<(Database, usize, &[u8], &[u8])> {
+    let (_, db, mut at) = read_header(bytes).ok()?;
     let count = read_length(bytes, &mut at).ok()?;
     let mut next = || {
         let length = read_length(bytes, &mut at).ok()?;
@@ -231,7 +257,7 @@ pub fn beginning(bytes: &[u8]) -> Option<(u8, usize, &[u8], &[u8])> {
     };
     let name = next()?;
     let behind = if count > 1 { next()? } else { &[] };
-    (db < DATABASES).then_some((db, count, name, behind))
+    Some((db, count, name, behind))
 }
 
 fn read_length(bytes: &[u8], at: &mut usize) -> Result<usize, CodecError> {
@@ -252,7 +278,10 @@ mod tests {
     #[test]
     fn layout_is_as_documented() {
         let args = [Bytes::from("GET"), Bytes::from(vec![b'k'; 200])];
-        let encoded = encode_command(Protocol::Resp3, 7, &args);
+        let encoded = encode_command(Protocol::Resp3, Database::new(7), &args);
+        assert_eq!(&encoded[..8], b"\x13\x07\x0F\x02\x03GET");
+        let interleaved = Layout::Interleaved.database(7).unwrap();
+        let encoded = encode_command(Protocol::Resp3, interleaved, &args);
         assert_eq!(&encoded[..9], b"\x03\x07\x02\x03GET\xC8\x01");
         assert_eq!(encoded.len(), 9 + 200);
     }
@@ -264,6 +293,7 @@ mod tests {
             (b"\x02\x00", CodecError::Truncated { at: 2 }),
             (b"\x04\x00\x01\x00", CodecError::Protocol(4)),
             (b"\x02\x10\x01\x00", CodecError::Database(16)),
+            (b"\x12\x20\x1F\x01\x00", CodecError::Database(32)),
             (b"\x02\x00\x00", CodecError::Empty),
             (b"\x02\x00\x01\x03GE", CodecError::Truncated { at: 6 }),
             (b"\x02\x00\x01\x03GETx", CodecError::Trailing(1)),
@@ -285,7 +315,7 @@ mod tests {
         #[test]
         fn commands_round_trip(
             resp3: bool,
-            db in 0..DATABASES,
+            db in any::<u8>().prop_map(Database::new),
             args in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..300), 1..12),
         ) {
             let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };

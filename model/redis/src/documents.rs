@@ -1,9 +1,8 @@
 //! Reads hashes and JSON documents without a command, for search.
 
 use crate::continue_if;
-use crate::internal::paging::seek_database;
 use crate::layout::collection::Collection;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database};
 use crate::layout::meta::Meta;
 use crate::layout::value::Value;
 use crate::types::hash::hash_expiry;
@@ -68,17 +67,19 @@ pub fn next_expiry_ms(value: &Value<Bytes>) -> Option<u64> {
 /// The first own records of the database `db` in `[start, end)` whose record keys are `wanted`, and where to go on.
 pub fn page(
     view: &dyn View,
-    db: u8,
+    db: Database,
     (start, end): (&Bytes, &Bytes),
     wanted: &dyn Fn(&[u8]) -> bool,
 ) -> (Vec<(Bytes, Bytes)>, Bytes) {
-    let (mut found, mut visited, mut bytes, mut at) = (Vec::new(), 0, 0, start.clone());
-    while at < *end && visited < PAGE.0 && bytes < PAGE.1 {
+    let span = db.span();
+    let (mut at, until) = (span.start.max(start.clone()), span.end.min(end.clone()));
+    let (mut found, mut visited, mut bytes) = (Vec::new(), 0, 0);
+    while at < until && visited < PAGE.0 && bytes < PAGE.1 {
         let mut next = None;
-        view.scan(&at, end, &mut |key, record| {
-            next = match keys::slot_and_database(key) {
+        view.scan(&at, &until, &mut |key, record| {
+            next = match db.skip(key) {
                 _ if visited >= PAGE.0 || bytes >= PAGE.1 => Some(Bytes::copy_from_slice(key)),
-                Some((slot, other)) if other != db => Some(seek_database(slot, other, db)),
+                Some(own) => Some(own),
                 _ if !keys::is_metadata(key) => keys::next_user_key_prefix(key),
                 _ if wanted(key) => {
                     bytes += record.len();
@@ -92,5 +93,5 @@ pub fn page(
         });
         at = next.unwrap_or_else(|| end.clone());
     }
-    (found, at)
+    (found, if at < until { at } else { end.clone() })
 }

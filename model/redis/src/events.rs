@@ -267,7 +267,7 @@ pub fn take(notes: &mut Bytes) -> Option<Event> {
     Some(Event {
         class: Classes(1 << class),
         name,
-        db,
+        db: db.number,
         key: Bytes::copy_from_slice(&key),
     })
 }
@@ -278,6 +278,7 @@ mod tests {
     use super::*;
     use crate::internal::sweep;
     use crate::internal::Internal;
+    use crate::layout::keys::Database;
 
     #[test]
     fn the_setting_is_read_and_shown_as_in_redis() {
@@ -416,7 +417,7 @@ mod tests {
             &mut txn,
             Classes::LIST,
             "lpush",
-            &keys::record_key(3, b"a\0b"),
+            &keys::record_key(Database::new(3), b"a\0b"),
         );
         let notes = Bytes::from(txn.take_notes());
         let event = Event {

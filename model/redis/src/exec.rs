@@ -38,7 +38,7 @@
 //!      a new value is a conflict, and so is a write of the same connection before `MULTI`.
 //!   3. `WATCH` removes an expired record as part of its own evaluation. So an expired record that
 //!      `EXEC` meets has expired after the `WATCH`. No write reports this; it is a conflict.
-//! - False conflicts are possible: after a change of leader, a split or a merge, when a leader has
+//! - False conflicts are possible: after a change of leader, a split, a merge or a migration, when a leader has
 //!   too many keys to remember, when garbage below the key was swept, or while a large value arrives
 //!   for the key. A real conflict is never missed.
 //!
@@ -50,7 +50,9 @@ use super::error::CommandError;
 use super::number::parse_int;
 use super::reply::{self, Reply};
 use super::{Ran, WRITTEN_BYTES_MAX};
+use crate::closed;
 use crate::internal::Internal;
+use crate::layout::keys::{Database, Layout};
 use crate::layout::value::Value;
 use crate::table::action::{Action, Multi};
 use crate::table::key_specs::{Movable, Uses, CHANGES};
@@ -169,7 +171,7 @@ pub fn has(args: &[Bytes], kind: impl Fn(&'static Spec, &[u8]) -> bool) -> bool 
 /// The record keys that a transaction reads or writes, watched ones included. Of several commands in a row that use the
 /// same key, one counts. A worker and a door go through 100,000 commands here while others wait, so commands with one
 /// key, which most are, are not decoded.
-pub(crate) fn record_keys(args: &[Bytes]) -> Vec<Bytes> {
+pub(crate) fn record_keys(outer: Database, args: &[Bytes]) -> Vec<Bytes> {
     let Some((watched, commands)) = parts(args) else {
         return Vec::new();
     };
@@ -187,15 +189,26 @@ pub(crate) fn record_keys(args: &[Bytes]) -> Vec<Bytes> {
             return Vec::new();
         };
         if !is_answered_by_router(&command.args) {
-            keys.extend(super::record_keys(command.db, &command.args));
+            keys.extend(super::record_keys(
+                carried_by(outer, command.db),
+                &command.args,
+            ));
             last = None;
         }
     }
     keys
 }
 
+/// The database of a command in a transaction. One that was queued for database 0 before a migration ended follows it.
+fn carried_by(outer: Database, db: Database) -> Database {
+    match (db.number, db.layout) {
+        (0, Layout::Interleaved) => outer.layout.first(),
+        _ => db,
+    }
+}
+
 /// Database and name of the key, if a range evaluates the command, and it has no other key.
-fn only_key(command: &[u8]) -> Option<(u8, &[u8])> {
+fn only_key(command: &[u8]) -> Option<(Database, &[u8])> {
     let (db, count, name, key) = codec::beginning(command)?;
     let spec = spec::lookup(name)?;
     let is_simple = spec.scope == Scope::Data
@@ -232,11 +245,15 @@ pub(crate) fn optimistic_read(call: &mut Call<'_, '_>) -> Outcome {
     let (units, _) = parts(call.args).ok_or(CommandError::Of("ERR malformed transaction"))?;
     let mut stamp = None;
     for pair in units.chunks_exact(2).filter(|pair| pair[1].is_empty()) {
+        call.refuse_frozen(&pair[0])?;
         call.read(&pair[0]);
         stamp = call.txn.watch(pair[0].clone());
     }
     let stamp = stamp.ok_or(CommandError::Of("ERR only a leader can watch keys"))?;
     let replies = evaluate(call)?;
+    if call.txn.is_refused() && replies == closed::refusal() {
+        return Ok(replies);
+    }
     let mut both = Reply::with_capacity(call.protocol, stamp.len() + replies.len() + 32);
     both.array(2).bulk(&stamp).raw(&replies);
     Ok(both.finish())
@@ -268,7 +285,7 @@ fn execute(call: &mut Call<'_, '_>) -> Outcome {
         if stamp.is_empty() {
             continue;
         }
-        if !call.txn.is_unchanged(key, stamp) || has_expired(call, key) {
+        if call.is_frozen(key) || !call.txn.is_unchanged(key, stamp) || has_expired(call, key) {
             call.txn.refuse();
             return Ok(reply::nil_array(call.protocol));
         }
@@ -279,10 +296,14 @@ fn execute(call: &mut Call<'_, '_>) -> Outcome {
     let mut bytes = 0;
     // Decoded one by one: a worker that gives up a large transaction has not looked at all of it.
     for command in commands {
-        let Ok(command) = codec::decode_command(command) else {
+        let Ok(mut command) = codec::decode_command(command) else {
             call.txn.clear();
             return Err(malformed);
         };
+        if command.db.is_interleaved() && call.db.layout != Layout::Interleaved {
+            return Err(closed::refuse(call.txn));
+        }
+        command.db = carried_by(call.db, command.db);
         if is_answered_by_router(&command.args) {
             replies.nil();
             continue;
@@ -347,7 +368,7 @@ mod tests {
 
     fn encoded(line: &str) -> Bytes {
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-        encode_command(Protocol::Resp2, 0, &args)
+        encode_command(Protocol::Resp2, Database::new(0), &args)
     }
 
     fn exec(keyspace: &mut Keyspace, lines: &[&str]) -> String {
@@ -377,7 +398,7 @@ mod tests {
         assert_eq!(keyspace.writes, 0);
         let lines = ["SET foo 1", "RPUSH foo1 a", "SORT foo1 BY mykey*"];
         let args = arguments(&[], lines.map(encoded).to_vec());
-        assert_eq!(record_keys(&args).len(), 3);
+        assert_eq!(record_keys(Database::new(0), &args).len(), 3);
     }
 
     #[test]
@@ -386,14 +407,14 @@ mod tests {
             for count in spec.arity.unsigned_abs().into()..8_usize {
                 let more = (1..count).map(|n| Bytes::from(n.to_string()));
                 let args: Vec<Bytes> = [Bytes::from(spec.name)].into_iter().chain(more).collect();
-                let mut wanted = spec::record_keys(spec, 3, &args);
+                let mut wanted = spec::record_keys(spec, Database::new(3), &args);
                 if is_answered_by_router(&args) {
                     wanted.clear();
                 }
-                let command = encode_command(Protocol::Resp2, 3, &args);
+                let command = encode_command(Protocol::Resp2, Database::new(3), &args);
                 // The second one, in a row with the first, adds nothing.
                 let twice = arguments(&[], vec![command.clone(), command]);
-                let mut found = record_keys(&twice);
+                let mut found = record_keys(Database::new(0), &twice);
                 found.truncate(wanted.len());
                 assert_eq!(found, wanted, "{args:?}");
             }
@@ -454,7 +475,10 @@ mod tests {
         ] {
             let command = encoded(line);
             let transaction = arguments(&[], vec![command.clone()]);
-            for command in [command, encode_command(Protocol::Resp2, 0, &transaction)] {
+            for command in [
+                command,
+                encode_command(Protocol::Resp2, Database::new(0), &transaction),
+            ] {
                 let mut txn = Txn::new(&keyspace.records).with_steps(1000);
                 let reply = attempt(|| RedisModel.evaluate(&context, &command, &mut txn));
                 assert_eq!(reply, None, "{line}");
@@ -464,7 +488,7 @@ mod tests {
 
     #[test]
     fn what_is_watched_is_compared_before_anything_is_done() {
-        let key = |name: &str| keys::record_key(0, name.as_bytes());
+        let key = |name: &str| keys::record_key(Database::new(0), name.as_bytes());
         let memory = Only(key("k"));
         let expiring = crate::layout::value::string(0, Some(1000), &[b"x"]);
         let records = BTreeMap::from([(key("k"), expiring)]);
@@ -507,7 +531,7 @@ mod tests {
                 .map(|(name, stamp)| (key(name), Bytes::copy_from_slice(stamp.as_bytes())))
                 .collect();
             let args = arguments(&watched, vec![encoded("SET m 1")]);
-            encode_command(Protocol::Resp2, 0, &args)
+            encode_command(Protocol::Resp2, Database::new(0), &args)
         };
         for (now_ms, watched, done) in [
             (999, &[("k", "now")][..], true),

@@ -2,11 +2,10 @@
 
 use super::call::Call;
 use super::codec::{encode_command, Protocol};
-use super::RedisModel;
 use crate::layout::collection::Collection;
 use crate::layout::{keys, value};
 use bytes::Bytes;
-use rangekv_model::eval::{Clearing, Context, Evaluator, Txn, View, Visitor};
+use rangekv_model::eval::{Clearing, Context, Txn, View, Visitor};
 use rangekv_model::footprint::Footprint;
 use rangekv_proto::ClusterVersion;
 use std::cell::Cell;
@@ -22,6 +21,8 @@ pub(crate) struct Keyspace {
     pub start: Bytes,
     pub end: Bytes,
     pub db: u8,
+    pub is_interleaved: bool,
+    pub closed: keys::ClosedDatabases,
     pub cluster: ClusterVersion,
     /// Whether the disk has free space.
     pub has_disk_space: bool,
@@ -33,8 +34,6 @@ pub(crate) struct Keyspace {
     pub notes: Vec<u8>,
     /// From how many records on spans are cleared, see [`Txn::with_clearing`].
     pub clears_from: Option<usize>,
-    /// See [`Clearing::is_later`].
-    pub clears_later: bool,
     /// Units that others hold, in order.
     pub held: Vec<Bytes>,
     /// How many spans were cleared so far.
@@ -52,7 +51,7 @@ impl Keyspace {
         Keyspace {
             now_ms: 1_000_000,
             start: keys::slot_start(0),
-            end: keys::slot_start(keys::SLOTS),
+            end: keys::all_databases().end,
             cluster: ClusterVersion::CURRENT,
             has_disk_space: true,
             steps: u64::MAX,
@@ -75,7 +74,6 @@ impl Keyspace {
         let clearing = self.clears_from.map(|records_min| Clearing {
             records_min,
             held: &held,
-            is_later: self.clears_later,
         });
         let mut txn = Txn::new(&view)
             .with_clearing(clearing)
@@ -83,8 +81,8 @@ impl Keyspace {
             .with_steps(self.steps)
             .with_subscriptions(self.subscriptions);
         let context = self.context();
-        let command = encode_command(Protocol::Resp2, self.db, args);
-        let reply = RedisModel.evaluate(&context, &command, &mut txn);
+        let command = encode_command(Protocol::Resp2, self.database(), args);
+        let reply = crate::closed::evaluate(self.closed, &context, &command, &mut txn);
         self.footprint = txn.footprint();
         let notes = txn.take_notes();
         let cleared = txn.take_cleared();
@@ -108,14 +106,14 @@ impl Keyspace {
 
     /// Stores a string in one record, however long it is. Commands do so only under a very long key.
     pub fn set_whole(&mut self, key: &str, bytes: &[u8]) {
-        let key = keys::record_key(self.db, key.as_bytes());
+        let key = keys::record_key(self.database(), key.as_bytes());
         self.records.insert(key, value::string(0, None, &[bytes]));
     }
 
     /// Gives each element of the collection at `key`, if there is one, a record of its own, as if the collection
     /// had once been large. If it `stays`, the next command does not pack it.
     pub fn spread(&mut self, key: &str, stays: bool) {
-        let key = keys::record_key(self.db, key.as_bytes());
+        let key = keys::record_key(self.database(), key.as_bytes());
         self.edit(|call| {
             let value = call.read(&key);
             if let Some(mut found) = value.and_then(|value| Collection::parse(&key, &value)) {
@@ -132,11 +130,19 @@ impl Keyspace {
         let context = self.context();
         edit(&mut Call {
             writes: true,
-            ..Call::new(&context, Protocol::Resp2, self.db, &[], &mut txn)
+            ..Call::new(&context, Protocol::Resp2, self.database(), &[], &mut txn)
         });
         let writes = txn.into_writes();
         self.seed = self.seed.wrapping_add(1);
         self.apply(writes);
+    }
+
+    fn database(&self) -> keys::Database {
+        let mut db = keys::Database::new(self.db);
+        if self.is_interleaved {
+            db.layout = keys::Layout::Interleaved;
+        }
+        db
     }
 
     fn context(&self) -> Context<'_> {

@@ -2,16 +2,16 @@
 //!
 //! The importer is a replica of its source. It evaluates over records of its own, which are the whole keyspace, and sends the
 //! writes to the cluster. So no command needs a transaction across ranges, and none runs twice.
+//! Its records are in the separate layout, with all 256 databases.
 //!
 //! Invariant (source-decides-expiry): expiry times are stored and not heeded. Only the source's `DEL` removes a key. Otherwise a key
 //! whose renewal is still on its way would be lost for good.
 
 use crate::call::{Call, Outcome};
-use crate::closed::ALL_DATABASES;
 use crate::codec::Protocol;
 use crate::error::CommandError;
 use crate::internal::{sweep, Internal};
-use crate::layout::keys::{self, DATABASES};
+use crate::layout::keys::{self, ClosedDatabases, Database, DatabaseSet, WIDEST};
 use crate::number::parse_int;
 use crate::rdb::file::Piece;
 use crate::table::action::{Action, Broadcast, KeyspaceCommand, Local, NodeCommand, Upkeep};
@@ -56,7 +56,7 @@ pub fn meaning(args: &[Bytes]) -> Meaning {
         Action::Forward | Action::Get => {
             let name = |key: &Bytes| Some(keys::decode(key)?.2.into_owned().into());
             Meaning::Keys(
-                spec::record_keys(spec, 0, args)
+                spec::record_keys(spec, WIDEST.first(), args)
                     .iter()
                     .filter_map(name)
                     .collect(),
@@ -121,11 +121,17 @@ pub fn has_command(name: &[u8]) -> bool {
 /// The error is the text of the reply. The caller then drops the writes.
 fn evaluate(
     (context, txn): (&Context<'_>, &mut Txn<'_>),
-    (db, args): (u8, &[Bytes]),
+    (db, args): (Database, &[Bytes]),
     handler: impl FnOnce(&mut Call<'_, '_>) -> Outcome,
 ) -> Result<(), String> {
-    debug_assert!(db < DATABASES);
-    txn.close(ALL_DATABASES);
+    let db = Database {
+        layout: WIDEST,
+        ..db
+    };
+    txn.close(ClosedDatabases {
+        loading: DatabaseSet::ALL,
+        ..ClosedDatabases::default()
+    });
     let outcome = handler(&mut Call::new(context, Protocol::Resp2, db, args, txn));
     match &outcome.unwrap_or_else(|error| CommandError::to_reply(&error))[..] {
         [b'-', error @ ..] => Err(String::from_utf8_lossy(error.trim_ascii_end()).into_owned()),
@@ -134,7 +140,12 @@ fn evaluate(
 }
 
 /// Runs a command on keys of the database `db`. Times in it count from `context.now_ms`. The error is the text of the reply.
-pub fn run(context: &Context<'_>, db: u8, args: &[Bytes], txn: &mut Txn<'_>) -> Result<(), String> {
+pub fn run(
+    context: &Context<'_>,
+    db: Database,
+    args: &[Bytes],
+    txn: &mut Txn<'_>,
+) -> Result<(), String> {
     match replicated::for_clients(args) {
         None => evaluate((context, txn), (db, args), crate::dispatch),
         Some(commands) => commands
@@ -151,16 +162,21 @@ pub fn run_function(
 ) -> Result<(), String> {
     run(
         context,
-        0,
+        Database::ZERO,
         &[&[Internal::Function.arg()], args].concat(),
         txn,
     )
 }
 
 /// Stores a piece of a value in the database `db`. The first piece replaces whatever is there.
-pub fn put(context: &Context<'_>, db: u8, piece: Piece, txn: &mut Txn<'_>) -> Result<(), String> {
-    let key = keys::record_key(db, &piece.name.key);
+pub fn put(
+    context: &Context<'_>,
+    db: Database,
+    piece: Piece,
+    txn: &mut Txn<'_>,
+) -> Result<(), String> {
     evaluate((context, txn), (db, &[]), |call| {
+        let key = keys::record_key(call.db, &piece.name.key);
         let data_type = types::of(piece.content.kind()).ok_or(BAD_CONTENT)?;
         if piece.is_first {
             data_type.restore(call, &key, piece.expires_at_ms, piece.content)?;
@@ -178,7 +194,7 @@ pub fn sweep(context: &Context<'_>, start: &Bytes, records: u32, txn: &mut Txn<'
         now_ms: 0,
         ..*context
     };
-    let reply = crate::RedisModel.evaluate(&context, &sweep::command(start, records), txn);
+    let reply = crate::RedisModel.evaluate(&context, &sweep::command(WIDEST, start, records), txn);
     sweep::Page::parse(&reply)
         .expect("a sweep has no errors")
         .next

@@ -58,7 +58,8 @@ use bytes::Bytes;
 use call::{Call, Outcome};
 use error::CommandError;
 use internal::{accesses, migrate};
-use layout::keys;
+use layout::keys::{self, Database};
+use rangekv_model::database::HEADER_BYTES;
 use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, UnitChange, UNITS};
 use rangekv_model::quarantine;
 use table::plan::Plan;
@@ -161,7 +162,7 @@ fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes 
 }
 
 /// The record keys that a command names, one of the router's own commands included.
-fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
+fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
     match Internal::parse(&args[0]) {
         Some(internal) => internal.record_keys(db, args),
         None => spec::lookup(&args[0]).map_or(Vec::new(), |spec| spec::record_keys(spec, db, args)),
@@ -246,21 +247,27 @@ fn dispatch(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// Where to cut `[start, end)` (`end` empty = the end of the keyspace) close to `near`. The cut is
-/// at the start of a slot if one lies strictly inside, so that slots stay whole as long as possible.
+/// at the start of a slot of `near`'s database if one lies strictly inside, so that slots stay whole as long as possible.
 /// Within a single slot it is at or after `near`, but never among the records of one user key.
 fn split_key(start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
     let inside = |key: &[u8]| key > start && (end.is_empty() || key < end);
-    let slot = keys::slot_at(near);
-    let slots = [slot, slot.saturating_add(1), slot];
-    let after = slots[..2]
-        .iter()
-        .map(|&slot| keys::slot_start(slot.min(keys::SLOTS)));
-    if let Some(boundary) = after.filter(|key| &key[..] >= near).find(|key| inside(key)) {
-        return Some(boundary);
-    }
-    let before = keys::slot_start(slots[2]);
-    if inside(&before) {
-        return Some(before);
+    let behind_all = keys::all_databases().end;
+    if *near < behind_all[..] {
+        let header: [u8; HEADER_BYTES] =
+            std::array::from_fn(|at| near.get(at).copied().unwrap_or(0));
+        let db = Database::of_key(&header).map_or(Database::ZERO, |(_, db)| db);
+        let slot = db.slot_at(near);
+        let [own, next] = [slot, keys::SLOTS.min(slot + 1)].map(|slot| db.slot_start(slot));
+        let cuts = if own[..] >= *near {
+            [own, next]
+        } else {
+            [next, own]
+        };
+        if let Some(cut) = cuts.into_iter().find(|key| inside(key)) {
+            return Some(cut);
+        }
+    } else if *start < keys::slot_start(keys::SLOTS)[..] && inside(&behind_all) {
+        return Some(behind_all);
     }
     match keys::user_key_prefix(near) {
         // A range may also hold records of other models.
@@ -353,7 +360,7 @@ mod tests {
     fn commands_that_free_disk_space_are_told_from_those_that_may_grow() {
         let encode = |line: &str| {
             let args: Vec<Bytes> = line.split(' ').map(|w| w.to_owned().into()).collect();
-            codec::encode_command(codec::Protocol::Resp2, 0, &args)
+            codec::encode_command(codec::Protocol::Resp2, Database::new(0), &args)
         };
         let writes = spec::all()
             .iter()
@@ -373,10 +380,11 @@ mod tests {
         let transaction = |lines: &[&str]| {
             let commands = lines.iter().map(|line| encode(line)).collect();
             let args = exec::arguments(&[], commands);
-            codec::encode_command(codec::Protocol::Resp2, 0, &args)
+            codec::encode_command(codec::Protocol::Resp2, Database::new(0), &args)
         };
         let start = Bytes::new();
-        let encode_args = |args: &[Bytes]| codec::encode_command(codec::Protocol::Resp2, 0, args);
+        let encode_args =
+            |args: &[Bytes]| codec::encode_command(codec::Protocol::Resp2, Database::new(0), args);
         let part = upload::part(&Bytes::from("k"), None, 0, Bytes::from("value"));
         let set = upload::name_with(std::iter::once(2), "set");
         let set = [set, Bytes::from("k"), Bytes::from_static(&[0; 16])];
@@ -385,7 +393,7 @@ mod tests {
             (encode_args(&set), true),
             (transaction(&["DEL a", "HDEL h f", "GET a", "PING"]), false),
             (transaction(&["DEL a", "SET b c"]), true),
-            (sweep::command(&start, 10), false),
+            (sweep::command(keys::Layout::DEFAULT, &start, 10), false),
             (encode("get a"), false),
             (encode("XGROUP DESTROY a g"), false),
             (encode("XGROUP CREATE a g $ MKSTREAM"), true),
@@ -416,7 +424,8 @@ mod tests {
             assert_eq!(keyspace.run(line), expected);
         }
         let args = [Bytes::from("GET")];
-        let mut short = codec::encode_command(codec::Protocol::Resp2, 0, &args).to_vec();
+        let mut short =
+            codec::encode_command(codec::Protocol::Resp2, Database::new(0), &args).to_vec();
         short.pop();
         let view = std::collections::BTreeMap::new();
         let context = Context {
@@ -446,8 +455,8 @@ mod tests {
 
     #[test]
     fn splits_prefer_the_start_of_a_slot() {
-        let key = |key: &str| keys::record_key(0, key.as_bytes());
-        let slot = keys::slot_start;
+        let key = |key: &str| keys::record_key(Database::new(0), key.as_bytes());
+        let (slot, db) = (keys::slot_start, Database::new(200));
         let foo = keys::slot(b"foo");
         let (start, end) = (slot(0), slot(keys::SLOTS));
         for (start, end, near, expected) in [
@@ -461,6 +470,19 @@ mod tests {
             (slot(foo), slot(foo + 1), key("foo"), Some(key("foo"))),
             (slot(foo), slot(foo + 1), slot(foo), None),
             (key("foo"), slot(foo + 1), key("foo"), None),
+            // In another database.
+            (
+                end.clone(),
+                Bytes::new(),
+                keys::record_key(db, b"foo"),
+                Some(db.slot_start(foo + 1)),
+            ),
+            (
+                start.clone(),
+                Bytes::new(),
+                db.slot_start(0),
+                Some(db.slot_start(0)),
+            ),
             // Outside of Redis.
             (
                 Bytes::from("\x10"),
@@ -472,7 +494,7 @@ mod tests {
                 slot(5),
                 Bytes::new(),
                 Bytes::from("\x40"),
-                Some(end.clone()),
+                Some(keys::all_databases().end),
             ),
             // Among the records of another model.
             (end.clone(), Bytes::new(), Bytes::from("\x40\x01"), None),
@@ -489,7 +511,7 @@ mod tests {
     fn splits_never_separate_the_records_of_a_key() {
         let foo = keys::slot(b"foo");
         let (start, end) = (keys::slot_start(foo), keys::slot_start(foo + 1));
-        let record = keys::record_key(0, b"foo");
+        let record = keys::record_key(Database::new(0), b"foo");
         let after = keys::after_user_key(&record);
         let element = Bytes::from([&record[..], b"element"].concat());
         let split = |start: &[u8], end: &[u8]| RedisModel.split_key(start, end, &element);
@@ -507,7 +529,7 @@ mod tests {
         ) {
             // One slot, so that the cut has to be found among its keys.
             cuts.sort();
-            let key = |name: &str| keys::record_key(0, format!("{{t}}{name}").as_bytes());
+            let key = |name: &str| keys::record_key(Database::new(0), format!("{{t}}{name}").as_bytes());
             let (start, end) = (key(&cuts[0]), key(&cuts[1]));
             let near = [&key(&near)[..], &sub].concat();
             if let Some(cut) = RedisModel.split_key(&start, &end, &near) {

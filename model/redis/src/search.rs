@@ -2,6 +2,7 @@
 
 use crate::acl::Rights;
 use crate::codec::Protocol;
+use crate::layout::keys::Database;
 use crate::table::action::Search;
 use bytes::Bytes;
 
@@ -13,7 +14,7 @@ pub struct Command {
     /// The arguments, beginning with the name. Their number fits the command's arity.
     pub args: Vec<Bytes>,
     /// The connection's database.
-    pub db: u8,
+    pub db: Database,
     /// The version of the reply.
     pub protocol: Protocol,
     /// Its user's rights; `None` = the user may do everything.

@@ -5,10 +5,10 @@
 //!
 //! Invariant: the bytes of the request, the reply, the steps and the lookups are those of the general path.
 
-use super::codec::Protocol;
+use super::codec::{self, Protocol};
 use super::reply;
 use crate::internal::Internal;
-use crate::layout::keys::{self, DATABASES};
+use crate::layout::keys::{self, Database};
 use crate::layout::value::{Value, ValueKind};
 use bytes::{Bytes, BytesMut};
 use rangekv_model::eval::{Context, Lookups, Txn, View, BYTES_PER_STEP};
@@ -33,7 +33,7 @@ pub struct Writer(BytesMut);
 
 impl Writer {
     /// As [`keys::record_key`]; `None` if the key is not short.
-    pub fn record_key(&mut self, db: u8, key: &[u8]) -> Option<Bytes> {
+    pub fn record_key(&mut self, db: Database, key: &[u8]) -> Option<Bytes> {
         with_record_key(db, key, |record_key| self.write([record_key]))
     }
 
@@ -41,12 +41,12 @@ impl Writer {
     pub fn request(
         &mut self,
         protocol: Protocol,
-        db: u8,
+        db: Database,
         key: &[u8],
         whole_max: [u8; 4],
     ) -> Option<Bytes> {
-        let (head, length) = ([protocol.version(), db], [key.len() as u8]);
-        let parts = [&head[..], &NAME, &length, key, &[4], &whole_max];
+        let ((head, head_bytes), length) = (codec::header(protocol, db), [key.len() as u8]);
+        let parts = [&head[..head_bytes], &NAME, &length, key, &[4], &whole_max];
         (key.len() <= KEY_BYTES_MAX).then(|| self.write(parts))
     }
 
@@ -65,27 +65,22 @@ impl Writer {
     }
 }
 
-fn with_record_key<T>(db: u8, key: &[u8], then: impl FnOnce(&[u8]) -> T) -> Option<T> {
+fn with_record_key<T>(db: Database, key: &[u8], then: impl FnOnce(&[u8]) -> T) -> Option<T> {
     let mut buffer = [0; KEY_BYTES_MAX + keys::PLAIN_KEY_EXTRA_BYTES];
     keys::plain_record_key(db, key, &mut buffer).map(then)
 }
 
 /// The reply to an encoded command; `None` if it has to take the general path.
 pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> Option<Bytes> {
-    let ([version, db], rest) = encoded.split_first_chunk()?;
-    let (length, rest) = rest.strip_prefix(&NAME)?.split_first()?;
+    let (protocol, db, at) = codec::read_header(encoded).ok()?;
+    let (length, rest) = encoded[at..].strip_prefix(&NAME)?.split_first()?;
     let (key, rest) = rest.split_at_checked(usize::from(*length))?;
     let whole_max = u32::from_be_bytes(rest.strip_prefix(&[4])?.try_into().ok()?);
-    let protocol = match version {
-        2 => Protocol::Resp2,
-        3 => Protocol::Resp3,
-        _ => return None,
-    };
     // Somebody may want to hear of a miss.
-    if *db >= DATABASES || txn.subscriptions() != 0 {
+    if txn.subscriptions() != 0 {
         return None;
     }
-    with_record_key(*db, key, |key| {
+    with_record_key(db, key, |key| {
         if key < context.start || !context.end.is_empty() && key >= context.end {
             return None;
         }
@@ -116,7 +111,7 @@ pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{codec, run};
+    use crate::run;
     use rangekv_model::eval::Visitor;
     use rangekv_proto::ClusterVersion;
 
@@ -152,7 +147,10 @@ mod tests {
             (b"a\0", false),
         ];
         let (mut writer, whole_max) = (Writer::default(), 5u32.to_be_bytes());
-        for (protocol, db) in [(Protocol::Resp2, 0), (Protocol::Resp3, DATABASES - 1)] {
+        for (protocol, db) in [
+            (Protocol::Resp2, Database::ZERO),
+            (Protocol::Resp3, Database::new(255)),
+        ] {
             for (key, is_short) in names {
                 let record_key = keys::record_key(db, key);
                 assert_eq!(

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor};
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::RedisModel;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,7 +107,7 @@ impl Keyspace {
             cluster: rangekv_proto::ClusterVersion::CURRENT,
             cache: None,
         };
-        let command = encode_command(Protocol::Resp2, 0, args);
+        let command = encode_command(Protocol::Resp2, Database::new(0), args);
         let mut txn = Txn::new(&self.view);
         let reply = RedisModel.evaluate(&context, &command, &mut txn);
         assert_ne!(reply[0], b'-', "{reply:?}");

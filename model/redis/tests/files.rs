@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn};
 use rangekv_model_redis::import::{self, Meaning};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::rdb::file::{self, Entry, Fault, Selection};
 use rangekv_model_redis::rdb::Dialect;
 use rangekv_proto::ClusterVersion;
@@ -43,7 +44,7 @@ impl Records {
     }
 
     fn run(&mut self, line: &str) {
-        self.evaluate(|context, txn| import::run(context, 0, &words(line), txn));
+        self.evaluate(|context, txn| import::run(context, Database::ZERO, &words(line), txn));
     }
 
     /// Returns the number of pieces of each key.
@@ -54,7 +55,7 @@ impl Records {
                 panic!("there are only keys")
             };
             *pieces.entry(piece.name.key.clone()).or_default() += 1;
-            self.evaluate(|context, txn| import::put(context, 0, piece, txn));
+            self.evaluate(|context, txn| import::put(context, Database::ZERO, piece, txn));
             Ok::<_, Fault>(())
         };
         file::read(&mut bytes, &mut take).unwrap();

@@ -6,7 +6,7 @@ use crate::wire::{Catalog, Entry};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Txn, View};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::table::action::{Action, NodeCommand, Search};
 use rangekv_model_redis::table::spec;
 
@@ -35,12 +35,12 @@ pub(crate) fn name_of(args: &[Bytes]) -> Result<Search> {
 }
 
 impl Catalog {
-    pub fn read(view: &dyn View, db: u8) -> Result<Catalog> {
+    pub fn read(view: &dyn View, db: Database) -> Result<Catalog> {
         Catalog::decode(view.get(&keys::indexes(db)).unwrap_or_default())
             .map_err(|why| format!("ERR the definitions of indexes can't be read: {why}"))
     }
 
-    pub fn write(&self, txn: &mut Txn<'_>, db: u8) -> Result<()> {
+    pub fn write(&self, txn: &mut Txn<'_>, db: Database) -> Result<()> {
         match self.encoded_len() {
             0 => txn.delete(keys::indexes(db)),
             1..=BYTES_MAX => txn.put(keys::indexes(db), self.encode_to_vec()),

@@ -19,7 +19,7 @@ use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn, REPLY_BYTES_MAX};
 use rangekv_model::{memory, quarantine, time_budget};
 use rangekv_model_redis::acl::Rights;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, ClosedDatabases, Database};
 use rangekv_model_redis::table::action::Search;
 use rangekv_model_redis::{closed, reply, RedisModel};
 use rangekv_proto::ClusterVersion;
@@ -39,8 +39,8 @@ const OTHER_RANGES_NS: u64 = 10_000_000;
 pub struct SearchModel {
     /// The store's shards.
     pub indexes: Arc<Indexes>,
-    /// The databases that are [closed] now.
-    pub closed: Box<dyn Fn() -> u32 + Send + Sync>,
+    /// The databases that are [closed] now, in a cluster of this version.
+    pub closed: Box<dyn Fn(ClusterVersion) -> ClosedDatabases + Send + Sync>,
 }
 
 impl Evaluator for SearchModel {
@@ -98,11 +98,8 @@ impl SearchModel {
         // A plan compares the names in its arguments with each other, and stems the words of its query.
         let query_bytes = request.args.get(2).map_or(0, Bytes::len);
         txn.spend((request.args.len().pow(2) / 128 + query_bytes / 2) as u64);
-        let db = u8::try_from(request.db)
-            .ok()
-            .filter(|db| *db < keys::DATABASES)
-            .ok_or(malformed)?;
-        if (self.closed)() >> db & 1 != 0 {
+        let db = request.database().ok_or(malformed)?;
+        if (self.closed)(context.cluster).contains(db) {
             return Ok(Response {
                 error: closed::refusal(),
                 ..Response::default()
@@ -170,7 +167,7 @@ impl SearchModel {
 
 fn catalog(
     context: &Context<'_>,
-    (task, db): (Task, u8),
+    (task, db): (Task, Database),
     args: &[Bytes],
     txn: &mut Txn<'_>,
 ) -> Result<Vec<crate::wire::Entry>> {

@@ -3,6 +3,7 @@
 use crate::value::{Row, Value};
 use bytes::Bytes;
 use prost::{Enumeration, Message};
+use rangekv_model_redis::layout::keys::{Database, Layout};
 
 /// What a range is asked to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -48,6 +49,33 @@ pub(crate) struct Request {
     /// Keys of other ranges that the same store seems to lead. The response may cover them too.
     #[prost(message, repeated, tag = "9")]
     pub others: Vec<Span>,
+    /// Whether the door's layout is [`Layout::Separate`].
+    #[prost(bool, tag = "10")]
+    pub is_separate: bool,
+}
+
+impl Request {
+    /// A request for all records of `db`.
+    pub fn new(task: Task, db: Database, args: &[Bytes]) -> Request {
+        let span = db.span();
+        Request {
+            task: task.into(),
+            db: db.number.into(),
+            is_separate: db.layout != Layout::Interleaved,
+            args: args.to_vec(),
+            start: span.start,
+            end: span.end,
+            ..Request::default()
+        }
+    }
+
+    /// `None` if its layout can have no such database.
+    pub fn database(&self) -> Option<Database> {
+        if self.is_separate {
+            return Layout::Separate { last: u8::MAX }.database(self.db);
+        }
+        Layout::Interleaved.database(self.db)
+    }
 }
 
 /// The record keys `[start, end)` of a range.

@@ -6,7 +6,7 @@ use rangekv_model::eval::{Context, Evaluator, Txn, SEED_STEP};
 use rangekv_model::journal::{Bounds, Changes, Filter, Journal, Journals};
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, ClosedDatabases, Database};
 use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::{Action, NodeCommand};
 use rangekv_model_redis::table::spec;
@@ -25,12 +25,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 
-struct Written(Filter, Mutex<BTreeSet<Bytes>>);
+pub struct Written(Filter, Mutex<BTreeSet<Bytes>>);
 
 #[derive(Default)]
 pub struct StoreState {
     records: Arc<BTreeMap<Bytes, Bytes>>,
-    journals: Vec<Weak<Written>>,
+    pub journals: Vec<Weak<Written>>,
     /// The slots at which ranges begin, and those that the door knows.
     pub cuts: BTreeSet<u16>,
     pub known_cuts: BTreeSet<u16>,
@@ -53,8 +53,8 @@ impl Journals for Store {
         let bounds = Vec::from_iter(
             [0].into_iter()
                 .chain(cuts)
-                .chain([keys::SLOTS])
-                .map(keys::slot_start),
+                .map(keys::slot_start)
+                .chain([keys::all_databases().end]),
         );
         bounds
             .windows(2)
@@ -127,6 +127,7 @@ pub struct Cluster {
     pub store: Store,
     pub model: SearchModel,
     pub door: Door,
+    pub db: Database,
     pub protocol: Protocol,
     pub rights: Option<Rights>,
     pub reply_bytes_max: usize,
@@ -194,12 +195,13 @@ impl Cluster {
         ));
         let model = SearchModel {
             indexes,
-            closed: Box::new(|| 0),
+            closed: Box::new(|_| ClosedDatabases::default()),
         };
         Cluster {
             store,
             model,
             door: Door::new(0),
+            db: Database::new(0),
             protocol: Protocol::Resp2,
             rights: None,
             reply_bytes_max: usize::MAX,
@@ -218,7 +220,7 @@ impl Cluster {
                 let command = Command {
                     name,
                     args,
-                    db: 0,
+                    db: self.db,
                     protocol: self.protocol,
                     rights: self.rights.clone(),
                 };
@@ -227,7 +229,7 @@ impl Cluster {
             _ => self.evaluate_in(
                 &(keys::slot_start(0), Bytes::new()),
                 &RedisModel,
-                &encode_command(self.protocol, 0, &args),
+                &encode_command(self.protocol, self.db, &args),
             ),
         };
         let (mut rest, mut shown) = (&reply[..], Vec::new());

@@ -3,6 +3,7 @@
 use crate::cluster::Cluster;
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::layout::keys::{ClosedDatabases, Database, Layout};
 use rangekv_model_search::door::{forget_dropped, Door};
 use rangekv_proto::RangeId;
 use std::mem::take;
@@ -137,7 +138,11 @@ fn definitions_change() {
     assert!(cluster.run("FT.INFO shop").ends_with("[indexing failures 1 last indexing error field 'price': it can't take 'cheap' last indexing error key p:4]]"));
     assert!(cluster.model.indexes.memory_bytes() > 0);
     cluster.run_args(["\0FLUSH", "", "100"].map(Into::into).into());
-    futures::executor::block_on(forget_dropped(&cluster, &cluster.model.indexes));
+    futures::executor::block_on(forget_dropped(
+        &cluster,
+        &cluster.model.indexes,
+        Layout::DEFAULT,
+    ));
     assert_eq!(
         (
             cluster.run("FT._LIST"),
@@ -355,4 +360,47 @@ fn a_user_finds_only_the_keys_that_it_may_read() {
     ",
     );
     assert!(cluster.run("FT.INFO shop").contains("num_docs 2 "));
+}
+
+/// Gives `db` an index with one document, which must be the only one found.
+fn index_one(cluster: &mut Cluster, db: Database, key: &str) {
+    cluster.db = db;
+    cluster.run(&format!("HSET {key} n 1"));
+    assert_eq!(cluster.run("FT.CREATE i SCHEMA n NUMERIC"), "OK");
+    cluster.model.indexes.tick();
+    assert_eq!(cluster.run("FT.SEARCH i * NOCONTENT"), format!("[1 {key}]"));
+}
+
+#[test]
+fn only_the_ranges_of_its_database_work_for_an_index() {
+    let mut cluster = Cluster::new(1 << 20);
+    cluster.run("HSET other n 1");
+    index_one(&mut cluster, Database::new(255), "own");
+    let state = cluster.store.0.lock();
+    // Each of the two commands asks the catalog and one range.
+    assert_eq!((state.requests, state.journals.len()), (4, 1));
+}
+
+#[test]
+fn a_migration_closes_the_old_index_and_frees_its_shards() {
+    let (mut cluster, new) = (Cluster::new(1 << 20), Database::new(3));
+    index_one(&mut cluster, new, "new");
+    let bytes = cluster.model.indexes.memory_bytes();
+    index_one(
+        &mut cluster,
+        Layout::Interleaved.database(3).unwrap(),
+        "old",
+    );
+    cluster.model.closed = Box::new(|_| ClosedDatabases {
+        interleaved: true,
+        ..ClosedDatabases::default()
+    });
+    for line in ["FT.SEARCH i *", "FT.DROPINDEX i"] {
+        assert!(cluster.run(line).starts_with("-LOADING"), "{line}");
+    }
+    futures::executor::block_on(forget_dropped(&cluster, &cluster.model.indexes, new.layout));
+    assert_eq!(cluster.model.indexes.memory_bytes(), bytes);
+    index_one(&mut cluster, Database::new(0), "zero");
+    cluster.db = new;
+    assert_eq!(cluster.run("FT.SEARCH i * NOCONTENT"), "[1 new]");
 }

@@ -4,14 +4,15 @@
 //! \0\0rights\0 | the user's name and rules, encoded as the arguments of a command
 //! ```
 //!
-//! The database of that encoding is 1 if the client tracks keys, else 0. Version 0.1.0 ignores it. While databases are full, the last rule is
-//! a zero byte and their bits, in 4 bytes.
+//! The database of that encoding is 1 if the client tracks keys, else 0. Version 0.1.0 ignores it. While databases are full, the last rules are
+//! each a zero byte and the bits of 32 databases, the lowest last. Nodes that know only 16 databases heed only that one.
 //!
 //! A script without such an argument may do everything. Invariant: a client can't forge the argument. Only the last
 //! argument counts, and the door appends one whenever the user is restricted or the client's last argument looks like one.
 
 use super::Rights;
 use crate::codec::{decode_command, encode_command, Protocol};
+use crate::layout::keys::{Database, DatabaseSet};
 use crate::table::spec::{self, Group};
 use bytes::Bytes;
 
@@ -26,24 +27,37 @@ pub struct Caller {
     pub rights: Rights,
     /// The client wants to hear which keys the script has [read](crate::script::messages::Message::Read).
     pub is_tracking: bool,
-    /// The databases whose writes were refused for `maxmemory` when the script was sent, as bits.
-    pub full: u32,
+    /// The databases whose writes were refused for `maxmemory` when the script was sent.
+    pub full: DatabaseSet,
 }
 
 /// Appends a user's rights to a command as its client has sent it, if the command runs a script and needs them.
-pub fn attach(args: &mut Vec<Bytes>, name: &Bytes, rights: &Rights, is_tracking: bool, full: u32) {
-    if (is_tracking || full != 0 || !rights.allow_everything() || is_marked(args))
+pub fn attach(
+    args: &mut Vec<Bytes>,
+    name: &Bytes,
+    rights: &Rights,
+    is_tracking: bool,
+    full: DatabaseSet,
+) {
+    if (is_tracking || !full.is_empty() || !rights.allow_everything() || is_marked(args))
         && runs_script(args)
     {
         let mut words = [vec![name.clone()], rights.rules()].concat();
-        words.extend((full != 0).then(|| [&[0][..], &full.to_be_bytes()].concat().into()));
+        let halves = full
+            .0
+            .into_iter()
+            .flat_map(|it| [it as u32, (it >> 32) as u32]);
+        for bits in halves.rev().skip_while(|bits| *bits == 0) {
+            words.push([&[0][..], &bits.to_be_bytes()].concat().into());
+        }
+        let flag = Database {
+            number: is_tracking.into(),
+            ..Database::ZERO
+        };
         args.push(
-            [
-                MARK,
-                &encode_command(Protocol::Resp2, is_tracking.into(), &words),
-            ]
-            .concat()
-            .into(),
+            [MARK, &encode_command(Protocol::Resp2, flag, &words)]
+                .concat()
+                .into(),
         );
     }
 }
@@ -58,12 +72,15 @@ pub fn caller(args: &[Bytes]) -> Option<Caller> {
     let attached = args.get(typed(args).len())?;
     let read = || {
         let command = decode_command(&attached.slice(MARK.len()..)).ok()?;
-        let (words, is_tracking) = (command.args, command.db == 1);
+        let (words, is_tracking) = (command.args, command.db.number == 1);
         let (name, mut rights) = (words[0].clone(), Rights::default());
-        let mut full = 0;
-        for rule in &words[1..] {
+        let mut full = DatabaseSet::NONE;
+        for (behind, rule) in words[1..].iter().rev().enumerate().rev() {
             match &rule[..] {
-                [0, bits @ ..] => full = u32::from_be_bytes(bits.try_into().ok()?),
+                [0, bits @ ..] => {
+                    let bits = u64::from(u32::from_be_bytes(bits.try_into().ok()?));
+                    *full.0.get_mut(behind / 2)? |= bits << (behind % 2 * 32);
+                }
                 _ => rights.apply(rule).ok()?,
             }
         }
@@ -83,4 +100,19 @@ fn is_marked(args: &[Bytes]) -> bool {
 
 fn runs_script(args: &[Bytes]) -> bool {
     spec::lookup(&args[0]).is_some_and(|spec| spec.group == Group::Scripting && spec.count_at > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_databases_round_trip() {
+        for numbers in [&[3][..], &[32], &[0, 70, 255]] {
+            let full = DatabaseSet::from_iter(numbers.iter().copied());
+            let mut args = ["EVAL", "", "0"].map(Bytes::from).to_vec();
+            attach(&mut args, &"user".into(), &Rights::default(), false, full);
+            assert_eq!(caller(&args).unwrap().full, full);
+        }
+    }
 }

@@ -1,21 +1,28 @@
 //! The databases of a selector: the rules `db=1,3`, `alldbs` and `resetdbs` of Valkey 9.1.
 
 use super::selector::SYNTAX;
+use crate::layout::keys::DatabaseSet;
 use crate::number;
 
-/// A set of database numbers, as one bit for each database that is left out. The default has all databases.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Databases([u64; 4]);
+/// A set of database numbers. The default has all databases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Databases(DatabaseSet);
+
+impl Default for Databases {
+    fn default() -> Self {
+        Databases::ALL
+    }
+}
 
 impl Databases {
     /// `alldbs`.
-    pub const ALL: Databases = Databases([0; 4]);
+    pub const ALL: Databases = Databases(DatabaseSet::ALL);
     /// `resetdbs`.
-    pub const NONE: Databases = Databases([u64::MAX; 4]);
+    pub const NONE: Databases = Databases(DatabaseSet::NONE);
 
     /// Whether `db` is in the set.
     pub fn contains(self, db: u8) -> bool {
-        self.0[usize::from(db / 64)] & (1 << (db % 64)) == 0
+        self.0.contains(db)
     }
 
     /// Whether a channel is shared by all databases, or carries the keyspace events of a database in the set.
@@ -36,8 +43,7 @@ impl Databases {
             Databases::ALL => None,
             Databases::NONE => Some(b"resetdbs".to_vec()),
             _ => {
-                let all = (0..=u8::MAX).filter(|db| self.contains(*db));
-                let all = Vec::from_iter(all.map(|db| db.to_string()));
+                let all = Vec::from_iter(self.0.iter().map(|db| db.to_string()));
                 Some(format!("db={}", all.join(",")).into_bytes())
             }
         }
@@ -49,12 +55,12 @@ impl Databases {
         for digits in list.split(|byte| *byte == b',') {
             let db = number::parse_int(digits).ok_or(SYNTAX)?;
             let db = u8::try_from(db).map_err(|_| "The provided database ID is out of range")?;
-            set.0[usize::from(db / 64)] &= !(1 << (db % 64));
+            set.0.insert(db);
         }
         Ok(set)
     }
 
     pub(super) fn union(self, other: Databases) -> Databases {
-        Databases(std::array::from_fn(|i| self.0[i] & other.0[i]))
+        Databases(self.0.union(other.0))
     }
 }

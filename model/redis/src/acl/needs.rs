@@ -3,6 +3,7 @@
 //! Invariant: every key that the command's arguments name is checked. They are found as for routing.
 
 use super::Databases;
+use crate::layout::keys::WIDEST;
 use crate::number;
 use crate::table::action::{Action, Broadcast, Local};
 use crate::table::key_specs::{self, Movable};
@@ -53,17 +54,19 @@ impl<'a> Needs<'a> {
         if needs_all || needs_selected && !allowed.contains(selected) {
             return Some(0);
         }
-        // A number that is no database gets the command's own error.
+        // A number that no cluster has as a database gets the command's own error.
         let (at, named) = match (spec.action, spec.movable) {
-            (Action::Local(Local::Select), _) => (1, keyspace::parse_database(args.get(1)?).ok()?),
-            (_, Movable::SameInDatabase) => (2, keyspace::move_destination(args)?),
-            (_, Movable::DatabaseOption) => (0, keyspace::copy_destination(args)?),
+            (Action::Local(Local::Select), _) => {
+                (1, keyspace::parse_database(WIDEST, args.get(1)?).ok()?)
+            }
+            (_, Movable::SameInDatabase) => (2, keyspace::move_destination(WIDEST, args)?),
+            (_, Movable::DatabaseOption) => (0, keyspace::copy_destination(WIDEST, args)?),
             (Action::Broadcast(Broadcast::Subscribers), _) => {
                 return args.iter().position(|arg| !allowed.cover_channel(arg));
             }
             _ => return None,
         };
-        (!allowed.contains(named)).then_some(at)
+        (!allowed.contains(named.number)).then_some(at)
     }
 
     /// The index of the first key that `allows` refuses. It is given a key and the bits of the rights needed.

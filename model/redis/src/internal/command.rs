@@ -3,7 +3,7 @@
 use super::{download, dry_run, flush, migrate, paging, piece, records, serialized, sweep, upload};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database};
 use crate::types::stream::follow;
 use crate::{blocking, cache, exec, functions};
 use bytes::Bytes;
@@ -25,7 +25,7 @@ enum Keys {
     /// The record of all libraries of functions.
     Functions,
     /// A function of the database and the arguments finds them.
-    Found(fn(u8, &[Bytes]) -> Vec<Bytes>),
+    Found(fn(Database, &[Bytes]) -> Vec<Bytes>),
 }
 
 /// Whether a command may make the data larger.
@@ -99,9 +99,9 @@ commands! {
     /// Evicts keys, see [`cache`].
     Evict = b"\0EVICT", 2..=ANY, Keys::Records(2, 1), MayGrow::No, cache::evict;
     /// Carries a transaction, see [`exec`].
-    Exec = b"\0EXEC", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), MayGrow::If(exec::may_grow), exec::evaluate;
+    Exec = b"\0EXEC", 2..=ANY, Keys::Found(exec::record_keys), MayGrow::If(exec::may_grow), exec::evaluate;
     /// Carries one range's share of a read-only transaction, see [`exec`].
-    OptimisticRead = b"\0LOOK", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), MayGrow::No, exec::optimistic_read;
+    OptimisticRead = b"\0LOOK", 2..=ANY, Keys::Found(exec::record_keys), MayGrow::No, exec::optimistic_read;
     /// Refuses a transaction if one of the keys exists, see [`exec`].
     Absent = b"\0ABSENT", 1..=ANY, Keys::Each, MayGrow::No, exec::absent;
 
@@ -166,7 +166,7 @@ impl Internal {
     }
 
     /// The record keys that the command names. `args` begin with its name, and may be too few.
-    pub(crate) fn record_keys(self, db: u8, args: &[Bytes]) -> Vec<Bytes> {
+    pub(crate) fn record_keys(self, db: Database, args: &[Bytes]) -> Vec<Bytes> {
         let user_keys = args[1..].iter().map(|key| keys::record_key(db, key));
         match self.row().keys {
             Keys::Unnamed | Keys::All => Vec::new(),
@@ -202,6 +202,11 @@ impl Internal {
         if !row.arity.contains(&call.args.len()) {
             let name = String::from_utf8_lossy(&self.name()[1..]);
             return Err(CommandError::Arity(name.to_ascii_lowercase()));
+        }
+        if let Keys::Records(first, step) = row.keys {
+            for key in call.args.iter().skip(first).step_by(step) {
+                call.refuse_frozen(key)?;
+            }
         }
         (row.evaluate)(call)
     }

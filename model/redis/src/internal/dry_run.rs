@@ -9,6 +9,7 @@
 use super::Internal;
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
+use crate::layout::keys::Database;
 use bytes::Bytes;
 
 /// The command, unless it is an internal one.
@@ -16,7 +17,7 @@ fn command(args: &[Bytes]) -> Option<&[Bytes]> {
     (!Internal::is_reserved(args.get(1)?)).then(|| &args[1..])
 }
 
-pub(super) fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
+pub(super) fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
     command(args).map_or(Vec::new(), |command| crate::record_keys(db, command))
 }
 

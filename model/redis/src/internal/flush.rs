@@ -1,7 +1,7 @@
 //! `\0FLUSH`: removes the keys of one database or of all, for `FLUSHDB` and `FLUSHALL`. As in Redis, search indexes go with them.
 //!
-//! Where much lies ahead, a page [clears](rangekv_model::eval::Txn::clear_span) spans: the rest of the range for `FLUSHALL`, and
-//! for `FLUSHDB` the spans without keys of other databases, or the database's part of each slot. Otherwise it removes key by
+//! Where much lies ahead, a page [clears](rangekv_model::eval::Txn::clear_span) the rest of its span in the range. Only
+//! `FLUSHDB` in the interleaved layout clears the database's part of each slot. Otherwise it removes key by
 //! key, as `DEL` does. It also does so in scripts and transactions, and where others hold keys: it then waits for them.
 //!
 //! Invariants:
@@ -12,19 +12,17 @@
 //! - Elements without a key stay for the [`sweep`](super::sweep), unless a span covers them. A span also covers values
 //!   that are still [arriving](super::upload): their marks and their pieces go together.
 
-use super::paging::{bounds, limit, page_of_number, seek_database};
+use super::paging::{bounds, limit, page_of_number, skip};
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database, Layout};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
-/// Slots that a page of `FLUSHDB` clears at most. Each takes a search for the next record.
+/// Slots that a page of `FLUSHDB` clears at most in the interleaved layout.
 const SLOTS_MAX: usize = 500;
-/// If a database has keys in so many slots in a row, a page clears the next slots without a search. Each might read the disk.
-const DENSE_SLOTS: u16 = 16;
 /// A database is cleared in spans if they have so many records on average.
 const SPAN_RECORDS: usize = 8;
 
@@ -42,7 +40,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         Some(_) => return Err(CommandError::Syntax),
     };
     let limit = limit(call)?;
-    let (cursor, end) = bounds(call.context, &call.args[1]);
+    let (cursor, end) = bounds(call, all, &call.args[1]);
     let named_end = call.args.get(4).filter(|named| **named < end);
     let end = named_end.cloned().unwrap_or(end);
     let (next, deleted) =
@@ -71,11 +69,11 @@ fn delete(
                     return ControlFlow::Break(());
                 }
                 visited += 1;
+                resume = skip(call, all, key);
+                if resume.is_some() {
+                    return ControlFlow::Break(());
+                }
                 match keys::slot_and_database(key) {
-                    Some((slot, db)) if !all && db != call.db => {
-                        resume = Some(seek_database(slot, db, call.db));
-                        return ControlFlow::Break(());
-                    }
                     found
                         if keys::is_metadata(key)
                             || found.is_some_and(|(slot, db)| {
@@ -116,13 +114,11 @@ fn clear(
 ) -> Option<(Bytes, usize)> {
     let least = call.txn.clears_from()?;
     let (first, seen) = look_ahead(call, all, cursor, end, least)?;
-    let (spans, next) = if all {
+    let (spans, next) = if all || call.db.layout != Layout::Interleaved {
         (vec![(first, end.clone())], Bytes::new())
-    } else if call.txn.clears_later() {
+    } else {
         let (slot, _) = keys::slot_and_database(&first)?;
         spans_of_slots(call.db, slot, first, end)
-    } else {
-        spans_of_database(call, first, end)
     };
     let mut begun = false;
     for (start, end) in spans {
@@ -148,10 +144,9 @@ fn look_ahead(
     while seen < least && cursor < *end {
         let mut resume = None;
         call.txn.scan(&cursor, end, &mut |key, _| {
-            let other = keys::slot_and_database(key).filter(|(_, db)| !all && *db != call.db);
-            if let Some((slot, db)) = other {
+            resume = skip(call, all, key);
+            if resume.is_some() {
                 jumps += 1;
-                resume = Some(seek_database(slot, db, call.db));
                 return ControlFlow::Break(());
             }
             if first.is_none() {
@@ -170,56 +165,18 @@ fn look_ahead(
     first.filter(|_| seen >= least).map(|first| (first, seen))
 }
 
-/// The spans from `at` on that hold keys of the command's database, and no others. Also returns where to continue
+/// A span for each slot from `at` on, which lies in the database's part of the slot `first`. Also returns where to continue
 /// (empty = finished).
-fn spans_of_database(
-    call: &Call<'_, '_>,
+fn spans_of_slots(
+    db: Database,
+    first: u16,
     mut at: Bytes,
     end: &Bytes,
 ) -> (Vec<(Bytes, Bytes)>, Bytes) {
-    let mut spans: Vec<(Bytes, Bytes)> = Vec::new();
-    // The last slots with keys, as far as they are in a row.
-    let mut row = 0..0;
-    for _ in 0..SLOTS_MAX {
-        let mut found = None;
-        if at < *end {
-            call.txn.scan(&at, end, &mut |key, _| {
-                found = keys::slot_and_database(key);
-                ControlFlow::Break(())
-            });
-        }
-        let Some((slot, db)) = found else {
-            return (spans, Bytes::new());
-        };
-        if db != call.db {
-            at = seek_database(slot, db, call.db);
-            continue;
-        }
-        row = if row.end == slot { row.start } else { slot }..slot + 1;
-        if row.len() > DENSE_SLOTS.into() {
-            let at = keys::database_start(slot, db);
-            let (more, next) = spans_of_slots(db, slot, at, end);
-            spans.extend(more);
-            return (spans, next);
-        }
-        let behind = keys::database_start(slot, db + 1).min(end.clone());
-        match spans.last_mut() {
-            // Nothing lies in between.
-            Some(last) if last.1 == at => last.1 = behind.clone(),
-            _ => spans.push((at, behind.clone())),
-        }
-        at = behind;
-    }
-    (spans, at)
-}
-
-/// As [`spans_of_database`], without a look at the records: a span for each slot. `at` lies in the database's part of the
-/// slot `first`.
-fn spans_of_slots(db: u8, first: u16, mut at: Bytes, end: &Bytes) -> (Vec<(Bytes, Bytes)>, Bytes) {
     let mut spans = Vec::new();
     for slot in (first..keys::SLOTS).take(SLOTS_MAX) {
-        spans.push((at, keys::database_start(slot, db + 1).min(end.clone())));
-        at = keys::database_start(slot + 1, db);
+        spans.push((at, db.slot_span(slot).end.min(end.clone())));
+        at = db.slot_span(slot + 1).start;
         if at >= *end {
             return (spans, Bytes::new());
         }
@@ -238,12 +195,20 @@ mod tests {
 
     /// 200 keys in each of these databases. Some have elements, and some elements have no key.
     fn filled(databases: &[u8]) -> Keyspace {
+        filled_in(Layout::DEFAULT, databases)
+    }
+
+    fn filled_in(layout: Layout, databases: &[u8]) -> Keyspace {
         let mut keyspace = Keyspace::new();
+        keyspace.is_interleaved = layout == Layout::Interleaved;
         for db in databases {
             for n in 0..200 {
                 // `{t}` puts many keys into one slot.
                 let tag = if n % 2 == 0 { "{t}" } else { "" };
-                let key = keys::record_key(*db, format!("{tag}key:{n}").as_bytes());
+                let key = keys::record_key(
+                    layout.database(*db).unwrap(),
+                    format!("{tag}key:{n}").as_bytes(),
+                );
                 let element = [&key[..], &[0; 9]].concat();
                 if n % 3 == 0 {
                     keyspace
@@ -286,7 +251,8 @@ mod tests {
     }
 
     fn of_others(records: &Records, db: u8) -> Records {
-        let is_other = |key: &Bytes| keys::slot_and_database(key).is_none_or(|(_, of)| of != db);
+        let is_other =
+            |key: &Bytes| keys::slot_and_database(key).is_none_or(|(_, of)| of.number != db);
         let others = records.iter().filter(|(key, _)| is_other(key));
         others
             .map(|(key, value)| (key.clone(), value.clone()))
@@ -303,40 +269,38 @@ mod tests {
     }
 
     #[test]
-    fn the_only_database_is_one_span() {
-        let mut keyspace = filled(&[3]);
-        keyspace.db = 3;
-        assert_eq!((flush(&mut keyspace, false), keyspace.cleared), (1, 1));
-        assert_eq!(keyspace.records.len(), 1);
-    }
-
-    #[test]
-    fn other_databases_stay() {
-        for (least, later) in [(1, false), (20, false), (1_000, false), (1, true)] {
-            let mut keyspace = filled(&[0, 3, 9]);
-            keyspace.clears_later = later;
-            keyspace.clears_from = Some(least);
-            keyspace.db = 3;
-            let others = of_others(&keyspace.records, 3);
-            flush(&mut keyspace, false);
-            assert_eq!(of_others(&keyspace.records, 3), others);
-            let mut left = keyspace.records.keys().filter(|key| keys::is_metadata(key));
-            assert!(left.all(|key| keys::slot_and_database(key).unwrap().1 != 3));
-            assert!(keyspace.cleared == 0 || least < 1_000);
+    fn each_database_is_one_span() {
+        for db in [0, 3] {
+            let mut keyspace = filled(&[0, 2, 3, 4]);
+            keyspace.db = db;
+            let others = of_others(&keyspace.records, db);
+            assert_eq!((flush(&mut keyspace, false), keyspace.cleared), (1, 1));
+            assert_eq!(keyspace.records, others);
         }
     }
 
     #[test]
-    fn a_large_database_is_cleared_without_a_search_in_each_slot() {
-        let mut keyspace = filled(&[0, 9]);
-        keyspace.db = 3;
-        let others = keyspace.records.clone();
-        let key = |n| keys::record_key(3, format!("key:{n}").as_bytes());
-        let records = (0..200_000).map(|n| (key(n), Bytes::from("value")));
-        keyspace.records.extend(records);
-        keyspace.steps = 200;
-        assert!(flush(&mut keyspace, false) < 40);
-        assert!(keyspace.records == others);
+    fn the_copies_of_a_migration_stay() {
+        let mut keyspace = filled_in(Layout::Interleaved, &[0, 1]);
+        let copies = filled(&[1]).records;
+        keyspace.records.extend(copies.clone());
+        flush(&mut keyspace, true);
+        assert_eq!(keyspace.records, copies);
+    }
+
+    #[test]
+    fn other_interleaved_databases_stay() {
+        for (least, db) in [(1, 3), (20, 3), (1_000, 3), (1, 0)] {
+            let mut keyspace = filled_in(Layout::Interleaved, &[0, 3, 9]);
+            keyspace.clears_from = Some(least);
+            keyspace.db = db;
+            let others = of_others(&keyspace.records, db);
+            flush(&mut keyspace, false);
+            assert_eq!(of_others(&keyspace.records, db), others);
+            let mut left = keyspace.records.keys().filter(|key| keys::is_metadata(key));
+            assert!(left.all(|key| keys::slot_and_database(key).unwrap().1.number != db));
+            assert!(keyspace.cleared == 0 || least < 1_000);
+        }
     }
 
     /// Those who hold keys end. The pages that meet them remove key by key, and would have to wait.
@@ -358,7 +322,7 @@ mod tests {
     #[test]
     fn no_value_loses_a_part_of_its_elements() {
         let mut keyspace = filled(&[0]);
-        let key = keys::record_key(0, b"{t}key:6");
+        let key = keys::record_key(Database::new(0), b"{t}key:6");
         let element = Bytes::from([&key[..], &[0; 9]].concat());
         let args = [Internal::Flush.name(), &element, b"50", b"ALL"].map(Bytes::copy_from_slice);
         keyspace.run_args(&args);

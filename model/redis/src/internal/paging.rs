@@ -1,6 +1,6 @@
 //! The commands by which the router scans a keyspace, range by range and page by page.
 //!
-//! Each command works on its own database inside the range that evaluates it:
+//! Each command works on the span of its own database, or of its whole layout, inside the range that evaluates it:
 //!
 //! | arguments after the name | reply |
 //! |---|---|
@@ -28,11 +28,11 @@ use crate::layout::value::Value;
 use crate::number;
 use crate::reply::{self, Reply};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, View};
+use rangekv_model::eval::View;
 use rangekv_model::statistics::{Counts, Sum};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 /// The most records that `\0RANDOM` looks at before it gives up.
 const RANDOM_VISITS_MAX: usize = 10_000;
@@ -83,28 +83,27 @@ pub(super) fn page_of_keys(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 pub(super) fn count(call: &mut Call<'_, '_>) -> Outcome {
-    let (next, _, databases) = count_page(call, Some(call.db), call.context.now_ms)?;
+    let (next, _, databases) = count_page(call, false, call.context.now_ms)?;
     Ok(page_of_number(
         &next,
-        databases[usize::from(call.db)].keys as usize,
+        databases[usize::from(call.db.number)].keys as usize,
     ))
 }
-
-type Databases = [Counts; keys::DATABASES as usize];
 
 /// Counts the keys of one database or of all: by the store's statistics as far as they go, and then by a scan. The statistics leave out
 /// the keys that have expired by `now_ms`. Returns where to continue, the number of reads, and the counts.
 fn count_page(
     call: &Call<'_, '_>,
-    only: Option<u8>,
+    all: bool,
     now_ms: u64,
-) -> Result<(Bytes, usize, Databases), CommandError> {
-    let ((mut start, end), limit) = (bounds(call.context, &call.args[1]), limit(call)?);
-    let (statistics, mut databases, mut reads) = (call.txn.statistics(), Databases::default(), 0);
+) -> Result<(Bytes, usize, Vec<Counts>), CommandError> {
+    let ((mut start, end), limit) = (bounds(call, all, &call.args[1]), limit(call)?);
+    let (statistics, layout, mut reads) = (call.txn.statistics(), call.db.layout, 0);
+    let mut databases = vec![Counts::default(); usize::from(layout.last()) + 1];
     let database = |key: &[u8]| {
         let (_, db) = keys::slot_and_database(key)?;
-        only.is_none_or(|only| only == db)
-            .then_some(usize::from(db))
+        (db == call.db || all && layout.serves(db) && db.number <= layout.last())
+            .then_some(usize::from(db.number))
     };
     let live = |record: &Option<Bytes>| {
         let counts = record
@@ -143,8 +142,10 @@ fn count_page(
                 }
             });
         }
-        let (next, visited) = visit(call, only, rest.clone(), limit, &mut |db, _, value| {
-            databases[usize::from(db)] += value.summary().counts;
+        let (next, visited) = visit(call, all, rest.clone(), limit, &mut |db, _, value| {
+            if let Some(counts) = databases.get_mut(usize::from(db)) {
+                *counts += value.summary().counts;
+            }
             ControlFlow::Continue(())
         });
         (start, reads) = (if next.is_empty() { rest.1 } else { next }, reads + visited);
@@ -158,7 +159,7 @@ fn count_page(
 
 /// As in Redis, a key that has expired may count until it is removed.
 pub(super) fn metrics(call: &mut Call<'_, '_>) -> Outcome {
-    let (next, visited, databases) = count_page(call, None, 0)?;
+    let (next, visited, databases) = count_page(call, true, 0)?;
     let databases = Vec::from_iter((0..).zip(databases).filter(|it| it.1.keys > 0));
     let mut reply = Reply::with_capacity(Protocol::Resp2, next.len() + 32 + 64 * databases.len());
     // Doors of release 0.1 don't ask for the last metric, and can't read it.
@@ -192,11 +193,11 @@ pub(super) fn metrics(call: &mut Call<'_, '_>) -> Outcome {
 pub(super) fn random(call: &mut Call<'_, '_>) -> Bytes {
     let start = &call.args[1];
     let found = if start.is_empty() {
-        let (low, end) = bounds(call.context, b"");
-        let (first_slot, end_slot) = (keys::slot_at(&low), keys::slot_at(&end));
+        let (low, end) = bounds(call, false, b"");
+        let (first_slot, end_slot) = (call.db.slot_at(&low), call.db.slot_at(&end));
         let span = u64::from(end_slot.saturating_sub(first_slot)) + 1;
         let slot = (u64::from(first_slot) + call.context.seed % span).min(u64::from(keys::SLOTS));
-        let near = first_key(call, &keys::slot_start(slot as u16));
+        let near = first_key(call, &call.db.slot_start(slot as u16));
         near.or_else(|| first_key(call, &low)).map(|first| {
             let point = point_in_slot(call, &first);
             first_key(call, &point)
@@ -228,8 +229,8 @@ fn point_in_slot(call: &Call<'_, '_>, first: &Bytes) -> Bytes {
     let Some((slot, db)) = keys::slot_and_database(first) else {
         return first.clone();
     };
-    let (_, end) = bounds(call.context, b"");
-    let end = end.min(keys::database_start(slot, db + 1));
+    let (_, end) = bounds(call, false, b"");
+    let end = end.min(db.slot_span(slot).end);
     let last = call.txn.last_key(first, &end).unwrap_or(first.clone());
     let common = first.iter().zip(&last).take_while(|(a, b)| a == b).count();
     let window = |key: &[u8]| {
@@ -253,7 +254,7 @@ type KeyVisitor<'a> = &'a mut dyn FnMut(u8, Cow<'_, [u8]>, &Value<&[u8]>) -> Con
 /// Visits the unexpired keys of the command's database from `from` on, as [`visit`] does. Returns
 /// where to continue; empty = finished.
 fn scan_page(call: &Call<'_, '_>, from: &[u8], limit: usize, each: KeyVisitor<'_>) -> Bytes {
-    visit(call, Some(call.db), bounds(call.context, from), limit, each).0
+    visit(call, false, bounds(call, false, from), limit, each).0
 }
 
 /// Visits the unexpired keys of one database, or of all, in a span, until `each` breaks or `limit`
@@ -261,7 +262,7 @@ fn scan_page(call: &Call<'_, '_>, from: &[u8], limit: usize, each: KeyVisitor<'_
 /// counts as one record. Returns where to continue (empty = finished), and how many records were looked at.
 fn visit(
     call: &Call<'_, '_>,
-    only: Option<u8>,
+    all: bool,
     (mut cursor, end): (Bytes, Bytes),
     limit: usize,
     each: KeyVisitor<'_>,
@@ -277,11 +278,11 @@ fn visit(
                 return ControlFlow::Break(());
             }
             visited += 1;
-            let Some((slot, db, user_key)) = keys::decode(key) else {
+            let Some((_, db, user_key)) = keys::decode(key) else {
                 return ControlFlow::Continue(());
             };
-            if let Some(only) = only.filter(|only| *only != db) {
-                resume = Some(seek_database(slot, db, only));
+            if let Some(next) = skip(call, all, key) {
+                resume = Some(next);
                 return ControlFlow::Break(());
             }
             if !keys::is_metadata(key) {
@@ -292,7 +293,7 @@ fn visit(
             if value.is_expired(call.context.now_ms) {
                 return ControlFlow::Continue(());
             }
-            let flow = each(db, user_key, &value);
+            let flow = each(db.number, user_key, &value);
             if flow.is_break() {
                 stopped = true;
                 resume = keys::next_user_key_prefix(key);
@@ -308,17 +309,24 @@ fn visit(
     (Bytes::new(), visited)
 }
 
-/// Where the next records of database `wanted` begin, after a record of database `found`.
-pub(crate) fn seek_database(slot: u16, found: u8, wanted: u8) -> Bytes {
-    let slot = if found < wanted { slot } else { slot + 1 };
-    keys::database_start(slot, wanted)
+/// Where to go on if `key` is not of the command's database or, with `all`, of none that its layout serves.
+pub(super) fn skip(call: &Call<'_, '_>, all: bool, key: &[u8]) -> Option<Bytes> {
+    if !all {
+        return call.db.skip(key);
+    }
+    let (slot, db) = keys::slot_and_database(key)?;
+    (!call.db.layout.serves(db)).then(|| db.slot_span(slot).end)
 }
 
-/// `[start, end)`: the part of the range that belongs to Redis and is not before `from`.
-pub(crate) fn bounds(context: &Context<'_>, from: &[u8]) -> (Bytes, Bytes) {
-    let (first, end) = (keys::slot_start(0), keys::slot_start(keys::SLOTS));
-    let start = from.max(context.start).max(&first);
-    let end = match context.end {
+/// `[start, end)`: the part of the range that lies in the span of the command's database, or of `all`, and is not before `from`.
+pub(super) fn bounds(call: &Call<'_, '_>, all: bool, from: &[u8]) -> (Bytes, Bytes) {
+    let Range { start: first, end } = if all {
+        call.db.layout.span()
+    } else {
+        call.db.span()
+    };
+    let start = from.max(call.context.start).max(&first);
+    let end = match call.context.end {
         [] => end,
         inside if inside < &end[..] => Bytes::copy_from_slice(inside),
         _ => end,
@@ -343,6 +351,7 @@ mod tests {
     use super::*;
     use crate::harness::Keyspace;
     use crate::internal::Internal;
+    use crate::layout::keys::Database;
     use std::collections::BTreeMap;
     use std::collections::BTreeSet;
 
@@ -359,7 +368,7 @@ mod tests {
             }
         }
         keyspace.db = 0;
-        let owner = keys::record_key(0, b"key:7");
+        let owner = keys::record_key(Database::new(0), b"key:7");
         for n in 0..50u8 {
             let element = [&owner[..], &[n]].concat();
             keyspace
@@ -460,7 +469,10 @@ mod tests {
         let mut keyspace = filled();
         let whole = all_keys(&mut keyspace, "1000", "", "").len();
         let (first, end) = (keyspace.start.clone(), keyspace.end.clone());
-        for cut in [keys::slot_start(5000), keys::record_key(0, b"{t}100")] {
+        for cut in [
+            keys::slot_start(5000),
+            keys::record_key(Database::new(0), b"{t}100"),
+        ] {
             (keyspace.start, keyspace.end) = (first.clone(), cut.clone());
             let left = all_keys(&mut keyspace, "5", "", "").len();
             (keyspace.start, keyspace.end) = (cut, end.clone());
@@ -554,7 +566,7 @@ mod tests {
                 .iter()
                 .all(|(k, v)| others.get(k) == Some(v)));
             let mut keys = keyspace.records.keys().filter(|k| keys::is_metadata(k));
-            assert!(keys.all(|key| keys::slot_and_database(key).unwrap().1 != 0));
+            assert!(keys.all(|key| keys::slot_and_database(key).unwrap().1.number != 0));
         }
     }
 
@@ -581,7 +593,7 @@ mod tests {
         keyspace.end = keys::slot_start(slot + 1);
         assert!(distinct(&mut keyspace) > 20, "a single slot is no trap");
         (keyspace.start, keyspace.end) = (first, end);
-        let first = random(&mut keyspace, &keys::record_key(0, b"foo"));
+        let first = random(&mut keyspace, &keys::record_key(Database::new(0), b"foo"));
         assert!(first.starts_with(b"$"));
         keyspace.db = 9;
         assert_eq!(random(&mut keyspace, b""), reply::nil(Protocol::Resp2));

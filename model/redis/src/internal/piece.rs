@@ -13,6 +13,7 @@
 use super::Internal;
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
+use crate::layout::keys::Database;
 use crate::number::parse_int;
 use bytes::Bytes;
 
@@ -32,7 +33,7 @@ fn split(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes])> {
     (Internal::parse(command.first()?) != Some(Internal::Piece)).then_some((read, command))
 }
 
-pub(super) fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
+pub(super) fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
     split(args).map_or(Vec::new(), |(_, command)| crate::record_keys(db, command))
 }
 
@@ -45,6 +46,7 @@ pub(super) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     // Only the command's own reads count as lookups.
     call.writes = true;
     for key in read {
+        call.refuse_frozen(key)?;
         call.reported_if_missing = vec![key.clone()];
         call.read(key);
     }

@@ -21,7 +21,7 @@ use crate::codec::{encode_command, Protocol};
 use crate::error::CommandError;
 use crate::internal::Internal;
 use crate::layout::collection::Collection;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database};
 use crate::layout::meta::{Meta, NO_VERSION};
 use crate::layout::text::Text;
 use crate::layout::value::{self, Value, ValueKind, RAW};
@@ -59,7 +59,11 @@ pub fn arguments(name: &Bytes, user_keys: impl Iterator<Item = Bytes>) -> Vec<By
 pub type Pairs = Vec<(Bytes, Bytes)>;
 
 /// The keys and fields that the patterns of a `SORT` name, given the records of its source; or its error reply.
-pub fn named(records: &BTreeMap<Bytes, Bytes>, db: u8, args: &[Bytes]) -> Result<Pairs, Bytes> {
+pub fn named(
+    records: &BTreeMap<Bytes, Bytes>,
+    db: Database,
+    args: &[Bytes],
+) -> Result<Pairs, Bytes> {
     let named = sort::named(records, db, args).map_err(|error| error.to_reply())?;
     if named.len() > NAMED_MAX {
         return Err(TOO_MANY.to_reply());
@@ -87,14 +91,19 @@ pub fn named_arguments<'a>(pairs: impl Iterator<Item = &'a (Bytes, Bytes)>) -> V
 pub fn evaluate_over(
     records: &BTreeMap<Bytes, Bytes>,
     protocol: Protocol,
-    db: u8,
+    db: Database,
     args: &[Bytes],
 ) -> Bytes {
     evaluate_in(&mut Txn::new(records), protocol, db, args)
 }
 
 /// Evaluates a command in a transaction over such records.
-pub(crate) fn evaluate_in(txn: &mut Txn<'_>, protocol: Protocol, db: u8, args: &[Bytes]) -> Bytes {
+pub(crate) fn evaluate_in(
+    txn: &mut Txn<'_>,
+    protocol: Protocol,
+    db: Database,
+    args: &[Bytes],
+) -> Bytes {
     // Expired keys were left out. If the command makes a value, the range that stores it chooses the version.
     let context = Context {
         now_ms: 0,
@@ -308,7 +317,7 @@ mod tests {
                 .map(|at| names[at])
                 .collect();
             let records = gathered(&mut keyspace, spec.name, &user_keys);
-            let whole = evaluate_over(&records, Protocol::Resp2, 0, &args);
+            let whole = evaluate_over(&records, Protocol::Resp2, Database::new(0), &args);
             assert_eq!(whole, keyspace.run_args(&args), "{line}");
         }
     }

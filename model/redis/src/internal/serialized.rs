@@ -32,7 +32,7 @@ use crate::codec::Protocol;
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::Classes;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database};
 use crate::layout::text::{Text, WHOLE_BYTES_MAX};
 use crate::layout::value::{string, Value};
 use crate::number::parse_int;
@@ -50,7 +50,7 @@ const BYTES_MAX: usize = crate::reply::BYTES_MAX;
 
 /// The error for a value that can't be serialized.
 pub const TOO_LARGE: CommandError = CommandError::Of(
-    "ERR a value of more than 200 MiB can't be moved to a key in another range, use a {hash tag}",
+    "ERR a value of more than 200 MiB can't be moved to a key in another range, use a {hash tag} and stay in one database",
 );
 
 const DAMAGED: CommandError = CommandError::Of("ERR a value from another range can't be read");
@@ -84,7 +84,7 @@ impl Stored {
 pub fn store_over(
     records: &BTreeMap<Bytes, Bytes>,
     protocol: Protocol,
-    db: u8,
+    db: Database,
     args: &[Bytes],
     destination: &Bytes,
 ) -> (Bytes, Stored) {
@@ -97,7 +97,7 @@ pub fn store_over(
 }
 
 /// The record keys of `\0MAKE`.
-pub(super) fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
+pub(super) fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
     match args {
         [_, _, command @ ..] if !command.is_empty() => crate::record_keys(db, command),
         _ => Vec::new(),

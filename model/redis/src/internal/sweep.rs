@@ -1,7 +1,7 @@
 //! Garbage collection: expired keys, elements of deleted, replaced or trimmed collections, pieces of deleted
 //! or replaced strings, and [uploads](super::upload) that no command has adopted.
 //!
-//! `\0SWEEP start limit [own record …]` goes through a range's records of all databases from a record key on (empty = the start of
+//! `\0SWEEP start limit [own record …]` goes through a range's records of its layout's databases from a record key on (empty = the start of
 //! the range), or only through those of the named keys, which are in order. It looks at no more than `limit` records, and removes those
 //! that no command can see any more. It answers a [`Page`]. A store sends the command only to itself, so it needs no cluster version.
 //!
@@ -19,7 +19,7 @@ use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::{self, Classes};
 use crate::internal::Internal;
-use crate::layout::keys;
+use crate::layout::keys::{self, ClosedDatabases, DatabaseSet, Layout};
 use crate::layout::value::{Value, ValueKind};
 use crate::types;
 use crate::types::data_type::{Judged, Owner};
@@ -30,18 +30,18 @@ use rangekv_model::eval::{Lookups, View};
 use rangekv_model::statistics::RecordModel;
 
 /// The command for a page, in the model's encoding.
-pub fn command(start: &Bytes, records_max: u32) -> Bytes {
-    command_for(&[], start, records_max)
+pub fn command(layout: Layout, start: &Bytes, records_max: u32) -> Bytes {
+    command_for(layout, &[], start, records_max)
 }
 
 /// As [`command`], for the records of these keys only, unless there are none. Of an expired key, it removes only the own record.
-pub fn command_for(owners: &[Bytes], start: &Bytes, records_max: u32) -> Bytes {
+pub fn command_for(layout: Layout, owners: &[Bytes], start: &Bytes, records_max: u32) -> Bytes {
     let head = [
         Internal::Sweep.arg(),
         start.clone(),
         records_max.to_string().into(),
     ];
-    encode_command(Protocol::Resp2, 0, &[&head, owners].concat())
+    encode_command(Protocol::Resp2, layout.first(), &[&head, owners].concat())
 }
 
 /// The result of a page.
@@ -96,9 +96,11 @@ fn owner(key: &[u8], value: &Value<&[u8]>, now_ms: u64) -> Owner {
 struct Sweeper {
     now_ms: u64,
     /// The databases that are [closed](crate::closed).
-    closed: u32,
+    closed: ClosedDatabases,
+    /// Only the databases that it serves are swept; `None` = all.
+    layout: Option<Layout>,
     /// Those that refuse writes for `maxmemory`.
-    full: u32,
+    full: DatabaseSet,
     owner: Owner,
     /// Records looked at, and their bytes.
     visited: usize,
@@ -115,11 +117,18 @@ struct Sweeper {
 }
 
 impl Sweeper {
+    /// Where to go on if `key` lies in a database that is not swept.
+    fn skip(&self, key: &[u8]) -> Option<Bytes> {
+        let (slot, db) = keys::slot_and_database(key)?;
+        let is_swept = !self.closed.contains(db) && self.layout.is_none_or(|it| it.serves(db));
+        (!is_swept).then(|| db.slot_span(slot).end)
+    }
+
     /// Looks at a record. Returns where to continue if not with the next record.
     fn visit(&mut self, key: &[u8], record: &[u8]) -> Option<Bytes> {
         self.visited += 1;
         self.bytes += record.len();
-        if let Some(behind) = crate::closed::behind(self.closed, key) {
+        if let Some(behind) = self.skip(key) {
             return Some(behind);
         }
         let prefix = keys::user_key_prefix(key)?;
@@ -226,7 +235,7 @@ pub(crate) fn has_garbage(view: &dyn View, owner: &[u8]) -> bool {
 /// `\0SWEEP start limit [own record …]`.
 pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     let (limit, owners) = (paging::limit(call)?, &call.args[3..]);
-    let (start, end) = paging::bounds(call.context, &call.args[1]);
+    let (start, end) = paging::bounds(call, true, &call.args[1]);
     if !owners
         .iter()
         .all(|own| keys::is_metadata(own) && call.contains(own))
@@ -236,7 +245,11 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     let mut page = Sweeper {
         now_ms: call.context.now_ms,
         closed: call.txn.closed(),
-        full: call.context.cache.map_or(0, |it| it.full_databases()),
+        layout: Some(call.db.layout),
+        full: call
+            .context
+            .cache
+            .map_or(DatabaseSet::NONE, |it| it.full_databases()),
         ..Sweeper::default()
     };
     let is_full = |it: &Sweeper| it.visited >= limit || it.bytes > PAGE_BYTES_MAX;
@@ -244,6 +257,9 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         page.scan(&*call.txn, (start, end), &is_full)
     } else {
         owners.iter().find_map(|own| {
+            if page.skip(own).is_some() {
+                return None;
+            }
             let record = (*own >= start && !is_full(&page)).then(|| call.txn.get(own));
             if let Some(record) = record
                 .flatten()
@@ -288,6 +304,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
+    use crate::layout::keys::Database;
 
     /// Sweeps to the end in pages of `limit`; returns how many records were removed.
     fn sweep(keyspace: &mut Keyspace, limit: usize) -> usize {
@@ -386,7 +403,7 @@ mod tests {
     #[test]
     fn what_is_unknown_is_left_alone() {
         let mut keyspace = Keyspace::new();
-        let key = keys::record_key(0, b"k");
+        let key = keys::record_key(Database::new(0), b"k");
         keyspace
             .records
             .insert(key.clone(), Bytes::from_static(b"\xEE\0"));

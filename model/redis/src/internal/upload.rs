@@ -28,7 +28,7 @@
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::internal::Internal;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database, DatabaseSet};
 use crate::layout::text::{self, Large};
 use crate::number::parse_int;
 use crate::table::spec;
@@ -112,7 +112,7 @@ pub fn parse_name(with: &Bytes) -> Option<(Vec<usize>, Bytes)> {
 }
 
 /// The record keys of `\0WITH`.
-pub(super) fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
+pub(super) fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
     let spec = parse_name(&args[0]).and_then(|(_, name)| spec::lookup(&name));
     spec.map_or(Vec::new(), |spec| spec::record_keys(spec, db, args))
 }
@@ -136,10 +136,10 @@ fn uploaded(call: &Call<'_, '_>, key: &[u8], version: u64) -> Result<u64, Comman
     mark.map(|(length, _)| length).ok_or(GIVEN_UP)
 }
 
-/// If `record` is the mark of an upload: until when the upload is kept, ms since the Unix epoch. `full` has the bits of the full databases.
-pub(crate) fn kept_until_ms(key: &[u8], record: &[u8], full: u32) -> Option<u64> {
+/// If `record` is the mark of an upload: until when the upload is kept, ms since the Unix epoch. `full` are the full databases.
+pub(crate) fn kept_until_ms(key: &[u8], record: &[u8], full: DatabaseSet) -> Option<u64> {
     let (_, touched_ms) = two_numbers(record).filter(|_| keys::is_upload(key))?;
-    let keep_ms = if full >> keys::slot_and_database(key)?.1 & 1 != 0 {
+    let keep_ms = if full.contains(keys::slot_and_database(key)?.1.number) {
         KEEP_IF_FULL_MS
     } else {
         KEEP_MS
@@ -347,7 +347,7 @@ mod tests {
         let [l, one, k] = ["l", "1", "k"].map(Bytes::from);
         let mset = [name, l.clone(), one.clone(), k, gone.to_bytes()];
         let set = [Bytes::from("SET"), l, one];
-        let encode = |args: &[Bytes]| encode_command(Protocol::Resp2, 0, args);
+        let encode = |args: &[Bytes]| encode_command(Protocol::Resp2, Database::new(0), args);
         let commands = vec![encode(&set), encode(&mset)];
         let reply = keyspace.run_args(&exec::arguments(&[], commands));
         assert!(reply.starts_with(b"-TRYAGAIN "), "{reply:?}");

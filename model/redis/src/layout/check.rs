@@ -1,20 +1,22 @@
 //! Checks stored records without a command, for `rangekv backup verify --deep`.
 
 use super::collection::Collection;
-use super::keys;
+use super::keys::{self, DatabaseSet, Layout};
 use super::meta::Meta;
 use super::value::{Value, ValueKind};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
-/// Counts the keys of all databases without a bit in `closed`, expired ones included. The error names the first key whose own record does not
+/// Counts the keys of all databases of `layout` that are not `closed`, expired ones included. The error names the first key whose own record does not
 /// decode, or whose collection has another number of elements than that record says.
-pub fn check_all(view: &dyn View, closed: u32) -> Result<u64, String> {
+pub fn check_all(view: &dyn View, layout: Layout, closed: DatabaseSet) -> Result<u64, String> {
     let (mut count, mut result) = (0, Ok(()));
-    let (start, end) = (keys::slot_start(0), keys::slot_start(keys::SLOTS));
-    view.scan(&start, &end, &mut |key, record| {
-        if keys::is_metadata(key) && crate::closed::behind(closed, key).is_none() {
+    let span = layout.span();
+    view.scan(&span.start, &span.end, &mut |key, record| {
+        let is_open = keys::slot_and_database(key)
+            .is_some_and(|(_, db)| layout.serves(db) && !closed.contains(db.number));
+        if is_open && keys::is_metadata(key) {
             count += 1;
             result = check(view, key, record).map_err(|why| {
                 let (_, db, name) = keys::decode(key).expect("it is a key's own record");
@@ -61,6 +63,7 @@ fn check(view: &dyn View, key: &[u8], record: &[u8]) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::harness::Keyspace;
 
     #[test]
@@ -69,6 +72,9 @@ mod tests {
         keyspace.run(&format!("RPUSH l{}", " x".repeat(5_000)));
         keyspace.run("LTRIM l 4000 4001");
         assert!(keyspace.records.len() > 3);
-        assert_eq!(super::check_all(&keyspace.records, 0), Ok(1));
+        assert_eq!(
+            check_all(&keyspace.records, Layout::DEFAULT, DatabaseSet::NONE),
+            Ok(1)
+        );
     }
 }

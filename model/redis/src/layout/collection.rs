@@ -480,6 +480,7 @@ pub(crate) fn position_of(bytes: [u8; 8]) -> i64 {
 mod tests {
     use super::super::keys;
     use crate::harness::Keyspace;
+    use crate::layout::keys::Database;
     use crate::random::Random;
     use bytes::Bytes;
 
@@ -493,7 +494,7 @@ mod tests {
 
     /// The versions of a key's elements.
     fn record_versions(keyspace: &Keyspace, key: &str) -> Vec<u64> {
-        let prefix = keys::record_key(0, key.as_bytes());
+        let prefix = keys::record_key(Database::new(0), key.as_bytes());
         let records = keyspace.records.keys().filter(|k| k.starts_with(&prefix));
         let mut versions: Vec<u64> = records.filter_map(|k| keys::element_version(k)).collect();
         versions.dedup();
@@ -622,7 +623,7 @@ mod tests {
 
     /// 1 if the elements of `k` stand in its own record.
     fn record_count(keyspace: &Keyspace) -> usize {
-        let record = &keyspace.records[&keys::record_key(0, b"k")];
+        let record = &keyspace.records[&keys::record_key(Database::new(0), b"k")];
         if super::Value::parse(record).is_packed() {
             1
         } else {

@@ -1,11 +1,11 @@
 //! The key layout of the Redis model, byte by byte.
 //!
 //! ```text
-//! 20 | slot, 2 bytes big-endian | database, 1 byte | escaped user key | 00 01 | sub-key
+//! 20 | database and slot, 3 bytes | escaped user key | 00 01 | sub-key
 //! ```
 //!
-//! - `20` sets Redis apart: keys below `10` belong to the placement driver, and keys from
-//!   [`slot_start`]`(SLOTS)` = `20 40 00` on belong to other models.
+//! - `20` sets Redis apart: keys below `10` belong to the placement driver, and keys behind
+//!   [`all_databases`] to other models. [`rangekv_model::database`] describes the first four bytes.
 //! - The slot is CRC16/XMODEM of the hash tag (or of the whole key) modulo 16384, as the Redis
 //!   Cluster specification says. Keys of one `{tag}` are therefore neighbours.
 //! - In the user key, `00` becomes `00 FF`, and `00 01` ends it. Since no escaped key contains
@@ -51,8 +51,12 @@
 //! keys sort as user keys do.
 
 use bytes::Bytes;
+use rangekv_model::database::HEADER_BYTES;
 use std::borrow::Cow;
 
+pub use rangekv_model::database::{
+    all_databases, ClosedDatabases, Database, DatabaseSet, Layout, DATABASES_DEFAULT,
+};
 pub use rangekv_model::slots::{hash_tag, slot, slot_at, slot_start, SLOTS, TAG};
 
 /// The key of the record with all libraries of [functions](crate::functions). No keyspace scan meets it.
@@ -60,30 +64,26 @@ pub const FUNCTIONS: &[u8] = b"\x20\xFFfunctions";
 
 /// The key of the record with the definitions of a database's search indexes. It lies among the database's keys, so flushes, backups and
 /// restores treat it as they treat them. It is no user key's record, so no keyspace scan shows it.
-pub fn indexes(db: u8) -> Bytes {
-    [&database_start(0, db)[..], b"\0\x02indexes"]
-        .concat()
-        .into()
+pub fn indexes(db: Database) -> Bytes {
+    [&db.header(0)[..], b"\0\x02indexes"].concat().into()
 }
-/// Databases that `SELECT` offers: 0 to 15.
-pub const DATABASES: u8 = 16;
 
-const HEADER: usize = 4;
+/// The layout in which every number is a database.
+pub(crate) const WIDEST: Layout = Layout::Separate { last: u8::MAX };
+
 const TERMINATOR: [u8; 2] = [0x00, 0x01];
 /// Replaces the terminator's last byte in the first key after all records of a user key.
 const AFTER_TERMINATOR: u8 = 0x02;
 
 /// The key of a user key's own record, in one allocation of exactly its size. It is also the
 /// prefix of the records of its elements.
-pub fn record_key(db: u8, user_key: &[u8]) -> Bytes {
-    debug_assert!(db < DATABASES, "database {db} of {DATABASES}");
+pub fn record_key(db: Database, user_key: &[u8]) -> Bytes {
     let zeros = match memchr::memchr(0, user_key) {
         None => 0,
         Some(first) => user_key[first..].iter().filter(|&&b| b == 0).count(),
     };
-    let mut key = Vec::with_capacity(HEADER + user_key.len() + zeros + TERMINATOR.len());
-    let [high, low] = slot(user_key).to_be_bytes();
-    key.extend_from_slice(&[TAG, high, low, db]);
+    let mut key = Vec::with_capacity(HEADER_BYTES + user_key.len() + zeros + TERMINATOR.len());
+    key.extend_from_slice(&db.header(slot(user_key)));
     if zeros == 0 {
         key.extend_from_slice(user_key);
     } else {
@@ -99,11 +99,11 @@ pub fn record_key(db: u8, user_key: &[u8]) -> Bytes {
 }
 
 /// Bytes that the record key of a user key without zero bytes has beyond that key.
-pub(crate) const PLAIN_KEY_EXTRA_BYTES: usize = HEADER + TERMINATOR.len();
+pub(crate) const PLAIN_KEY_EXTRA_BYTES: usize = HEADER_BYTES + TERMINATOR.len();
 
 /// As [`record_key`], written into `buffer`. `None` if it does not fit, or if the user key has a zero byte.
 pub(crate) fn plain_record_key<'a>(
-    db: u8,
+    db: Database,
     user_key: &[u8],
     buffer: &'a mut [u8],
 ) -> Option<&'a [u8]> {
@@ -111,39 +111,26 @@ pub(crate) fn plain_record_key<'a>(
     if memchr::memchr(0, user_key).is_some() {
         return None;
     }
-    let [high, low] = slot(user_key).to_be_bytes();
-    let (header, rest) = key.split_at_mut(HEADER);
+    let (header, rest) = key.split_at_mut(HEADER_BYTES);
     let (name, terminator) = rest.split_at_mut(user_key.len());
-    header.copy_from_slice(&[TAG, high, low, db]);
+    header.copy_from_slice(&db.header(slot(user_key)));
     name.copy_from_slice(user_key);
     terminator.copy_from_slice(&TERMINATOR);
     Some(key)
 }
 
-/// The first possible key of a database within a slot; for `db` = [`DATABASES`], a key after
-/// all of the slot's records.
-pub fn database_start(slot: u16, db: u8) -> Bytes {
-    let [high, low] = slot.to_be_bytes();
-    Bytes::copy_from_slice(&[TAG, high, low, db])
-}
-
 /// The slot and database that a record key names, without looking at its user key. `None` if
 /// it is not a Redis record or too short to say.
-pub fn slot_and_database(key: &[u8]) -> Option<(u16, u8)> {
-    match key {
-        [TAG, high, low, db, ..] => {
-            let slot = u16::from_be_bytes([*high, *low]);
-            (slot < SLOTS && *db < DATABASES).then_some((slot, *db))
-        }
-        _ => None,
-    }
+#[inline]
+pub fn slot_and_database(key: &[u8]) -> Option<(u16, Database)> {
+    Database::of_key(key)
 }
 
 /// The part of a record key that all records of its user key share: up to and including the
 /// terminator. `None` if `key` is not a Redis record.
 pub fn user_key_prefix(key: &[u8]) -> Option<&[u8]> {
     slot_and_database(key)?;
-    let mut at = HEADER;
+    let mut at = HEADER_BYTES;
     loop {
         at += key[at..].iter().position(|&b| b == 0)?;
         match key.get(at + 1)? {
@@ -161,10 +148,10 @@ pub fn is_metadata(key: &[u8]) -> bool {
 
 /// Slot, database and user key of any record of a key. `None` if `key` is not a Redis record. The
 /// user key is borrowed unless it contains zero bytes.
-pub fn decode(key: &[u8]) -> Option<(u16, u8, Cow<'_, [u8]>)> {
+pub fn decode(key: &[u8]) -> Option<(u16, Database, Cow<'_, [u8]>)> {
     let (slot, db) = slot_and_database(key)?;
     let prefix = user_key_prefix(key)?;
-    let escaped = &prefix[HEADER..prefix.len() - TERMINATOR.len()];
+    let escaped = &prefix[HEADER_BYTES..prefix.len() - TERMINATOR.len()];
     if !escaped.contains(&0) {
         return Some((slot, db, Cow::Borrowed(escaped)));
     }
@@ -327,7 +314,7 @@ mod tests {
     #[test]
     fn layout_is_as_documented() {
         assert_eq!(
-            &record_key(3, b"f\0o")[..],
+            &record_key(Layout::Interleaved.database(3).unwrap(), b"f\0o")[..],
             [
                 &[TAG][..],
                 &slot(b"f\0o").to_be_bytes(),
@@ -370,6 +357,10 @@ mod tests {
         }
     }
 
+    fn database() -> impl Strategy<Value = Database> {
+        prop_oneof![0..2u8, any::<u8>()].prop_map(Database::new)
+    }
+
     fn user_key() -> impl Strategy<Value = Vec<u8>> {
         let byte = prop_oneof![
             Just(0u8),
@@ -384,7 +375,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_round_trip(db in 0..DATABASES, key in user_key(), sub in user_key()) {
+        fn keys_round_trip(db in database(), key in user_key(), sub in user_key()) {
             let record = record_key(db, &key);
             let (found_slot, found_db, found) = decode(&record).unwrap();
             prop_assert_eq!((found_slot, found_db, &found[..]), (slot(&key), db, &key[..]));
@@ -394,18 +385,14 @@ mod tests {
             prop_assert_eq!(is_metadata(&element), sub.is_empty());
             prop_assert!(element[..] < after_user_key(&record)[..]);
             prop_assert_eq!(next_user_key_prefix(&element), Some(after_user_key(&record)));
-            prop_assert!(slot_start(found_slot) < record);
-            prop_assert!(record < slot_start(found_slot + 1));
-            prop_assert!(database_start(found_slot, db) < record);
-            prop_assert!(record < database_start(found_slot, db + 1));
-            prop_assert_eq!(slot_at(&record), found_slot);
+            prop_assert!(db.slot_span(found_slot).contains(&record));
         }
 
         #[test]
-        fn records_order_as_slot_database_and_user_key(
-            a in (0..DATABASES, user_key()), b in (0..DATABASES, user_key()), sub in user_key()
+        fn records_order_as_database_slot_and_user_key(
+            a in (database(), user_key()), b in (database(), user_key()), sub in user_key()
         ) {
-            let order = (slot(&a.1), a.0, &a.1).cmp(&(slot(&b.1), b.0, &b.1));
+            let order = (a.0, slot(&a.1), &a.1).cmp(&(b.0, slot(&b.1), &b.1));
             prop_assert_eq!(record_key(a.0, &a.1).cmp(&record_key(b.0, &b.1)), order);
             if order.is_lt() {
                 let element = [&record_key(a.0, &a.1)[..], &sub].concat();
@@ -417,7 +404,7 @@ mod tests {
         #[test]
         fn any_bytes_decode_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..24)) {
             if let Some((_, db, key)) = decode(&[&[TAG, 0, 1, 2][..], &bytes].concat()) {
-                prop_assert_eq!(db, 2);
+                prop_assert_eq!(db.number, 2);
                 prop_assert!(key.len() <= bytes.len());
             }
         }
@@ -432,7 +419,7 @@ mod tests {
 
         #[test]
         fn elements_of_a_version_are_neighbours(key in user_key(), a: u64, b: u64, sub in user_key()) {
-            let record = record_key(0, &key);
+            let record = record_key(Database::new(0), &key);
             let element = [&version_prefix(&record, a)[..], &sub].concat();
             prop_assert_eq!(element_version(&element), Some(a));
             prop_assert_eq!(element_version(&record), None);

@@ -587,6 +587,7 @@ mod tests {
     use crate::harness::Keyspace;
     use crate::internal::sweep::Page;
     use crate::internal::Internal;
+    use crate::layout::keys::Database;
     use crate::RedisModel;
     use proptest::prelude::*;
     use rangekv_model::eval::{attempt, Evaluator};
@@ -613,14 +614,14 @@ mod tests {
     }
 
     fn large(keyspace: &Keyspace, user_key: &str) -> Option<Large> {
-        let key = keys::record_key(0, user_key.as_bytes());
+        let key = keys::record_key(Database::new(0), user_key.as_bytes());
         Large::parse(&Value::parse(keyspace.records.get(&key)?.clone()))
     }
 
     /// The number of piece records that a string has.
     fn pieces(keyspace: &Keyspace, user_key: &str) -> usize {
         let large = large(keyspace, user_key).expect("a string in pieces");
-        let key = keys::record_key(0, user_key.as_bytes());
+        let key = keys::record_key(Database::new(0), user_key.as_bytes());
         let start = keys::version_prefix(&key, large.version);
         let of_version = keyspace
             .records

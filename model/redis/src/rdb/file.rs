@@ -368,13 +368,13 @@ pub struct Written {
 
 /// What [`write()`] is to write.
 pub struct Selection<'a> {
-    /// The records. It must allow reads while it is scanned.
+    /// The records, in the separate layout. It must allow reads while it is scanned.
     pub view: &'a dyn View,
     /// Who must be able to read the file.
     pub dialect: Dialect,
     /// Keys that have expired at this time are left out, ms since the Unix epoch.
     pub now_ms: u64,
-    /// Hears the number of keys so far, and the slot that is reached.
+    /// Hears the number of keys so far, and the slot that is reached in the present database.
     pub progress: &'a dyn Fn(u64, u16),
 }
 
@@ -430,7 +430,8 @@ pub fn write_keys(
     for key in only.unwrap_or_default() {
         view.get(key).map_or(Ok(()), |it| file.key(key, &it))?;
     }
-    let (mut next, end) = (Some(keys::slot_start(0)), keys::slot_start(keys::SLOTS));
+    let span = keys::all_databases();
+    let (mut next, end) = (Some(span.start), span.end);
     while let Some(start) = next.take().filter(|_| only.is_none()) {
         let mut result = Ok(());
         view.scan(&start, &end, &mut |key, record| {
@@ -474,9 +475,10 @@ impl FileWriter<'_> {
             Value::parse(Bytes::copy_from_slice(record)),
         );
         let (slot, db, name) = keys::decode(&key).expect("it is a key's own record");
-        if value.is_expired(self.selection.now_ms) {
+        if db.is_interleaved() || value.is_expired(self.selection.now_ms) {
             return Ok(());
         }
+        let db = db.number;
         if self.db.replace(db) != Some(db) {
             self.out.byte(SELECT).length(db.into());
         }

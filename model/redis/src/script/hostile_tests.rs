@@ -111,8 +111,9 @@ fn a_script_that_catches_its_end_is_void_all_the_same() {
     for catcher in CATCHERS {
         // The key `b` lies in another range.
         let mut keyspace = Keyspace::new();
-        let [a, b] = [b"a", b"b"]
-            .map(|key| super::super::record_keys(0, &["GET".into(), key[..].into()]).remove(0));
+        let [a, b] = [b"a", b"b"].map(|key| {
+            super::super::record_keys(Database::new(0), &["GET".into(), key[..].into()]).remove(0)
+        });
         (keyspace.start, keyspace.end) = if a < b { (a, b) } else { (a, Bytes::new()) };
         let script = format!(
             "redis.call('decrby', 'a', 5) local function f() redis.call('incrby', 'b', 5) end {catcher} return 1"
@@ -128,8 +129,8 @@ fn a_script_that_catches_its_end_is_void_all_the_same() {
         // The router must hear of the first command that has no reply.
         let script = format!("local function f() redis.call('get', 'first') end {catcher} redis.call('get', 'second')");
         let args = ["EVAL".into(), script, "0".into()].map(Bytes::from);
-        let progress =
-            Rerun::new(Protocol::Resp2, 0, args.to_vec(), 0, 0).go_on(&Replies::default(), true);
+        let progress = Rerun::new(Protocol::Resp2, Database::new(0), args.to_vec(), 0, 0)
+            .go_on(&Replies::default(), true);
         assert!(
             format!("{progress:?}").contains("first"),
             "{catcher}: {progress:?}"
@@ -195,7 +196,8 @@ fn nesting_needs_no_more_stack_than_there_is() {
         let args = ["EVAL".into(), format!("{before}{decode}"), "0".into()].map(Bytes::from);
         let mut replies = Replies::default();
         (0..count).for_each(|_| replies.push(reply::ok()));
-        let progress = Rerun::new(Protocol::Resp2, 0, args.to_vec(), 0, 0).go_on(&replies, true);
+        let progress = Rerun::new(Protocol::Resp2, Database::new(0), args.to_vec(), 0, 0)
+            .go_on(&replies, true);
         assert!(format!("{progress:?}").contains("(2001)"), "{progress:?}");
     }
 }

@@ -49,7 +49,7 @@ use super::exec::COMMANDS_MAX;
 use super::number::parse_int;
 use super::reply::{self, Reply};
 use super::wait::Wanted;
-use crate::layout::keys::DATABASES;
+use crate::layout::keys::{Database, DatabaseSet};
 use crate::table::spec::{self, Flags, Group, InScript, Scope, Spec};
 use crate::table::subcommands;
 use bytes::Bytes;
@@ -321,9 +321,9 @@ struct Own {
     /// `None` = the script may do everything.
     caller: Option<Caller>,
     denials: usize,
-    /// The databases to which it may not add data, as bits.
-    full: u32,
-    db: u8,
+    /// The databases to which it may not add data.
+    full: DatabaseSet,
+    db: Database,
     is_read_only: bool,
     /// Microseconds since the Unix epoch.
     now_us: u64,
@@ -346,7 +346,7 @@ impl Own {
     fn new(
         args: &[Bytes],
         source: &Source,
-        db: u8,
+        db: Database,
         is_read_only: bool,
         now_us: u64,
         is_monitored: bool,
@@ -356,7 +356,7 @@ impl Own {
             full: caller
                 .as_ref()
                 .filter(|_| !source.allows_oom)
-                .map_or(0, |it| it.full),
+                .map_or(DatabaseSet::NONE, |it| it.full),
             caller,
             denials: 0,
             db,
@@ -409,7 +409,7 @@ impl Own {
             Err(spec) => {
                 if let Some(kind) = spec.deletes() {
                     let count = spec::keys(spec, args).count() as u64;
-                    *self.deleted.entry((kind, self.db)).or_default() += count;
+                    *self.deleted.entry((kind, self.db.number)).or_default() += count;
                 }
             }
             Ok(_) => {}
@@ -450,8 +450,8 @@ impl Own {
             return Ok(error);
         }
         // As in Redis, a script goes on after its first write command, even if that has changed nothing.
-        if self.full != 0 && spec.flags.contains(Flags::WRITE) && writes() {
-            self.full = 0;
+        if !self.full.is_empty() && spec.flags.contains(Flags::WRITE) && writes() {
+            self.full = DatabaseSet::NONE;
         }
         match spec.in_script {
             InScript::Time => Ok(self.time(protocol)),
@@ -494,8 +494,8 @@ impl Own {
         // What no script may call has an error of its own.
         let is_callable = !spec.flags.contains(Flags::NOSCRIPT);
         let Caller { name, rights, .. } = self.caller.as_ref().filter(|_| is_callable)?;
-        let Err(denial) = rights.check(spec, self.db, args) else {
-            return rights.sort_refusal(spec, self.db, args);
+        let Err(denial) = rights.check(spec, self.db.number, args) else {
+            return rights.sort_refusal(spec, self.db.number, args);
         };
         let text = format!("ERR ACL failure in script: {}", denial.text(name));
         if self.denials < DENIALS_MAX {
@@ -508,7 +508,7 @@ impl Own {
     fn allows(&self, args: &[Bytes]) -> Option<bool> {
         let spec = spec::lookup(&args[0])?;
         let caller = self.caller.as_ref();
-        Some(caller.is_none_or(|caller| caller.rights.check(spec, self.db, args).is_ok()))
+        Some(caller.is_none_or(|caller| caller.rights.check(spec, self.db.number, args).is_ok()))
     }
 
     fn time(&self, protocol: Protocol) -> Bytes {
@@ -524,7 +524,7 @@ impl Own {
             Some(db) => db,
             None => return reply::error("ERR invalid DB index"),
         };
-        match u8::try_from(db).ok().filter(|db| *db < DATABASES) {
+        match self.db.layout.database(db) {
             Some(db) => {
                 self.db = db;
                 reply::ok()
@@ -563,6 +563,8 @@ struct InRange<'e, 'v> {
     is_outside: bool,
     /// The script has called a command that the disk has no space for.
     is_refused: bool,
+    /// The script has reached for a database that is frozen for its migration.
+    is_frozen: bool,
 }
 
 impl Host for InRange<'_, '_> {
@@ -576,7 +578,7 @@ impl Host for InRange<'_, '_> {
             }
             Err(_) => {}
         }
-        if self.txn.closed() & 1 << self.own.db != 0 {
+        if self.txn.closed().loading.contains(self.own.db.number) {
             return crate::closed::refusal();
         }
         self.commands += 1;
@@ -603,6 +605,10 @@ impl Host for InRange<'_, '_> {
             db: self.own.db,
             args: Args::from(args),
         };
+        if self.txn.closed().interleaved && crate::closed::touches(self.txn.closed(), &command) {
+            self.is_frozen = true;
+            interpreter::abandon();
+        }
         let mut part = self.txn.nested();
         let ran = super::run(&context, &command, &mut part);
         let super::Ran::Done(reply) = ran else {
@@ -623,7 +629,7 @@ impl Host for InRange<'_, '_> {
     }
 
     fn allow_oom(&mut self) {
-        self.own.full = 0;
+        self.own.full = DatabaseSet::NONE;
     }
 }
 
@@ -651,6 +657,7 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
         commands: 0,
         is_outside: false,
         is_refused: false,
+        is_frozen: false,
     };
     let slow = (steps > u64::MAX / 2).then(Slow::new);
     let start = Start {
@@ -669,6 +676,7 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
         commands,
         is_outside,
         is_refused,
+        is_frozen,
         ..
     } = host;
     call.txn.take_seeds(1 + commands as u32);
@@ -683,6 +691,7 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
             call.txn.clear();
             Err(CommandError::Of(KILLED))
         }
+        Ended::Abandoned if is_frozen => Err(crate::closed::refuse(call.txn)),
         Ended::Abandoned if is_refused => {
             call.txn.clear();
             Err(CommandError::Of(
@@ -707,7 +716,7 @@ pub(crate) fn unknown(_: &mut Call<'_, '_>) -> Outcome {
 #[derive(Clone, Debug)]
 pub struct Rerun {
     protocol: Protocol,
-    db: u8,
+    db: Database,
     args: Vec<Bytes>,
     is_read_only: bool,
     now_us: u64,
@@ -742,7 +751,7 @@ pub enum Progress {
         /// The script's protocol at this moment.
         protocol: Protocol,
         /// The database that the script has selected.
-        db: u8,
+        db: Database,
         /// Name and arguments of the command.
         args: Vec<Bytes>,
     },
@@ -767,7 +776,7 @@ const SLOW_COMMANDS: usize = 256;
 
 impl Rerun {
     /// The script of an `EVAL`, whose arguments these are. `now_us` counts from the Unix epoch.
-    pub fn new(protocol: Protocol, db: u8, args: Vec<Bytes>, now_us: u64, seed: u64) -> Self {
+    pub fn new(protocol: Protocol, db: Database, args: Vec<Bytes>, now_us: u64, seed: u64) -> Self {
         Rerun {
             protocol,
             db,
@@ -945,7 +954,7 @@ impl Host for Replayed<'_> {
     }
 
     fn allow_oom(&mut self) {
-        self.own.full = 0;
+        self.own.full = DatabaseSet::NONE;
     }
 }
 

@@ -221,7 +221,7 @@ fn a_script_that_takes_too_long_is_given_up_and_begins_anew() {
     };
     let command = |script: &str| {
         let args = ["EVAL".to_owned(), script.to_owned(), "0".into()].map(Bytes::from);
-        encode_command(Protocol::Resp2, 0, &args)
+        encode_command(Protocol::Resp2, Database::new(0), &args)
     };
     for script in [
         "while true do end",
@@ -288,11 +288,17 @@ fn the_router_can_run_a_script_step_by_step() {
         |script: &str| ["EVAL", script, "1", "a", "b"].map(|arg| Bytes::from(arg.to_owned()));
     let script = "local n = redis.call('incr', KEYS[1]) redis.call('select', 3) \
                   redis.call('publish', 'c', n) return {n, redis.call('get', ARGV[1])}";
-    let rerun = Rerun::new(Protocol::Resp2, 0, args(script).to_vec(), 5, 1);
+    let rerun = Rerun::new(
+        Protocol::Resp2,
+        Database::new(0),
+        args(script).to_vec(),
+        5,
+        1,
+    );
     let mut replies = Replies::default();
     let calls = |db, line: &str| Progress::Calls {
         protocol: Protocol::Resp2,
-        db,
+        db: Database::new(db),
         args: line.split(' ').map(|word| word.to_owned().into()).collect(),
     };
     assert_eq!(rerun.go_on(&replies, false), calls(0, "incr a"));
@@ -307,7 +313,13 @@ fn the_router_can_run_a_script_step_by_step() {
         (sent.len(), &reply[..]),
         (1, &b"*2\r\n:7\r\n$1\r\nx\r\n"[..])
     );
-    let endless = Rerun::new(Protocol::Resp2, 0, args("while true do end").to_vec(), 5, 1);
+    let endless = Rerun::new(
+        Protocol::Resp2,
+        Database::new(0),
+        args("while true do end").to_vec(),
+        5,
+        1,
+    );
     assert_eq!(endless.go_on(&Replies::default(), false), Progress::IsSlow);
     assert!(matches!(
         endless.go_on(&Replies::default(), true),
@@ -317,7 +329,13 @@ fn the_router_can_run_a_script_step_by_step() {
 
 fn over_ranges(script: &str, seed: u64) -> Rerun {
     let args = ["EVAL", script, "0"].map(|arg| Bytes::from(arg.to_owned()));
-    Rerun::new(Protocol::Resp2, 0, args.to_vec(), 5, seed << 20)
+    Rerun::new(
+        Protocol::Resp2,
+        Database::new(0),
+        args.to_vec(),
+        5,
+        seed << 20,
+    )
 }
 
 #[test]

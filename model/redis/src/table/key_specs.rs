@@ -4,6 +4,7 @@
 //! and `delete` say what it does to the value.
 
 use super::spec::{self, Flags, Spec};
+use crate::layout::keys::Database;
 use crate::types::string::compare::Comparison;
 use bytes::Bytes;
 
@@ -223,7 +224,7 @@ pub(crate) fn use_of(spec: &Spec, args: &[Bytes], n: usize) -> Use {
 
 /// The record keys that a command names to read them, sorted. Each gets a `keymiss` event if it is missing. As in Redis,
 /// `WATCH` reports none, nor do subcommands that only look at a key's metadata.
-pub fn read_keys(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
+pub fn read_keys(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
     if spec.flags.contains(Flags::ONLY_READS) {
         return Vec::new();
     }

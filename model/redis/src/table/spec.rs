@@ -7,7 +7,7 @@ use super::commands::TABLE;
 use super::key_specs::{Movable, Uses, NOT_KEY};
 use super::plan::Plan;
 use super::row::Handler;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database};
 use crate::number;
 use crate::types::generic::{keyspace, sort};
 use crate::types::{geo, stream};
@@ -392,11 +392,11 @@ pub fn keys(spec: &Spec, args: &[Bytes]) -> impl Iterator<Item = usize> {
 /// The record keys that the leader will read or write for a command on database `db`. They decide
 /// where the command is sent. These are the keys of [`keys()`], each in its own database, because
 /// `COPY … DB` and `MOVE` name another one for their destination.
-pub fn record_keys(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
+pub fn record_keys(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
     let destination = match spec.movable {
-        Movable::Transaction => return crate::exec::record_keys(args),
-        Movable::DatabaseOption => keyspace::copy_destination(args),
-        Movable::SameInDatabase => keyspace::move_destination(args),
+        Movable::Transaction => return crate::exec::record_keys(db, args),
+        Movable::DatabaseOption => keyspace::copy_destination(db.layout, args),
+        Movable::SameInDatabase => keyspace::move_destination(db.layout, args),
         _ => None,
     };
     keys(spec, args)
@@ -517,7 +517,7 @@ mod tests {
         ] {
             let args: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
             assert_eq!(only_reads(&args), reads, "{command}");
-            let encoded = encode_command(Protocol::Resp2, 0, &args);
+            let encoded = encode_command(Protocol::Resp2, Database::new(0), &args);
             assert_eq!(RedisModel.may_grow(&encoded), !reads, "{command}");
         }
     }
@@ -526,12 +526,12 @@ mod tests {
     fn copy_is_routed_by_both_databases() {
         let routed = |command: &'static str| {
             let args: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
-            record_keys(lookup(b"copy").unwrap(), 3, &args)
+            record_keys(lookup(b"copy").unwrap(), Database::new(3), &args)
         };
-        let key = |db, key: &str| keys::record_key(db, key.as_bytes());
+        let key = |db, key: &str| keys::record_key(Database::new(db), key.as_bytes());
         assert_eq!(routed("copy a b"), [key(3, "a"), key(3, "b")]);
         let args = ["move", "a", "5"].map(Bytes::from);
-        let moved = record_keys(lookup(b"move").unwrap(), 3, &args);
+        let moved = record_keys(lookup(b"move").unwrap(), Database::new(3), &args);
         assert_eq!(moved, [key(3, "a"), key(5, "a")]);
         assert_eq!(routed("copy a b replace db 5"), [key(3, "a"), key(5, "b")]);
         assert_eq!(routed("copy a b db 99"), [key(3, "a"), key(3, "b")]);

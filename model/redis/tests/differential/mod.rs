@@ -71,6 +71,7 @@ use grammar::Rng;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::layout::{keys, value};
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::RedisModel;
@@ -144,11 +145,11 @@ impl Model {
             latest_ms: since_epoch.as_millis() as u64,
             seed: self.seed,
             start: &keys::slot_start(0),
-            end: &keys::slot_start(keys::SLOTS),
+            end: &keys::all_databases().end,
             cluster: ClusterVersion::CURRENT,
             cache: None,
         };
-        let command = encode_command(self.protocol, self.db, args);
+        let command = encode_command(self.protocol, Database::new(self.db), args);
         let mut txn = Txn::new(&self.records).with_subscriptions(self.subscriptions);
         let reply = RedisModel.evaluate(&context, &command, &mut txn);
         self.notes = txn.take_notes();
@@ -189,7 +190,9 @@ impl Model {
             _ => None,
         };
         let is_ordered = |key: &Bytes| {
-            let record = self.records.get(&keys::record_key(self.db, key));
+            let record = self
+                .records
+                .get(&keys::record_key(Database::new(self.db), key));
             let is_packed = |record| value::Value::parse(record).is_packed();
             let ask = [&b"OBJECT"[..], b"ENCODING", key].map(Bytes::copy_from_slice);
             record.is_none_or(is_packed)

@@ -65,7 +65,10 @@ impl Cursors {
         now_ms: u64,
     ) -> Result<Bytes> {
         let mut open = self.0.lock();
-        let own = open.all.values().filter(|it| it.index.0 == command.db);
+        let own = open
+            .all
+            .values()
+            .filter(|it| it.index.0 == command.db.number);
         if open.all.len() >= CURSORS_MAX && own.count() >= CURSORS_MAX {
             return Err(format!(
                 "ERR Too many cursors: this node has {CURSORS_MAX} in this database"
@@ -78,7 +81,7 @@ impl Cursors {
             command,
             id,
             Cursor {
-                index: (command.db, Bytes::copy_from_slice(index)),
+                index: (command.db.number, Bytes::copy_from_slice(index)),
                 rights: command.rights.clone(),
                 paging,
                 total,
@@ -112,7 +115,7 @@ impl Cursors {
         let all = &mut self.0.lock().all;
         let is_there = all
             .get(&id)
-            .filter(|cursor| cursor.index.0 == command.db)
+            .filter(|cursor| cursor.index.0 == command.db.number)
             .is_some_and(|cursor| cursor.rights == command.rights && cursor.is_live(now_ms));
         is_there.then(|| all.remove(&id)).flatten().ok_or_else(|| {
             format!(

@@ -27,7 +27,7 @@ use futures::FutureExt;
 use prost::Message;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database, Layout};
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::Search;
@@ -112,9 +112,14 @@ impl Door {
     }
 }
 
-/// Frees the shards of indexes that no longer have their definitions. It asks nobody while the store knows no index.
-pub async fn forget_dropped(cluster: &impl SearchNode, indexes: &Indexes) {
+/// Frees the shards of indexes that no longer have their definitions, or whose database has migrated to the node's `layout`.
+/// It asks nobody while the store knows no index.
+pub async fn forget_dropped(cluster: &impl SearchNode, indexes: &Indexes, layout: Layout) {
     for db in indexes.databases() {
+        if db.is_interleaved() && !layout.serves(db) {
+            cluster.compute(|| indexes.retain(db, &[]));
+            continue;
+        }
         // After a failure, the next call tries again.
         if let Ok(entries) = catalog(cluster, db, Task::Look, &[]).await {
             cluster.compute(|| {
@@ -129,16 +134,14 @@ pub async fn forget_dropped(cluster: &impl SearchNode, indexes: &Indexes) {
 
 async fn catalog(
     cluster: &impl SearchNode,
-    db: u8,
+    db: Database,
     task: Task,
     args: &[Bytes],
 ) -> Result<Vec<Entry>> {
     let request = Request {
-        task: task.into(),
-        db: db.into(),
-        args: args.to_vec(),
         start: keys::indexes(db),
-        ..Request::default()
+        end: Bytes::new(),
+        ..Request::new(task, db, args)
     };
     Ok(ask(cluster, &request).await?.entries)
 }
@@ -186,7 +189,7 @@ impl<C: SearchNode> Running<'_, C> {
                     &entry,
                     &Schema::parse(&entry.definition)?,
                     &statistics,
-                    self.door.cursors.counts(self.command.db, &entry.name),
+                    self.door.cursors.counts(db.number, &entry.name),
                 ))
             }
             Search::List => {
@@ -232,12 +235,9 @@ impl<C: SearchNode> Running<'_, C> {
             .filter(|it| !it.read_all())
             .map_or(Vec::new(), |it| it.rules());
         Request {
-            task: task.into(),
-            db: (*db).into(),
-            args: args.to_vec(),
             definition: definition.to_vec(),
             rules,
-            ..Request::default()
+            ..Request::new(task, *db, args)
         }
     }
 
@@ -277,7 +277,7 @@ impl<C: SearchNode> Running<'_, C> {
     async fn query(&self) -> Result<Bytes> {
         let Command { args, db, .. } = self.command;
         // A copy, since the argument shares the memory of its connection.
-        let name = (*db, Bytes::copy_from_slice(&args[1]));
+        let name = (db.number, Bytes::copy_from_slice(&args[1]));
         let guess = self.door.definitions.get(&name);
         let early = OptionFuture::from(guess.as_deref().map(|it| self.find(it)));
         let confirmed = self.entry().map(|entry| {

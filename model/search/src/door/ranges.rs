@@ -1,10 +1,9 @@
-//! Asks all ranges that hold Redis's keys.
+//! Asks all ranges that hold the keys of a request.
 
 use super::{Failure, Result, SearchNode};
 use crate::wire::{Request, Response, Span, Task};
 use futures::stream::{FuturesOrdered, StreamExt};
 use prost::Message;
-use rangekv_model_redis::layout::keys;
 use rangekv_proto::EvaluatorId;
 use rangekv_router::client::{each_range, ClusterClient, RangeIterator};
 use rangekv_router::dispatch::RangeCommand;
@@ -37,7 +36,11 @@ pub(super) async fn ask_all(
     request: Request,
     take: impl FnMut(Response) -> Result<()>,
 ) -> Result<()> {
-    let due = VecDeque::from_iter(known_ranges(cluster).into_iter().map(|it| (it, Vec::new())));
+    let due = VecDeque::from_iter(
+        known_ranges(cluster, &request)
+            .into_iter()
+            .map(|it| (it, Vec::new())),
+    );
     ask_each(cluster, request, due, take).await
 }
 
@@ -48,7 +51,7 @@ pub(super) async fn ask_stores(
     take: impl FnMut(Response) -> Result<()>,
 ) -> Result<()> {
     let (mut due, mut stores) = (VecDeque::new(), BTreeMap::<_, Vec<Span>>::new());
-    for known in known_ranges(cluster) {
+    for known in known_ranges(cluster, &request) {
         if let Some((store, range)) = cluster.leader_of(&known.rest.start) {
             let (range, start, end) = (range.0, known.rest.start, known.rest.end);
             let spans = stores.entry(store).or_default();
@@ -65,8 +68,8 @@ pub(super) async fn ask_stores(
     ask_each(cluster, request, due, take).await
 }
 
-fn known_ranges(cluster: &impl SearchNode) -> Vec<RangeIterator> {
-    each_range(keys::slot_start(0)..keys::slot_start(keys::SLOTS)).split(cluster.client())
+fn known_ranges(cluster: &impl SearchNode, request: &Request) -> Vec<RangeIterator> {
+    each_range(request.start.clone()..request.end.clone()).split(cluster.client())
 }
 
 async fn ask_each(

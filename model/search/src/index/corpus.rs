@@ -5,7 +5,7 @@
 
 use super::segment::Segment;
 use super::shard::{be_slow, Version};
-use super::{clip, Index, Indexes};
+use super::{Index, Indexes};
 use crate::args::Result;
 use crate::document::{user_key, Document};
 use crate::query::matching::Matcher;
@@ -67,7 +67,7 @@ impl<'a> Corpus<'a> {
             Bytes::copy_from_slice(context.start),
             Bytes::copy_from_slice(context.end),
         );
-        let (whole, mut ahead) = (clip(&range), BTreeSet::new());
+        let (whole, mut ahead) = (index.clip(&range), BTreeSet::new());
         let bounds = (asked.0.max(whole.0.clone()), asked.1.min(whole.1.clone()));
         txn.bypass(&bounds.0, &bounds.1, &mut |record, _| {
             ahead.extend(index.unit(record).map(Bytes::copy_from_slice))
@@ -93,7 +93,7 @@ impl<'a> Corpus<'a> {
     pub fn of_other(&self, indexes: &Indexes, span: Span) -> Option<Corpus<'a>> {
         let (range, bounds, mut version) = (RangeId(span.range), (span.start, span.end), None);
         let is_current = indexes.journals.read_under_lease(range, &mut |led| {
-            if clip(led) == bounds {
+            if self.index.clip(led) == bounds {
                 version = indexes.version(&self.index, led, self.txn);
             }
         });

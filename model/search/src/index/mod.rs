@@ -1,4 +1,4 @@
-//! The shards that a store keeps in memory: one for each index that it has heard of, in each range that it leads.
+//! The shards that a store keeps in memory: one for each index that it has heard of, in each range of its database that it leads.
 //!
 //! Nothing here is durable or replicated. An index is known by its database and its definition, so a changed definition has new shards.
 
@@ -16,14 +16,15 @@ use parking_lot::Mutex;
 use rangekv_model::eval::Txn;
 use rangekv_model::journal::{Bounds, Journals};
 use rangekv_model_redis::documents;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use shard::{Shard, Version};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 /// An index's database and definition.
-type Name = (u8, Vec<Bytes>);
+type Name = (Database, Vec<Bytes>);
 
 /// See the module's documentation. Its driver calls [`tick`](Self::tick) and [`build_graphs`](Self::build_graphs) on two threads, and
 /// [`forget_dropped`](crate::door::forget_dropped) now and then. Answers are right without these calls.
@@ -42,8 +43,10 @@ struct Known {
 /// A definition in its database.
 pub(crate) struct Index {
     pub schema: Schema,
-    db: u8,
-    /// Its prefixes, as record keys have them behind their database.
+    db: Database,
+    /// That of `db`.
+    span: Range<Bytes>,
+    /// Its prefixes, as record keys have them behind their header.
     prefixes: Vec<Bytes>,
 }
 
@@ -69,7 +72,7 @@ impl Index {
         bounds: &Bounds,
         visit: &mut dyn FnMut(&Bytes, Option<Document>) -> Option<()>,
     ) -> Option<()> {
-        let (mut at, end) = clip(bounds);
+        let (mut at, end) = self.clip(bounds);
         while at < end {
             let records;
             (records, at) = documents::page(reader.view, self.db, (&at, &end), &|key| {
@@ -86,14 +89,13 @@ impl Index {
         }
         Some(())
     }
-}
 
-/// The part of a range that may have Redis's keys. It may be empty.
-pub(crate) fn clip((start, end): &Bounds) -> Bounds {
-    static ALL: LazyLock<[Bytes; 2]> = LazyLock::new(|| [0, keys::SLOTS].map(keys::slot_start));
-    let [first, last] = &*ALL;
-    let end = if end.is_empty() { last } else { last.min(end) };
-    (first.max(start).clone(), end.clone())
+    /// The part of a range that may have keys of its database. It may be empty.
+    fn clip(&self, (start, end): &Bounds) -> Bounds {
+        let (first, last) = (&self.span.start, &self.span.end);
+        let end = if end.is_empty() { last } else { last.min(end) };
+        (first.max(start).clone(), end.clone())
+    }
 }
 
 impl Indexes {
@@ -125,18 +127,17 @@ impl Indexes {
         if self.known.lock().is_empty() {
             return;
         }
-        let led = BTreeSet::from_iter(
-            self.journals
-                .led()
-                .into_iter()
-                .filter(|bounds| clip(bounds).0 < clip(bounds).1),
-        );
+        let led = BTreeSet::from_iter(self.journals.led());
         // Shards are dropped outside of the lock.
         let earlier = self.shards();
         for known in self.known.lock().values_mut() {
             known.shards.retain(|bounds, _| led.contains(bounds));
-            led.iter()
-                .for_each(|bounds| drop(known.shard(bounds, &self.memory)));
+            for bounds in &led {
+                let (start, end) = known.index.clip(bounds);
+                if start < end {
+                    known.shard(bounds, &self.memory);
+                }
+            }
         }
         drop(earlier);
         self.shards()
@@ -160,12 +161,12 @@ impl Indexes {
     }
 
     /// The databases of the known indexes.
-    pub(crate) fn databases(&self) -> BTreeSet<u8> {
+    pub(crate) fn databases(&self) -> BTreeSet<Database> {
         self.known.lock().keys().map(|name| name.0).collect()
     }
 
     /// Drops the indexes of `db` whose definitions are not `kept`.
-    pub(crate) fn retain(&self, db: u8, kept: &[Vec<Bytes>]) {
+    pub(crate) fn retain(&self, db: Database, kept: &[Vec<Bytes>]) {
         let mut known = self.known.lock();
         let (stay, dropped) = std::mem::take(&mut *known)
             .into_iter()
@@ -176,7 +177,7 @@ impl Indexes {
     }
 
     /// The index with this definition. It is known from now on.
-    pub(crate) fn index(&self, db: u8, definition: &[Bytes]) -> Result<Arc<Index>> {
+    pub(crate) fn index(&self, db: Database, definition: &[Bytes]) -> Result<Arc<Index>> {
         if let Some(known) = self.known.lock().get(&(db, definition.to_vec())) {
             return Ok(known.index.clone());
         }
@@ -193,6 +194,7 @@ impl Indexes {
         let index = Arc::new(Index {
             schema,
             db,
+            span: db.span(),
             prefixes,
         });
         let index = self

@@ -171,7 +171,7 @@ mod tests {
     use super::*;
     use crate::harness::Keyspace;
     use crate::internal::Internal;
-    use crate::layout::keys;
+    use crate::layout::keys::{self, Database};
 
     #[test]
     fn a_key_is_absent_from_its_expiry_on_and_whoever_meets_it_removes_it() {
@@ -256,7 +256,9 @@ mod tests {
         let count = [Internal::Count.name(), b"", b"10"].map(Bytes::from_static);
         assert_eq!(&keyspace.run_args(&count)[..], b"*2\r\n$0\r\n\r\n:1\r\n");
         assert_eq!(keyspace.writes, 0);
-        assert!(keyspace.records.contains_key(&keys::record_key(0, b"a")));
+        assert!(keyspace
+            .records
+            .contains_key(&keys::record_key(Database::new(0), b"a")));
     }
 
     fn parse(line: &str) -> Result<Conditions, CommandError> {

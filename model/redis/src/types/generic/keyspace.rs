@@ -3,7 +3,7 @@
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::events::Classes;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database, Layout};
 use crate::layout::value::Value;
 use crate::number;
 use crate::reply;
@@ -105,7 +105,7 @@ pub(crate) fn copy(call: &mut Call<'_, '_>) -> Outcome {
         if option.eq_ignore_ascii_case(b"replace") {
             replace = true;
         } else if option.eq_ignore_ascii_case(b"db") {
-            db = parse_database(rest.next().ok_or(CommandError::Syntax)?)?;
+            db = parse_database(db.layout, rest.next().ok_or(CommandError::Syntax)?)?;
         } else {
             return Err(CommandError::Syntax);
         }
@@ -129,7 +129,7 @@ pub(crate) fn copy(call: &mut Call<'_, '_>) -> Outcome {
 
 /// `MOVE key database`: 1 if it was moved, 0 if there is no such key, or one with its name in the other database.
 pub(crate) fn move_key(call: &mut Call<'_, '_>) -> Outcome {
-    let db = parse_database(&call.args[2])?;
+    let db = parse_database(call.db.layout, &call.args[2])?;
     let (key, destination) = (call.key(1), keys::record_key(db, &call.args[1]));
     if key == destination {
         return Err(CommandError::SameObject);
@@ -148,27 +148,26 @@ pub(crate) fn move_key(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// The database that a `MOVE` names, if it exists.
-pub(crate) fn move_destination(args: &[Bytes]) -> Option<u8> {
-    parse_database(args.get(2)?).ok()
+pub(crate) fn move_destination(layout: Layout, args: &[Bytes]) -> Option<Database> {
+    parse_database(layout, args.get(2)?).ok()
 }
 
-/// A database number, below [`keys::DATABASES`].
-pub(crate) fn parse_database(text: &[u8]) -> Result<u8, CommandError> {
+/// The database of `layout` with this number.
+pub(crate) fn parse_database(layout: Layout, text: &[u8]) -> Result<Database, CommandError> {
     let (min, max) = (i64::from(i32::MIN), i64::from(i32::MAX));
     let number = number::parse_int(text).ok_or(CommandError::NotInteger)?;
     if number < min || number > max {
         return Err(CommandError::OutOfRange { min, max });
     }
-    match u8::try_from(number) {
-        Ok(db) if db < keys::DATABASES => Ok(db),
-        _ => Err(CommandError::DatabaseOutOfRange),
-    }
+    layout
+        .database(number)
+        .ok_or(CommandError::DatabaseOutOfRange)
 }
 
 /// The database that the last `DB` option of a `COPY` names, if it names one that exists.
-pub(crate) fn copy_destination(args: &[Bytes]) -> Option<u8> {
+pub(crate) fn copy_destination(layout: Layout, args: &[Bytes]) -> Option<Database> {
     let options = args.get(3..)?;
     let is_db = |option: &Bytes| option.eq_ignore_ascii_case(b"db");
     let at = options.iter().rposition(is_db)?;
-    parse_database(options.get(at + 1)?).ok()
+    parse_database(layout, options.get(at + 1)?).ok()
 }

@@ -11,7 +11,7 @@ use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::float;
 use crate::layout::collection::Collection;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database};
 use crate::layout::position::{self, End};
 use crate::layout::value::{Value, ValueKind};
 use crate::number::integer;
@@ -308,7 +308,7 @@ pub(crate) type Named = BTreeSet<(Bytes, Option<Bytes>)>;
 /// source. `records` are the source's records.
 pub(crate) fn named(
     records: &BTreeMap<Bytes, Bytes>,
-    db: u8,
+    db: Database,
     args: &[Bytes],
 ) -> Result<Named, CommandError> {
     let options = parse(&args[2..], args[0].eq_ignore_ascii_case(b"sort_ro"))?;

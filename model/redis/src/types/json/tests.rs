@@ -4,6 +4,7 @@ use super::*;
 use crate::codec::{encode_command, Protocol};
 use crate::harness::Keyspace;
 use crate::internal::Internal;
+use crate::layout::keys::Database;
 use crate::rdb::digest::Digest;
 use crate::rdb::file::{self, Entry, Fault, Selection};
 use crate::rdb::{Dialect, Writer};
@@ -72,7 +73,7 @@ fn resp3_differs_in_types_and_numbers() {
         ("JSON.GET k $.a", "[1]"),
     ] {
         let args = Vec::from_iter(line.split(' ').map(Bytes::from));
-        let command = encode_command(Protocol::Resp3, 0, &args);
+        let command = encode_command(Protocol::Resp3, Database::new(0), &args);
         let reply = RedisModel.evaluate(&context, &command, &mut Txn::new(&keyspace.records));
         assert_eq!(shown(&reply), expected, "{line}");
     }

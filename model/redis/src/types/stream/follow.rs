@@ -21,7 +21,7 @@ use crate::blocking;
 use crate::call::{Call, Outcome};
 use crate::codec::{encode_command, Protocol};
 use crate::internal::Internal;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database};
 use crate::reply::{self, Reply};
 use bytes::Bytes;
 use rangekv_model::eval::Line;
@@ -42,7 +42,7 @@ pub fn follow_command(
         group.clone(),
     ];
     args.extend(streams.flat_map(|(key, id)| [key, id]));
-    encode_command(Protocol::Resp2, 0, &args)
+    encode_command(Protocol::Resp2, Database::ZERO, &args)
 }
 
 /// The arguments of an `XREAD` or `XREADGROUP` with `BLOCK`, as far as waiting needs them.

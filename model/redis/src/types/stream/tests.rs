@@ -1,7 +1,7 @@
 use crate::harness::Keyspace;
 use crate::internal::sweep;
 use crate::internal::Internal;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database};
 use bytes::Bytes;
 
 /// Runs commands, each with the reply of Redis 8.8.
@@ -269,7 +269,7 @@ fn a_copy_has_groups_but_no_garbage() {
     let read =
         |keyspace: &mut Keyspace, key: &str| keyspace.run(&format!("XINFO STREAM {key} FULL"));
     assert_eq!(read(&mut keyspace, "s"), read(&mut keyspace, "u"));
-    let prefix = keys::record_key(0, b"u");
+    let prefix = keys::record_key(Database::new(0), b"u");
     let records = keyspace
         .records
         .keys()

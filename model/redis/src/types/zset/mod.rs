@@ -417,7 +417,7 @@ mod tests {
     use super::*;
     use crate::codec::Protocol;
     use crate::harness::Keyspace;
-    use crate::layout::keys;
+    use crate::layout::keys::{self, Database};
     use proptest::prelude::*;
     use rangekv_model::eval::{Context, Txn};
     use rangekv_proto::ClusterVersion;
@@ -438,7 +438,7 @@ mod tests {
         let mut call = Call {
             context: &context,
             protocol: Protocol::Resp2,
-            db: 0,
+            db: Database::new(0),
             name: "",
             args: &[],
             uploaded: &[],
@@ -448,7 +448,7 @@ mod tests {
             reports_misses: true,
             reported_if_missing: Vec::new(),
         };
-        let key = keys::record_key(0, b"z");
+        let key = keys::record_key(Database::new(0), b"z");
         if let Some(set) = call.open(&key, ValueKind::SortedSet).unwrap() {
             rank::check(&set, &keyspace.records);
         }

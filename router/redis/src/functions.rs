@@ -134,6 +134,7 @@ mod tests {
     fn record_of(code: &str) -> Bytes {
         use rangekv_model::eval::{Context, Evaluator, Txn};
         use rangekv_model_redis::codec::{encode_command, Protocol};
+        use rangekv_model_redis::layout::keys::Database;
         let context = Context {
             now_ms: 0,
             latest_ms: 0,
@@ -147,7 +148,7 @@ mod tests {
         let mut txn = Txn::new(&records);
         let args =
             [Internal::Function.name(), b"LOAD", code.as_bytes()].map(Bytes::copy_from_slice);
-        let command = encode_command(Protocol::Resp2, 0, &args);
+        let command = encode_command(Protocol::Resp2, Database::ZERO, &args);
         let reply = rangekv_model_redis::RedisModel.evaluate(&context, &command, &mut txn);
         assert_eq!(&reply[..], b"$1\r\nl\r\n");
         let mut writes = txn.into_writes();

@@ -29,6 +29,7 @@ mod ending;
 mod expected;
 mod invalidations;
 pub(crate) mod jobs;
+mod layout;
 mod pipeline;
 mod pushed;
 mod rates;
@@ -93,6 +94,8 @@ pub struct Session {
     calls: Dispatcher,
     output: Output,
     ending: Ending,
+    /// The latest end of the [migration's pause](layout); `None` = there is none.
+    migration_pause_end_ms: Option<u64>,
 
     // What commands have set.
     state: ClientState,
@@ -149,6 +152,7 @@ impl Session {
             calls,
             output: Output::new(),
             ending: Ending::new(),
+            migration_pause_end_ms: None,
             state: ClientState::default(),
             login: Login::new(&door, client.id),
             throttle: None,
@@ -230,6 +234,7 @@ impl Session {
         now_ms: u64,
         stores: &dyn Stores,
     ) {
+        self.follow_layout(now_ms);
         let context = self.context();
         self.state.skip_one = false;
         self.spend_caching(found);
@@ -271,7 +276,7 @@ impl Session {
             self.show(spec, args, context.db, stores);
         }
         self.audit(spec, args, None);
-        self.expect_deletion(spec, args, context.db, None);
+        self.expect_deletion(spec, args, context.db.number, None);
         if spec.group == spec::Group::Scripting {
             self.attach_rights(args);
             scripting::resolve(&self.door.pubsub, args);
@@ -416,6 +421,7 @@ impl Session {
             self.can_stream().then_some(0),
             self.next_pubsub_timer(),
             self.login.waits_until_ms,
+            self.migration_pause_end_ms,
             self.invalidations.next_timer(),
             self.throttle.as_ref().and_then(|it| it.due_ms),
         ];
@@ -427,6 +433,7 @@ impl Session {
     pub fn pump(&mut self, now_ms: u64, stores: &dyn Stores) {
         self.telemetry.lap_us = None;
         self.follow_users();
+        self.follow_layout(now_ms);
         self.resume(now_ms, stores);
         self.expire_lookup(now_ms, stores);
         let commands = self.telemetry.tally.flush(&self.door.metrics);

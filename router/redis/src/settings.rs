@@ -26,6 +26,11 @@ pub struct Change {
 impl Change {
     /// As [`users::Change::apply`].
     pub fn apply(&self, records: &mut Records) -> Result<Bytes, String> {
+        if self.values.has(&DATABASES) {
+            self.values.check_raises_databases(records).map_err(|why| {
+                format!("CONFIG SET failed (possibly related to argument 'databases') - {why}")
+            })?;
+        }
         if let Some(password) = &self.password {
             password.apply(records)?;
         }

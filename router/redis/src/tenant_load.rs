@@ -33,7 +33,7 @@ impl Load {
 
 /// The loads of all tenants of one door.
 #[derive(Default)]
-pub struct Loads {
+pub struct TenantLoads {
     stripes: [Stripe; STRIPES],
     /// The totals at the ends of the last periods, the latest first.
     snapshots: Mutex<VecDeque<BTreeMap<u32, Load>>>,
@@ -44,7 +44,7 @@ pub struct Loads {
 #[repr(align(128))]
 struct Stripe(Mutex<BTreeMap<u32, Load>>);
 
-impl Loads {
+impl TenantLoads {
     /// Counts requests of one connection, which took `took_us` each; `None` = they may have blocked.
     pub fn count(
         &self,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use common::{Faults, World};
 use rangekv_model::eval::{Context, Evaluator, Txn, UNITS};
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_router::stores::Stores;
@@ -131,7 +131,7 @@ impl Node {
         };
         let records = BTreeMap::new();
         let mut txn = Txn::new(&records).with_subscriptions(subscriptions & !UNITS);
-        let command = encode_command(Protocol::Resp2, 0, &args);
+        let command = encode_command(Protocol::Resp2, Database::new(0), &args);
         RedisModel.evaluate(&context, &command, &mut txn);
         let notes = txn.take_notes();
         if !notes.is_empty() {
@@ -282,7 +282,7 @@ fn a_change_is_told_after_the_replies_to_reads_under_way() {
     b.world.fake.transfer(0, 2);
     b.world.send("GET k");
     let mut unit = Vec::new();
-    let key = keys::record_key(0, b"k");
+    let key = keys::record_key(Database::new(0), b"k");
     rangekv_proto::varint::put(&mut unit, key.len() as u64);
     unit.extend_from_slice(&key);
     unit.push(0);

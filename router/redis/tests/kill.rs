@@ -11,7 +11,7 @@ use bytes::Bytes;
 use common::{Faults, World};
 use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor};
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::layout::keys::slot_start;
+use rangekv_model_redis::layout::keys::{slot_start, Database};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
 use rangekv_testing::in_own_process;
@@ -40,7 +40,11 @@ fn eval(script: &'static str, steps: u64, on_read: impl Fn()) -> String {
         cluster: ClusterVersion::CURRENT,
         cache: None,
     };
-    let command = encode_command(Protocol::Resp2, 0, &["EVAL", script, "0"].map(Bytes::from));
+    let command = encode_command(
+        Protocol::Resp2,
+        Database::new(0),
+        &["EVAL", script, "0"].map(Bytes::from),
+    );
     let view = Calls(on_read);
     let reply = RedisModel.evaluate(&context, &command, &mut Txn::new(&view).with_steps(steps));
     String::from_utf8_lossy(&reply).into_owned()

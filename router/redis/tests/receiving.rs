@@ -5,7 +5,7 @@ use crate::common;
 use bytes::Bytes;
 use common::{Closed, Faults, World};
 use parking_lot::Mutex;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_proto::*;
 use rangekv_router::stores::Stores;
 use rangekv_router_redis::pubsub::{Ask, Hub};
@@ -200,7 +200,7 @@ impl Nodes {
     fn written_by(&mut self, author: u64, names: &str) {
         let mut units = Vec::new();
         for name in names.split(' ') {
-            let key = keys::record_key(0, name.as_bytes());
+            let key = keys::record_key(Database::new(0), name.as_bytes());
             varint::put(&mut units, key.len() as u64);
             units.extend_from_slice(&key);
             varint::put(&mut units, author);

@@ -5,6 +5,7 @@ use crate::session::jobs::gather;
 use bytes::Bytes;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply::Reply;
 use rangekv_proto::EvaluatorId;
 use rangekv_router::cache::Routes;
@@ -12,6 +13,7 @@ use rangekv_router::txn::work::{Ask, Next, Vote, Work};
 
 /// See the module's documentation. The reply has an id for each stream.
 pub struct Ends {
+    db: Database,
     /// Record keys.
     keys: Vec<Bytes>,
     /// Indexes of the keys that each range was asked for.
@@ -19,9 +21,10 @@ pub struct Ends {
 }
 
 impl Ends {
-    /// Asks for the last ids of the streams at these record keys.
-    pub fn new(keys: Vec<Bytes>) -> Self {
+    /// Asks for the last ids of the streams at these record keys of `db`.
+    pub fn new(db: Database, keys: Vec<Bytes>) -> Self {
         Ends {
+            db,
             keys,
             asked: Vec::new(),
         }
@@ -68,7 +71,7 @@ impl Work for Ends {
                 .collect();
             Ask {
                 units: keys.map(|key| (key, false)).collect(),
-                command: encode_command(Protocol::Resp2, 0, &args),
+                command: encode_command(Protocol::Resp2, self.db.layout.first(), &args),
             }
         };
         Next::OptimisticRead(self.asked.iter().map(ask).collect())

@@ -17,7 +17,7 @@
 //! | `LMOVE RPOPLPUSH SMOVE LMPOP ZMPOP BLPOP …` | what would move, and the types; then it is removed here and added there |
 //! | `XREAD` | the same command for the keys of each range |
 //! | `XREADGROUP` | do all groups exist? then as `XREAD` |
-//! | `KEYS SCAN DBSIZE RANDOMKEY FLUSHDB FLUSHALL` | the pages of a [keyspace scan](KeyspaceScan) through all ranges |
+//! | `KEYS SCAN DBSIZE RANDOMKEY FLUSHDB FLUSHALL` | the pages of a [keyspace scan](KeyspaceScan) |
 //! | `EVAL` | the pieces of each command that the [script](Rerun) calls |
 //!
 //! Invariant: a command that answers an error has written nothing. So everything that may fail is asked before the last
@@ -34,7 +34,7 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::serialized::{self, Stored};
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::internal::{piece, records, upload};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply;
 use rangekv_model_redis::script::{self, Progress, Replies, Rerun};
 use rangekv_model_redis::table::key_specs;
@@ -70,7 +70,7 @@ pub(super) type Then = fn(&mut Execution, Vec<Bytes>, &Routes) -> Round;
 #[derive(Debug)]
 pub struct Execution {
     pub(super) protocol: Protocol,
-    pub(super) db: u8,
+    pub(super) db: Database,
     pub(super) spec: &'static Spec,
     pub(super) args: Vec<Bytes>,
     /// Record keys, and where they stand among the arguments.
@@ -118,7 +118,7 @@ impl Execution {
     /// A command that has not begun. Its number of arguments is right.
     pub fn new(
         protocol: Protocol,
-        db: u8,
+        db: Database,
         spec: &'static Spec,
         args: Vec<Bytes>,
         is_alone: bool,
@@ -277,7 +277,7 @@ impl Execution {
         &mut self,
         units: Vec<(Bytes, bool)>,
         protocol: Protocol,
-        db: u8,
+        db: Database,
         args: &[Bytes],
     ) -> Ask {
         let command = if self.origin.reports_misses {
@@ -310,7 +310,9 @@ impl Execution {
         args.extend_from_slice(rest);
         let units = vec![(self.keys[key].clone(), write)];
         // The destination of a COPY may lie in another database.
-        let db = keys::slot_and_database(&self.keys[key]).map_or(self.db, |(_, db)| db);
+        let of_key = keys::slot_and_database(&self.keys[key]);
+        let number = of_key.map_or(self.db.number, |(_, db)| db.number);
+        let db = Database { number, ..self.db };
         self.helper(units, Protocol::Resp2, db, &args)
     }
 
@@ -339,7 +341,7 @@ impl Execution {
         let mut units: Vec<_> = self.keys.iter().map(|key| (key.clone(), write)).collect();
         if units.is_empty() {
             // `OBJECT HELP` and others have no key: any range can answer.
-            units.push((keys::slot_start(0), false));
+            units.push((self.db.slot_start(0), false));
         }
         let command = encode_command(self.protocol, self.db, &self.args);
         Round::Last(vec![Ask { units, command }])
@@ -405,7 +407,7 @@ impl Execution {
             let spec = spec::lookup(&args[0]).expect("the script calls known commands");
             if script::asks_nodes(spec) {
                 (script.inquires, script.is_offloaded) = (true, false);
-                return Round::Inquire(protocol, db, args);
+                return Round::Inquire(protocol, db.number, args);
             }
             script.current = Some(Execution {
                 is_speculative: self.is_speculative,

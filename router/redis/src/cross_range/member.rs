@@ -7,7 +7,8 @@
 //! member = how it was sent, flags | number of watched keys | (record key | stamp) × number | (seed, command) × any number
 //! ```
 //!
-//! These are the arguments of one command in the model's [encoding](rangekv_model_redis::codec).
+//! These are the arguments of one command in the model's [encoding](rangekv_model_redis::codec). Each command in it has its own database
+//! and layout.
 
 use super::{Commands, One, Origin, Scripts, SentAs};
 use crate::reply as parse;
@@ -16,6 +17,7 @@ use bytes::{Buf, Bytes};
 use rangekv_model_redis::acl::carried;
 use rangekv_model_redis::codec::{self, decode_command, encode_command, Protocol};
 use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::number::parse_int;
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Scope, Spec};
@@ -85,7 +87,11 @@ impl Commands {
                 .map(|at| self.watched[*at as usize].clone())
                 .collect();
             Ask {
-                command: encode_command(Protocol::Resp2, 0, &exec::arguments(&watched, Vec::new())),
+                command: encode_command(
+                    Protocol::Resp2,
+                    self.envelope,
+                    &exec::arguments(&watched, Vec::new()),
+                ),
                 units: watched.into_iter().map(|(key, _)| (key, false)).collect(),
             }
         };
@@ -122,7 +128,7 @@ impl Commands {
         };
         let watched = self.watched.iter().map(|(key, _)| key.clone());
         Some(Forwarded {
-            encoded: encode_command(self.protocol, 0, &args),
+            encoded: encode_command(self.protocol, Database::ZERO, &args),
             units: self
                 .commands
                 .iter()

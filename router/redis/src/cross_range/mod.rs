@@ -31,6 +31,7 @@ use rangekv_model::eval::SEED_STEP;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, with_author, Command, Protocol};
 use rangekv_model_redis::exec;
+use rangekv_model_redis::layout::keys::{Database, Layout};
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::script::messages::{self, Message};
 use rangekv_model_redis::table::plan::Plan;
@@ -51,6 +52,8 @@ pub struct Commands {
     /// Record keys with the stamps of their `WATCH`.
     watched: Vec<(Bytes, Bytes)>,
     commands: Vec<One>,
+    /// The database of the transactions that ranges get. Its layout is separate only if that of all commands is.
+    envelope: Database,
     sent_as: SentAs,
     /// See [`Origin::author`].
     author: u64,
@@ -123,7 +126,7 @@ pub struct Pipelined {
     /// The connection's protocol when the command was read.
     pub protocol: Protocol,
     /// Its database.
-    pub db: u8,
+    pub db: Database,
     /// Its row.
     pub spec: &'static Spec,
     /// Its name and arguments.
@@ -141,7 +144,7 @@ enum Stage {
 
 /// One of the commands.
 struct One {
-    db: u8,
+    db: Database,
     protocol: Protocol,
     /// `None`: the session answers it.
     spec: Option<&'static Spec>,
@@ -171,7 +174,7 @@ impl Commands {
     pub fn one(
         door: Arc<Door>,
         protocol: Protocol,
-        db: u8,
+        db: Database,
         spec: &'static Spec,
         args: Vec<Bytes>,
         origin: Origin,
@@ -262,7 +265,10 @@ impl Commands {
         sent_as: SentAs,
         author: u64,
     ) -> Self {
+        let layouts = commands.iter().map(|one| one.db.layout);
+        let oldest = layouts.min_by_key(|it| *it != Layout::Interleaved);
         Commands {
+            envelope: oldest.map_or(Database::ZERO, Layout::first),
             door,
             protocol,
             watched,
@@ -491,7 +497,7 @@ impl Commands {
         let asks = self.round.iter_mut().map(|group| {
             let mut commands = std::mem::take(&mut group.commands);
             let mut watched = std::mem::take(&mut group.watched);
-            let encode = |args: Vec<Bytes>| encode_command(Protocol::Resp2, 0, &args);
+            let encode = |args: Vec<Bytes>| encode_command(Protocol::Resp2, self.envelope, &args);
             let command = if self.is_member {
                 commands.swap_remove(0)
             } else if self.is_optimistic {
@@ -535,7 +541,11 @@ impl Commands {
                 .iter()
                 .map(|(unit, _)| (unit.clone(), false))
                 .collect(),
-            command: encode_command(Protocol::Resp2, 0, &exec::arguments(units, Vec::new())),
+            command: encode_command(
+                Protocol::Resp2,
+                self.envelope,
+                &exec::arguments(units, Vec::new()),
+            ),
         });
         Next::OptimisticRead(asks.collect())
     }
@@ -643,7 +653,7 @@ impl One {
 
     fn new(
         protocol: Protocol,
-        db: u8,
+        db: Database,
         spec: Option<&'static Spec>,
         args: Vec<Bytes>,
         origin: Origin,

@@ -5,6 +5,7 @@ use crate::session::jobs::gather;
 use bytes::Bytes;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::exec;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_proto::EvaluatorId;
 use rangekv_router::cache::Routes;
@@ -12,6 +13,7 @@ use rangekv_router::txn::work::{Ask, Next, Vote, Work};
 
 /// See the module's documentation. The reply has the record keys, each followed by its stamp.
 pub struct Watch {
+    db: Database,
     /// Record keys.
     keys: Vec<Bytes>,
     /// The keys of each range that was asked.
@@ -19,10 +21,10 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Watches these record keys.
-    pub fn new(keys: Vec<Bytes>) -> Self {
+    /// Watches these record keys of `db`.
+    pub fn new(db: Database, keys: Vec<Bytes>) -> Self {
         let groups = Vec::new();
-        Watch { keys, groups }
+        Watch { db, keys, groups }
     }
 }
 
@@ -45,7 +47,7 @@ impl Work for Watch {
                 let args = exec::optimistic_read_arguments(&units.collect::<Vec<_>>(), Vec::new());
                 Ask {
                     units: keys.iter().map(|key| (key.clone(), false)).collect(),
-                    command: encode_command(Protocol::Resp2, 0, &args),
+                    command: encode_command(Protocol::Resp2, self.db.layout.first(), &args),
                 }
             };
             return Next::OptimisticRead(self.groups.iter().map(ask).collect());

@@ -8,15 +8,16 @@
 //! What a script reads is known only afterwards. Then [`Stamp`]s say whether a key may have been written meanwhile.
 
 use super::changes::Change;
-use super::confined::Confined;
+use super::confined::ConfinedConnections;
 use crate::session::Client;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database, DatabaseSet};
 use rangekv_model_redis::script::memory_max;
 use rangekv_proto::varint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
@@ -48,6 +49,8 @@ struct Table {
     clients: BTreeMap<u64, Cacher>,
     /// Clients that have read a key.
     keys: BTreeMap<Bytes, BTreeSet<u64>>,
+    /// The databases in which `keys` may have been read.
+    databases: DatabaseSet,
     /// At least the memory of `keys`. Removals count only when it is added up again.
     bytes: usize,
     /// `tracking-table-max-keys`; 0 = only memory bounds the keys.
@@ -101,13 +104,15 @@ impl Caches {
         table.clients.remove(&id);
         if table.clients.is_empty() {
             table.keys.clear();
+            table.databases = DatabaseSet::NONE;
         }
         self.clients.store(table.clients.len(), Ordering::Relaxed);
     }
 
-    /// The client is about to read these user keys.
-    pub fn read<'k>(&self, id: u64, keys: impl Iterator<Item = &'k Bytes>) {
+    /// The client is about to read these user keys, in some of `databases`.
+    pub fn read<'k>(&self, id: u64, databases: DatabaseSet, keys: impl Iterator<Item = &'k Bytes>) {
         let mut table = self.table.lock();
+        table.databases = table.databases.union(databases);
         for key in keys {
             match table.keys.get_mut(key) {
                 Some(readers) => {
@@ -147,8 +152,8 @@ impl Caches {
     /// The client has read these user keys at some moment after `since`. It is told at once of those that may have been
     /// written since then.
     pub fn has_read(&self, id: u64, keys: &[Bytes], since: u64) {
-        // First, so that no write falls between the two steps.
-        self.read(id, keys.iter());
+        // First, so that no write falls between the two steps. A script may select any database.
+        self.read(id, DatabaseSet::ALL, keys.iter());
         let mut table = self.table.lock();
         let author = table.clients.get(&id).map_or(0, |cacher| cacher.author);
         for key in keys {
@@ -169,13 +174,13 @@ impl Caches {
     }
 
     /// Units were written. A client that does not hear of its own write is still told of the next one by another.
-    pub(super) fn written(&self, mut units: Bytes, confined: &Confined) {
+    pub(super) fn written(&self, mut units: Bytes, confined: &ConfinedConnections) {
         let sees = |id: u64, db: u8, key: &[u8]| confined.allows(id, |it| it.cover_key_in(db, key));
         let mut table = self.table.lock();
         let mut all = BTreeSet::new();
         while let Some((unit, author)) = take_name(&mut units).zip(varint::take(&mut units).ok()) {
             if let Some((_, db, key)) = keys::decode(&unit) {
-                all.insert((Bytes::copy_from_slice(&key), author, db));
+                all.insert((Bytes::copy_from_slice(&key), author, db.number));
             }
         }
         for (key, author, db) in &all {
@@ -216,16 +221,14 @@ impl Caches {
     pub(super) fn taken_over(&self, mut bounds: Bytes) {
         let (start, end) = (take_name(&mut bounds), take_name(&mut bounds));
         let (start, end) = (start.unwrap_or_default(), end.unwrap_or_default());
-        let last = if end.is_empty() {
-            keys::SLOTS
-        } else {
-            keys::slot_at(&end)
-        };
-        let slots = keys::slot_at(&start)..=last;
         let mut table = self.table.lock();
+        let slots = slots_between(table.databases, &start, &end);
         table.stamp_all();
         let here = table.keys.keys();
-        let here = here.filter(|key| slots.contains(&keys::slot(key)));
+        let here = here.filter(|key| {
+            let slot = keys::slot(key);
+            slots.iter().any(|it| it.contains(&slot))
+        });
         let here: Vec<Bytes> = here.cloned().collect();
         for key in here {
             if let Some(readers) = table.keys.remove(&key) {
@@ -340,5 +343,38 @@ impl Cacher {
     /// Leaves a change with the client's session, which decides when and where it goes.
     fn tell(&self, change: Change) {
         self.client.leave_change(change);
+    }
+}
+
+/// The slots that a range has of each of `databases`, and of database 0, in which interleaved ones lie.
+fn slots_between(mut databases: DatabaseSet, start: &[u8], end: &[u8]) -> Vec<RangeInclusive<u16>> {
+    databases.insert(0);
+    let slots = databases.iter().map(Database::new).filter_map(|db| {
+        let span = db.span();
+        let end = if end.is_empty() { &span.end[..] } else { end };
+        (*start < span.end[..] && span.start[..] < *end)
+            .then(|| db.slot_at(start)..=db.slot_at(end))
+    });
+    slots.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_has_the_slots_of_each_database_that_it_touches() {
+        let at = |db, slot| Database::new(db).slot_start(slot);
+        let (all, first) = (DatabaseSet::ALL, DatabaseSet::from_iter([0]));
+        assert_eq!(slots_between(first, &at(0, 9), b""), [9..=keys::SLOTS]);
+        assert_eq!(
+            slots_between(all, &at(0, 9), &at(1, 5)),
+            [9..=keys::SLOTS, 0..=5]
+        );
+        assert_eq!(
+            slots_between(all, &at(254, 9), b""),
+            [9..=keys::SLOTS, 0..=keys::SLOTS]
+        );
+        assert!(slots_between(all, b"\x30", b"").is_empty());
     }
 }

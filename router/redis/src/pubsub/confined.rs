@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 /// Users by the ids of their connections. No other lock is taken while this one is held.
 #[derive(Default)]
-pub(crate) struct Confined(RwLock<BTreeMap<u64, Arc<User>>>);
+pub(crate) struct ConfinedConnections(RwLock<BTreeMap<u64, Arc<User>>>);
 
-impl Confined {
+impl ConfinedConnections {
     /// Notes the current user of a connection.
     pub fn set(&self, id: u64, user: &Arc<User>) {
         if user.rights.are_confined() {

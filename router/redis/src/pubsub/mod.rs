@@ -28,7 +28,7 @@ use crate::session::commands::pause::Pause;
 use crate::session::{Clients, HangUp};
 use bytes::Bytes;
 use caches::Caches;
-use confined::Confined;
+use confined::ConfinedConnections;
 use events::News;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::memory::is_safe;
@@ -65,7 +65,7 @@ pub struct Hub {
     pub caches: Caches,
     /// Clients that see all commands, by id.
     pub monitors: Mutex<BTreeMap<u64, Arc<Outbox>>>,
-    pub(crate) confined: Confined,
+    pub(crate) confined: ConfinedConnections,
 }
 
 /// Counters of a hub. They only grow.

@@ -11,17 +11,19 @@ use super::commands::slots::ClusterView;
 use super::commands::slowlog::SlowLog;
 use super::jobs::download::Downloading;
 use super::jobs::wait_queue::WaitQueues;
+use super::layout::KnownLayout;
 use super::rates::Rates;
 use super::tally;
 use crate::metrics::DoorMetrics;
 use crate::pubsub::{Hub, Limit};
 use crate::resp::Limits;
-use crate::tenant_load::Loads;
+use crate::tenant_load::TenantLoads;
 use crate::users::refusals::Refusals;
 use crate::users::Users;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::cache::Memory;
+use rangekv_model_redis::layout::keys::DatabaseSet;
 use rangekv_model_redis::reply;
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink};
@@ -177,9 +179,9 @@ pub trait Node: Send + Sync {
     /// [`begin_turn`](super::Session::begin_turn).
     fn note_deletion(&self, _what: (Kind, u8), _user: &[u8], _count: u64, _began_us: u64) {}
 
-    /// The databases whose writes are refused for `maxmemory`, as bits.
-    fn full_databases(&self) -> u32 {
-        0
+    /// The databases whose writes are refused for `maxmemory`.
+    fn full_databases(&self) -> DatabaseSet {
+        DatabaseSet::NONE
     }
 
     /// The bound of a database; `None` = the process keeps none.
@@ -228,7 +230,7 @@ pub struct Door {
     /// The door's counters.
     pub metrics: DoorMetrics,
     /// The requests of each database.
-    pub databases: Loads,
+    pub databases: TenantLoads,
     /// The subscriptions. A process has one hub, even if it has several doors.
     pub pubsub: Arc<Hub>,
     /// Parameters that `CONFIG SET` changes.
@@ -240,6 +242,7 @@ pub struct Door {
     pub(super) users: Mutex<Arc<Users>>,
     /// Grows after each change of `users`.
     pub(super) users_generation: AtomicU64,
+    pub(super) known_layout: KnownLayout,
     pub(super) refusals: Refusals,
     /// Bytes that clients who must log in have used beyond their own.
     pub(crate) unauthenticated_bytes: AtomicUsize,
@@ -273,13 +276,14 @@ impl Door {
             node,
             clients: pubsub.clients.clone(),
             metrics: tally::metrics(),
-            databases: Loads::default(),
+            databases: TenantLoads::default(),
             pubsub,
             settings: Settings::new(&config),
             tracer: None,
             transactions,
             users: Mutex::default(),
             users_generation: AtomicU64::new(0),
+            known_layout: KnownLayout::default(),
             refusals: Refusals::default(),
             unauthenticated_bytes: AtomicUsize::new(0),
             slow: SlowLog::default(),

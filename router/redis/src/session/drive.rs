@@ -282,7 +282,11 @@ impl Session {
             .tally
             .turn_us()
             .saturating_sub(entry.began_us);
-        self.note(entry.context.db, args, if waits { 0 } else { took_us });
+        self.note(
+            entry.context.db.number,
+            args,
+            if waits { 0 } else { took_us },
+        );
     }
 }
 

@@ -30,7 +30,7 @@ use super::jobs::Job;
 use super::replies::door_error;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::table::spec::{self, Spec};
 use rangekv_proto::Route;
 use rangekv_router::dispatch::Dispatcher;
@@ -56,7 +56,7 @@ pub(crate) struct Pipeline {
     /// Timers of the jobs that hold nothing back, with their commands' numbers. They all run for the same time, so the
     /// earliest is the first.
     alarms: VecDeque<(u64, u64)>,
-    /// End of the `CLIENT PAUSE` that holds the waiting commands.
+    /// End of the pause that holds the waiting commands.
     paused_until_ms: Option<u64>,
     /// How long a command may go without an answer.
     timeout_ms: u64,
@@ -142,7 +142,7 @@ pub(crate) struct CommandState {
 /// The connection's settings when a command was read.
 #[derive(Clone, Copy)]
 pub(crate) struct Context {
-    pub db: u8,
+    pub db: Database,
     pub protocol: Protocol,
     pub muted: bool,
     /// The keys that the command reads are [remembered](super::commands::tracking).
@@ -350,7 +350,7 @@ impl Pipeline {
         })
     }
 
-    /// Takes in that `CLIENT PAUSE` holds the next command until this time.
+    /// Takes in that `CLIENT PAUSE` or the migration holds the next command until this time.
     pub fn pause(&mut self, until_ms: u64) {
         self.paused_until_ms = Some(until_ms);
     }
@@ -508,6 +508,18 @@ impl Pipeline {
         self.entries.pop_front();
         self.first += 1;
         Some(done)
+    }
+
+    /// Moves the waiting commands from before the migration's switch to the new layout.
+    #[cold]
+    pub fn switch_waiting(&mut self, layout: keys::Layout) {
+        for number in &self.waiting {
+            let entry = &mut self.entries[(number - self.first) as usize];
+            if let Some(command) = entry.command.as_mut().filter(|it| it.predates(layout)) {
+                command.switch_to(layout);
+                entry.context.db = command.context.db;
+            }
+        }
     }
 
     /// An empty vector for the arguments of the next command.

@@ -14,6 +14,7 @@ use super::pipeline::{Entry, Pending, Stage, WaitsFor};
 use super::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::reply;
 use rangekv_model_redis::table::action::Action;
 use rangekv_model_redis::table::spec::{Flags, Spec};
 use rangekv_proto::ClusterVersion;
@@ -54,8 +55,11 @@ impl Session {
             return stage;
         }
         let spec = command.spec;
-        if self.is_held(spec, &command.args, now_ms) {
+        if self.is_held(spec, &command.args, now_ms) || self.awaits_migration(command) {
             return Stage::Waiting;
+        }
+        if command.watches_migrated_key() {
+            return Stage::Done(reply::nil_array(command.context.protocol));
         }
         if command.context.is_tracked {
             self.remember(command);
@@ -88,8 +92,8 @@ impl Session {
                 short.unwrap_or_else(|| keys::record_key(db, key))
             }
             (None, Some(key)) if first > 0 => keys::record_key(db, key),
-            // `OBJECT HELP` and others have no key: any range can answer.
-            _ => keys::slot_start(0),
+            // `OBJECT HELP` and others have no key. They depend on no range of another database.
+            _ => db.slot_start(0),
         };
         let placed = match record_keys.len() {
             2.. => place(&self.calls, spec, &record_keys),
@@ -163,6 +167,14 @@ impl Session {
         let Some(number) = next.filter(|number| !self.pipeline.holds_back(*number)) else {
             return false;
         };
+        let layout = self.state.db.layout;
+        if self
+            .pipeline
+            .command(number)
+            .is_some_and(|it| it.predates(layout))
+        {
+            self.pipeline.switch_waiting(layout);
+        }
         let batch = PipelineBatch::start(self, number, now_ms, stores);
         self.expects_batch = batch.is_some();
         if let Some(batch) = batch {

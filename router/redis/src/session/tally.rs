@@ -8,7 +8,7 @@
 use super::pipeline::Context;
 use super::Session;
 use crate::metrics::{DoorMetrics, RESP_ERRORS};
-use crate::tenant_load::Loads;
+use crate::tenant_load::TenantLoads;
 use bytes::Bytes;
 use rangekv_model_redis::table::spec::{self, Spec};
 
@@ -105,7 +105,7 @@ impl Tally {
     pub(super) fn replied_in(&mut self, context: Context, began_us: u64, reply: &[u8]) {
         let row = spec::all().get(context.command);
         let is_timed = row.is_none_or(|it| !it.flags.contains(spec::Flags::BLOCKING));
-        let (db, began_us) = (context.db, is_timed.then_some(began_us));
+        let (db, began_us) = (context.db.number, is_timed.then_some(began_us));
         let errors = u64::from(reply.first() == Some(&b'-'));
         match self.replies.last_mut() {
             Some(last) if last.db == db && last.began_us == began_us => {
@@ -122,7 +122,7 @@ impl Tally {
     }
 
     /// Adds the replies of a turn that ends at `now_us` to the counters of their databases.
-    pub(super) fn count_databases(&mut self, now_us: u64, databases: &Loads) {
+    pub(super) fn count_databases(&mut self, now_us: u64, databases: &TenantLoads) {
         for it in self.replies.drain(..) {
             let took_us = it.began_us.map(|began_us| now_us.saturating_sub(began_us));
             databases.count(self.stripe, it.db.into(), it.count, it.errors, took_us);

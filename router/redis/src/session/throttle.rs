@@ -12,16 +12,16 @@ const CLOSED_WAIT_MS: u64 = 1_000;
 pub(super) struct Throttle {
     limiter: SharedLimiter,
     client_id: u64,
-    /// Commands that may still be taken in during this turn.
-    credit: u64,
+    /// Commands that may still be taken in during this turn. No credit outlasts a turn, or many connections could save up for a burst.
+    pub credit: u64,
+    /// What the limiter has charged in advance for this credit.
+    prepaid_ns: u64,
     /// Since when the connection is in the limiter's queue.
     queued_ms: Option<u64>,
     /// When it asks again, if it is the first there.
     pub due_ms: Option<u64>,
     /// See [`CLOSED_WAIT_MS`].
     ends_ms: Option<u64>,
-    /// A command was let in, and the rest of it has yet to arrive.
-    pub is_in_command: bool,
     /// Bytes that were parsed since the last charge.
     pub parsed_bytes: usize,
     /// At the last charge: the length of the buffer of replies, the commands taken in, and the time.
@@ -67,10 +67,10 @@ impl Session {
             limiter,
             client_id: self.client.id,
             credit: 0,
+            prepaid_ns: 0,
             queued_ms: None,
             due_ms: None,
             ends_ms: None,
-            is_in_command: false,
             parsed_bytes: 0,
             replies_bytes: self.output.buffer.len(),
             commands: self.pipeline.next_number(),
@@ -78,22 +78,22 @@ impl Session {
         });
     }
 
-    /// Whether the limit lets a command in now. If so, it uses up `count` of the credit. If not, the connection waits.
-    pub(super) fn is_admitted(&mut self, count: u64, now_ms: u64) -> bool {
+    /// Whether the limit lets a command in now. If not, the connection waits.
+    pub(super) fn is_admitted(&mut self, now_ms: u64) -> bool {
         if self.throttle.as_ref().is_some_and(|it| it.credit == 0) {
             self.charge_user(now_ms);
         }
         let Some(it) = &mut self.throttle else {
             return true;
         };
-        if std::mem::take(&mut it.is_in_command) {
-            return true;
-        }
         if it.credit == 0 {
             let (mut limiter, since_ms) = (it.limiter.lock(), it.queued_ms.take());
             limiter.waited_ms += now_ms.saturating_sub(since_ms.unwrap_or(now_ms));
             match limiter.admit(&self.client, since_ms.is_some(), now_ms) {
-                Ok(credit) => (it.credit, it.due_ms, it.ends_ms) = (credit, None, None),
+                Ok(granted) => {
+                    (it.credit, it.prepaid_ns) = granted;
+                    (it.due_ms, it.ends_ms) = (None, None);
+                }
                 Err(_) if it.ends_ms.is_some_and(|at_ms| at_ms <= now_ms) => {
                     limiter.leave(it.client_id);
                     (it.due_ms, self.ending.is_closing) = (None, true);
@@ -109,7 +109,6 @@ impl Session {
                 }
             }
         }
-        it.credit -= count;
         true
     }
 
@@ -122,8 +121,9 @@ impl Session {
         let bytes = std::mem::take(&mut it.parsed_bytes)
             + self.output.buffer.len().saturating_sub(it.replies_bytes);
         (it.credit, it.replies_bytes, it.charged_ms) = (0, self.output.buffer.len(), now_ms);
+        let prepaid_ns = std::mem::take(&mut it.prepaid_ns);
         it.limiter
             .lock()
-            .charge(it.commands - taken, bytes as u64, now_ms);
+            .charge(it.commands - taken, bytes as u64, prepaid_ns, now_ms);
     }
 }

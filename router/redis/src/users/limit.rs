@@ -2,6 +2,7 @@
 //!
 //! The limiter is a token bucket in the form of GCRA: it keeps the time until which past work is paid for. Work is charged afterwards,
 //! since the size of a reply is not known before. So a request of any size passes, and later ones wait for its debt.
+//! One command is paid in advance. Otherwise a connection of each thread could pass before the first is charged.
 //!
 //! Invariant: connections wait in the order of their arrival. Only the first has a timer, and it wakes the second when it leaves.
 
@@ -74,11 +75,11 @@ impl RateLimit {
 }
 
 /// The connections of one user lock it a few times in each turn, for a few instructions.
-pub(crate) type SharedLimiter = Arc<Mutex<Limiter>>;
+pub(crate) type SharedLimiter = Arc<Mutex<RateLimiter>>;
 
 /// See the module's documentation.
 #[derive(Default)]
-pub(crate) struct Limiter {
+pub(crate) struct RateLimiter {
     pub limit: RateLimit,
     /// The sum of the waits of all connections.
     pub waited_ms: u64,
@@ -89,27 +90,30 @@ pub(crate) struct Limiter {
     queue: VecDeque<Arc<Client>>,
 }
 
-impl Limiter {
+impl RateLimiter {
     pub fn shared(limit: RateLimit) -> SharedLimiter {
-        Arc::new(Mutex::new(Limiter {
+        Arc::new(Mutex::new(RateLimiter {
             limit,
-            ..Limiter::default()
+            ..RateLimiter::default()
         }))
     }
 
-    /// How many commands a connection may take in now. Otherwise it is queued, and the error says when it must ask again, in ms;
-    /// `None` = when it is woken.
+    /// How many commands a connection may take in now, and what it has paid in advance, in ns.
+    /// Otherwise it is queued, and the error says when it must ask again, in ms; `None` = when it is woken.
     pub fn admit(
         &mut self,
         client: &Arc<Client>,
         is_queued: bool,
         now_ms: u64,
-    ) -> Result<u64, Option<u64>> {
+    ) -> Result<(u64, u64), Option<u64>> {
         let is_first = self.queue.front().is_none_or(|it| it.id == client.id);
         let due_ms = self.paid_until_ns[0].max(self.paid_until_ns[1]) / MS_NS;
         if is_first && due_ms <= now_ms {
             self.leave(client.id);
-            return Ok((QUANTUM_NS / self.command_ns().max(1)).clamp(1, QUANTUM_MAX));
+            let command_ns = self.command_ns();
+            self.paid_until_ns[0] += command_ns;
+            let credit = (QUANTUM_NS / command_ns.max(1)).clamp(1, QUANTUM_MAX);
+            return Ok((credit, command_ns));
         }
         if !is_queued {
             self.queue.push_back(client.clone());
@@ -127,7 +131,14 @@ impl Limiter {
         }
     }
 
-    pub fn charge(&mut self, commands: u64, bytes: u64, now_ms: u64) {
+    /// Charges work, less what was paid in advance.
+    pub fn charge(&mut self, commands: u64, bytes: u64, prepaid_ns: u64, now_ms: u64) {
+        self.paid_until_ns[0] = self.paid_until_ns[0].saturating_sub(prepaid_ns);
+        let is_unused = commands == 0 && prepaid_ns > 0;
+        if let Some(first) = self.queue.front().filter(|_| is_unused) {
+            // Its timer may be too late now.
+            first.thread().wake();
+        }
         if self.recent.0 >= QUANTUM_MAX {
             self.recent = (self.recent.0 / 2, self.recent.1 / 2);
         }

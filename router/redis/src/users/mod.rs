@@ -17,7 +17,7 @@ pub use user::PasswordHash;
 pub(crate) use user::User;
 
 use bytes::Bytes;
-use limit::{Limiter, SharedLimiter};
+use limit::{RateLimiter, SharedLimiter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -59,7 +59,7 @@ impl Users {
             .values()
             .filter(|it| it.limit != RateLimit::default());
         let limiters = limited
-            .map(|it| (it.name.clone(), Limiter::shared(it.limit)))
+            .map(|it| (it.name.clone(), RateLimiter::shared(it.limit)))
             .collect();
         Users {
             by_name,

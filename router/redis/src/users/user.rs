@@ -4,6 +4,7 @@ use super::RateLimit;
 use bytes::Bytes;
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::{decode_command, encode_command, Protocol};
+use rangekv_model_redis::layout::keys::Database;
 use ring::digest::{digest, SHA256};
 use std::fmt;
 use subtle::ConstantTimeEq;
@@ -147,7 +148,7 @@ impl User {
         ];
         words.extend(self.login_rules().chain(self.rights.rules()));
         words.extend(self.limit.encode().map(Bytes::from));
-        encode_command(Protocol::Resp2, 0, &words)
+        encode_command(Protocol::Resp2, Database::ZERO, &words)
     }
 
     /// The reverse of [`encode`](Self::encode); `None` if this version can't read the record.

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use rangekv_model::eval::{Context, Evaluator, Txn, Watches, SEED_STEP};
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply::Reply;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
@@ -235,7 +236,7 @@ impl Fake {
     /// Writes as another client, visible to all at once.
     pub fn write(&self, args: &[Bytes]) {
         let mut inner = self.0.lock();
-        let key = rangekv_model_redis::layout::keys::record_key(0, &args[1]);
+        let key = rangekv_model_redis::layout::keys::record_key(Database::new(0), &args[1]);
         let found = inner.ranges.iter().find(|r| r.descriptor.contains(&key));
         let range = found.expect("ranges cover all keys").descriptor.clone();
         let request = Request {
@@ -247,7 +248,7 @@ impl Fake {
             body: Body::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,
-                command: encode_command(Protocol::Resp2, 0, args),
+                command: encode_command(Protocol::Resp2, Database::new(0), args),
             },
         };
         let (_, writes, _) = inner.evaluate(&request);
@@ -301,7 +302,8 @@ impl Fake {
 
     /// Whether a key of database 0 is in the applied state.
     pub fn has_key(&self, key: &str) -> bool {
-        let record_key = rangekv_model_redis::layout::keys::record_key(0, key.as_bytes());
+        let record_key =
+            rangekv_model_redis::layout::keys::record_key(Database::new(0), key.as_bytes());
         self.0.lock().applied.contains_key(&record_key)
     }
 

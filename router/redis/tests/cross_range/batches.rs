@@ -6,7 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::exec;
-use rangekv_model_redis::layout::keys::record_key;
+use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_model_redis::table::spec;
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Response, Route, StoreId,
@@ -209,7 +209,14 @@ fn arguments(args: &[&str]) -> Vec<Bytes> {
 
 fn script(world: &World, args: &[&str]) -> Box<dyn Work> {
     let (door, spec) = (world.door.clone(), spec::lookup(b"eval").unwrap());
-    let commands = Commands::one(door, Protocol::Resp2, 0, spec, arguments(args), ORIGIN);
+    let commands = Commands::one(
+        door,
+        Protocol::Resp2,
+        Database::new(0),
+        spec,
+        arguments(args),
+        ORIGIN,
+    );
     Box::new(Batch::of_one(
         world.door.transactions.clone(),
         Box::new(commands),
@@ -232,7 +239,9 @@ fn end_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, E
         "MSET a0 0 b0 0 c0 0 d0 0 e0 0 f0 0 g0 0 h0 0 i0 0 j0 0 k0 0 l0 0 m0 0 n0 0 o0 0 p0 0",
     );
     let shared = world.door.transactions.clone();
-    shared.conflicts.note(&record_key(0, b"a"), world.now);
+    shared
+        .conflicts
+        .note(&record_key(Database::new(0), b"a"), world.now);
     let mut sequencer = Sequencer::new(
         shared.clone(),
         vec![(EvaluatorId::REDIS, member::decode)],
@@ -327,12 +336,21 @@ fn a_poisonous_member_changes_no_other_reply() {
 #[test]
 fn a_member_whose_watched_key_has_changed_fails_alone() {
     let mut world = world(8, Faults::default());
-    let incr = |key| encode_command(Protocol::Resp2, 0, &arguments(&["INCR", key]));
+    let incr = |key| {
+        encode_command(
+            Protocol::Resp2,
+            Database::new(0),
+            &arguments(&["INCR", key]),
+        )
+    };
     let transaction = |watched: &[(Bytes, Bytes)]| -> Box<dyn Work> {
         let args = exec::arguments(watched, vec![incr("a"), incr("b")]);
         Box::new(Commands::exec(world.door.clone(), Protocol::Resp2, &args, ORIGIN).unwrap())
     };
-    let stale = [(record_key(0, b"c"), Bytes::from("another leader's stamp"))];
+    let stale = [(
+        record_key(Database::new(0), b"c"),
+        Bytes::from("another leader's stamp"),
+    )];
     let works = vec![transaction(&[]), transaction(&stale), transaction(&[])];
     assert_eq!(
         run_at_sequencer(&mut world, works),
@@ -357,7 +375,7 @@ fn hold(world: &mut World, key: &str) -> TxnRun {
         arguments(&["EVAL", "redis.call('incr', KEYS[1])", "1", key]),
         spec::lookup(b"eval").unwrap(),
     );
-    let work = Commands::one(door, Protocol::Resp2, 0, spec, args, ORIGIN);
+    let work = Commands::one(door, Protocol::Resp2, Database::new(0), spec, args, ORIGIN);
     let mut run = TxnRun::new(
         world.door.transactions.clone(),
         Box::new(work),

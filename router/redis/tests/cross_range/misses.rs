@@ -5,6 +5,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::events::Classes;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::RedisModel;
 use rangekv_router_redis::cross_range::execution::{Execution, Round};
@@ -68,7 +69,11 @@ fn missing_keys_are_reported_as_in_one_range() {
         "ZADD z 1 m",
         "PFADD h e",
     ] {
-        filled.evaluate(&encode_command(Protocol::Resp2, 0, &words(line)));
+        filled.evaluate(&encode_command(
+            Protocol::Resp2,
+            Database::new(0),
+            &words(line),
+        ));
     }
     let origin = Origin {
         unix_us: 0,
@@ -104,9 +109,10 @@ fn missing_keys_are_reported_as_in_one_range() {
         ("OBJECT ENCODING a", 0),
     ] {
         let (args, mut whole, mut in_pieces) = (words(line), filled.clone(), filled.clone());
-        let expected = whole.evaluate(&encode_command(Protocol::Resp2, 0, &args));
+        let expected = whole.evaluate(&encode_command(Protocol::Resp2, Database::new(0), &args));
         let spec = spec::lookup(&args[0]).unwrap();
-        let mut execution = Execution::new(Protocol::Resp2, 0, spec, args, false, origin);
+        let mut execution =
+            Execution::new(Protocol::Resp2, Database::new(0), spec, args, false, origin);
         let (mut replies, mut count) = (Vec::new(), 0);
         let reply = loop {
             match execution.next(replies, &routes) {
@@ -133,6 +139,10 @@ fn missing_keys_are_reported_as_in_one_range() {
 fn a_get_reports_its_key_as_the_door_sends_it() {
     let mut writer = rangekv_model_redis::short_get::Writer::default();
     let mut keyspace = Keyspace::default();
-    keyspace.evaluate(&writer.request(Protocol::Resp2, 0, b"k", [0xff; 4]).unwrap());
+    keyspace.evaluate(
+        &writer
+            .request(Protocol::Resp2, Database::new(0), b"k", [0xff; 4])
+            .unwrap(),
+    );
     assert_eq!(keyspace.notes.len(), 1);
 }

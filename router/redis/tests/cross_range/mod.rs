@@ -13,7 +13,7 @@ mod round_trips;
 mod same;
 
 use common::{Faults, World};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 
 /// A world whose ranges hold a sixteenth of the slots each. `a`, `b`, `c` and `d` lie in different ones.
 fn world(seed: u64, faults: Faults) -> World {
@@ -21,6 +21,7 @@ fn world(seed: u64, faults: Faults) -> World {
     for n in 1..12 {
         world.fake.split_at(&keys::slot_start(n * 1365));
     }
+    world.fake.split_at(&Database::new(1).slot_start(0));
     world
 }
 

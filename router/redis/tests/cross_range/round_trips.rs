@@ -5,6 +5,7 @@ use super::{rest, world, Faults, World};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn, Watches};
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::{exec, RedisModel};
 use rangekv_router::txn::batch::Batch;
@@ -59,7 +60,7 @@ impl Keyspace {
     }
 
     fn exec(&mut self, args: &[Bytes]) -> Bytes {
-        self.evaluate(&encode_command(Protocol::Resp2, 0, args))
+        self.evaluate(&encode_command(Protocol::Resp2, Database::new(0), args))
     }
 
     /// The reply of a transaction, and its round trips. One that only reads must hold nothing.
@@ -89,7 +90,11 @@ fn repeated(lines: &str, count: u32) -> Vec<Bytes> {
     let mut commands = Vec::new();
     for n in 0..count {
         for line in lines.replace('#', &n.to_string()).split("; ") {
-            commands.push(encode_command(Protocol::Resp2, 0, &words(line)));
+            commands.push(encode_command(
+                Protocol::Resp2,
+                Database::new(0),
+                &words(line),
+            ));
         }
     }
     exec::arguments(&[], commands)
@@ -132,7 +137,7 @@ fn a_script_reads_a_hundred_keys_in_two_or_three_round_trips() {
         for round_trips in runs {
             let (door, spec) = (world.door.clone(), spec::lookup(b"eval_ro").unwrap());
             let args = ["EVAL_RO", SUM, "0"].map(Bytes::from).to_vec();
-            let script = Commands::one(door, Protocol::Resp2, 0, spec, args, ORIGIN);
+            let script = Commands::one(door, Protocol::Resp2, Database::new(0), spec, args, ORIGIN);
             let mut work = Batch::of_one(world.door.transactions.clone(), Box::new(script));
             let sum = Bytes::from(format!(":{}\r\n", 100 * bytes));
             assert_eq!(keyspace.run(&world, &mut work), (sum, round_trips));

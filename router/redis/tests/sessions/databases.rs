@@ -4,7 +4,7 @@ use super::common::{session, Faults, World};
 use super::text;
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::acl::Rights;
-use rangekv_model_redis::layout::keys::slot_start;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::{spec, subcommands};
 use rangekv_router_redis::resp::{Limits, Parser};
 use std::collections::BTreeSet;
@@ -31,7 +31,9 @@ const SHARED: &str = "acl|cat acl|genpass acl|whoami asking auth client|caching 
 /// A connection of the user `t`, who has databases 3 and 4. It is still in database 0.
 fn world() -> World {
     let mut world = World::new(5, 3, Faults::default());
-    world.fake.split_at(&slot_start(8000));
+    for db in [0, 3] {
+        world.fake.split_at(&Database::new(db).slot_start(8000));
+    }
     for command in [
         "CONFIG SET slowlog-log-slower-than 0",
         "SET secret 1",
@@ -153,6 +155,54 @@ fn a_waiting_command_loses_its_database() {
 }
 
 #[test]
+fn a_change_of_the_user_gives_waiting_commands_no_other_database() {
+    for (change, answer) in [("RESET", "+RESET\r\n"), ("AUTH u p", OK)] {
+        let mut world = world();
+        assert_eq!(admin(&world, "ACL SETUSER u on >p ~* +@all db=4"), OK);
+        assert_eq!(admin(&world, "ACL SETUSER default >other"), OK);
+        world.ask("SELECT 3");
+        world.send("BLPOP a 0.1");
+        world.send("INFO keyspace");
+        world.send("EVAL return(redis.pcall('select',0)) 0");
+        world.send(change);
+        let all = output(&mut world);
+        assert!(all.contains("# Keyspace") && !all.contains("db0:"), "{all}");
+        assert!(all.contains("to access database"), "{all}");
+        assert!(all.ends_with(answer), "{all}");
+    }
+}
+
+#[test]
+fn no_reset_is_taken_in_behind_a_waiting_search() {
+    let mut world = world();
+    world.ask("SELECT 3");
+    world.send("BLPOP a 0");
+    assert!(world.session.accepts_more());
+    world.send("FT.SEARCH index *");
+    assert!(!world.session.accepts_more());
+}
+
+#[test]
+fn scripts_do_not_see_the_size_of_the_shared_heap() {
+    let mut world = world();
+    world.ask("SELECT 3");
+    for call in ["gcinfo()", "collectgarbage('count')"] {
+        assert_eq!(world.ask(&format!("EVAL return({call}) 0")), ":0\r\n");
+    }
+}
+
+#[test]
+fn a_user_of_database_0_does_not_see_connections_that_only_began_there() {
+    let mut world = world();
+    admin(&world, "ACL SETUSER zero on >p +@all db=0");
+    let _of_t = std::mem::replace(&mut world.session, session(&world.door, 7));
+    assert_eq!(world.ask("AUTH zero p"), OK);
+    let list = world.ask("CLIENT LIST");
+    assert!(list.contains("user=zero"), "{list}");
+    assert!(!list.contains("user=t"), "{list}");
+}
+
+#[test]
 fn no_chunk_of_a_large_value_reaches_another_database() {
     let mut world = world();
     let value = "x".repeat(2 << 20);
@@ -176,6 +226,7 @@ fn reports_show_only_the_databases_of_the_selectors_that_allow_them() {
     let mut world = world();
     admin(&world, "ACL SETUSER t (+function|load)");
     let _other = session(&world.door, 7);
+    assert_eq!(world.ask("SLOWLOG LEN"), ":0\r\n");
     world.ask("SELECT 3");
     world.ask("SET mine 1");
     for (command, shown, hidden) in [

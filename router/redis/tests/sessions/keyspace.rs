@@ -2,6 +2,7 @@
 
 use super::common::{Faults, World};
 use super::{seeds, text, value_of};
+use rangekv_model_redis::layout::keys::Database;
 
 #[test]
 fn keyspace_commands_are_complete_while_ranges_change() {
@@ -16,6 +17,7 @@ fn keyspace_commands_are_complete_while_ranges_change() {
     };
     for seed in 0..seeds() / 2 {
         let mut world = World::new(seed, 5, faults);
+        world.fake.split_at(&Database::new(3).slot_start(8_000));
         let keys: Vec<String> = (0..300).map(|n| format!("k:{n}")).collect();
         for key in &keys {
             let done = (0..20).any(|_| world.ask(&format!("SET {key} v")) == "+OK\r\n");
@@ -230,6 +232,9 @@ fn a_scan_pages_through_a_huge_slot_by_hash() {
     // A split inside the slot, so that a page of the slot comes from two ranges.
     world
         .fake
-        .split_at(&rangekv_model_redis::layout::keys::record_key(0, b"{t}:5"));
+        .split_at(&rangekv_model_redis::layout::keys::record_key(
+            Database::new(0),
+            b"{t}:5",
+        ));
     assert_eq!(scan(&mut world, "COUNT 10", 1), expected);
 }

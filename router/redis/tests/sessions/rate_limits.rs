@@ -137,6 +137,37 @@ fn a_large_request_passes_and_its_debt_outlasts_connections_and_changes_of_users
 }
 
 #[test]
+fn commands_that_have_half_arrived_wait_like_others() {
+    let mut world = limited("requests", "100");
+    let mut all = connect(&world, 50, "*1\r\n$4\r\nPI");
+    assert_eq!(run(&mut world, &mut all, 1_000), 0);
+    for it in &mut all {
+        it.input.extend_from_slice(b"NG\r\n");
+        it.woken.wake();
+    }
+    assert_eq!(run(&mut world, &mut all, 1), 2, "the burst");
+    for _ in 0..48 {
+        assert_eq!(run(&mut world, &mut all, 10), 1);
+    }
+    assert!(all.iter().all(|it| it.turns <= 4));
+}
+
+#[test]
+fn turns_that_overlap_on_several_threads_do_not_share_a_token() {
+    let mut world = limited("requests", "10");
+    let mut all = connect(&world, 8, "");
+    run(&mut world, &mut all, 1_000);
+    let (now, stores) = (world.now, &*world.fake);
+    for it in &mut all {
+        it.input.extend_from_slice(b"PING\r\n");
+        it.session.begin_turn(now * 1_000);
+        it.session
+            .take_in(&mut it.parser, &mut it.input, &mut Vec::new(), now, stores);
+    }
+    assert_eq!(all.iter().filter(|it| it.input.is_empty()).count(), 1);
+}
+
+#[test]
 fn logging_in_again_gains_nothing() {
     let mut world = limited("requests", "100");
     let mut all = connect(&world, 1, &"AUTH default x\r\nRESET\r\n".repeat(500));

@@ -65,7 +65,13 @@ fn scripts_and_functions_have_the_rights_of_their_user_wherever_they_run() {
         .iter()
         .for_each(|rule| rights.apply(rule.as_bytes()).unwrap());
     let mut forged = ["EVAL", alone, "0"].map(Bytes::from).to_vec();
-    carried::attach(&mut forged, &"default".into(), &rights, false, 0);
+    carried::attach(
+        &mut forged,
+        &"default".into(),
+        &rights,
+        false,
+        Default::default(),
+    );
     let forged = text(&forged[3]);
     let denied = "-ERR ACL failure in script: No permissions to access a key\r\n";
     for call in [

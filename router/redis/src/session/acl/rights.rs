@@ -30,7 +30,7 @@ impl Session {
         if !spec.accepts(args.len()) || subcommands::check(spec, args).is_err() {
             return None;
         }
-        let db = self.transaction.selected.unwrap_or(self.state.db);
+        let db = self.transaction.selected.unwrap_or(self.state.db.number);
         let Some(error) = self.not_allowed(spec, db, args) else {
             let runs_now = self.transaction.queued().is_none();
             return self
@@ -123,7 +123,7 @@ impl Session {
     pub(crate) fn may_listen(&self) -> bool {
         let rights = &self.login.user.rights;
         let allows = |args: &[Bytes]| {
-            let is_allowed = |spec| rights.check(spec, self.state.db, args).is_ok();
+            let is_allowed = |spec| rights.check(spec, self.state.db.number, args).is_ok();
             !self.is_unauthenticated() && spec::lookup(&args[0]).is_some_and(is_allowed)
         };
         let subscribes = |(space, name): (Space, &Bytes)| {
@@ -167,13 +167,13 @@ impl Session {
         args: &mut Vec<Bytes>,
     ) -> Result<(), Bytes> {
         if !is_exec(sent_as) {
-            return self.check_one_again(&spec::all()[context.command], context.db, args);
+            return self.check_one_again(&spec::all()[context.command], context.db.number, args);
         }
         let mut commands = Vec::new();
         for command in exec::commands(args).unwrap_or_default() {
             let mut args = command.args.to_vec();
             if let Some(spec) = spec::lookup(&args[0]) {
-                self.check_one_again(spec, command.db, &mut args)
+                self.check_one_again(spec, command.db.number, &mut args)
                     .map_err(|error| aborted(&error))?;
             }
             commands.push(encode_command(command.protocol, command.db, &args));

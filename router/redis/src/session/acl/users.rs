@@ -81,7 +81,7 @@ impl Session {
             (b"dryrun", [name, command @ ..]) => {
                 let text = format!("ERR User '{}' not found", String::from_utf8_lossy(name));
                 let user = users.get(name).ok_or_else(|| reply::error(&text))?;
-                return dry_run(user, self.state.db, command);
+                return dry_run(user, self.state.db.number, command);
             }
             (b"log", [reset]) if reset.eq_ignore_ascii_case(b"reset") => {
                 self.door.refusals.clear();

@@ -6,7 +6,6 @@ use super::clients::{Client, ClientType};
 use crate::session::jobs::keyspace_scan::integer;
 use bytes::Bytes;
 use rangekv_model_redis::error::{printable, CommandError};
-use rangekv_model_redis::layout::keys::DATABASES;
 use rangekv_model_redis::reply;
 use std::collections::BTreeSet;
 use std::mem::discriminant;
@@ -52,6 +51,7 @@ impl<'a> Filter<'a> {
     pub fn parse(
         mut options: &'a [Bytes],
         purpose: Purpose,
+        last_db: u8,
         is_user: impl Fn(&[u8]) -> bool,
     ) -> Result<Self, Bytes> {
         let mut filter = Filter {
@@ -83,7 +83,7 @@ impl<'a> Filter<'a> {
                         printable(value)
                     )));
                 }
-                _ => Test::parse(name, wanted, value)?,
+                _ => Test::parse(name, wanted, value, last_db)?,
             };
             filter.tests.retain(|(old, result)| {
                 (discriminant(old), *result) != (discriminant(&test), wanted)
@@ -126,7 +126,7 @@ impl<'a> Filter<'a> {
 
 impl<'a> Test<'a> {
     /// An option with one value. `name` is in lower case, without `NOT-`.
-    fn parse(name: &[u8], wanted: bool, value: &'a [u8]) -> Result<Self, Bytes> {
+    fn parse(name: &[u8], wanted: bool, value: &'a [u8], last_db: u8) -> Result<Self, Bytes> {
         let refused = |text: String| reply::error(&format!("ERR {text}"));
         let unknown = |what: &str| {
             let filter = if wanted {
@@ -160,12 +160,9 @@ impl<'a> Test<'a> {
             b"lib-ver" => Test::LibVersion(value),
             b"db" => {
                 let what = if wanted { "DB" } else { "NOT-DB" };
-                let db = u8::try_from(number(what)?)
-                    .ok()
-                    .filter(|db| *db < DATABASES);
-                let last = DATABASES - 1;
+                let db = u8::try_from(number(what)?).ok().filter(|db| *db <= last_db);
                 Test::Db(db.ok_or_else(|| {
-                    refused(format!("{what} number should be between 0 and {last}"))
+                    refused(format!("{what} number should be between 0 and {last_db}"))
                 })?)
             }
             b"flags" if value.iter().all(|flag| FLAGS.contains(flag)) => {
@@ -198,7 +195,7 @@ impl<'a> Test<'a> {
             Test::Name(name) => client.has_state(|state| is(&state.name, name)),
             Test::LibName(name) => client.has_state(|state| is(&state.lib_name, name)),
             Test::LibVersion(version) => client.has_state(|state| is(&state.lib_version, version)),
-            Test::Db(db) => client.has_state(|state| state.db == *db),
+            Test::Db(db) => client.has_state(|state| state.db.number == *db),
             Test::Flags(flags) => flags.is_subset(&client.flags().bytes().collect()),
             Test::Capabilities(redirect) => {
                 !redirect || client.has_state(|state| state.follows_redirects)

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec::{Flags, Spec};
 use rangekv_proto::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,9 +50,9 @@ pub trait HangUp: Send + Sync {
 }
 
 /// The state of a connection that commands change.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ClientState {
-    pub db: u8,
+    pub db: Database,
     pub protocol: Protocol,
     pub name: String,
     pub lib_name: String,
@@ -69,6 +70,26 @@ pub(crate) struct ClientState {
     pub last_subcommand: String,
     /// What `SYNC` is to send.
     pub snapshot: crate::session::jobs::snapshot::Wanted,
+}
+
+impl Default for ClientState {
+    fn default() -> Self {
+        ClientState {
+            db: Database::ZERO,
+            protocol: Protocol::default(),
+            name: String::new(),
+            lib_name: String::new(),
+            lib_version: String::new(),
+            no_evict: false,
+            no_touch: false,
+            follows_redirects: false,
+            muted: false,
+            skip_one: false,
+            last_command: "",
+            last_subcommand: String::new(),
+            snapshot: Default::default(),
+        }
+    }
 }
 
 impl ClientState {
@@ -795,7 +816,7 @@ impl Client {
             state.name,
             self.age_ms(now_ms) / 1000,
             now_ms.saturating_sub(*last_ms) / 1000,
-            state.db,
+            state.db.number,
             holdings.watched,
             holdings.held_bytes,
             holdings.redirect.map_or(-1, |id| id as i64),

@@ -19,7 +19,7 @@ use crate::session::{ClusterMode, Session};
 use crate::users::Change;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::search;
@@ -211,7 +211,7 @@ impl Session {
         &self,
         name: Search,
         args: &[Bytes],
-        db: u8,
+        db: Database,
         protocol: Protocol,
     ) -> NodeRequest {
         // A cursor goes on with the rights of its aggregation.
@@ -223,7 +223,7 @@ impl Session {
         let spec = spec::lookup(command).expect("it has a row");
         let rights = Some(&self.login.user.rights)
             .filter(|it| !it.allow_everything())
-            .map(|it| it.narrowed(spec, db, args));
+            .map(|it| it.narrowed(spec, db.number, args));
         NodeRequest::Search(search::Command {
             name,
             args: args.to_vec(),

@@ -14,7 +14,6 @@ use crate::settings::{
 use crate::users;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{glob, BOUNDS};
@@ -268,7 +267,6 @@ impl Session {
                 "cluster-enabled",
                 if is_cluster { "yes" } else { "no" }.to_owned(),
             ),
-            ("databases", keys::DATABASES.to_string()),
             ("maxmemory-clients", config.clients_bytes_max().to_string()),
             ("port", port.unwrap_or_default().to_owned()),
             ("proto-max-bulk-len", bulk_max.to_string()),
@@ -340,6 +338,10 @@ impl Session {
             values
                 .set(parameter, &pair[1])
                 .map_err(|why| failed(&why))?;
+            if name == settings::DATABASES.name {
+                let cluster = self.door.node.cluster_version();
+                values.check_version(cluster).map_err(|why| failed(&why))?;
+            }
             if name == CLIENTS_MAX.name && values.number(parameter) as usize > possible {
                 return Err(failed(&format!(
                     "The operating system is not able to handle the specified number of clients, try with {possible}"

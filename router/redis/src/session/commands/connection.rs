@@ -12,7 +12,6 @@ use bytes::Bytes;
 use rangekv_model_redis::acl::Databases;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::action::Local;
 use rangekv_model_redis::table::{command_docs, modules};
@@ -93,7 +92,10 @@ impl Session {
                 self.end_subscriptions();
                 self.end_tracking();
                 self.door.pubsub.monitors.lock().remove(&self.client.id);
-                self.state = ClientState::default();
+                self.state = ClientState {
+                    db: self.state.db.layout.first(),
+                    ..ClientState::default()
+                };
                 self.transaction.reset();
                 self.log_out();
                 Ok(reply::simple("RESET"))
@@ -117,13 +119,9 @@ impl Session {
     }
 
     fn select(&mut self, index: &[u8]) -> Result<Bytes, Bytes> {
-        match u8::try_from(integer(index)?) {
-            Ok(db) if db < keys::DATABASES => {
-                self.state.db = db;
-                Ok(reply::ok())
-            }
-            _ => Err(CommandError::DatabaseOutOfRange.to_reply()),
-        }
+        let db = self.state.db.layout.database(integer(index)?);
+        self.state.db = db.ok_or_else(|| CommandError::DatabaseOutOfRange.to_reply())?;
+        Ok(reply::ok())
     }
 
     fn hello(&mut self, args: &[Bytes]) -> Result<Bytes, Bytes> {
@@ -269,7 +267,7 @@ impl Session {
     fn client_list(&self, options: &[Bytes], now_ms: u64) -> Result<Bytes, Bytes> {
         self.client.update(&self.state, self.holdings(), now_ms);
         let is_user = |name: &[u8]| self.login.users.get(name).is_some();
-        let filter = Filter::parse(options, Purpose::List, is_user)?;
+        let filter = Filter::parse(options, Purpose::List, self.state.db.layout.last(), is_user)?;
         let mut chosen = self.door.clients.all();
         let visible = self.visible_databases(&["client".into(), "list".into()]);
         if visible != Databases::ALL {
@@ -279,7 +277,9 @@ impl Session {
                 let user = self.login.users.get(&name);
                 let theirs = user.map_or(Databases::NONE, |it| it.rights.root.databases);
                 name == self.login.user.name
-                    || client.has_state(|it| visible.contains(it.db) && theirs.contains(it.db))
+                    || client.has_state(|it| {
+                        visible.contains(it.db.number) && theirs.contains(it.db.number)
+                    })
             });
         }
         chosen.retain(|client| filter.includes_asker || client.id != self.client.id);

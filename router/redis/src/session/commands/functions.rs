@@ -11,6 +11,7 @@ use bytes::Bytes;
 use rangekv_model::memory::make;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec::Spec;
 use rangekv_model_redis::{exec, reply, script};
 
@@ -54,7 +55,7 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> 
     };
     let mut sent = args.to_vec();
     sent[0] = Internal::Function.arg();
-    let command = encode_command(protocol, 0, &sent);
+    let command = encode_command(protocol, Database::ZERO, &sent);
     Ok(Start::Request(NodeRequest::Functions { command, changes }))
 }
 
@@ -88,7 +89,7 @@ impl Session {
             };
             let read = [Internal::Libraries.arg()];
             let request = NodeRequest::Functions {
-                command: encode_command(Protocol::Resp2, 0, &read),
+                command: encode_command(Protocol::Resp2, Database::ZERO, &read),
                 changes: false,
             };
             if let Some(reply) = self.request(request, command.number, 0) {

@@ -8,7 +8,7 @@ use crate::settings::{MEMORY_MAX, POLICY};
 use bytes::Bytes;
 use rangekv_model_redis::cache::Memory;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::layout::keys::DATABASES;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply::Reply;
 use rangekv_model_redis::table::modules::{self, MODULES};
 
@@ -115,10 +115,10 @@ impl Session {
     }
 
     /// The lines of the requested sections. A user who may not see database `db` gets the memory of its first own one.
-    pub(crate) fn info_text(&self, args: &[Bytes], db: u8) -> String {
+    pub(crate) fn info_text(&self, args: &[Bytes], db: Database) -> String {
         let visible = self.visible_databases(args);
-        let db = std::iter::once(db)
-            .chain(0..DATABASES)
+        let db = std::iter::once(db.number)
+            .chain(0..=db.layout.last())
             .find(|db| visible.contains(*db));
         self.door.info_text(args, db, &self.here())
     }

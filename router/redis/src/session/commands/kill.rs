@@ -27,7 +27,7 @@ impl Clients {
     /// Closes the connections that match the options of a `CLIENT KILL`, except `asker`. Returns how many.
     pub(crate) fn kill(&self, options: &[Bytes], asker: u64) -> u64 {
         // The asker's node has checked the options. One that this version does not know matches nothing.
-        let Ok(filter) = Filter::parse(options, Purpose::Kill, |_| true) else {
+        let Ok(filter) = Filter::parse(options, Purpose::Kill, u8::MAX, |_| true) else {
             return 0;
         };
         let mut doomed = self.all();
@@ -65,9 +65,12 @@ impl Session {
         } else {
             args[2..].to_vec()
         };
-        let filter = Filter::parse(&options, Purpose::Kill, |name| {
-            self.login.users.get(name).is_some()
-        })?;
+        let filter = Filter::parse(
+            &options,
+            Purpose::Kill,
+            self.state.db.layout.last(),
+            |name| self.login.users.get(name).is_some(),
+        )?;
         self.client.update(&self.state, self.holdings(), now_ms);
         self.door.clients.note_time(now_ms);
         let is_own = filter.includes_asker && filter.matches(&self.client, now_ms);

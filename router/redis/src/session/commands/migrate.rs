@@ -4,6 +4,7 @@ use super::cluster::NodeRequest;
 use crate::session::jobs::keyspace_scan::integer;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply;
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ pub struct Migration {
     /// The other server's port.
     pub port: u16,
     /// Database of the keys here.
-    pub from_db: u8,
+    pub from_db: Database,
     /// Database of the keys there, as it was typed: the other server may have more databases.
     pub to_db: i64,
     /// The other server has this long to answer, in milliseconds, each time that it is asked.
@@ -32,7 +33,7 @@ pub struct Migration {
 
 /// `MIGRATE host port key|"" database timeout [COPY] [REPLACE] [AUTH password | AUTH2 user password] [KEYS key …]`.
 /// `Err` is the reply to wrong arguments.
-pub(crate) fn parse(args: &[Bytes], from_db: u8) -> Result<Migration, Bytes> {
+pub(crate) fn parse(args: &[Bytes], from_db: Database) -> Result<Migration, Bytes> {
     let (mut copies, mut replaces) = (false, false);
     let mut auth = Vec::new();
     let mut keys = vec![args[3].clone()];
@@ -127,9 +128,9 @@ mod tests {
 
     #[test]
     fn options_of_a_migration() {
-        let parsed = |line| parse(&words(line), 3);
+        let parsed = |line| parse(&words(line), Database::new(3));
         let one = parsed("MIGRATE h 7 k 1 0").unwrap();
-        assert_eq!((one.port, one.from_db, one.to_db), (7, 3, 1));
+        assert_eq!((one.port, one.from_db.number, one.to_db), (7, 3, 1));
         assert_eq!((one.timeout_ms, &one.keys[..]), (1000, &words("k")[..]));
         let many = parsed("MIGRATE h 7  0 5 COPY REPLACE AUTH2 u p KEYS a b a").unwrap();
         assert!(many.copies && many.replaces);

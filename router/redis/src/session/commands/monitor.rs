@@ -11,6 +11,7 @@ use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::acl::carried;
 use rangekv_model_redis::codec::decode_command;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec::{self, Spec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, reply};
@@ -68,7 +69,7 @@ impl Session {
     }
 
     /// Shows a command to those who monitor the cluster.
-    pub(crate) fn show(&self, spec: &Spec, args: &[Bytes], db: u8, stores: &dyn Stores) {
+    pub(crate) fn show(&self, spec: &Spec, args: &[Bytes], db: Database, stores: &dyn Stores) {
         if !is_hidden(spec, args) {
             self.show_from(&self.client.address, args, db, stores);
         }
@@ -81,11 +82,11 @@ impl Session {
         }
     }
 
-    fn show_from(&self, address: &str, args: &[Bytes], db: u8, stores: &dyn Stores) {
+    fn show_from(&self, address: &str, args: &[Bytes], db: Database, stores: &dyn Stores) {
         // `SELECT` is shown with the database that it chooses.
-        let selected = super::transaction::selected(args).unwrap_or(db);
+        let selected = super::transaction::selected(db.layout, args).unwrap_or(db);
         let micros = self.door.node.unix_micros();
-        let line = line(micros, selected, address, args);
+        let line = line(micros, selected.number, address, args);
         let ask = Ask::Command(line);
         let me = stores.local();
         let mut listeners = self.door.pubsub.news.listeners(COMMANDS);
@@ -97,7 +98,7 @@ impl Session {
     }
 
     /// Shows a transaction that is executed, with its commands. `args` is what its range gets.
-    pub(crate) fn show_transaction(&self, args: &[Bytes], db: u8, stores: &dyn Stores) {
+    pub(crate) fn show_transaction(&self, args: &[Bytes], db: Database, stores: &dyn Stores) {
         for command in exec::commands(args).unwrap_or_default() {
             if let Some(spec) = spec::lookup(&command.args[0]) {
                 self.show(spec, carried::typed(&command.args), command.db, stores);

@@ -155,7 +155,7 @@ impl Session {
         if let Some(began_us) = began_us {
             let now_us = self.door.node.unix_micros();
             self.note(
-                self.state.db,
+                self.state.db.number,
                 || args.to_vec(),
                 now_us.saturating_sub(began_us),
             );

@@ -133,7 +133,7 @@ impl Tracking {
     }
 
     /// Remembers the keys that command `number`, or one of its queued commands, is about to read.
-    fn remember(&mut self, number: u64, spec: &Spec, args: &[Bytes]) {
+    fn remember(&mut self, number: u64, db: u8, spec: &Spec, args: &[Bytes]) {
         let keys = spec::keys(spec, args).map(|at| &args[at]);
         if spec.group == Group::Scripting {
             if self.script.as_ref().is_some_and(|it| it.number != number) {
@@ -146,7 +146,9 @@ impl Tracking {
             });
             script.named.extend(keys.cloned());
         } else if spec.flags.contains(Flags::READONLY) {
-            self.hub.caches.read(self.id, keys);
+            self.hub
+                .caches
+                .read(self.id, std::iter::once(db).collect(), keys);
         }
     }
 
@@ -378,11 +380,16 @@ impl Session {
         let mut is_wanted = command.context.remembered;
         if !is_exec(command.spec) || !tracking.follows_reads() {
             if is_wanted {
-                tracking.remember(command.number, command.spec, args);
+                tracking.remember(
+                    command.number,
+                    command.context.db.number,
+                    command.spec,
+                    args,
+                );
             }
             return;
         }
-        for Command { args, .. } in exec::commands(args).unwrap_or_default() {
+        for Command { db, args, .. } in exec::commands(args).unwrap_or_default() {
             let options = &tracking.options;
             match (behind(b"caching", &args), spec::lookup(&args[0])) {
                 (Some([answer]), _) if answer.eq_ignore_ascii_case(b"yes") => {
@@ -391,7 +398,9 @@ impl Session {
                 (Some([answer]), _) if answer.eq_ignore_ascii_case(b"no") => {
                     is_wanted &= !options.opt_out;
                 }
-                (None, Some(spec)) if is_wanted => tracking.remember(command.number, spec, &args),
+                (None, Some(spec)) if is_wanted => {
+                    tracking.remember(command.number, db.number, spec, &args)
+                }
                 _ => {}
             }
         }

@@ -31,7 +31,7 @@ use bytes::Bytes;
 use rangekv_model::memory::make;
 use rangekv_model_redis::codec::{encode_command, Command, Protocol};
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database, Layout};
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::action::{
     Action, Broadcast, Local, Multi, NodeCommand, Space, Subscription,
@@ -289,7 +289,8 @@ impl Session {
         }
         transaction.queued_bytes += bytes;
         if let Some(spec) = found {
-            transaction.selected = selected(args).or(transaction.selected);
+            let db = selected(self.state.db.layout, args);
+            transaction.selected = db.map(|it| it.number).or(transaction.selected);
             transaction.has_search |= spec.group == Group::Search;
             transaction.queued.push((spec, std::mem::take(args)));
         }
@@ -340,8 +341,8 @@ impl Session {
             return Taken::Reply(reply::error(ABORTED));
         }
         let (full, mut db) = (self.door.node.full_databases(), context.db);
-        for (spec, queued) in transaction.queued.iter().take_while(|_| full != 0) {
-            db = selected(queued).unwrap_or(db);
+        for (spec, queued) in transaction.queued.iter().take_while(|_| !full.is_empty()) {
+            db = selected(db.layout, queued).unwrap_or(db);
             if let Some(error) = rangekv_model_redis::cache::refusal(full, db, spec, queued) {
                 return Taken::Reply(error);
             }
@@ -354,7 +355,7 @@ impl Session {
         let number = self.pipeline.next_number();
         let mut commands = Vec::with_capacity(transaction.queued.len());
         for (place, (spec, queued)) in transaction.queued.iter_mut().enumerate() {
-            if let Some(error) = self.refuse_queued(spec, db, queued) {
+            if let Some(error) = self.refuse_queued(spec, db.number, queued) {
                 commands.push(encode_command(
                     context.protocol,
                     db,
@@ -364,7 +365,7 @@ impl Session {
                 continue;
             }
             self.audit(spec, queued, Some(place));
-            self.expect_deletion(spec, queued, db, Some(place));
+            self.expect_deletion(spec, queued, db.number, Some(place));
             if spec.group == Group::Scripting {
                 self.attach_rights(queued);
                 scripting::resolve(&self.door.pubsub, queued);
@@ -379,7 +380,7 @@ impl Session {
             if exec::is_for_router(spec, queued) {
                 to_door = true;
                 // Behind a SELECT the commands use another database.
-                db = selected(queued).unwrap_or(db);
+                db = selected(db.layout, queued).unwrap_or(db);
             } else {
                 to_range = true;
                 if !spec.is_readonly() {
@@ -390,6 +391,7 @@ impl Session {
         *args = exec::arguments(&transaction.watched, commands);
         // Only what is sent to a range can be held.
         to_range |= publishes && self.door.pubsub.pause.is_on();
+        to_range |= transaction.has_search && self.migration_pause_end_ms.is_some();
         if to_door {
             self.transaction.awaited = Some(number);
         }
@@ -544,7 +546,7 @@ impl Session {
                         .unwrap_or_else(|| self.connection_command(Local::Ping, args, now_ms)),
                 ),
                 Some((_, Action::Local(action))) => {
-                    Some(self.connection_command(action, args, now_ms))
+                    Some(self.queued_local(action, command, now_ms))
                 }
                 Some((row, Action::Upkeep(action))) => Some(self.upkeep_command(action, row, args)),
                 Some((
@@ -574,6 +576,16 @@ impl Session {
         // The reply may confirm subscriptions that have messages already.
         self.pubsub.behind_reply.get_or_insert_default();
         Stage::running(executed)
+    }
+
+    /// Answers a command about the connection in an executed transaction.
+    fn queued_local(&mut self, action: Local, command: &Command, now_ms: u64) -> Bytes {
+        let selects = |db: Database| selected(db.layout, &command.args).is_some();
+        // `databases` was raised meanwhile. The commands behind this `SELECT` have run without it.
+        if selects(self.state.db) && !selects(command.db) {
+            return CommandError::DatabaseOutOfRange.to_reply();
+        }
+        self.connection_command(action, &command.args, now_ms)
     }
 }
 
@@ -620,10 +632,9 @@ fn not_allowed() -> Bytes {
 }
 
 /// The database that a `SELECT` chooses; `None` for other commands.
-pub(crate) fn selected(args: &[Bytes]) -> Option<u8> {
+pub(crate) fn selected(layout: Layout, args: &[Bytes]) -> Option<Database> {
     if !args[0].eq_ignore_ascii_case(b"select") {
         return None;
     }
-    let db = u8::try_from(number::parse_int(args.get(1)?)?).ok()?;
-    (db < keys::DATABASES).then_some(db)
+    layout.database(number::parse_int(args.get(1)?)?)
 }

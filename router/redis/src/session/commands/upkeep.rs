@@ -9,7 +9,7 @@ use crate::session::jobs::snapshot::NO_STREAM;
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::Layout;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::action::Upkeep;
@@ -79,7 +79,7 @@ impl Session {
             },
             Upkeep::Psync => refused(NO_STREAM),
             Upkeep::ReplConf => self.state.snapshot.configure(args),
-            Upkeep::SwapDb => swap(&args[1], &args[2]),
+            Upkeep::SwapDb => swap(self.state.db.layout, &args[1], &args[2]),
             Upkeep::Module => match &args[1].to_ascii_lowercase()[..] {
                 b"list" => {
                     let mut reply = Reply::new(self.state.protocol);
@@ -133,13 +133,13 @@ impl Session {
     }
 }
 
-fn swap(first: &[u8], second: &[u8]) -> Result<Bytes, Bytes> {
+fn swap(layout: Layout, first: &[u8], second: &[u8]) -> Result<Bytes, Bytes> {
     let index = |arg: &[u8], which: &str| {
         let index = number::parse_int(arg).filter(|index| i32::try_from(*index).is_ok());
         index.ok_or_else(|| reply::error(&format!("ERR invalid {which} DB index")))
     };
     let (first, second) = (index(first, "first")?, index(second, "second")?);
-    let exists = |index: i64| (0..i64::from(keys::DATABASES)).contains(&index);
+    let exists = |index: i64| layout.database(index).is_some();
     if !exists(first) || !exists(second) {
         return Err(CommandError::DatabaseOutOfRange.to_reply());
     }

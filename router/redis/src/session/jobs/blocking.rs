@@ -13,11 +13,15 @@
 //!
 //! As in Redis, a command that waits does not mind a key of another type. It gets `WRONGTYPE` only if there is something to
 //! take as well, as when the destination of a `BLMOVE` is a string.
+//!
+//! A wait outlasts the [migration](crate::session::layout) of its database. While leaders refuse the old record keys, it asks again
+//! at intervals. After the switch it wakes up, and tries the new ones.
 
 use super::wait_queue::Ticket;
 use super::{follow, gather, Job, JobContext, JobInput, Step};
 use crate::cross_range::Wait;
 use crate::session::commands::clients::{Client, Interruption, Waits};
+use crate::session::layout::LOOK_AGAIN_MS;
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
 use crate::session::pushed::Pushed;
 use crate::session::{LastWrite, Session};
@@ -27,7 +31,7 @@ use rangekv_model_redis::answer::Verdict;
 use rangekv_model_redis::blocking::{self, kind_of, may_block, sources};
 use rangekv_model_redis::internal::records;
 use rangekv_model_redis::layout::value::ValueKind;
-use rangekv_model_redis::reply;
+use rangekv_model_redis::{closed, reply};
 use rangekv_proto::ClusterVersion;
 use rangekv_router::txn::run::Ended;
 use rangekv_router::txn::TxnRun;
@@ -57,6 +61,8 @@ pub(crate) struct Blocking {
     until_ms: u64,
     /// The tries in a row, a running one included, that [count](WRONG_TYPES_MAX) if they meet `WRONGTYPE`.
     wrong_types: u8,
+    /// As in [`Blocked`], at the end of the last wait.
+    has_tried: bool,
     _waits: Waits,
 }
 
@@ -82,12 +88,20 @@ fn ticket_of(command: &mut Pending) -> Option<&mut Ticket> {
     command.state.as_mut()?.ticket.as_mut()
 }
 
+/// Whether a leader may have given this reply because the command's database is frozen for its migration.
+fn is_frozen(command: &Pending, reply: &[u8]) -> bool {
+    command.context.db.is_interleaved() && closed::refusal() == reply
+}
+
 impl Blocked {
     /// Takes in the reply to a try. Returns whether a wait follows it.
     #[inline]
     pub(crate) fn follows(command: &mut Pending, reply: &[u8]) -> bool {
         if !may_block(command.spec, &command.args) {
             return false;
+        }
+        if is_frozen(command, reply) {
+            return blocking_of(command).is_some_and(|it| it.has_tried);
         }
         let verdict = Verdict::of(reply);
         match blocking_of(command) {
@@ -165,6 +179,7 @@ impl Blocked {
             since_ms: now_ms,
             until_ms: now_ms.saturating_add(timeout_ms),
             wrong_types: 0,
+            has_tried: false,
             _waits: client.begin_wait(),
         });
         let (since_ms, until_ms) = (blocking.since_ms, blocking.until_ms);
@@ -172,13 +187,18 @@ impl Blocked {
             let is_empty = Verdict::of(reply) == Verdict::Nothing;
             ticket.wait(client, since_ms, is_empty, now_ms);
         }
+        let is_refused = reply.is_some_and(|it| is_frozen(command, it));
         Stage::running(Blocked {
             since_ms,
             until_ms,
             has_tried: reply.is_some(),
             run: None,
             deferred: None,
-            timer_ms: 0,
+            timer_ms: if is_refused {
+                until_ms.min(now_ms + LOOK_AGAIN_MS)
+            } else {
+                0
+            },
         })
     }
 
@@ -209,8 +229,11 @@ impl Blocked {
         if self.has_tried && cx.now_ms >= self.until_ms {
             return Step::Reply(nothing(cx));
         }
-        let paused_until_ms = ticket_of(cx.command).map_or(0, |ticket| ticket.paused_until_ms());
-        let (deferred, timer_ms) = if cx.now_ms < paused_until_ms {
+        let paused_until_ms = self.paused_until_ms(cx);
+        let is_refused = ended.as_ref().is_ok_and(|it| is_frozen(cx.command, it));
+        let (deferred, timer_ms) = if is_refused && self.has_tried {
+            (None, cx.now_ms + LOOK_AGAIN_MS)
+        } else if cx.now_ms < paused_until_ms {
             (Some(ended), paused_until_ms)
         } else {
             match ticket_of(cx.command).and_then(|ticket| ticket.pass_turn()) {
@@ -224,9 +247,19 @@ impl Blocked {
         Step::Running
     }
 
+    /// No try begins before this time. A try that the migration's pause held could not end at the command's timeout.
+    fn paused_until_ms(&self, cx: &mut JobContext<'_>) -> u64 {
+        let (_, pause_end_ms) = cx.door.layout_and_pause(cx.now_ms);
+        if self.has_tried && pause_end_ms.is_some() {
+            return cx.now_ms + LOOK_AGAIN_MS;
+        }
+        ticket_of(cx.command).map_or(0, |ticket| ticket.paused_until_ms())
+    }
+
     /// Ends the wait for another try. `has_seen_something`: a leader has seen something to take.
     fn wake(&self, has_seen_something: bool, cx: &mut JobContext<'_>) -> Step {
         if let Some(blocking) = blocking_of(cx.command) {
+            blocking.has_tried = self.has_tried;
             blocking.wrong_types = match (self.has_tried, has_seen_something) {
                 // The first try counts whatever it meets.
                 (false, _) => WRONG_TYPES_MAX,
@@ -243,8 +276,9 @@ impl Blocked {
     /// Does what is due for a command that stands by in its wait queue.
     fn stand_by(&mut self, cx: &mut JobContext<'_>) -> Step {
         let ticket = ticket_of(cx.command).expect("it stands by");
-        let (is_called, paused_until_ms) = (ticket.is_called(), ticket.paused_until_ms());
+        let is_called = ticket.is_called();
         self.has_tried |= ticket.has_seen_empty();
+        let paused_until_ms = self.paused_until_ms(cx);
         self.timer_ms = if self.has_tried {
             self.until_ms
         } else {
@@ -297,6 +331,13 @@ impl Job for Blocked {
             } else {
                 Step::Reply(reply)
             };
+        }
+        let (layout, _) = cx.door.layout_and_pause(cx.now_ms);
+        if !layout.serves(cx.command.context.db) {
+            if let Some(run) = &mut self.run {
+                run.abandon(cx.io());
+            }
+            return self.wake(false, cx);
         }
         if ticket_of(cx.command).is_some_and(|ticket| ticket.stands_by()) {
             return self.stand_by(cx);

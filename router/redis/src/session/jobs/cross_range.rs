@@ -13,7 +13,7 @@ use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::Command;
 use rangekv_model_redis::events::Classes;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::action::{Action, Multi};
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Group, Scope, Spec};
@@ -130,9 +130,9 @@ fn work(
     let commands = if is_exec(spec) {
         Commands::exec(door, protocol, args, origin)?
     } else if spec.action == Action::Multi(Multi::Watch) {
-        return Some(Box::new(Watch::new(keys)));
+        return Some(Box::new(Watch::new(db, keys)));
     } else if follow::has_open_end(spec, args) {
-        return Some(Box::new(Ends::new(keys)));
+        return Some(Box::new(Ends::new(db, keys)));
     } else {
         Commands::one(door, protocol, db, spec, args.clone(), origin)
     };
@@ -164,13 +164,13 @@ pub(crate) fn reaches_out(session: &Session, command: &Pending, now_ms: u64) -> 
         .is_some_and(|it| it.needs_other_ranges)
         || command.spec.plan == Plan::Script
             && member::name(command.spec, &command.args).is_some_and(is_contended)
-            && is_split(session)
+            && is_split(session, command.context.db)
 }
 
-/// Whether the Redis keys lie in several ranges.
-fn is_split(session: &Session) -> bool {
-    let (start, end) = (keys::slot_start(0), keys::slot_start(keys::SLOTS));
-    session.calls.routes().span(&start, &end).len() > 1
+/// Whether the keys of a database lie in several ranges.
+fn is_split(session: &Session, db: Database) -> bool {
+    let span = db.span();
+    session.calls.routes().span(&span.start, &span.end).len() > 1
 }
 
 /// What the transaction of the command with this number is given.
@@ -225,7 +225,7 @@ pub(crate) fn sorts(args: &[Bytes]) -> bool {
 }
 
 /// The record keys that decide whether a command lies in one range.
-pub(crate) fn record_keys(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
+pub(crate) fn record_keys(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
     if spec.may_have_several_keys(args.len()) {
         spec::record_keys(spec, db, args)
     } else {

@@ -14,6 +14,7 @@
 //! - The bytes of such strings are bounded for all connections together ([`Config::downloads_bytes_max`]).
 
 use super::{Job, JobContext, JobInput, Step};
+use crate::session::layout::LOOK_AGAIN_MS;
 use crate::session::pipeline::{Access, Context, Holds, KeysUsed, Pending, Pipeline, Stage};
 use crate::session::{door_error, Config, Session};
 use bytes::{Bytes, BytesMut};
@@ -21,7 +22,7 @@ use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_slices, Protocol};
 use rangekv_model_redis::internal::download::{self, Fetched};
 use rangekv_model_redis::internal::Internal;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::layout::text::PIECE_BYTES;
 use rangekv_model_redis::reply;
 use rangekv_proto::reservation::{FixedPool, Reservation};
@@ -153,6 +154,21 @@ impl Download {
         }
         if !door.node.has_memory_for(0) {
             return busy("this node has too little memory for so long a string");
+        }
+        if cx.command.context.db.is_interleaved() && !self.overtaken {
+            let (layout, pause_end_ms) = door.layout_and_pause(now_ms);
+            if pause_end_ms.is_some() {
+                self.due_ms = Some(now_ms + LOOK_AGAIN_MS);
+                return Step::Running;
+            }
+            if cx.command.predates(layout) {
+                cx.command.switch_to(layout);
+                // The stamp says nothing about the new record key.
+                self.stamp = Bytes::new();
+                if self.next == Next::Seal {
+                    self.next = Next::Mend;
+                }
+            }
         }
         self.due_ms = None;
         let get = &*cx.command;
@@ -311,7 +327,7 @@ impl Session {
     pub(crate) fn get_command(
         &mut self,
         protocol: Protocol,
-        db: u8,
+        db: Database,
         key: &[u8],
         reads_alone: bool,
     ) -> Bytes {

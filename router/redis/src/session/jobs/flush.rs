@@ -166,6 +166,7 @@ impl Job for Flush {
 mod tests {
     use super::*;
     use rangekv_model_redis::codec::Protocol;
+    use rangekv_model_redis::layout::keys::Database;
     use rangekv_model_redis::table::spec;
 
     /// The first word of the reply after two pages with these results.
@@ -175,8 +176,9 @@ mod tests {
     ) -> String {
         let args = [Bytes::from("FLUSHALL")];
         let spec = spec::lookup(&args[0]).unwrap();
-        let keyspace_scan =
-            || KeyspaceScan::in_transaction(spec, &args, 0, Protocol::Resp2, 0).unwrap();
+        let keyspace_scan = || {
+            KeyspaceScan::in_transaction(spec, &args, Database::new(0), Protocol::Resp2, 0).unwrap()
+        };
         let mut flush = Flush::new(keyspace_scan());
         flush
             .asked
@@ -190,6 +192,20 @@ mod tests {
         let reply = flush.on_page(1, first.map(Bytes::from), &end).unwrap();
         let text = String::from_utf8_lossy(&reply);
         text.split(' ').next().unwrap().to_owned()
+    }
+
+    #[test]
+    fn only_flushall_leaves_the_span_of_its_database() {
+        let db = Database::new(3);
+        for (name, span) in [("FLUSHDB", db.span()), ("FLUSHALL", db.layout.span())] {
+            let args = [Bytes::from(name)];
+            let spec = spec::lookup(&args[0]).unwrap();
+            let mut scan =
+                KeyspaceScan::in_transaction(spec, &args, db, Protocol::Resp2, 0).unwrap();
+            assert_eq!(*scan.at(), span.start);
+            assert!(scan.split_off(&span.end).is_none());
+            assert_eq!(scan.split_off(&db.span().end).is_some(), name == "FLUSHALL");
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::records;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Spec};
@@ -34,7 +35,7 @@ pub(crate) enum Merge {
 #[derive(Debug)]
 pub(crate) struct Gather {
     merge: Merge,
-    db: u8,
+    db: Database,
     protocol: Protocol,
     /// The command as the client sent it.
     args: Vec<Bytes>,
@@ -108,7 +109,13 @@ pub(crate) fn take_records(all: &mut BTreeMap<Bytes, Bytes>, reply: &Bytes) -> O
 
 impl Gather {
     /// A command without sub-commands yet.
-    pub fn new(merge: Merge, spec: &Spec, db: u8, protocol: Protocol, args: Vec<Bytes>) -> Self {
+    pub fn new(
+        merge: Merge,
+        spec: &Spec,
+        db: Database,
+        protocol: Protocol,
+        args: Vec<Bytes>,
+    ) -> Self {
         let positions = spec::keys(spec, &args).collect();
         Gather {
             merge,

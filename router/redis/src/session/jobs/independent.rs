@@ -15,6 +15,7 @@ use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::exec;
 use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply::Reply;
 use rangekv_model_redis::table::action::Action;
 use rangekv_model_redis::table::plan::Plan;
@@ -113,7 +114,7 @@ impl Pieces {
     pub fn add(
         &mut self,
         session: &Session,
-        (protocol, db): (Protocol, u8),
+        (protocol, db): (Protocol, Database),
         spec: &'static Spec,
         args: &[Bytes],
         keys: &[Bytes],

@@ -2,20 +2,20 @@
 //!
 //! Each range answers from its store's statistics, as for `DBSIZE`, and scans the slots that these lack. Connecting
 //! clients and dashboards request `INFO` often, so it visits a limited number of records. If these do not cover all
-//! slots, the total is estimated from the slots that were counted: keys are ordered by slot, and hashing spreads them
-//! evenly over the slots. The line `keyspace_sampled_slots` then says how many slots were counted. The estimate is far
-//! off where one `{tag}` has most of the keys.
+//! slots, a database's total is estimated from the slots that were counted: keys are ordered by slot, and hashing spreads them
+//! evenly over the slots. The line `keyspace_sampled_slots` then has the least such number of slots. The estimate is
+//! far off where one `{tag}` has most of the keys.
 
 use crate::session::commands::info;
 use bytes::Bytes;
 use rangekv_model_redis::acl::Databases;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Layout};
 use std::collections::BTreeMap;
 
-/// Most records that are visited, which takes some tens of milliseconds.
+/// Records that are visited before estimates begin, which takes some tens of milliseconds.
 const RECORDS_MAX: u64 = 100_000;
-/// Most pages that are requested. Each range takes at least one.
+/// Pages that are requested before estimates begin. Each range takes at least one.
 const PAGES_MAX: u32 = 1_000;
 /// How long a range may take to answer, in milliseconds, before `INFO` leaves the metrics out.
 const TIME_BUDGET_MS: u64 = 500;
@@ -35,6 +35,8 @@ pub(crate) struct KeyspaceMetrics {
     /// For each database: keys, keys with an expiry, the sum of their remaining times, and hashes with fields that
     /// expire.
     databases: BTreeMap<u8, [u64; 4]>,
+    /// For each database that was counted in part: the number of its slots that were.
+    sampled_slots: BTreeMap<u8, u16>,
     records: u64,
     pages: u32,
 }
@@ -48,6 +50,7 @@ impl KeyspaceMetrics {
             has_subexpiry: true,
             visible: Databases::ALL,
             databases: BTreeMap::new(),
+            sampled_slots: BTreeMap::new(),
             records: 0,
             pages: 0,
         }
@@ -84,20 +87,33 @@ impl KeyspaceMetrics {
         self.records >= RECORDS_MAX || self.pages >= PAGES_MAX
     }
 
-    /// The reply. It is exact if all slots were counted, that is, if `next_slot` is `None`.
-    /// Otherwise it is estimated from the slots before `next_slot`, where the next page would
-    /// begin.
-    pub fn reply(&self, next_slot: Option<u16>, protocol: Protocol) -> Bytes {
-        let slots = u64::from(next_slot.map_or(keys::SLOTS, |slot| slot.max(1)));
-        let scaled = |count: u64| {
-            let all = u128::from(count) * u128::from(keys::SLOTS) / u128::from(slots);
-            u64::try_from(all).unwrap_or(u64::MAX)
-        };
+    /// Where to go on after a page from `start` to `next`, once [enough](Self::is_enough) was visited. If the page lay within
+    /// one database, the rest of that is left to an estimate. So each later database still gets a page.
+    pub fn skip_rest(&mut self, layout: Layout, start: &Bytes, next: Bytes) -> Bytes {
+        let mut behind = None;
+        for db in layout.databases() {
+            let span = db.span();
+            if span.contains(start) && span.contains(&next) {
+                self.sampled_slots
+                    .insert(db.number, db.slot_at(&next).max(1));
+                behind = Some(span.end);
+            }
+        }
+        behind.unwrap_or(next)
+    }
+
+    /// The reply. It is exact for the databases of which nothing was [skipped](Self::skip_rest).
+    pub fn reply(&self, protocol: Protocol) -> Bytes {
         let mut lines = self.before.clone();
         for (db, [keys, expiring, left_ms, hashes]) in &self.databases {
             if !self.visible.contains(*db) {
                 continue;
             }
+            let slots = self.sampled_slots.get(db).copied().unwrap_or(keys::SLOTS);
+            let scaled = |count: u64| {
+                let all = u128::from(count) * u128::from(keys::SLOTS) / u128::from(slots);
+                u64::try_from(all).unwrap_or(u64::MAX)
+            };
             lines.push_str(&format!(
                 "db{db}:keys={},expires={},avg_ttl={}",
                 scaled(*keys),
@@ -109,7 +125,7 @@ impl KeyspaceMetrics {
             }
             lines.push_str("\r\n");
         }
-        if next_slot.is_some() {
+        if let Some(slots) = self.sampled_slots.values().min() {
             lines.push_str(&format!("keyspace_sampled_slots:{slots}\r\n"));
         }
         info::reply(&lines, protocol)
@@ -159,7 +175,7 @@ mod tests {
         assert!(!metrics.is_enough());
         let expected = "# Keyspace\r\ndb0:keys=4,expires=2,avg_ttl=2000,subexpiry=2\r\n\
                         db7:keys=2,expires=0,avg_ttl=0,subexpiry=0\r\n\r\n";
-        assert_eq!(shown(&metrics.reply(None, Protocol::Resp2)), expected);
+        assert_eq!(shown(&metrics.reply(Protocol::Resp2)), expected);
     }
 
     #[test]
@@ -169,7 +185,7 @@ mod tests {
         assert_eq!(metrics.add(&[5, 0, 3, 1, 1_000, 7, 2, 0, 0]), Some(()));
         let expected =
             "db0:keys=3,expires=1,avg_ttl=1000\r\ndb7:keys=2,expires=0,avg_ttl=0\r\n\r\n";
-        assert_eq!(shown(&metrics.reply(None, Protocol::Resp2)), expected);
+        assert_eq!(shown(&metrics.reply(Protocol::Resp2)), expected);
     }
 
     #[test]
@@ -179,14 +195,32 @@ mod tests {
             .add(&[RECORDS_MAX as i64, 0, 90_000, 10_000, 1_000_000, 5])
             .expect("numbers");
         assert!(metrics.is_enough());
-        let quarter = keys::SLOTS / 4;
+        let (layout, start) = (Layout::Interleaved, keys::slot_start(0));
+        let next = metrics.skip_rest(layout, &start, keys::slot_start(keys::SLOTS / 4));
+        assert_eq!(next, layout.span().end);
         assert_eq!(
-            shown(&metrics.reply(Some(quarter), Protocol::Resp2)),
+            shown(&metrics.reply(Protocol::Resp2)),
             "db0:keys=360000,expires=40000,avg_ttl=100,subexpiry=20\r\nkeyspace_sampled_slots:4096\r\n\r\n"
         );
         // All of it in the first slot.
-        let all = shown(&metrics.reply(Some(0), Protocol::Resp2));
+        metrics.skip_rest(layout, &start, start.clone());
+        let all = shown(&metrics.reply(Protocol::Resp2));
         assert!(all.ends_with("keyspace_sampled_slots:1\r\n\r\n"), "{all}");
+    }
+
+    #[test]
+    fn each_separate_database_has_its_own_estimate() {
+        let (one, two) = (keys::Database::new(1), keys::Database::new(2));
+        let mut metrics = KeyspaceMetrics::new(false, String::new());
+        metrics.has_subexpiry = false;
+        metrics.add(&[8, 1, 3, 0, 0, 2, 5, 0, 0]).expect("numbers");
+        let next = metrics.skip_rest(one.layout, &one.slot_start(0), two.slot_start(1));
+        assert_eq!(next, two.slot_start(1));
+        let next = metrics.skip_rest(one.layout, &next, two.slot_start(8192));
+        assert_eq!(next, two.span().end);
+        let expected = "db1:keys=3,expires=0,avg_ttl=0\r\ndb2:keys=10,expires=0,avg_ttl=0\r\n\
+                        keyspace_sampled_slots:8192\r\n\r\n";
+        assert_eq!(shown(&metrics.reply(Protocol::Resp2)), expected);
     }
 
     #[test]

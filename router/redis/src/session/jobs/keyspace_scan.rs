@@ -1,5 +1,5 @@
 //! Commands over a whole keyspace (`KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB`, `FLUSHALL`). They
-//! visit the ranges in key order, page by page. `SCAN` is in [`super::scan`], the last section of
+//! visit the ranges of their database's span in key order, page by page. `SCAN` is in [`super::scan`], the last section of
 //! `INFO` in [`super::keyspace`]. [`super::flush`] runs many scans at a time.
 //!
 //! A keyspace scan consists of its position (a record key) and the results so far. Each page is requested
@@ -25,7 +25,7 @@ use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::paging;
 use rangekv_model_redis::internal::Internal;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database, Layout};
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::action::{Action, KeyspaceCommand};
@@ -33,6 +33,7 @@ use rangekv_model_redis::table::spec::{Scope, Spec};
 use rangekv_proto::{ClusterVersion, EvaluatorId};
 use rangekv_router::dispatch::{Call, CallId, Outcome};
 use rangekv_router::stores::Stores;
+use std::ops::Range;
 
 /// Most records that one page visits. Bounds how long the page occupies a worker.
 const PAGE_RECORDS: u32 = 2_000;
@@ -48,7 +49,7 @@ const PAGES_PER_TURN: u32 = 4;
 /// A keyspace scan in progress.
 #[derive(Debug)]
 pub(crate) struct KeyspaceScan {
-    db: u8,
+    db: Database,
     protocol: Protocol,
     /// Where the next page begins: a record key, or the start of a range.
     at: Bytes,
@@ -105,12 +106,15 @@ impl KeyspaceScan {
     pub(crate) fn new(
         spec: &Spec,
         args: &[Bytes],
-        db: u8,
+        db: Database,
         protocol: Protocol,
         seed: u64,
         bytes_max: usize,
     ) -> Result<Self, Bytes> {
-        let mut at = keys::slot_start(0);
+        let Range {
+            start: mut at,
+            mut end,
+        } = db.span();
         let Action::Keyspace(action) = spec.action else {
             return Err(reply::error(&format!(
                 "ERR '{}' does not scan a keyspace",
@@ -130,20 +134,24 @@ impl KeyspaceScan {
                 if args.len() > 2 || (args.len() == 2 && !is(b"sync") && !is(b"async")) {
                     return Err(CommandError::Syntax.to_reply());
                 }
+                let all = action == KeyspaceCommand::FlushAll;
+                if all {
+                    Range { start: at, end } = db.layout.span();
+                }
                 Kind::Flush {
-                    all: action == KeyspaceCommand::FlushAll,
+                    all,
                     names_end: false,
                 }
             }
             KeyspaceCommand::RandomKey => {
-                at = keys::slot_start((seed % u64::from(keys::SLOTS)) as u16);
+                at = db.slot_start((seed % u64::from(keys::SLOTS)) as u16);
                 Kind::Random {
                     origin: at.clone(),
                     wrapped: false,
                 }
             }
             KeyspaceCommand::Scan => {
-                let scan = Scan::new(args)?;
+                let scan = Scan::new(db, args)?;
                 at = scan.start();
                 Kind::Scan(scan)
             }
@@ -152,7 +160,7 @@ impl KeyspaceScan {
             db,
             protocol,
             at,
-            end: keys::slot_start(keys::SLOTS),
+            end,
             kind,
         })
     }
@@ -161,7 +169,7 @@ impl KeyspaceScan {
     pub fn in_transaction(
         spec: &Spec,
         args: &[Bytes],
-        db: u8,
+        db: Database,
         protocol: Protocol,
         seed: u64,
     ) -> Result<Self, Bytes> {
@@ -169,18 +177,20 @@ impl KeyspaceScan {
     }
 
     /// An `INFO` command with the section `keyspace`.
-    pub fn info(metrics: KeyspaceMetrics, protocol: Protocol) -> Self {
+    pub fn info(metrics: KeyspaceMetrics, layout: Layout, protocol: Protocol) -> Self {
+        let Range { start: at, end } = layout.span();
         KeyspaceScan {
-            db: 0,
+            db: layout.first(),
             protocol,
-            at: keys::slot_start(0),
-            end: keys::slot_start(keys::SLOTS),
+            at,
+            end,
             kind: Kind::Info(metrics),
         }
     }
 
     /// `CLUSTER COUNTKEYSINSLOT slot`, or `CLUSTER GETKEYSINSLOT slot wanted`.
-    pub fn slot(slot: u16, wanted: Option<usize>, db: u8, protocol: Protocol) -> Self {
+    pub fn slot(slot: u16, wanted: Option<usize>, db: Database, protocol: Protocol) -> Self {
+        let Range { start: at, end } = db.slot_span(slot);
         let kind = Kind::Slot {
             slot,
             wanted: wanted.unwrap_or(usize::MAX),
@@ -191,8 +201,8 @@ impl KeyspaceScan {
         KeyspaceScan {
             db,
             protocol,
-            at: keys::database_start(slot, db),
-            end: keys::database_start(slot, db + 1),
+            at,
+            end,
             kind,
         }
     }
@@ -362,8 +372,9 @@ impl KeyspaceScan {
                 let numbers: Option<Vec<i64>> = numbers.iter().map(|n| parse::int(n)).collect();
                 metrics.add(&numbers?)?;
                 if metrics.is_enough() {
-                    let at = next.as_ref().map(|next| keys::slot_at(next));
-                    return Some(AfterPage::Reply(metrics.reply(at, self.protocol)));
+                    next = next
+                        .map(|next| metrics.skip_rest(self.db.layout, &self.at, next))
+                        .filter(|next| *next < self.end);
                 }
             }
             Kind::Slot {
@@ -410,7 +421,7 @@ impl KeyspaceScan {
             return Some(AfterPage::Reply(reply::nil(self.protocol)));
         }
         *wrapped |= next.is_none();
-        self.at = next.unwrap_or_else(|| keys::slot_start(0));
+        self.at = next.unwrap_or_else(|| self.db.slot_start(0));
         Some(AfterPage::Again)
     }
 
@@ -425,7 +436,7 @@ impl KeyspaceScan {
                 whole.freeze()
             }
             Kind::Flush { .. } => reply::ok(),
-            Kind::Info(metrics) => metrics.reply(None, self.protocol),
+            Kind::Info(metrics) => metrics.reply(self.protocol),
             Kind::Slot {
                 counts: true,
                 count,
@@ -470,12 +481,11 @@ impl Scanning {
             )
         } else {
             let insists = info::names(args, info::KEYSPACE);
-            let mut metrics =
-                KeyspaceMetrics::new(insists, session.info_text(args, command.context.db));
+            let mut metrics = KeyspaceMetrics::new(insists, session.info_text(args, db));
             metrics.has_subexpiry =
                 session.door.node.cluster_version() >= ClusterVersion::SUBEXPIRY;
             metrics.visible = session.visible_databases(args);
-            Ok(KeyspaceScan::info(metrics, protocol))
+            Ok(KeyspaceScan::info(metrics, db.layout, protocol))
         };
         match scan {
             Ok(scan) => Scanning::start_with(session, command, scan, stores),

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::paging;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply::Reply;
 use rangekv_model_redis::types::generic::scan;
 use std::collections::BTreeMap;
@@ -40,6 +40,7 @@ const PAGES_MAX: u32 = 64;
 /// One call of `SCAN`.
 #[derive(Debug)]
 pub(crate) struct Scan {
+    db: Database,
     slot: u16,
     pattern: Bytes,
     kind: Bytes,
@@ -68,7 +69,7 @@ enum Order {
 
 impl Scan {
     /// Reads the arguments, or returns the error reply if they are wrong.
-    pub fn new(args: &[Bytes]) -> Result<Self, Bytes> {
+    pub fn new(db: Database, args: &[Bytes]) -> Result<Self, Bytes> {
         let error = |error: CommandError| error.to_reply();
         let place = cursor::read(scan::parse_cursor(&args[1]).map_err(error)?);
         let place = place.ok_or_else(|| scan::INVALID_CURSOR.to_reply())?;
@@ -82,6 +83,7 @@ impl Scan {
             from => Order::hashes(from),
         };
         Ok(Scan {
+            db,
             slot: place.slot,
             pattern,
             kind,
@@ -97,7 +99,7 @@ impl Scan {
 
     /// Where the first page begins.
     pub fn start(&self) -> Bytes {
-        keys::slot_start(self.slot)
+        self.db.slot_start(self.slot)
     }
 
     /// Most records that the next page visits.
@@ -124,7 +126,7 @@ impl Scan {
         self.pages += 1;
         let reached = next
             .as_ref()
-            .map_or(keys::SLOTS, |next| keys::slot_at(next));
+            .map_or(keys::SLOTS, |next| self.db.slot_at(next));
         match &mut self.order {
             Order::Slots(found) => {
                 found.extend(user_keys);

@@ -160,22 +160,26 @@ impl Session {
         stores: &dyn Stores,
     ) -> bool {
         // The connection leaves the limiter's queue even if it has no room for a command, or it would hold up the others.
-        if self.is_throttled() && !self.is_admitted(0, now_ms) {
+        if self.is_throttled() && !self.is_admitted(now_ms) {
             return false;
         }
         while self.accepts_more() {
             self.follow_users();
             parser.set_unauthenticated(self.is_unauthenticated());
             let unparsed = buffer.len();
-            if self.throttle.is_some() && unparsed > 0 && !self.is_admitted(1, now_ms) {
+            // A command whose last value was uploaded may end without another byte.
+            if self.throttle.is_some()
+                && (unparsed > 0 || self.input.uploads.is_some())
+                && !self.is_admitted(now_ms)
+            {
                 return false;
             }
             let parsed = parser.step(buffer, args);
             if let Some(throttle) = &mut self.throttle {
                 throttle.parsed_bytes += unparsed.saturating_sub(buffer.len());
-                throttle.is_in_command = matches!(parsed, Ok(Parsed::Nothing))
-                    && unparsed > 0
-                    && self.input.uploads.is_none();
+                if !matches!(parsed, Ok(Parsed::Nothing)) {
+                    throttle.credit = throttle.credit.saturating_sub(1);
+                }
             }
             match parsed {
                 Ok(Parsed::Command) if self.input.uploads.is_some() => {
@@ -226,7 +230,7 @@ impl Session {
         let checked = spec.zip(key.clone()).filter(|_| !refused);
         let denied = checked.and_then(|(spec, key)| {
             let args = [spec.name.into(), key];
-            self.not_allowed(spec, self.state.db, &args)
+            self.not_allowed(spec, self.state.db.number, &args)
                 .or_else(|| self.out_of_memory(spec, &args))
         });
         let uploads = self.input.uploads.get_or_insert_default();
@@ -272,9 +276,10 @@ impl Session {
 
     /// Sends the chunks that have not been sent, or must be sent again.
     pub(crate) fn send_chunks(&mut self, now_ms: u64, stores: &dyn Stores) {
+        self.follow_layout(now_ms);
         // Otherwise the waiting commands would have to wait for the chunks, too.
         let number = self.pipeline.next_number();
-        if !self.pipeline.is_next(number) {
+        if !self.pipeline.is_next(number) || self.migration_pause_end_ms.is_some() {
             return;
         }
         let Some(uploads) = self
@@ -288,6 +293,10 @@ impl Session {
         let Some(arriving) = &mut uploads.arriving else {
             return;
         };
+        if !self.state.db.contains(&arriving.record) {
+            // The database has migrated, and the confirmed chunks with it.
+            arriving.record = keys::record_key(self.state.db, &arriving.key);
+        }
         while let Some(part) = arriving.chunks.get(arriving.sent).cloned() {
             // The answer to the first chunk gives the version for the chunks behind it.
             if arriving.upload.is_none() && arriving.in_flight > 0 {

@@ -7,15 +7,14 @@
 //! for each key that was written since the full backup began. Beyond [`KEYS_MAX`], buckets are given up, others each time.
 
 use crate::archive::{Archive, REPLACED};
-use crate::closed;
 use crate::outside::{persist, World};
 use crate::pb::{Batch, Checksums, Proof, Span};
+use crate::replay::is_data;
 use crate::spans::{span, Spans};
 use crate::{writes, Error};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use rangekv_model::eval::View;
-use rangekv_model_dynamo::keys::is_plan;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use xxhash_rust::xxh3::{xxh3_128, xxh3_64_with_seed};
@@ -41,11 +40,10 @@ fn bucket(hash: u128) -> usize {
     (hash >> 120) as usize
 }
 
-/// Adds a record, if a restore would load it.
+/// Adds a record, if it is data of clients. A migration's copies and leftovers count too.
 fn add(checksums: &mut Checksums, key: &[u8], value: &[u8]) {
     let hash = xxh3_128(key);
-    let is_loaded = !is_plan(key) && closed::contains(&closed::whole_cluster(), key);
-    if is_loaded && checksums.left_out.binary_search(&(hash as u64)).is_err() {
+    if is_data(key) && checksums.left_out.binary_search(&(hash as u64)).is_err() {
         let sum = &mut checksums.sums[bucket(hash)];
         *sum = sum.wrapping_add(xxh3_64_with_seed(value, hash as u64));
     }

@@ -13,15 +13,17 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use prost::Message;
 use rangekv_model::cache::CacheState;
+use rangekv_model::database::{ClosedDatabases, Database, DatabaseSet, Layout};
 use rangekv_model::eval::{Context, Evaluator, Txn, UnitChange};
 use rangekv_model::keyspace::TABLE_TAG;
 use rangekv_model_dynamo::keys as items;
-use rangekv_model_redis::closed::{self as redis, ALL_DATABASES};
-use rangekv_model_redis::layout::keys::{self, DATABASES, FUNCTIONS, SLOTS};
+use rangekv_model_redis::closed as redis;
+use rangekv_model_redis::layout::keys::{self, FUNCTIONS, SLOTS};
 use rangekv_model_redis::RedisModel;
-use rangekv_proto::StoreId;
+use rangekv_proto::migration::{self, Phase};
+use rangekv_proto::{ClusterVersion, StoreId};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::Arc;
 
 /// The records of the metadata, by name.
@@ -47,6 +49,9 @@ const USER_PREFIXES: [&str; 2] = ["redis/", "dynamo/"];
 
 /// The name of the restore of a whole cluster.
 pub const CLUSTER: &str = "cluster";
+
+/// The name of the record by which the [migration](crate::migration) loads. It closes no database to clients.
+pub const MIGRATION: &str = "migration";
 
 /// Whether the record `name` is that of a Redis user or of an access key.
 pub fn is_user(name: &str) -> bool {
@@ -97,6 +102,19 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
             set.name
         ));
     }
+    if set.name == MIGRATION {
+        // switched-for-good
+        let phase = migration::phase(records, ClusterVersion::MIGRATION);
+        let next = set.restore.as_ref().map_or(Phase::Done, Restore::migration);
+        if phase >= Phase::Switched && next < phase
+            || next == Phase::Done && phase < Phase::Switched
+        {
+            return Err(format!("the migration can't go from {phase:?} to {next:?}"));
+        }
+        if next == Phase::Done {
+            records.insert(migration::DONE.into(), Bytes::new());
+        }
+    }
     let Some(mut restore) = set.restore.clone() else {
         if let Some(record) = records.remove(&name) {
             records.remove(PROMOTED);
@@ -113,10 +131,10 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
     if present.is_none() && set.ended != ended(records) {
         return Ok(());
     }
-    let databases = |it: &Restore| it.scope.as_ref().map_or(0, |scope| scope.databases);
+    let databases = |it: &Restore| it.scope.as_ref().map_or(DatabaseSet::NONE, databases);
     let overlaps = |(name, other): &(&String, &Restore)| {
         [*name, &set.name].iter().any(|it| *it == CLUSTER)
-            || databases(other) & databases(&restore) != 0
+            || databases(other).overlaps(databases(&restore))
     };
     match all.iter().find(overlaps) {
         Some((_, other)) if other.import.is_some() => {
@@ -179,9 +197,39 @@ pub fn cut_over(records: &mut Records, cutover: &Cutover) {
 pub fn whole_cluster() -> Scope {
     Scope {
         is_cluster: true,
-        databases: ALL_DATABASES,
-        ..Scope::default()
+        ..scope_of_databases(DatabaseSet::ALL)
     }
+}
+
+/// The scope of some Redis databases.
+pub fn scope_of_databases(set: DatabaseSet) -> Scope {
+    let mut scope = Scope {
+        databases: (set.0[0] as u16).into(),
+        ..Scope::default()
+    };
+    if databases(&scope) != set {
+        scope.listed_databases.extend(set.iter().map(u32::from));
+    }
+    scope
+}
+
+/// The Redis databases of `scope`.
+pub fn databases(scope: &Scope) -> DatabaseSet {
+    if scope.databases == u32::from(u16::MAX) && scope.listed_databases.is_empty() {
+        return DatabaseSet::ALL;
+    }
+    let listed = scope
+        .listed_databases
+        .iter()
+        .filter_map(|it| u8::try_from(*it).ok());
+    DatabaseSet([scope.databases.into(), 0, 0, 0]).union(listed.collect())
+}
+
+fn has_database(scope: &Scope, db: Database) -> bool {
+    databases(scope).contains(db.number)
+        && scope
+            .is_interleaved
+            .is_none_or(|it| it == db.is_interleaved())
 }
 
 fn has_functions(scope: &Scope) -> bool {
@@ -191,19 +239,25 @@ fn has_functions(scope: &Scope) -> bool {
 /// Whether `scope` has the record at `key`.
 pub fn contains(scope: &Scope, key: &[u8]) -> bool {
     match (keys::slot_and_database(key), items::table_of(key)) {
-        (Some((_, db)), _) => scope.databases & 1 << db != 0,
+        (Some((_, db)), _) => has_database(scope, db),
         (_, Some(table)) => scope.is_cluster || scope.tables.contains(&table),
         _ => has_functions(scope) && key == FUNCTIONS,
     }
 }
 
-/// The first key behind `key` at which a part of `scope` begins. Databases alternate slot by slot.
+/// The first key behind `key` at which a part of `scope` begins. Interleaved databases alternate slot by slot.
 pub fn next_part(scope: &Scope, key: &[u8]) -> Option<Bytes> {
     let slots = (keys::slot_at(key)..SLOTS).take(2);
-    let databases = slots.flat_map(|slot| {
-        let databases = (0..DATABASES).filter(|db| scope.databases & 1 << db != 0);
-        databases.map(move |db| keys::database_start(slot, db))
+    let in_slots = slots.flat_map(|slot| {
+        let wanted = Layout::Interleaved
+            .databases()
+            .filter(|db| has_database(scope, *db));
+        wanted.map(move |db| db.slot_span(slot).start)
     });
+    let separate = (1..=u8::MAX)
+        .map(Database::new)
+        .filter(|db| has_database(scope, *db));
+    let databases = in_slots.chain(separate.map(|db| db.span().start));
     let functions = has_functions(scope).then_some(FUNCTIONS);
     let all_tables = scope.is_cluster.then_some(&[TABLE_TAG][..]);
     let rest = functions
@@ -220,8 +274,13 @@ pub fn next_part(scope: &Scope, key: &[u8]) -> Option<Bytes> {
 /// What one store heeds. The default has nothing closed.
 #[derive(Default)]
 pub struct Closed {
-    /// The bits of [`rangekv_model_redis::closed`].
-    redis: AtomicU32,
+    /// Whether `loading` has anything. Commands take no lock otherwise.
+    is_loading: AtomicBool,
+    loading: RwLock<ClosedDatabases>,
+    /// The migration's [`Phase`], by the metadata alone.
+    phase: AtomicU8,
+    /// How many databases there are beyond the default.
+    more_databases: AtomicU8,
     cluster: AtomicBool,
     /// By name. Written a few times a minute during a restore, and read by loads.
     restores: RwLock<BTreeMap<String, Restore>>,
@@ -232,29 +291,62 @@ impl Closed {
     pub fn follow(&self, records: &Records) {
         let mut known = self.restores.write();
         *known = restores(records);
-        let bits = |scope: &Scope| {
-            scope.databases
-                | if has_functions(scope) {
-                    redis::FUNCTIONS
-                } else {
-                    0
-                }
-        };
+        let mut loading = ClosedDatabases::default();
         let scopes = known.values().filter_map(|restore| restore.scope.as_ref());
-        let closed = scopes.fold(0, |all, scope| all | bits(scope));
-        self.redis.store(closed, Ordering::SeqCst);
+        for scope in scopes.filter(|it| it.is_interleaved.is_none()) {
+            loading.loading = loading.loading.union(databases(scope));
+            loading.functions |= has_functions(scope);
+        }
+        *self.loading.write() = loading;
+        self.is_loading
+            .store(loading != ClosedDatabases::default(), Ordering::SeqCst);
+        let phase = migration::phase(records, ClusterVersion::OLDEST);
+        self.phase.store(phase as u8, Ordering::SeqCst);
+        let more = migration::last_database(records).saturating_sub(Layout::DEFAULT.last());
+        self.more_databases.store(more, Ordering::SeqCst);
         self.cluster
             .store(known.contains_key(CLUSTER), Ordering::SeqCst);
     }
 
     /// The restores that are heeded, by name.
     pub fn restores(&self) -> BTreeMap<String, Restore> {
-        self.restores.read().clone()
+        let mut all = self.restores.read().clone();
+        all.remove(MIGRATION);
+        all
     }
 
-    /// What is closed of Redis's data, in the bits of [`rangekv_model_redis::closed`].
-    pub fn redis(&self) -> u32 {
-        self.redis.load(Ordering::Relaxed)
+    /// Why the migration does not get on.
+    pub fn migration_trouble(&self) -> Option<String> {
+        let trouble = self.restores.read().get(MIGRATION)?.what.clone();
+        Some(trouble).filter(|it| !it.is_empty())
+    }
+
+    #[inline]
+    fn has_reached(&self, phase: Phase, cluster: ClusterVersion) -> bool {
+        cluster >= ClusterVersion::SEPARATE_DATABASES
+            || self.phase.load(Ordering::SeqCst) >= phase as u8
+    }
+
+    /// The layout of Redis's databases, for a store that knows this version of its cluster.
+    pub fn layout(&self, cluster: ClusterVersion) -> Layout {
+        if !self.has_reached(Phase::Switched, cluster) {
+            return Layout::Interleaved;
+        }
+        let last = Layout::DEFAULT.last() + self.more_databases.load(Ordering::Relaxed);
+        Layout::Separate { last }
+    }
+
+    /// What is closed of Redis's data, for such a store.
+    #[inline]
+    pub fn redis(&self, cluster: ClusterVersion) -> ClosedDatabases {
+        let is_loading = self.is_loading.load(Ordering::SeqCst);
+        let mut closed = if is_loading {
+            *self.loading.read()
+        } else {
+            ClosedDatabases::default()
+        };
+        closed.interleaved = self.has_reached(Phase::Frozen, cluster);
+        closed
     }
 
     /// Whether the whole cluster is closed.
@@ -264,7 +356,7 @@ impl Closed {
 
     /// Whether all Redis databases are closed.
     pub fn has_all_databases(&self) -> bool {
-        self.redis() & ALL_DATABASES == ALL_DATABASES
+        self.redis(ClusterVersion::CURRENT).loading == DatabaseSet::ALL
     }
 
     /// What this owner may load.
@@ -290,10 +382,7 @@ impl Evaluator for GuardedRedis {
             cache: self.1.as_deref(),
             ..*context
         };
-        match self.0.redis() {
-            0 => RedisModel.evaluate(context, command, txn),
-            closed => redis::evaluate(closed, context, command, txn),
-        }
+        redis::evaluate(self.0.redis(context.cluster), context, command, txn)
     }
 
     fn split_key(&self, start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {

@@ -2,18 +2,21 @@
 //!
 //! Batches are blind writes, and a full backup clears all keys. So any stretch can be replayed again, and a replay from the start of a
 //! full backup gives the same state whatever was there before.
+//!
+//! Invariant (replayed-in-one-layout): an archive has the records as its cluster had them, during a migration in both layouts. The replay
+//! [of a point](Replay::of_point) takes those that clients saw at that point, and gives them the keys of the separate layout.
 
+use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, Fetched};
 use crate::closed;
-use crate::pb::{ArchivePosition, Batch, Scope, Span};
+use crate::pb::{ArchivePosition, Batch, Catalog, Scope, Span};
 use crate::spans::{intersection, span, Spans};
 use crate::writes::{self, Write};
 use crate::Error;
 use bytes::Bytes;
 use futures::stream::{self, LocalBoxStream, StreamExt};
 use rangekv_model_dynamo::keys as items;
-use rangekv_model_redis::closed::ALL_DATABASES;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database, DatabaseSet, Layout};
 
 /// Changes end with the object that exceeds so many bytes of batches.
 pub(crate) const BYTES_MAX: usize = 6 << 20;
@@ -44,11 +47,61 @@ pub(crate) fn table_span(id: u32) -> Span {
     span(items::table_start(id), items::table_end(id))
 }
 
-/// `key` with `part` at this offset.
-fn replaced(key: &[u8], offset: usize, part: &[u8]) -> Bytes {
-    [&key[..offset], part, &key[offset + part.len()..]]
+/// The same key in the table or index `id`.
+fn in_table(key: &[u8], id: u32) -> Bytes {
+    [&key[..1], &id.to_be_bytes()[..], &key[5..]]
         .concat()
         .into()
+}
+
+fn is_redis(key: &[u8]) -> bool {
+    Database::of_key(key).is_some() || key == keys::FUNCTIONS
+}
+
+/// Whether the record is data of clients, in either layout. Plans are not (plans-are-made-anew).
+pub(crate) fn is_data(key: &[u8]) -> bool {
+    is_redis(key) || items::table_of(key).is_some() && !items::is_plan(key)
+}
+
+/// The layout that clients saw at the point of `catalog`.
+pub(crate) fn layout_at(catalog: &Catalog) -> Layout {
+    if catalog.has_separate_databases {
+        return Layout::Separate { last: u8::MAX };
+    }
+    Layout::Interleaved
+}
+
+/// The keys of `to` that correspond to those of `from` in `part`.
+fn translated(part: &Span, from: Database, to: Database) -> Span {
+    span(
+        from.translate(&part.start, to),
+        from.translate(&part.end, to),
+    )
+}
+
+/// The key that a record of a point in `layout` has in the separate layout; `None` for a migration's copy or leftover.
+fn separate_key(key: Bytes, layout: Option<Layout>) -> Option<Bytes> {
+    match layout.zip(Database::of_key(&key)) {
+        Some((layout, (_, db))) if !layout.serves(db) => None,
+        Some((_, (_, db))) if db.is_interleaved() => {
+            Some(db.translate(&key, Database::new(db.number)))
+        }
+        _ => Some(key),
+    }
+}
+
+/// As [`separate_key`], for a cleared span. Its part in databases above 15 stays, so that a full backup still clears all keys.
+fn separate_spans(cleared: &Span, layout: Option<Layout>) -> Spans {
+    let mut spans = Spans::from_iter([cleared.clone()]);
+    if layout == Some(Layout::Interleaved) {
+        for old in Layout::Interleaved.databases().skip(1) {
+            let new = Database::new(old.number);
+            let copies = new.span();
+            spans.remove(&span(copies.start, copies.end));
+            spans.add(translated(cleared, old, new));
+        }
+    }
+    spans
 }
 
 impl Mapping {
@@ -57,8 +110,13 @@ impl Mapping {
         let mut scope = Scope::default();
         match self {
             Mapping::Cluster => scope = closed::whole_cluster(),
-            Mapping::Redis => (scope.databases, scope.functions) = (ALL_DATABASES, true),
-            Mapping::Database { to, .. } => scope.databases = 1 << to,
+            Mapping::Redis => {
+                scope = closed::scope_of_databases(DatabaseSet::ALL);
+                scope.functions = true;
+            }
+            Mapping::Database { to, .. } => {
+                scope = closed::scope_of_databases(DatabaseSet::from_iter([*to]))
+            }
             Mapping::Tables(ids) => scope.tables.extend(ids.iter().map(|(_, to)| to)),
         }
         scope.tables.sort_unstable();
@@ -70,17 +128,16 @@ impl Mapping {
         match self {
             // plans-are-made-anew: they lie where ranges began.
             _ if items::is_plan(&key) => None,
-            Mapping::Cluster | Mapping::Redis => {
-                closed::contains(&self.scope(), &key).then_some(key)
-            }
+            Mapping::Cluster => is_data(&key).then_some(key),
+            Mapping::Redis => is_redis(&key).then_some(key),
             Mapping::Database { from, to } => {
-                let (_, db) = keys::slot_and_database(&key)?;
-                (db == *from).then(|| replaced(&key, 3, &[*to]))
+                let [from, to] = [*from, *to].map(Database::new);
+                from.contains(&key).then(|| from.translate(&key, to))
             }
             Mapping::Tables(ids) => {
                 let table = items::table_of(&key)?;
                 let (_, to) = ids.iter().find(|(from, _)| *from == table)?;
-                Some(replaced(&key, 1, &to.to_be_bytes()))
+                Some(in_table(&key, *to))
             }
         }
     }
@@ -90,23 +147,18 @@ impl Mapping {
         match self {
             Mapping::Cluster | Mapping::Redis => spans.add(cleared.clone()),
             Mapping::Database { from, to } => {
-                let bound = |key: &Bytes| {
-                    let slot = keys::slot_at(key);
-                    let own = keys::database_start(slot, *from);
-                    match key {
-                        _ if slot == keys::SLOTS || *key <= own => keys::database_start(slot, *to),
-                        _ if key.starts_with(&own) => replaced(key, 3, &[*to]),
-                        _ => keys::database_start(slot, to + 1),
-                    }
-                };
-                spans.add(span(bound(&cleared.start), bound(&cleared.end)));
+                spans.add(translated(
+                    cleared,
+                    Database::new(*from),
+                    Database::new(*to),
+                ));
             }
             Mapping::Tables(ids) => {
                 for (from, to) in ids {
                     let whole = table_span(*from);
                     let bound = |key: Bytes| match key {
                         _ if key == whole.end => items::table_end(*to),
-                        _ => replaced(&key, 1, &to.to_be_bytes()),
+                        _ => in_table(&key, *to),
                     };
                     let part = intersection(cleared, &whole);
                     spans.extend(part.map(|part| span(bound(part.start), bound(part.end))));
@@ -132,18 +184,26 @@ pub struct Changes {
 }
 
 impl Changes {
-    pub(crate) fn add(&mut self, batch: &Batch, mapping: &Mapping) -> Option<()> {
+    /// `layout` is as in [`Replay`].
+    pub(crate) fn add(
+        &mut self,
+        batch: &Batch,
+        layout: Option<Layout>,
+        mapping: &Mapping,
+    ) -> Option<()> {
         let mut cleared = Spans::default();
-        batch
-            .cleared
-            .iter()
-            .for_each(|span| mapping.add_spans(span, &mut cleared));
+        for spans in batch.cleared.iter().map(|it| separate_spans(it, layout)) {
+            spans
+                .iter()
+                .for_each(|it| mapping.add_spans(&it, &mut cleared));
+        }
         if !cleared.is_empty() {
             self.writes.retain(|(key, _)| !cleared.contains(key));
             self.cleared.extend(cleared.iter());
         }
         writes::decode(batch.writes.clone(), |(key, value)| {
-            self.writes.extend(mapping.key(key).map(|key| (key, value)));
+            let key = separate_key(key, layout).and_then(|key| mapping.key(key));
+            self.writes.extend(key.map(|key| (key, value)));
         })
     }
 
@@ -169,6 +229,8 @@ pub fn order(position: ArchivePosition) -> (u64, u32) {
 pub struct Replay<'a> {
     archive: &'a Archive,
     mapping: &'a Mapping,
+    /// That of the point to which it leads; `None` = records stay as they are.
+    layout: Option<Layout>,
     fetched: LocalBoxStream<'a, (u64, Result<Fetched, Error>)>,
     /// The archive's random number.
     id: u64,
@@ -183,8 +245,21 @@ pub struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    /// Replays the batches from `from` up to `to` of the archive with the random number `id`.
-    pub fn new(
+    /// Replays what clients saw at `point`. `from` is its start, or a place that a replay of a point in the same layout has reached.
+    pub fn of_point(
+        archive: &'a Archive,
+        point: &RestorePoint,
+        mapping: &'a Mapping,
+        from: ArchivePosition,
+    ) -> Replay<'a> {
+        Replay {
+            layout: Some(layout_at(&point.catalog)),
+            ..Replay::raw(archive, point.archive, mapping, from, point.end)
+        }
+    }
+
+    /// Replays the batches from `from` up to `to` of the archive with the random number `id`, with the records of both layouts.
+    pub(crate) fn raw(
         archive: &'a Archive,
         id: u64,
         mapping: &'a Mapping,
@@ -196,6 +271,7 @@ impl<'a> Replay<'a> {
         Replay {
             archive,
             mapping,
+            layout: None,
             fetched: numbers.map(fetch).buffered(AHEAD).boxed_local(),
             id,
             from,
@@ -256,7 +332,9 @@ impl<'a> Replay<'a> {
             .iter()
             .filter(|batch| batch.of_full_backup <= self.full_backup_max)
         {
-            changes.add(batch, self.mapping).ok_or_else(damaged)?;
+            changes
+                .add(batch, self.layout, self.mapping)
+                .ok_or_else(damaged)?;
         }
         changes.stored_bytes += stored.bytes;
         changes.end = ArchivePosition {

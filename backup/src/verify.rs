@@ -8,9 +8,8 @@ use crate::archive::contents::{is_sound, Contents};
 use crate::archive::{bytes_of, Archive};
 use crate::outside::Progress;
 use crate::pb::{ArchivePosition, Catalog, Checksums};
-use crate::replay::{Changes, Mapping, Replay};
-use crate::restore::everything;
-use crate::restore::is_whole;
+use crate::replay::{layout_at, Changes, Mapping, Replay};
+use crate::restore::{closed_databases, everything, is_whole};
 use crate::{checksums, time_text, Error};
 use rangekv_model::eval::View;
 use rangekv_model_dynamo::codec::decode_item;
@@ -104,7 +103,7 @@ async fn read_through(
             contents.newest.object.archive,
             ArchivePosition { object, batches },
         );
-        let mut replay = Replay::new(archive, id, &nothing, start_of(first), end);
+        let mut replay = Replay::raw(archive, id, &nothing, start_of(first), end);
         while let Some(changes) = replay.next().await? {
             done += changes.stored_bytes;
             progress(done, total);
@@ -195,7 +194,7 @@ pub async fn verify_deep(
             .map(|(proof, sums)| (proof.end.unwrap_or_default(), Some(sums)));
         let mut from = start_of(full_backup);
         for (to, expected) in stop.into_iter().chain([(point.end, None)]) {
-            let replay = Replay::new(archive, point.archive, &Mapping::Cluster, from, to);
+            let replay = Replay::raw(archive, point.archive, &Mapping::Cluster, from, to);
             let mut replay = replay.of_one_full_backup(full_backup);
             while let Some(changes) = replay.next().await? {
                 done += changes.stored_bytes;
@@ -230,7 +229,7 @@ fn digest(view: &dyn View, left_out: &[u64]) -> Result<Checksums, Error> {
     Ok(sums)
 }
 
-/// Checks the records of a restore point. The error names the first that is wrong.
+/// Checks the records of a restore point, in the layout that `catalog` names. The error names the first that is wrong.
 pub fn check(
     view: &dyn View,
     catalog: &Catalog,
@@ -238,7 +237,7 @@ pub fn check(
 ) -> Result<Checked, String> {
     let mut checked = Checked {
         // Half a restore has half collections.
-        keys: check_all(view, catalog.closed_databases)?,
+        keys: check_all(view, layout_at(catalog), closed_databases(catalog))?,
         left_out: crate::restore::left_out(catalog, &Mapping::Cluster.scope()),
         ..Checked::default()
     };

@@ -8,7 +8,8 @@ use rangekv_backup::replay::Mapping;
 use rangekv_backup::restore::everything;
 use rangekv_backup::spans::span;
 use rangekv_backup::{checksums, verify, Error};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database, Layout};
+use rangekv_model_redis::layout::value;
 use rangekv_proto::backup::{Catalog, Checksums, Proof};
 use rangekv_store::engine::mem::MemEngine;
 use std::rc::Rc;
@@ -21,7 +22,10 @@ fn eight_objects(keys: &str) -> Rc<Memory> {
     let target = Rc::default();
     let mut writer = writer(&target, keys, 1, "first").unwrap();
     for n in 1..=8 {
-        writer.write(&keys::record_key(0, b"key"), Some(&[n as u8]));
+        writer.write(
+            &keys::record_key(Database::new(0), b"key"),
+            Some(&[n as u8]),
+        );
         writer.point(
             n * 10_000,
             if n < 5 { 1 } else { 5 },
@@ -174,7 +178,7 @@ fn clocks_that_were_wrong_misdate_only_their_own_points() {
         let target = Rc::default();
         let mut writer = writer(&target, "", 1, "").unwrap();
         for (n, second) in (1..).zip([1_000, 1_025, 1_050, wrong, 1_052, 1_060]) {
-            writer.write(&keys::record_key(0, b"key"), Some(&[n]));
+            writer.write(&keys::record_key(Database::new(0), b"key"), Some(&[n]));
             writer.point(second * 1_000, 1, 10, Catalog::default());
             block_on(writer.store(None)).unwrap();
         }
@@ -214,7 +218,7 @@ fn of_very_many_changed_keys_a_share_is_compared() {
     let mut writer = writer(&target, "", 1, "").unwrap();
     for n in 0..900_000_u32 {
         let (key, value) = (
-            keys::record_key(0, &(n % 800_000).to_be_bytes()),
+            keys::record_key(Database::new(0), &(n % 800_000).to_be_bytes()),
             n.to_be_bytes(),
         );
         let is_kept = n < 1_000 || n % 1_000 == 0;
@@ -258,20 +262,63 @@ fn a_restore_and_a_deep_check_compare_the_checksums_themselves() {
     }
 }
 
+#[test]
+fn a_deep_check_during_a_migration_sums_both_layouts_and_counts_one() {
+    let (old, new) = (Layout::Interleaved, Layout::DEFAULT);
+    let record = |(layout, number): (Layout, u8)| {
+        let key = keys::record_key(Database { number, layout }, b"key");
+        (key, value::string(0, None, &[&b"value"[..]]))
+    };
+    let records = Records::from([(old, 0), (old, 1), (old, 15), (new, 2)].map(record));
+    for (has_separate_databases, count) in [(false, 3), (true, 2)] {
+        let target = Rc::default();
+        let mut writer = writer(&target, "", 1, "").unwrap();
+        writer.clear(everything());
+        for (key, value) in &records {
+            writer.write(key, Some(&value[..]));
+        }
+        let catalog = Catalog {
+            has_separate_databases,
+            ..Catalog::default()
+        };
+        writer.point(77, 1, 10, catalog);
+        block_on(writer.store(None)).unwrap();
+        let sums = checksums_of(&records);
+        writer.proof(prove(&target, 77, &sums), sums);
+        block_on(writer.store(None)).unwrap();
+        let (archive, scratch) = (archive(&target, ""), MemEngine::new());
+        let contents = block_on(archive.contents()).unwrap();
+        let deep = block_on(verify::verify_deep(
+            &archive,
+            &contents,
+            (&scratch, &|_| unreachable!()),
+            &|_, _| {},
+        ));
+        assert_eq!(
+            deep.map(|it| (it.keys, it.checksums_ms)),
+            Ok((count, Some(77)))
+        );
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Write(Bytes, Option<u8>),
     Clear(Bytes, Bytes),
-    Point(u64),
+    /// So many ms later, and whether the databases are separate.
+    Point(u64, bool),
     Store,
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let key = || (0..3_u8, 0..6_u8).prop_map(|(db, n)| keys::record_key(db, &[n]));
+    let layout = || prop_oneof![Just(Layout::Interleaved), Just(Layout::DEFAULT)];
+    let record =
+        |(layout, number, n): (Layout, u8, u8)| keys::record_key(Database { number, layout }, &[n]);
+    let key = || (layout(), 0..3_u8, 0..6_u8).prop_map(record);
     let step = prop_oneof![
         4 => (key(), any::<Option<u8>>()).prop_map(|(key, value)| Step::Write(key, value)),
         1 => (key(), key()).prop_map(|(a, b)| Step::Clear(a.clone().min(b.clone()), a.max(b))),
-        2 => prop_oneof![1..2_000_u64, Just(100_000)].prop_map(Step::Point),
+        2 => (prop_oneof![1..2_000_u64, Just(100_000)], any::<bool>()).prop_map(|(ms, is_separate)| Step::Point(ms, is_separate)),
         1 => Just(Step::Store),
     ];
     prop::collection::vec(step, 0..80)
@@ -293,25 +340,28 @@ proptest! {
                     state.retain(|key, _| !(&start..&end).contains(&key));
                     writer.clear(span(start, end));
                 }
-                Step::Point(later_ms) => {
-                    writer.point(writer.newest_ms() + later_ms, 1, 10, Catalog::default());
-                    points.push((writer.newest_ms(), state.clone()));
+                Step::Point(later_ms, has_separate_databases) => {
+                    writer.point(writer.newest_ms() + later_ms, 1, 10, Catalog { has_separate_databases, ..Catalog::default() });
+                    let layout = if has_separate_databases { Layout::DEFAULT } else { Layout::Interleaved };
+                    points.push((writer.newest_ms(), state.clone(), layout));
                 }
                 Step::Store => block_on(writer.store(None)).unwrap(),
             }
         }
         let archive = archive(&target, "");
-        for (n, point @ (time_ms, state)) in points.iter().enumerate() {
-            let last_ms = points.get(n + 1).map_or(u64::MAX, |(next_ms, _)| next_ms - 1);
-            prop_assert_eq!(&replay(&archive, Some(last_ms), &Mapping::Cluster).unwrap(), point);
+        for (n, (time_ms, state, layout)) in points.iter().enumerate() {
+            let last_ms = points.get(n + 1).map_or(u64::MAX, |(next_ms, ..)| next_ms - 1);
+            let seen = |to: &dyn Fn(u8) -> Option<u8>| Records::from_iter(state.iter().filter_map(|(key, value)| {
+                let (_, db, name) = keys::decode(key).filter(|it| layout.serves(it.1))?;
+                Some((keys::record_key(Database::new(to(db.number)?), &name), value.clone()))
+            }));
+            prop_assert_eq!(replay(&archive, Some(last_ms), &Mapping::Cluster).unwrap(), (*time_ms, seen(&Some)));
             prop_assert!(!prove(&target, *time_ms, &checksums_of(state)).has_failed);
             prop_assert_eq!(prove(&target, *time_ms, &checksums_of(&points[0].1)).has_failed, *state != points[0].1);
-            let moved = state.iter().filter_map(|(key, value)| {
-                let (_, db, name) = keys::decode(key)?;
-                (db == 1).then(|| (keys::record_key(15, &name), value.clone()))
-            });
-            let found = replay(&archive, Some(*time_ms), &Mapping::Database { from: 1, to: 15 });
-            prop_assert_eq!(found.unwrap().1, moved.collect::<Records>());
+            for (from, to) in [(0, 255), (1, 0), (2, 16)] {
+                let found = replay(&archive, Some(*time_ms), &Mapping::Database { from, to });
+                prop_assert_eq!(found.unwrap().1, seen(&|db| (db == from).then_some(to)));
+            }
         }
     }
 

@@ -4,6 +4,7 @@ use super::memory::{archive, replay, Memory};
 use futures::executor::block_on;
 use rangekv_backup::replay::Mapping;
 use rangekv_model_redis::layout::check::check_all;
+use rangekv_model_redis::layout::keys::{Database, DatabaseSet, Layout};
 use std::rc::Rc;
 
 #[test]
@@ -19,7 +20,12 @@ fn format_1() {
     target.objects.borrow_mut().extend(named);
     let archive = archive(&target, "the key of the archives in the tests");
     let (_, records) = replay(&archive, None, &Mapping::Cluster).unwrap();
-    assert_eq!(check_all(&records, 0), Ok(6));
+    assert_eq!(
+        check_all(&records, Layout::DEFAULT, DatabaseSet::NONE),
+        Ok(6)
+    );
+    let mut headers = records.keys().filter_map(|key| Database::of_key(key));
+    assert!(headers.all(|(_, db)| !db.is_interleaved()));
     let point = block_on(async { archive.point(&archive.list(0).await?, None).await }).unwrap();
     assert_eq!(
         (point.cluster_version, &point.catalog.tables[0].name[..]),

@@ -12,7 +12,7 @@ use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::blocking::await_command;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::sweep;
-use rangekv_model_redis::layout::keys::record_key;
+use rangekv_model_redis::layout::keys::{self, Database, Layout};
 use rangekv_proto::backup::load::Kind;
 use rangekv_proto::backup::{Cutover, Import, Load, Loaded, Restore, Scope, SetRestore};
 use rangekv_proto::ClusterVersion;
@@ -29,10 +29,11 @@ struct Store {
 }
 
 fn database(db: u8) -> Scope {
-    Scope {
-        databases: 1 << db,
-        ..Scope::default()
-    }
+    closed::scope_of_databases([db].into_iter().collect())
+}
+
+fn record_key(db: u8, name: &[u8]) -> Bytes {
+    keys::record_key(Database::new(db), name)
 }
 
 impl Store {
@@ -77,7 +78,7 @@ impl Store {
         let args: Vec<Bytes> = words.iter().map(|word| Bytes::from(*word)).collect();
         let reply = self.evaluate(
             &GuardedRedis(self.closed.clone(), None),
-            encode_command(Protocol::Resp2, db, &args),
+            encode_command(Protocol::Resp2, Database::new(db), &args),
         );
         String::from_utf8_lossy(&reply).into_owned()
     }
@@ -165,7 +166,7 @@ fn the_sweep_passes_a_closed_database_by() {
     store.now_ms = 100;
     store.evaluate(
         &GuardedRedis(store.closed.clone(), None),
-        sweep::command(&Bytes::new(), 100),
+        sweep::command(Layout::DEFAULT, &Bytes::new(), 100),
     );
     assert_eq!(
         Vec::from_iter(store.records.into_keys()),

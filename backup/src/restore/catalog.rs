@@ -5,14 +5,14 @@
 
 use super::loader::{Loader, Site};
 use crate::archive::points::RestorePoint;
-use crate::closed::{whole_cluster, STAGING_TABLE};
+use crate::closed::{databases, scope_of_databases, whole_cluster, STAGING_TABLE};
 use crate::pb::{order, Catalog, Scope};
 use crate::replay::table_span;
 use crate::spans::{span, Spans};
 use crate::{time_text, Error};
 use rangekv_model_dynamo::keys::{self, table_end};
 use rangekv_model_dynamo::restored::is_loading;
-use rangekv_model_redis::closed::ALL_DATABASES;
+use rangekv_model_redis::layout::keys::DatabaseSet;
 use rangekv_proto::internal::placement_command::{Kind, ReadTables, RestoreTable};
 use rangekv_proto::internal::{Backfill, Generation, PlacementCommand, StreamRecord, TableRecord};
 
@@ -34,12 +34,21 @@ pub(crate) fn is_whole(table: &TableRecord) -> bool {
     !table.deleting && !is_loading(table)
 }
 
+/// The databases that an import or a restore was loading at the point of `catalog`.
+pub(crate) fn closed_databases(catalog: &Catalog) -> DatabaseSet {
+    databases(&Scope {
+        databases: catalog.closed_databases,
+        listed_databases: catalog.closed_listed_databases.clone(),
+        ..Scope::default()
+    })
+}
+
 /// Names the databases and tables of `scope` that an import or a restore was loading at the point of `catalog`; `None` = there are none.
 pub fn left_out(catalog: &Catalog, scope: &Scope) -> Option<String> {
-    let closed = catalog.closed_databases & scope.databases;
-    let databases = (0..u32::BITS).filter(|db| closed & 1 << db != 0);
-    let mut names: Vec<_> = databases.map(|db| format!("database {db}")).collect();
-    if closed == ALL_DATABASES {
+    let (closed, meant) = (closed_databases(catalog), databases(scope));
+    let closed = DatabaseSet::from_iter(closed.iter().filter(|db| meant.contains(*db)));
+    let mut names: Vec<_> = closed.iter().map(|db| format!("database {db}")).collect();
+    if closed == DatabaseSet::ALL {
         names = vec!["all Redis databases".into()];
     }
     let is_meant = |it: &&TableRecord| scope.is_cluster || scope.tables.contains(&it.id);
@@ -139,11 +148,9 @@ pub(super) async fn restore(
         let mut unused = Spans::from_iter([all]);
         kept.iter().for_each(|id| unused.remove(&table_span(*id)));
         loader.clear(&whole_cluster(), unused.iter()).await?;
-        if catalog.closed_databases != 0 {
-            let half_restored = Scope {
-                databases: catalog.closed_databases,
-                ..Scope::default()
-            };
+        let closed = closed_databases(catalog);
+        if !closed.is_empty() {
+            let half_restored = scope_of_databases(closed);
             loader.clear(&half_restored, [super::everything()]).await?;
         }
         loader.record.is_loaded = true;

@@ -4,12 +4,13 @@
 //! ended, the same command takes the record over, and begins anew. But it never replaces a copy that could be opened.
 
 use super::loader::PAUSE_US;
+use crate::closed::databases;
 use crate::replay::Mapping;
 use crate::restore::{self, everything, table, Loader, Site};
 use crate::{tailer, Error};
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::backup::import::Phase;
-use rangekv_proto::backup::{Import, Restore, Scope};
+use rangekv_proto::backup::{Description, Import, Restore, Scope};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
@@ -39,6 +40,11 @@ pub enum Chosen {
 
 /// The time of the cluster, ms since the Unix epoch. Fails if it can't take imports yet.
 pub async fn time_ms(site: Site<'_>) -> Result<u64> {
+    Ok(describe(site).await?.time_ms)
+}
+
+/// Describes the cluster. Fails if it can't take imports yet.
+pub async fn describe(site: Site<'_>) -> Result<Description> {
     let description = tailer::describe(site.destination).await?;
     let version = ClusterVersion(description.cluster_version);
     let least = ClusterVersion::IMPORTS;
@@ -47,7 +53,7 @@ pub async fn time_ms(site: Site<'_>) -> Result<u64> {
             "the cluster has version {version}, and imports need version {least}: upgrade all nodes first"
         )));
     }
-    Ok(description.time_ms)
+    Ok(description)
 }
 
 /// The records of the chosen imports, by name. Fails if there is none.
@@ -58,7 +64,7 @@ pub async fn find(site: Site<'_>, chosen: &Chosen) -> Result<BTreeMap<String, Re
         let scope = record.scope.clone().unwrap_or_default();
         let is_chosen = match chosen {
             Chosen::All => true,
-            Chosen::Database(db) => scope.databases & 1 << db != 0,
+            Chosen::Database(db) => databases(&scope).contains(*db),
             Chosen::Table(name) => tables
                 .iter()
                 .any(|it| it.name == *name && scope.tables.contains(&it.id)),
@@ -168,12 +174,12 @@ pub async fn close_databases<'a>(
         Mapping::Database { to, .. } => format!("Redis database {to}"),
         _ => "Redis keyspace".to_owned(),
     };
-    time_ms(site).await?;
+    restore::check_layout(&describe(site).await?, mapping)?;
     let all = site.records().await?;
     let overlaps = |it: &Restore| {
         it.scope
             .as_ref()
-            .is_some_and(|it| it.databases & scope.databases != 0)
+            .is_some_and(|it| databases(it).overlaps(databases(&scope)))
     };
     if !all.values().any(overlaps) {
         // First, so that a mistake does not close what clients use.

@@ -7,7 +7,7 @@
 //! - only-what-was-compared: a key whose value or expiry is no longer that of the comparison stays as it is.
 //! - sent-once: no write is sent again. A client may have removed the restored key meanwhile, as a worker takes a job.
 
-use super::{check_whole, find, Observer, Site};
+use super::{check_database, check_whole, find, Observer, Site};
 use crate::archive::{bytes_of, Archive};
 use crate::pb::{order, restore_keys::Key, RestoreKeys};
 use crate::replay::{Mapping, Replay};
@@ -17,8 +17,9 @@ use bytes::Bytes;
 use rangekv_model::eval::{continue_if, Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::{serialized, Internal};
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply::{self, parse};
-use rangekv_model_redis::{glob, layout::keys, RedisModel};
+use rangekv_model_redis::{glob, RedisModel};
 use rangekv_store::engine::{StateEngine, WriteBatch};
 
 /// An order has at most so many keys, and ends with the value that exceeds so many bytes.
@@ -71,10 +72,11 @@ impl KeyRestore<'_> {
     ) -> Result<u64, Error> {
         let ((point, listing), (from, to)) =
             (find(self.site, archive, at_ms).await?, self.databases);
+        check_database(&tailer::describe(self.site.destination).await?, to)?;
         check_whole(&point, &Mapping::Database { from, to: from }.scope())?;
         observer.chosen(point.time_ms, false);
         let mapping = Mapping::Database { from, to };
-        let mut replay = Replay::new(archive, point.archive, &mapping, point.start, point.end);
+        let mut replay = Replay::of_point(archive, &point, &mapping, point.start);
         let (mut done, total) = (0, bytes_of(&listing, point.start.object..=point.end.object));
         while let Some(mut changes) = replay.next().await? {
             changes.writes.retain(|(key, _)| self.matches(key));
@@ -206,7 +208,7 @@ impl KeyRestore<'_> {
             cache: None,
         };
         let args = [command.arg(), name.clone()];
-        let command = encode_command(Protocol::Resp2, self.databases.1, &args);
+        let command = encode_command(Protocol::Resp2, Database::new(self.databases.1), &args);
         bulk(&RedisModel.evaluate(&context, &command, &mut Txn::new(self.scratch)))
     }
 }

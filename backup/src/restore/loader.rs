@@ -6,13 +6,14 @@
 //!
 //! Invariants:
 //! - loaded-is-in-the-chain: the record has the checksums of the objects up to which it has loaded, and may have loaded. A load goes on
-//!   only if these objects lie on the chain to its point. Otherwise it begins at the point's full backup.
+//!   only if these objects lie on the chain to its point, and were replayed for the same layout. Otherwise it begins at the point's
+//!   full backup.
 //! - whole-stays-whole: a cluster that has a whole point *stages* all changes up to the next one in its own keyspace, as in a redo log.
 //!   One write of the record commits them, and any owner can then apply them without the archive.
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{bytes_of, Archive, Listing};
-use crate::closed::{whole_cluster, STAGING_TABLE};
+use crate::closed::{whole_cluster, MIGRATION, STAGING_TABLE};
 use crate::load::{BYTES_MAX, RECORDS_MAX};
 use crate::outside::{Destination, Progress, World};
 use crate::pb::load::Kind;
@@ -134,12 +135,15 @@ impl Site<'_> {
 
     /// The record of the restore that is called `name`.
     pub async fn record(self, name: &str) -> Result<Option<Restore>, Error> {
-        Ok(self.records().await?.remove(name))
+        let mut all = self.order(order::Kind::ReadRestores(true)).await?.restores;
+        Ok(all.remove(name))
     }
 
-    /// The records of all restores and imports, by name.
+    /// The records of all restores and imports, by name. The migration's is not among them.
     pub async fn records(self) -> Result<BTreeMap<String, Restore>, Error> {
-        Ok(self.order(order::Kind::ReadRestores(true)).await?.restores)
+        let mut all = self.order(order::Kind::ReadRestores(true)).await?.restores;
+        all.remove(MIGRATION);
+        Ok(all)
     }
 
     /// The catalog of the point that a cluster has loaded. It is empty once its tables and users are added.
@@ -377,7 +381,10 @@ impl<'a> Loader<'a> {
             (loaded.object, record.loaded_checksum.clone()),
             (end.object, record.end_checksum.clone()),
         ];
-        let mut goes_on = replay::order(point.start) < replay::order(loaded)
+        record.has_separate_databases =
+            point.catalog.has_separate_databases && !matches!(mapping, Mapping::Tables(_));
+        let mut goes_on = record.has_separate_databases == self.record.has_separate_databases
+            && replay::order(point.start) < replay::order(loaded)
             && replay::order(end) <= replay::order(point.end);
         for (number, checksum) in &expected {
             goes_on = goes_on && archive.read(*number).await?.checksum == *checksum;
@@ -394,7 +401,7 @@ impl<'a> Loader<'a> {
         expected.push((point.end.object, holder.checksum.clone()));
         (record.loaded, record.point_ms) = (Some(from), point.time_ms);
         (record.end, record.end_checksum) = (Some(point.end), holder.checksum.clone());
-        let mut replay = Replay::new(archive, point.archive, mapping, from, point.end);
+        let mut replay = Replay::of_point(archive, point, mapping, from);
         replay.expected = expected;
         Ok((replay, record))
     }
@@ -453,6 +460,7 @@ impl<'a> Loader<'a> {
         (record.loaded, record.end, record.point_ms) = (planned.end, planned.end, point.time_ms);
         record.loaded_checksum = planned.end_checksum.clone();
         record.end_checksum = planned.end_checksum;
+        record.has_separate_databases = planned.has_separate_databases;
         (record.is_staged, record.is_whole) = (stages, scope.is_cluster && !stages);
         self.note().await?;
         self.apply_staged().await
@@ -471,7 +479,8 @@ impl<'a> Loader<'a> {
                 for (_, record) in self.site.read(&mut ranges, &read).await? {
                     let batch = record.and_then(|it| Batch::decode(it).ok());
                     bytes += batch.as_ref().map_or(0, Batch::encoded_len);
-                    let added = batch.and_then(|it| changes.add(&it, &Mapping::Cluster));
+                    // They were staged under the keys of this cluster.
+                    let added = batch.and_then(|it| changes.add(&it, None, &Mapping::Cluster));
                     added.ok_or_else(undecodable)?;
                 }
             }

@@ -3,7 +3,7 @@
 //! 1. Find the restore point, and check that its objects are there.
 //! 2. Check that the destination is empty, close it, have each store confirm that or fence it, and check again.
 //! 3. Load it (`loader`). A [`standby`] goes on to each new point until it is promoted.
-//! 4. For a whole cluster: add its tables (`catalog`), and its users if they are wanted.
+//! 4. For a whole cluster: add its tables (`catalog`), and its users if they are wanted. Raise `databases` to the source's.
 //! 5. Open the destination. So half a restore never serves.
 //!
 //! A restore that was interrupted leaves its record in the destination. The same command without `--at` goes on from there.
@@ -15,16 +15,18 @@ mod loader;
 pub mod standby;
 pub mod table;
 
-pub(crate) use catalog::is_whole;
 pub use catalog::{check_whole, left_out, new_stream, tables};
+pub(crate) use catalog::{closed_databases, is_whole};
 pub use loader::{everything, Loader, Site};
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, Listing, Stored};
 use crate::closed::{CLUSTER, STAGING_TABLE};
-use crate::pb::{order, ArchivePosition, Catalog, Point, Restore, Scope, Standby};
+use crate::pb::{order, ArchivePosition, Catalog, Description, Point, Restore, Scope, Standby};
 use crate::replay::{self, table_span, Mapping};
 use crate::{tailer, time_text, Error};
+use rangekv_model_redis::layout::keys::DATABASES_DEFAULT;
+use rangekv_proto::ClusterVersion;
 use std::rc::Rc;
 
 /// What is restored.
@@ -144,15 +146,48 @@ async fn find_again(
 }
 
 /// old-archives-restore
-async fn check_version(site: Site<'_>, point: &RestorePoint) -> Result<(), Error> {
-    let version = tailer::describe(site.destination).await?.cluster_version;
+async fn check_version(site: Site<'_>, point: &RestorePoint) -> Result<Description, Error> {
+    let destination = tailer::describe(site.destination).await?;
+    let version = destination.cluster_version;
     if version < point.cluster_version {
         return Err(Error::Refused(format!(
             "the backup is of cluster version {}, and this cluster has version {version}: upgrade it first",
             point.cluster_version
         )));
     }
+    Ok(destination)
+}
+
+/// The highest Redis database that the clients of a cluster may select.
+pub fn last_database(cluster: &Description) -> u8 {
+    // An older node does not tell.
+    u8::try_from(cluster.databases.max(DATABASES_DEFAULT.into()) - 1).unwrap_or(u8::MAX)
+}
+
+/// Fails unless the clients of `destination` may select database `to`.
+fn check_database(destination: &Description, to: u8) -> Result<(), Error> {
+    let (last, needed) = (last_database(destination), u32::from(to) + 1);
+    if to > last {
+        return Err(Error::Refused(format!(
+            "database {to} is out of range: this cluster's limit is database {last}; raise it with CONFIG SET databases {needed}"
+        )));
+    }
     Ok(())
+}
+
+/// Fails unless the clients of `destination` would see the Redis records of `mapping`.
+pub fn check_layout(destination: &Description, mapping: &Mapping) -> Result<(), Error> {
+    if ClusterVersion(destination.cluster_version) < ClusterVersion::SEPARATE_DATABASES {
+        return Err(Error::Refused(
+            "this cluster's Redis databases have not migrated to their own keyspaces yet: upgrade all nodes, and see \
+             `rangekv ctl jobs`. A standby of an older version must be promoted or aborted first, and its restore or import aborted"
+                .into(),
+        ));
+    }
+    match mapping {
+        Mapping::Database { to, .. } => check_database(destination, *to),
+        _ => Ok(()),
+    }
 }
 
 /// Restores a cluster or a database. See the module's documentation.
@@ -162,11 +197,13 @@ pub async fn restore(
     (part, when): (Part, When),
     observer: &dyn Observer,
 ) -> Result<Restored, Error> {
-    tailer::describe(site.destination).await?;
+    let fits = check_layout(&tailer::describe(site.destination).await?, &part.mapping());
     let earlier = site.record(&part.name()).await?;
-    let found = match (when, &earlier) {
-        (When::At(at_ms), _) => find(site, archive, Some(at_ms)).await,
-        (_, Some(it)) if it.standby.is_none() || it.is_loaded => {
+    let found = match (fits, when, &earlier) {
+        // A point that an older version has loaded is still opened below.
+        (Err(refusal), ..) => Err(refusal),
+        (_, When::At(at_ms), _) => find(site, archive, Some(at_ms)).await,
+        (.., Some(it)) if it.standby.is_none() || it.is_loaded => {
             find_again(site, archive, it).await
         }
         _ => find(site, archive, None).await,
@@ -227,13 +264,12 @@ async fn finish(site: Site<'_>, mut loader: Loader<'_>, part: Part) -> Result<Re
         Part::Cluster { users } => {
             let catalog = site.kept_catalog().await?;
             restored.tables = catalog::restore(site, &mut loader, &catalog).await?;
-            if users {
-                let users = Catalog {
-                    users: catalog.users,
-                    ..Catalog::default()
-                };
-                site.order(order::Kind::AddUsers(users)).await?;
-            }
+            let added = Catalog {
+                users: catalog.users.into_iter().filter(|_| users).collect(),
+                databases: catalog.databases,
+                ..Catalog::default()
+            };
+            site.order(order::Kind::AddUsers(added)).await?;
             loader.clear(&scope, [table_span(STAGING_TABLE)]).await?;
         }
         Part::Database { .. } => {

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// See the module's documentation. The default has no range.
 #[derive(Default)]
-pub(super) struct Cut {
+pub(crate) struct Cut {
     /// The id of its barriers.
     pub id: u64,
     /// In key order.
@@ -35,7 +35,7 @@ pub(super) struct Cut {
 }
 
 /// The bounds and members of a range of a cut.
-pub(super) fn descriptor(led: &Led) -> RangeDescriptor {
+pub(crate) fn descriptor(led: &Led) -> RangeDescriptor {
     led.range.as_ref().map(Into::into).unwrap_or_default()
 }
 
@@ -50,7 +50,7 @@ impl Cut {
 }
 
 /// Tries once. Stores stand still for `limit_us` at most, and have half of that time to report. The error says why there is no cut.
-pub(super) async fn take(
+pub(crate) async fn take(
     source: &dyn Source,
     world: &dyn World,
     stores: &[StoreId],

@@ -10,24 +10,42 @@
 //!   of which the archive has seen something. Otherwise the cluster has gone back in time, and its history has *forked*.
 
 use super::cut::{descriptor, Cut};
-use super::sink::Sink;
 use super::spans_of;
+use crate::outside::Source;
 use crate::pb::read_entries::Stretch;
-use crate::pb::{answer, entries, Led, LogPosition};
+use crate::pb::{answer, entries, question, Led, LogPosition, ReadEntries, Span};
 use crate::spans::{span, Spans};
 use crate::writes::Write;
 use crate::Error;
 use bytes::Bytes;
+use futures::future::join_all;
 use rangekv_proto::{RangeDescriptor, StoreId, INITIAL_INDEX, INITIAL_TERM};
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::payload::{self, Payload};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// States of ranges: the range, the index and the history hash of each.
-pub(super) type Seen = BTreeSet<(u64, u64, u64)>;
+pub(crate) type Seen = BTreeSet<(u64, u64, u64)>;
+
+/// The states of the ranges at a cut.
+pub(crate) fn states(cut: &Cut) -> impl Iterator<Item = (u64, u64, u64)> + '_ {
+    let state = |led: &Led| {
+        led.applied
+            .map(|it| (descriptor(led).id.0, it.index, it.history))
+    };
+    cut.ranges.iter().filter_map(state)
+}
+
+/// Takes what entries do, in their order.
+pub(crate) trait WriteSink {
+    fn write_all(&mut self, writes: Vec<Write>);
+
+    /// Removes the records of a span that lies in one range.
+    fn clear(&mut self, span: Span);
+}
 
 /// See the module's documentation.
-pub(super) struct Logs<'a> {
+pub(crate) struct Logs<'a> {
     cut: &'a Cut,
     /// The ranges of the new cut, by id. A range is removed when its log is taken up.
     unreached: BTreeMap<u64, &'a Led>,
@@ -130,8 +148,33 @@ impl<'a> Logs<'a> {
         }
     }
 
-    /// What to ask of each store next; empty = all logs are read.
-    pub fn questions(&self) -> BTreeMap<StoreId, Vec<Stretch>> {
+    /// Passes up to `bytes_max` of entries from each store on. Returns false if all logs were read before.
+    pub async fn read(
+        &mut self,
+        source: &dyn Source,
+        bytes_max: u64,
+        sink: &mut dyn WriteSink,
+    ) -> Result<bool, Error> {
+        let questions = self.questions();
+        let ask = |(store, stretches): (&StoreId, &Vec<_>)| {
+            let stretches = stretches.clone();
+            source.ask(
+                *store,
+                question::Kind::Entries(ReadEntries {
+                    stretches,
+                    bytes_max,
+                }),
+            )
+        };
+        let answers = join_all(questions.iter().map(ask)).await;
+        for (asked, answer) in questions.values().zip(answers) {
+            self.take(asked, answer, sink)?;
+        }
+        Ok(!questions.is_empty())
+    }
+
+    /// What to ask of each store next.
+    fn questions(&self) -> BTreeMap<StoreId, Vec<Stretch>> {
         let mut questions: BTreeMap<StoreId, Vec<Stretch>> = BTreeMap::new();
         for (range, cursor) in &self.cursors {
             questions
@@ -147,11 +190,11 @@ impl<'a> Logs<'a> {
     }
 
     /// Takes in a store's answer. Fails if no store with a range has answered: its entries may well be there.
-    pub fn take(
+    fn take(
         &mut self,
         asked: &[Stretch],
         answer: Result<answer::Kind, String>,
-        sink: &mut Sink,
+        sink: &mut dyn WriteSink,
     ) -> Result<(), Error> {
         let (ranges, why) = match answer {
             Ok(answer::Kind::Entries(it)) if it.ranges.len() == asked.len() => {
@@ -193,7 +236,7 @@ impl<'a> Logs<'a> {
         &mut self,
         cursor: &mut Cursor<'a>,
         entry: entries::Entry,
-        sink: &mut Sink,
+        sink: &mut dyn WriteSink,
     ) -> Result<(), String> {
         // An elected leader begins its term with an empty entry.
         if entry.changes_members && entry.term != cursor.at.term {

@@ -12,9 +12,9 @@
 //!   that.
 //! - backup-pins-no-log: the tailer holds one object, and the answers to its questions. It takes no cut while the target fails.
 
-mod cut;
+pub(crate) mod cut;
 mod deletions;
-mod entries;
+pub(crate) mod entries;
 mod sink;
 mod upkeep;
 
@@ -26,8 +26,8 @@ use crate::archive::writer::{Writer, GAP_MS};
 use crate::archive::Archive;
 use crate::outside::{Source, World};
 use crate::pb::{
-    answer, checkpoint, question, Checkpoint, Description, Led, Page, ReadEntries, ReadPage, Span,
-    StoredPoints, Window,
+    answer, checkpoint, question, Checkpoint, Description, Led, Page, ReadPage, Span, StoredPoints,
+    Window,
 };
 use crate::spans::{span, Spans};
 use crate::Error;
@@ -509,35 +509,19 @@ impl Tailer {
 
     /// Reads all entries up to `cut`, which then becomes the last cut.
     async fn read_entries(&mut self, cut: Cut) -> Result<(), Error> {
-        let state = |led: &Led| {
-            led.applied
-                .map(|it| (descriptor(led).id.0, it.index, it.history))
-        };
         if self.seen.len() > 8 * SEEN_MAX {
             self.gaps
                 .extend(sink::archived().into_iter().chain([sink::in_memory()]));
             self.seen.clear();
         }
-        self.seen.extend(cut.ranges.iter().filter_map(state));
+        self.seen.extend(entries::states(&cut));
         let mut seen = self.seen.clone();
-        seen.extend(self.cut.ranges.iter().filter_map(state));
+        seen.extend(entries::states(&self.cut));
         let mut logs = Logs::new(&self.cut, &cut, &seen);
-        loop {
-            let questions = logs.questions();
-            if questions.is_empty() {
-                break;
-            }
-            let ask = |(store, stretches): (&StoreId, &Vec<_>)| {
-                let wanted = ReadEntries {
-                    stretches: stretches.clone(),
-                    bytes_max: self.settings.entries_bytes,
-                };
-                self.source.ask(*store, question::Kind::Entries(wanted))
-            };
-            let answers = join_all(questions.iter().map(ask)).await;
-            for (asked, answer) in questions.values().zip(answers) {
-                logs.take(asked, answer, &mut self.sink)?;
-            }
+        while logs
+            .read(&*self.source, self.settings.entries_bytes, &mut self.sink)
+            .await?
+        {
             self.store_if_full().await?;
         }
         if let Some(range) = logs.forked.filter(|_| !bugs::active(Bug::ForkIgnored)) {

@@ -6,6 +6,7 @@
 //! committed at its cut. Their `Commit` writes the same values again later.
 
 use super::cut::Cut;
+use super::entries::WriteSink;
 use crate::archive::writer::Writer;
 use crate::closed;
 use crate::pb::{Catalog, Span};
@@ -17,6 +18,8 @@ use prost::Message;
 use rangekv_model::keyspace::STREAM_TAG;
 use rangekv_pd::keys::{METADATA, PLACEMENT_END, TABLES, TABLES_END};
 use rangekv_proto::internal::{LockRecord, MetadataSet, TableRecord};
+use rangekv_proto::migration::{self, Phase};
+use rangekv_proto::ClusterVersion;
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::locks::{self, Attempt};
 use rangekv_store::meta::{LOCKS_START, USER_END, USER_START};
@@ -57,6 +60,22 @@ fn damaged(what: &str) -> Error {
     ))
 }
 
+impl WriteSink for Sink {
+    fn write_all(&mut self, writes: Vec<Write>) {
+        writes.into_iter().for_each(|write| self.write(write));
+    }
+
+    fn clear(&mut self, span: Span) {
+        if &span.start[..] >= PLACEMENT_END {
+            return self.writer.clear(span);
+        }
+        let inside = self.memory.range(span.start..span.end);
+        for key in inside.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.memory.remove(&key);
+        }
+    }
+}
+
 impl Sink {
     pub fn new(writer: Writer) -> Sink {
         Sink {
@@ -64,10 +83,6 @@ impl Sink {
             memory: BTreeMap::new(),
             bytes: 0,
         }
-    }
-
-    pub fn write_all(&mut self, writes: Vec<Write>) {
-        writes.into_iter().for_each(|write| self.write(write));
     }
 
     fn write(&mut self, (key, value): Write) {
@@ -85,17 +100,6 @@ impl Sink {
         }
     }
 
-    /// Removes the records of a span that lies in one range.
-    pub fn clear(&mut self, span: Span) {
-        if &span.start[..] >= PLACEMENT_END {
-            return self.writer.clear(span);
-        }
-        let inside = self.memory.range(span.start..span.end);
-        for key in inside.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.memory.remove(&key);
-        }
-    }
-
     /// A span of one range has these records, and no others.
     pub fn page(&mut self, span: Span, records: Bytes, of_full_backup: u64) -> Result<(), Error> {
         if &span.start[..] >= PLACEMENT_END {
@@ -108,7 +112,7 @@ impl Sink {
 
     /// Makes `cut` a restore point. All up to the cut has been written.
     pub fn point(&mut self, cut: &Cut, full_backup: u64) -> Result<(), Error> {
-        let catalog = self.catalog()?;
+        let catalog = self.catalog(ClusterVersion(cut.cluster_version))?;
         if !bugs::active(Bug::LocksNotSettled) {
             self.write_all(self.committed()?);
         }
@@ -117,7 +121,7 @@ impl Sink {
         Ok(())
     }
 
-    fn catalog(&self) -> Result<Catalog, Error> {
+    fn catalog(&self, cluster: ClusterVersion) -> Result<Catalog, Error> {
         let metadata = self.memory.get(METADATA).cloned().unwrap_or_default();
         let metadata = MetadataSet::decode(metadata);
         let mut records = metadata
@@ -126,11 +130,19 @@ impl Sink {
         let scopes = closed::restores(&records)
             .into_values()
             .filter_map(|it| it.scope);
-        let scopes: Vec<_> = scopes.collect();
+        let scopes: Vec<_> = scopes.filter(|it| it.is_interleaved.is_none()).collect();
         if scopes.iter().any(|scope| scope.is_cluster) {
             let why = "the cluster is being restored, so it has no restore points of its own";
             return Err(Error::Cluster(why.into()));
         }
+        let loading = closed::scope_of_databases(
+            scopes
+                .iter()
+                .flat_map(|it| closed::databases(it).iter())
+                .collect(),
+        );
+        let has_separate_databases = migration::phase(&records, cluster) >= Phase::Switched;
+        let databases = u32::from(migration::last_database(&records)) + 1;
         records.retain(|name, _| closed::is_user(name));
         let tables = self
             .memory
@@ -141,7 +153,10 @@ impl Sink {
                 .collect::<Result<_, _>>()
                 .map_err(|_| damaged("a table's record"))?,
             users: records,
-            closed_databases: scopes.iter().fold(0, |all, scope| all | scope.databases),
+            closed_databases: loading.databases,
+            closed_listed_databases: loading.listed_databases,
+            has_separate_databases,
+            databases,
         })
     }
 

@@ -8,7 +8,7 @@ use crate::{join, Cluster, Error, Process, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_backup::replay::Changes;
-use rangekv_backup::restore::{closing, everything, table, Loader};
+use rangekv_backup::restore::{closing, everything, last_database, table, Loader};
 use rangekv_backup::writes::Write;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::load::Kind;
@@ -64,6 +64,8 @@ struct Shared {
 pub struct Destination<'a> {
     /// Its `stop` is set when the cluster fails, too.
     pub process: Process<'a>,
+    /// The highest Redis database that its clients could select when the work began.
+    pub last_database: u8,
     requests: Sender<(Request, Sender<Page>)>,
     /// The end of the last write.
     written: Cell<Option<Receiver<Page>>>,
@@ -217,15 +219,14 @@ pub fn serve<T: Send>(
     let (shared, (requests, queue)) = (Arc::<Mutex<Shared>>::default(), mpsc::channel());
     let process = cluster.process.child();
     let stop = process.stop.clone();
+    let described = cluster.wait(closing::describe(cluster.site))?;
     let destination = Destination {
         process,
+        last_database: last_database(&described),
         requests,
         written: Cell::new(None),
         shared: shared.clone(),
-        clock: (
-            cluster.wait(closing::time_ms(cluster.site))?,
-            Instant::now(),
-        ),
+        clock: (described.time_ms, Instant::now()),
     };
     let mut server = Server {
         cluster,

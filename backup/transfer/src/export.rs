@@ -126,7 +126,7 @@ impl<'a> Export<'a> {
 
     fn replay(&self, mapping: &Mapping) -> Result<()> {
         let (Export { point, process, .. }, mut done) = (self, 0);
-        let mut replay = Replay::new(self.archive, point.archive, mapping, point.start, point.end);
+        let mut replay = Replay::of_point(self.archive, point, mapping, point.start);
         while let Some(changes) = process.wait(replay.next())? {
             process.stop.check()?;
             done += changes.stored_bytes;
@@ -146,15 +146,16 @@ impl<'a> Export<'a> {
         };
         rangekv_backup::restore::check_whole(&self.point, &mapping.scope())?;
         self.replay(&mapping)?;
-        // Keys are spread evenly over the slots.
+        // Keys are spread evenly over the slots. Once those begin again, for a further database, the total is not known.
+        let reached = std::cell::Cell::new(Some(0));
         let progress = |keys: u64, slot: u16| {
+            reached.set(reached.get().filter(|it| *it <= slot).and(Some(slot)));
             if keys.is_multiple_of(1_024) {
-                self.process.observer.progress(
-                    "writing",
-                    Unit::Keys,
-                    keys,
-                    keys * u64::from(SLOTS) / (u64::from(slot) + 1),
-                );
+                let estimate = |slot: u16| keys * u64::from(SLOTS) / (u64::from(slot) + 1);
+                let total = reached.get().map_or(0, estimate);
+                self.process
+                    .observer
+                    .progress("writing", Unit::Keys, keys, total);
             }
         };
         let functions = BTreeMap::from_iter(

@@ -76,11 +76,8 @@ impl std::str::FromStr for Address {
                 (false, _) => (None, path),
             };
         let number = |typed: &str| {
-            let number = typed
-                .parse()
-                .ok()
-                .filter(|db| *db < rangekv_model_redis::layout::keys::DATABASES);
-            number.ok_or_else(|| format!("'{typed}' is no database from 0 to 15; {EXPECTED}"))
+            let number = typed.parse::<u8>().ok();
+            number.ok_or_else(|| format!("'{typed}' is no database from 0 to 255; {EXPECTED}"))
         };
         Ok(Address {
             has_tls,
@@ -155,7 +152,7 @@ mod tests {
             "http://a",
             "redis://",
             "redis://a:x",
-            "redis://a/16",
+            "redis://a/256",
             "redis://a?db=1",
             "redis+sentinel://a",
             "redis://:hush@a/x",

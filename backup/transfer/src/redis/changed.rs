@@ -12,7 +12,6 @@ use crate::compare::{self, Compared, Side, Tolerance};
 use crate::destination::{BATCH_BYTES, RECORD_BYTES};
 use crate::{Error, Observer, Result};
 use bytes::Bytes;
-use rangekv_backup::replay::Mapping;
 use rangekv_model::eval::continue_if;
 use rangekv_model_redis::layout::keys;
 use rangekv_store::engine::mem::MemEngine;
@@ -117,7 +116,7 @@ impl<'a> Changed<'a> {
                 }
             }
             let both = MemEngine::default();
-            let side = |side| Summarizer::new(&both, side, Mapping::Redis, tolerance.now_ms);
+            let side = |side| Summarizer::new(&both, side, tolerance.now_ms);
             let (mut source, names) = (
                 side(Side::Source),
                 ids.iter().filter_map(|id| summaries::key_of(id)),

@@ -10,7 +10,7 @@ use super::{resp, Options, Tally};
 use crate::{Error, Observer, Result};
 use bytes::Bytes;
 use rangekv_model_redis::import::{self, Meaning};
-use rangekv_model_redis::layout::keys::{self, DATABASES};
+use rangekv_model_redis::layout::keys::{self, Database, Layout};
 use rangekv_model_redis::rdb::file::{Entry, Name};
 use std::collections::BTreeSet;
 
@@ -35,6 +35,8 @@ pub struct Copier<'a> {
     pub changed: Option<Changed<'a>>,
     /// Of a snapshot. They are all that a comparison may miss: no summary is made of other things that are skipped.
     pub skipped_libraries: u64,
+    /// The source's databases that have a place.
+    layout: Layout,
     /// The one database that is wanted.
     only: Option<u8>,
     /// The stream may bring keys of other databases there.
@@ -62,9 +64,11 @@ fn check_slot(shard: Option<&Shard>, name: impl FnOnce() -> Name, key: &[u8]) ->
 }
 
 impl<'a> Copier<'a> {
+    /// `last_database` is the destination's.
     pub fn new(
         replica: Replica<'a>,
         options: &Options,
+        last_database: u8,
         policy: Policy,
         observer: &'a dyn Observer,
     ) -> Self {
@@ -74,6 +78,7 @@ impl<'a> Copier<'a> {
             tally: Tally::default(),
             changed: None,
             skipped_libraries: 0,
+            layout: options.layout(last_database),
             only,
             follows,
             policy,
@@ -121,10 +126,10 @@ impl<'a> Copier<'a> {
         match entry {
             Entry::Piece(piece) => {
                 let (name, is_wanted) = (piece.name.clone(), self.is_wanted(piece.name.db));
-                let db = u8::try_from(name.db).ok().filter(|db| *db < DATABASES);
+                let db = self.layout.database(name.db);
                 self.tally.left_out += u64::from(piece.is_first && !is_wanted);
                 match db {
-                    None if is_wanted && piece.is_first => self.unsupported(no_database(&name))?,
+                    None if is_wanted && piece.is_first => self.no_database(&name)?,
                     Some(db)
                         if (is_wanted || self.follows)
                             && (piece.is_first || self.failed.as_ref() != Some(&name)) =>
@@ -184,7 +189,7 @@ impl<'a> Copier<'a> {
     /// Takes an entry of a source that is only compared: it is not stored, unless it can't be.
     pub fn check(&mut self, entry: Entry) -> Result<()> {
         match &entry {
-            Entry::Piece(piece) if piece.name.db < DATABASES.into() => Ok(()),
+            Entry::Piece(piece) if self.layout.database(piece.name.db).is_some() => Ok(()),
             Entry::Library(_) => Ok(()),
             _ => self.take(entry, None),
         }
@@ -204,9 +209,10 @@ impl<'a> Copier<'a> {
         now_ms: u64,
     ) -> Result<()> {
         let selected = *db;
-        let ours = u8::try_from(selected)
-            .ok()
-            .filter(|db| *db < DATABASES && !self.lost.contains(&selected));
+        let ours = self
+            .layout
+            .database(selected)
+            .filter(|_| !self.lost.contains(&selected));
         let name = |key: Option<&Bytes>| Name {
             db: selected,
             key: key.cloned().unwrap_or_default(),
@@ -218,14 +224,8 @@ impl<'a> Copier<'a> {
                 *db = other;
                 return Ok(());
             }
-            (Meaning::FlushAll, _) => shard
-                .slots
-                .iter()
-                .try_for_each(|slots| self.replica.flush_slots(slots, None))?,
-            (Meaning::FlushDatabase, Some(_)) => shard
-                .slots
-                .iter()
-                .try_for_each(|slots| self.replica.flush_slots(slots, ours))?,
+            (Meaning::FlushAll, _) => self.layout.databases().try_for_each(|db| self.flush(shard, db))?,
+            (Meaning::FlushDatabase, Some(db)) => self.flush(shard, db)?,
             (Meaning::FlushDatabase, None) => {}
             (Meaning::Functions, _) if self.only.is_some() => {}
             (Meaning::Functions, _) => match self.function(&args[1..]) {
@@ -249,7 +249,7 @@ impl<'a> Copier<'a> {
                 }
                 self.run_on_keys(args, db, &keys, now_ms)?;
             }
-            (Meaning::Keys(keys), None) if self.only.is_none() => self.unsupported(no_database(&name(keys.first())))?,
+            (Meaning::Keys(keys), None) if self.only.is_none() => self.no_database(&name(keys.first()))?,
             (Meaning::Keys(keys), None) => match import::other_database(args) {
                 Some(other) if self.is_wanted(other) => {
                     let from = name(keys.first());
@@ -270,33 +270,46 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    fn run_on_keys(&mut self, args: &[Bytes], db: u8, keys: &[Bytes], now_ms: u64) -> Result<()> {
+    fn flush(&mut self, shard: &Shard, db: Database) -> Result<()> {
+        let mut slots = shard.slots.iter();
+        slots.try_for_each(|slots| self.replica.flush_slots(slots, db))
+    }
+
+    fn run_on_keys(
+        &mut self,
+        args: &[Bytes],
+        db: Database,
+        keys: &[Bytes],
+        now_ms: u64,
+    ) -> Result<()> {
         let other = import::other_database(args);
         // All named keys count: the source may have written one that stays as it is here. A deletion has the same result everywhere.
         let mark = (!resp::is(args, "del") && !resp::is(args, "unlink")).then(Bytes::new);
-        for db in other.into_iter().chain([db.into()]) {
-            let counts = db < DATABASES.into() && self.is_wanted(db);
+        let second = other.and_then(|it| self.layout.database(it));
+        for db in second.into_iter().chain([db]) {
+            let counts = self.is_wanted(db.number.into());
             if let Some(changed) = self.changed.as_mut().filter(|_| counts) {
                 for key in keys {
-                    changed.mark(&keys::record_key(db as u8, key), mark.clone());
+                    changed.mark(&keys::record_key(db, key), mark.clone());
                 }
             }
         }
-        if let Some(Ok(lost @ ..DATABASES)) =
-            other.filter(|it| self.lost.contains(it)).map(u8::try_from)
-        {
+        if let Some(lost) = second.filter(|it| self.lost.contains(&u64::from(it.number))) {
             // What is left there would stand in the way.
             keys.iter()
                 .for_each(|key| self.replica.remove(keys::record_key(lost, key)));
         }
-        let Err(error) = self
-            .replica
-            .evaluate(now_ms, |context, txn| import::run(context, db, args, txn))
-        else {
+        let evaluated = match other.filter(|_| second.is_none()) {
+            Some(beyond) => Err(self.limit(beyond)),
+            None => self
+                .replica
+                .evaluate(now_ms, |context, txn| import::run(context, db, args, txn)),
+        };
+        let Err(error) = evaluated else {
             return Ok(());
         };
         let name = Name {
-            db: db.into(),
+            db: db.number.into(),
             key: keys.first().cloned().unwrap_or_default(),
         };
         if ![Some(name.db), other]
@@ -317,11 +330,20 @@ impl<'a> Copier<'a> {
             .for_each(|key| self.replica.remove(keys::record_key(db, key)));
         self.unsupported(why)
     }
-}
 
-fn no_database(name: &Name) -> String {
-    format!(
-        "{name} has no place: RangeKV has the databases 0 to {}",
-        DATABASES - 1
-    )
+    /// Takes a key whose database is out of range.
+    fn no_database(&mut self, name: &Name) -> Result<()> {
+        self.unsupported(format!("{name} has no place: {}", self.limit(name.db)))
+    }
+
+    /// Why `db` is out of range.
+    fn limit(&self, db: u64) -> String {
+        if db > u64::from(u8::MAX) {
+            return "RangeKV has no database above 255".into();
+        }
+        let (last, needed) = (self.layout.last(), db + 1);
+        format!(
+            "this cluster's limit is database {last}; raise it with CONFIG SET databases {needed}"
+        )
+    }
 }

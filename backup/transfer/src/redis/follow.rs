@@ -14,7 +14,7 @@ use super::source::{read_snapshot, Live};
 use super::summaries::{self, Summarizer};
 use super::topology::{master_of, Topology};
 use super::{resp, RedisTransfer};
-use crate::compare::{Compared, Side, Tolerance};
+use crate::compare::{Compared, Tolerance};
 use crate::destination::{or_refuse, Destination};
 use crate::spool::Mark;
 use crate::{wall_ms, Error, Result};
@@ -277,7 +277,7 @@ impl<'a> Follower<'a> {
             None,
             true,
         )?;
-        let mut summarizer = Summarizer::new(scratch.engine, Side::Source, options.mapping(), 0);
+        let mut summarizer = Summarizer::of_source(scratch.engine, options, self.destination, 0);
         for mut snapshot in snapshots {
             read_snapshot(
                 &mut snapshot,

@@ -9,7 +9,7 @@ use super::source::Opened;
 use super::summaries::{self, Summarizer};
 use super::topology::Topology;
 use super::{Imported, Options, RedisTransfer};
-use crate::compare::{Compared, Side, Tolerance};
+use crate::compare::{Compared, Tolerance};
 use crate::destination::{self, Destination};
 use crate::{Cluster, Error, Result};
 use parking_lot::Mutex;
@@ -98,12 +98,13 @@ impl RedisTransfer<'_> {
                 follows,
                 ..*options
             },
+            destination.last_database,
             policy,
             process.observer,
         );
         let compares_now = options.compares && !options.follows;
         let mut summarizer =
-            compares_now.then(|| Summarizer::new(engine, Side::Source, options.mapping(), 0));
+            compares_now.then(|| Summarizer::of_source(engine, options, destination, 0));
         let others = self.read(
             &mut opened,
             ("copying", process),

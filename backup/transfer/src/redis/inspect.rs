@@ -6,10 +6,11 @@ use super::source::{Live, Opened};
 use super::summaries::{self, Summarizer};
 use super::topology::Topology;
 use super::{passes, Options, RedisTransfer, Tally};
-use crate::compare::{self, Compared, Side, Tolerance};
+use crate::compare::{self, Compared, Tolerance};
 use crate::{destination, wall_ms, Cluster, Error, Process, Result};
 use parking_lot::Mutex;
-use rangekv_backup::restore::closing;
+use rangekv_backup::restore::{check_layout, closing, last_database};
+use rangekv_model_redis::layout::keys::Layout;
 use rangekv_model_redis::rdb::file::Entry;
 
 impl RedisTransfer<'_> {
@@ -25,11 +26,15 @@ impl RedisTransfer<'_> {
             options: &options,
             ..*self
         };
+        let described = cluster.wait(closing::describe(cluster.site));
+        let last = described
+            .as_ref()
+            .map_or(Layout::DEFAULT.last(), last_database);
         let mut opened = run
             .open(self.reach(process)?, &histories, process)
             .map_err(|error| self.about(error))?;
         let replica = Replica::new(None, options.mapping(), self.scratch.engine, false);
-        let mut copier = Copier::new(replica, &options, Policy::List, process.observer);
+        let mut copier = Copier::new(replica, &options, last, Policy::List, process.observer);
         match run.read(
             &mut opened,
             ("checking", process),
@@ -45,7 +50,8 @@ impl RedisTransfer<'_> {
                 copier.fatal(why)?;
             }
         }
-        match cluster.wait(closing::time_ms(cluster.site)).and_then(|_| {
+        match described.and_then(|described| {
+            check_layout(&described, &options.mapping())?;
             cluster.wait(closing::check_empty(
                 cluster.site,
                 &options.mapping().scope(),
@@ -79,16 +85,21 @@ impl RedisTransfer<'_> {
         } else {
             0
         };
+        check_layout(
+            &cluster.wait(closing::describe(cluster.site))?,
+            &options.mapping(),
+        )?;
         destination::serve(cluster, (&options.mapping().scope(), None), |destination| {
             let process = &destination.process;
             let mut opened = run
                 .open(topology, &histories, process)
                 .map_err(|error| self.about(error))?;
             let (began_ms, mut keys, mut unsupported) = (wall_ms(), 0, 0);
-            let mut summarizer = Summarizer::new(engine, Side::Source, options.mapping(), began_ms);
+            let mut summarizer = Summarizer::of_source(engine, &options, destination, began_ms);
             let mut copier = Copier::new(
                 Replica::new(None, options.mapping(), engine, false),
                 &options,
+                destination.last_database,
                 Policy::List,
                 process.observer,
             );

@@ -32,6 +32,7 @@ pub use tls::TlsFiles;
 
 use crate::{Compared, Scratch};
 use rangekv_backup::replay::Mapping;
+use rangekv_model_redis::layout::keys::Layout;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -68,6 +69,12 @@ pub struct Options {
 }
 
 impl Options {
+    /// The databases of the source that have a place if those of the destination end with `last`. A single one may have any number.
+    fn layout(&self, last: u8) -> Layout {
+        let last = self.database.map_or(last, |_| u8::MAX);
+        Layout::Separate { last }
+    }
+
     fn mapping(&self) -> Mapping {
         self.database
             .map_or(Mapping::Redis, |(from, to)| Mapping::Database { from, to })

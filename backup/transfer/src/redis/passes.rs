@@ -9,10 +9,10 @@ use super::scan::Scanner;
 use super::source::Live;
 use super::summaries::{self, Summarizer};
 use super::RedisTransfer;
-use crate::compare::{self, Compared, Side, Tolerance};
+use crate::compare::{self, Compared, Tolerance};
 use crate::destination::{or_refuse, Destination};
 use crate::{Error, Result};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_proto::backup::Cutover;
 use std::time::{Duration, Instant};
 
@@ -83,7 +83,7 @@ impl Passes<'_> {
         let (process, copier) = (&destination.process, &mut self.copier);
         let topology = self.live.again(&process.stop)?;
         let mut scanner = Scanner::connect(self.live.server, &topology, process)?;
-        let mut summarizer = Summarizer::new(scratch.engine, Side::Source, options.mapping(), 0);
+        let mut summarizer = Summarizer::of_source(scratch.engine, options, destination, 0);
         let tally = copier.tally;
         copier.tally.skipped = 0;
         scanner.read_all(
@@ -132,7 +132,7 @@ impl Passes<'_> {
                 // Its elements become garbage, which the cluster collects when it is open.
                 copier
                     .replica
-                    .remove(keys::record_key(name.db as u8, &name.key));
+                    .remove(keys::record_key(Database::new(name.db as u8), &name.key));
                 names.push(name);
             }
             scanner.read(&names, &mut |_, entry| copier.take(entry, None))?;

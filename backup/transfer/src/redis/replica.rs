@@ -11,7 +11,7 @@ use rangekv_backup::restore::everything;
 use rangekv_backup::spans::successor;
 use rangekv_model::eval::{merge_scan, Context, Txn, View, Visitor, SEED_STEP};
 use rangekv_model_redis::import;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::rdb::file::Piece;
 use rangekv_proto::ClusterVersion;
 use rangekv_store::engine::{StateEngine, WriteBatch};
@@ -115,7 +115,7 @@ impl<'a> Replica<'a> {
             seed: self.seed,
             start: &[keys::TAG],
             end: &[keys::TAG + 1],
-            cluster: ClusterVersion::IMPORTS,
+            cluster: ClusterVersion::SEPARATE_DATABASES,
             cache: None,
         };
         let mut txn = Txn::new(&self.records);
@@ -132,7 +132,7 @@ impl<'a> Replica<'a> {
     }
 
     /// Stores a piece of a value of the database `db`.
-    pub fn put(&mut self, db: u8, piece: Piece) -> Evaluated {
+    pub fn put(&mut self, db: Database, piece: Piece) -> Evaluated {
         if !self.keeps_all && piece.is_first != piece.is_last {
             let begins = piece
                 .is_first
@@ -149,21 +149,15 @@ impl<'a> Replica<'a> {
         self.records.pending.insert(key, None);
     }
 
-    /// Removes all keys of some slots: those of one database, or of all.
-    pub fn flush_slots(&mut self, slots: &Range<u16>, db: Option<u8>) -> Result<()> {
-        let mut next = Some(keys::slot_start(slots.start));
-        let end = keys::slot_start(slots.end);
+    /// Removes all keys of a database in some slots.
+    pub fn flush_slots(&mut self, slots: &Range<u16>, db: Database) -> Result<()> {
+        let mut next = Some(db.slot_start(slots.start));
+        let end = db.slot_start(slots.end);
         while let Some(start) = next.take().filter(|start| *start < end) {
             let mut found = Vec::new();
             self.records.scan(&start, &end, &mut |key, _| {
-                next = match (keys::slot_and_database(key), db) {
-                    (Some((slot, other)), Some(db)) if other != db => {
-                        Some(keys::database_start(slot + u16::from(other > db), db))
-                    }
-                    _ if found.len() == STEP_RECORDS => Some(Bytes::copy_from_slice(key)),
-                    _ => None,
-                };
-                if next.is_some() {
+                if found.len() == STEP_RECORDS {
+                    next = Some(Bytes::copy_from_slice(key));
                     return ControlFlow::Break(());
                 }
                 found.push(Bytes::copy_from_slice(key));

@@ -2,6 +2,7 @@
 //!
 //! The destination's records are written as a snapshot and read again. So both sides pass the same reader.
 
+use super::Options;
 use crate::compare::{Side, Summaries, Summary};
 use crate::destination::{Destination, Page};
 use crate::{join, Error, Result, Unit};
@@ -10,7 +11,7 @@ use rangekv_backup::replay::Mapping;
 use rangekv_backup::restore::everything;
 use rangekv_backup::spans::successor;
 use rangekv_model::eval::{View, Visitor};
-use rangekv_model_redis::layout::keys::{self, DATABASES};
+use rangekv_model_redis::layout::keys::{self, Layout};
 use rangekv_model_redis::rdb::digest::Digest;
 use rangekv_model_redis::rdb::file::{self, Entry, Name, Selection};
 use rangekv_model_redis::rdb::Dialect;
@@ -24,6 +25,8 @@ use std::rc::Rc;
 pub struct Summarizer<'a> {
     summaries: Summaries<'a>,
     mapping: Mapping,
+    /// Keys of other databases are skipped.
+    layout: Layout,
     /// Fields that have expired at this time don't count, ms since the Unix epoch.
     now_ms: u64,
     /// Of the value that lacks pieces.
@@ -31,19 +34,34 @@ pub struct Summarizer<'a> {
 }
 
 impl<'a> Summarizer<'a> {
-    /// Only the keys of `mapping` count, under their names in the destination.
-    pub fn new(engine: &'a dyn StateEngine, side: Side, mapping: Mapping, now_ms: u64) -> Self {
+    /// All keys and libraries count.
+    pub fn new(engine: &'a dyn StateEngine, side: Side, now_ms: u64) -> Self {
         Summarizer {
             summaries: Summaries::new(engine, side),
-            mapping,
+            mapping: Mapping::Redis,
+            layout: Layout::Separate { last: u8::MAX },
             now_ms,
             digest: Digest::default(),
         }
     }
 
+    /// Only what is imported counts, under its name in the destination.
+    pub fn of_source(
+        engine: &'a dyn StateEngine,
+        options: &Options,
+        destination: &Destination<'_>,
+        now_ms: u64,
+    ) -> Self {
+        Summarizer {
+            mapping: options.mapping(),
+            layout: options.layout(destination.last_database),
+            ..Summarizer::new(engine, Side::Source, now_ms)
+        }
+    }
+
     pub fn add(&mut self, entry: &Entry) {
         match entry {
-            Entry::Piece(piece) if piece.name.db < DATABASES.into() => {
+            Entry::Piece(piece) => {
                 if piece.is_first {
                     self.digest = Digest::default();
                 }
@@ -53,8 +71,8 @@ impl<'a> Summarizer<'a> {
                     .then(|| std::mem::take(&mut self.digest).finish())
                     .flatten();
                 let id = || {
-                    self.mapping
-                        .key(keys::record_key(piece.name.db as u8, &piece.name.key))
+                    let db = self.layout.database(piece.name.db)?;
+                    self.mapping.key(keys::record_key(db, &piece.name.key))
                 };
                 if let Some((digest, id)) = digest.and_then(|digest| Some((digest, id()?))) {
                     let summary = Summary {
@@ -90,7 +108,7 @@ impl<'a> Summarizer<'a> {
 pub fn key_of(id: &[u8]) -> Option<Name> {
     let (_, db, key) = keys::decode(id).filter(|_| !id.starts_with(keys::FUNCTIONS))?;
     Some(Name {
-        db: db.into(),
+        db: db.number.into(),
         key: key.into_owned().into(),
     })
 }
@@ -126,7 +144,7 @@ pub fn of_destination(
                 .progress("comparing", Unit::Keys, keys, total);
         }
     };
-    let summarizer = Summarizer::new(engine, Side::Destination, Mapping::Redis, now_ms);
+    let summarizer = Summarizer::new(engine, Side::Destination, now_ms);
     let made = of_view(&view, None, summarizer, &progress);
     view.error.take().map_or(made, Err)
 }

@@ -28,6 +28,10 @@ pub struct BenchArgs {
     #[arg(long)]
     pub cluster: bool,
 
+    /// Redis database that each connection selects.
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    pub database: u8,
+
     /// Command that each request sends.
     #[arg(long, visible_alias = "workload", value_parser = command_parser(), default_value = "set")]
     pub command: Command,
@@ -234,6 +238,9 @@ impl BenchArgs {
         }
         if self.cluster && self.protocol != Protocol::Resp {
             return Err("--cluster has a meaning with --protocol resp only".into());
+        }
+        if self.database != 0 && (self.cluster || self.protocol != Protocol::Resp) {
+            return Err("--database needs --protocol resp, without --cluster".into());
         }
         if !self.words.is_empty() && self.protocol != Protocol::Resp {
             return Err("words after -- have a meaning with --protocol resp only".into());

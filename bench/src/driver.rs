@@ -19,7 +19,7 @@ use rustix::event::Timespec;
 use rustix::fd::OwnedFd;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::collections::VecDeque;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -42,6 +42,8 @@ pub struct Driver {
     pub endpoints: Vec<SocketAddr>,
     /// Which of a client's connections serves a slot. `None` = each client has only one.
     pub owners: Option<Arc<Owners>>,
+    /// The database of all connections.
+    pub database: u8,
     pub requests: Requests,
     /// When requests are due, and when the run ends.
     pub pace: Pace,
@@ -103,6 +105,22 @@ impl Driver {
         self.owners.as_ref().map_or(1, |owners| owners.nodes.len())
     }
 
+    /// Blocks until a new connection is in its database, so that no request reaches another one.
+    fn select(&self, mut socket: &Socket) -> std::io::Result<()> {
+        if self.database == 0 {
+            return Ok(());
+        }
+        let (command, mut reply) = (format!("SELECT {}", self.database), String::new());
+        socket.set_nonblocking(false)?;
+        socket.set_read_timeout(Some(self.timeout))?;
+        socket.write_all(format!("{command}\r\n").as_bytes())?;
+        BufReader::new(socket).read_line(&mut reply)?;
+        if reply != "+OK\r\n" {
+            return Err(std::io::Error::other(format!("{command} got {reply:?}")));
+        }
+        socket.set_nonblocking(true)
+    }
+
     /// Opens all connections. An error names the server that can't be reached.
     pub fn connect(self) -> Result<Connected, String> {
         let poll = Poll::new().map_err(|error| format!("can't make an epoll: {error}"))?;
@@ -119,6 +137,7 @@ impl Driver {
         for (index, connection) in connections.iter_mut().enumerate() {
             let failed = |error| format!("can't connect to {}: {error}", connection.endpoint);
             let socket = connect_blocking(connection.endpoint).map_err(failed)?;
+            self.select(&socket).map_err(failed)?;
             poll.add(&socket, index, EventFlags::IN).map_err(failed)?;
             connection.link = Link::Up(socket);
         }
@@ -443,7 +462,8 @@ impl Run {
         let Link::Connecting(socket, _) = std::mem::replace(&mut connection.link, down) else {
             return;
         };
-        match self.poll.modify(&socket, index, EventFlags::IN) {
+        let selected = self.driver.select(&socket);
+        match selected.and_then(|()| self.poll.modify(&socket, index, EventFlags::IN)) {
             Ok(()) => {
                 connection.link = Link::Up(socket);
                 self.make_idle(index / self.driver.per_client());
@@ -640,6 +660,7 @@ mod tests {
         timeout: Duration,
     ) -> Tally {
         let driver = Driver {
+            database: 0,
             endpoints: vec![endpoint; 2],
             owners: None,
             requests: Requests::new(&load(Distribution::Uniform), 0, 1),
@@ -684,6 +705,7 @@ mod tests {
         for (pipeline, rate) in [(1, None), (4, None), (4, Some(5e3))] {
             let clients = 3;
             let driver = Driver {
+                database: 0,
                 endpoints: owners.nodes.repeat(clients),
                 owners: Some(Arc::new(owners.clone())),
                 requests: Requests::new(&load(Distribution::Sequential), 0, 1),

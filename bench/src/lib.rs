@@ -182,6 +182,7 @@ fn connect(
             };
             let open_loop = args.rate.is_some();
             let driver = driver::Driver {
+                database: args.database,
                 endpoints,
                 owners,
                 requests,

@@ -22,6 +22,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rangekv_backup::closed::{self, Closed};
+use rangekv_model::database::Layout;
 use rangekv_pd::bootstrap::preferred_leader;
 use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, RangeId, Route, PLACEMENT_RANGE};
 use rangekv_router::cache::SharedCache;
@@ -218,6 +219,11 @@ impl Node {
     /// The cluster's time, by which keys expire: ms since the Unix epoch.
     pub fn time_ms(&self) -> u64 {
         self.shared.time_ms(self.world.now())
+    }
+
+    /// Which Redis databases the cluster has, and where they lie.
+    pub fn layout(&self) -> Layout {
+        self.backups.closed.layout(self.shared.cluster_version())
     }
 
     /// The ranges of data that this store leads, with its terms.

@@ -9,8 +9,8 @@ use crate::Node;
 use bytes::Bytes;
 use futures::future::{join4, join_all};
 use rangekv_model_redis::internal::sweep::{command_for, Page};
-use rangekv_model_redis::layout::keys;
-use rangekv_proto::{EvaluatorId, RangeDescriptor};
+use rangekv_model_redis::layout::keys::{self, ClosedDatabases, Layout};
+use rangekv_proto::{ClusterVersion, EvaluatorId, RangeDescriptor};
 use rangekv_store::engine::statistics::Found;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
@@ -94,18 +94,25 @@ struct Scope {
     /// The ranges that this store leads, in key order, with their terms.
     led: Vec<(RangeDescriptor, u64)>,
     /// The databases that are left out (closed-while-loading).
-    closed: u32,
+    closed: ClosedDatabases,
+    layout: Layout,
 }
 
 impl Scope {
     fn of(node: &Arc<Node>) -> Arc<Scope> {
-        let (mut led, closed) = (node.led_data(), node.backups.closed.redis());
+        let closed = node.backups.closed.redis(node.shared.cluster_version());
+        let (mut led, layout) = (node.led_data(), node.layout());
         led.sort_unstable_by(|a, b| a.0.start.cmp(&b.0.start));
-        Arc::new(Scope { led, closed })
+        Arc::new(Scope {
+            led,
+            closed,
+            layout,
+        })
     }
 
     fn is_open(&self, key: &[u8]) -> bool {
-        keys::slot_and_database(key).is_some_and(|(_, db)| self.closed & 1 << db == 0)
+        keys::slot_and_database(key)
+            .is_some_and(|(_, db)| self.layout.serves(db) && !self.closed.contains(db))
     }
 
     /// The position of the first range that may have an open key with this prefix.
@@ -137,10 +144,15 @@ async fn expire(node: &Arc<Node>) {
         .await;
         if node.world.since(tidied) >= FOLLOWER_EVERY && !pause.is_zero() {
             let then_ms = now_ms.saturating_sub(FOLLOWER_EVERY.as_millis() as u64);
+            // The records that a migration has deleted may have left entries, too.
+            let has_migrated = node.shared.cluster_version() >= ClusterVersion::SEPARATE_DATABASES;
             pass(node, move |it, scope, start| {
                 it.statistics
                     .due(&*it.engine, start, then_ms, PAGE_RECORDS, &|key| {
                         scope.is_open(key)
+                            || has_migrated
+                                && keys::slot_and_database(key)
+                                    .is_some_and(|(_, db)| db.is_interleaved())
                     })
             })
             .await;
@@ -214,7 +226,7 @@ pub(crate) async fn sweep(
         if owners.is_empty() {
             break;
         }
-        let command = command_for(owners, &start, PAGE_RECORDS as u32);
+        let command = command_for(node.layout(), owners, &start, PAGE_RECORDS as u32);
         if !start.is_empty() {
             // The elements of a large value may be on disk only. This read brings them into the cache for the worker.
             let (id, version, read) = (range.id, range.epoch.version, command.clone());

@@ -146,9 +146,12 @@ impl Leader {
     }
 
     /// The command to send to range 1 if all stores are sealed for a later version than the
-    /// cluster's.
+    /// cluster's. Only the migration itself raises the version beyond [`ClusterVersion::MIGRATION`].
     pub fn version_to_raise(&self, state: &PlacementState) -> Option<RaiseVersion> {
-        let version = self.least(state, |versions| versions.sealed);
+        let mut version = self.least(state, |versions| versions.sealed);
+        if of(state) <= ClusterVersion::MIGRATION {
+            version = version.min(ClusterVersion::MIGRATION);
+        }
         (version > of(state)).then(|| RaiseVersion {
             version: version.0,
             sealed: present(state).map(|s| s.store).collect(),

@@ -6,7 +6,6 @@ use crate::node::options::BackupOptions;
 use crate::terminal::Invalid;
 use clap::{Args, Subcommand};
 use rangekv_bench::args::parse_duration;
-use rangekv_model_redis::layout::keys::DATABASES;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -181,8 +180,8 @@ pub struct RestoreArgs {
 
 /// Accepts the number of a Redis database.
 pub fn database(typed: &str) -> Result<u8, String> {
-    let number = typed.parse().ok().filter(|number| *number < DATABASES);
-    number.ok_or_else(|| format!("expected a database from 0 to {}", DATABASES - 1))
+    let number = typed.parse().ok();
+    number.ok_or_else(|| "expected a database from 0 to 255".into())
 }
 
 /// Refuses a backup of a secured cluster that anybody could read, unless that is `allowed`.

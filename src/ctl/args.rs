@@ -7,7 +7,7 @@ use crate::container::{check_only_local_node, local_node};
 use crate::terminal::Invalid;
 use clap::{ArgGroup, Args, Subcommand};
 use rangekv_bench::args::parse_duration;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database, Layout};
 use rangekv_node::operator::wire::CtlCommand;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::PLACEMENT_RANGE;
@@ -392,7 +392,7 @@ pub struct SplitArgs {
     /// Cut before this Redis key, inside its slot
     #[arg(long, group = "at")]
     pub key: Option<String>,
-    /// Database of --key [default: 0]
+    /// Database of --key or --slot; with --slot 0, the cut is before the database [default: 0]
     #[arg(long)]
     pub db: Option<u8>,
     /// Cut before this Redis Cluster slot, 0 to 16383
@@ -637,14 +637,16 @@ impl ConfigCommand {
 
 impl SplitArgs {
     fn raw_key(&self) -> Result<String, Invalid> {
-        let db = self.db.unwrap_or(0);
-        if self.db.is_some() && self.key.is_none() {
-            return Err(Invalid("--db has a meaning with --key only".into()));
+        if self.db.is_some() && self.raw_key.is_some() {
+            return Err(Invalid(
+                "--db has a meaning with --key or --slot only".into(),
+            ));
         }
-        if db >= keys::DATABASES {
-            let last = keys::DATABASES - 1;
-            return Err(Invalid(format!("--db {db}: expected 0 to {last}")));
-        }
+        // Nodes of every release understand the interleaved form. Those that have migrated translate it.
+        let number = self.db.unwrap_or(0);
+        let db = Layout::Interleaved
+            .database(number)
+            .unwrap_or(Database::new(number));
         if let Some(key) = &self.key {
             return Ok(hex(&keys::record_key(db, key.as_bytes())));
         }
@@ -655,7 +657,10 @@ impl SplitArgs {
                     keys::SLOTS - 1
                 )));
             }
-            return Ok(hex(&keys::slot_start(slot)));
+            return Ok(match number {
+                0 => hex(&keys::slot_start(slot)),
+                _ => hex(&db.header(slot)),
+            });
         }
         let raw_key = self.raw_key.as_deref().unwrap_or_default();
         match unhex(raw_key) {
@@ -707,6 +712,8 @@ mod tests {
                 "range split --key foo --db 3",
                 split(None, "202f9603666f6f0001"),
             ),
+            ("range split --db 3 --slot 1", split(None, "20000103")),
+            ("range split --db 16 --slot 0", split(None, "20440000")),
             ("range split --raw-key 20FF", split(None, "20ff")),
             (
                 "range transfer-leader 7 n2",
@@ -789,8 +796,8 @@ mod tests {
             ("range split 7", "--slot"),
             ("range split --key a --slot 1", "--slot"),
             ("range split --slot 16384", "--slot 16384"),
-            ("range split --db 3 --slot 1", "--key"),
-            ("range split --key a --db 16", "--db 16"),
+            ("range split --db 3 --raw-key 20", "--key"),
+            ("range split --key a --db 256", "--db"),
             ("range split --raw-key 2", "--raw-key '2'"),
             ("range split --raw-key xy", "--raw-key 'xy'"),
             ("range show", "<ID>"),

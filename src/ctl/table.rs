@@ -552,11 +552,13 @@ fn bound(hex: &str, when_empty: &str) -> String {
     match &key[..] {
         [] => when_empty.to_owned(),
         [keys::TAG, high, low] => format!("slot {}", u16::from_be_bytes([*high, *low])),
-        key => match keys::decode(key) {
-            Some((slot, db, user_key)) => {
-                format!("slot {slot} db {db} \"{}\"", user_key.escape_ascii())
+        key => match (keys::decode(key), keys::slot_and_database(key)) {
+            (Some((slot, db, user_key)), _) => {
+                format!("db {db} slot {slot} \"{}\"", user_key.escape_ascii())
             }
-            None => format!("0x{hex}"),
+            (_, Some((_, db))) if db.span().start == key => format!("db {db}"),
+            (_, Some((slot, db))) if db.header(slot) == key => format!("db {db} slot {slot}"),
+            _ => format!("0x{hex}"),
         },
     }
 }
@@ -690,12 +692,15 @@ mod tests {
     #[test]
     fn bounds() {
         let hex = rangekv_proto::hex::hex;
+        let db = keys::Database::new(3);
         for (key, shown) in [
+            (hex(&db.slot_start(0)), "db 3"),
+            (hex(&db.slot_start(100)), "db 3 slot 100"),
             (hex(b""), "end"),
             (hex(&keys::slot_start(8192)), "slot 8192"),
             (
-                hex(&keys::record_key(3, b"foo\xff")),
-                "slot 3391 db 3 \"foo\\xff\"",
+                hex(&keys::record_key(db, b"foo\xff")),
+                "db 3 slot 3391 \"foo\\xff\"",
             ),
             (hex(b"\x10"), "0x10"),
         ] {

@@ -60,7 +60,7 @@ impl Search {
     pub fn model(&self, closed: Arc<Closed>) -> SearchModel {
         SearchModel {
             indexes: self.indexes.clone(),
-            closed: Box::new(move || closed.redis()),
+            closed: Box::new(move |cluster| closed.redis(cluster)),
         }
     }
 }
@@ -87,7 +87,7 @@ pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
     loop {
         tokio::time::sleep(TIDY_EVERY).await;
         node.search.door.expire(clock::now_ms());
-        door::forget_dropped(&*node, &node.search.indexes).await;
+        door::forget_dropped(&*node, &node.search.indexes, node.layout()).await;
     }
 }
 

@@ -100,6 +100,8 @@ impl Doors {
         let door = Arc::new(door);
         let follower = door.clone();
         node.metadata.watch(Box::new(move |set, is_confirmed| {
+            // Before the users, whose confirmation lets the first commands in.
+            follower.follow_migration(&set.records);
             follower.set_settings(Values::new(&set.records));
             follower.set_users(Users::new(&set.records, password.clone(), is_confirmed));
         }));

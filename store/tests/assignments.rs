@@ -3,6 +3,7 @@
 use crate::alone;
 
 use bytes::Bytes;
+use rangekv_model::database::Database;
 use rangekv_model::eval::Evaluator;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::RedisModel;
@@ -70,7 +71,11 @@ fn requests_keep_their_order_whoever_handles_them() {
             body: Body::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,
-                command: encode_command(Protocol::Resp2, 0, &["INCR", "n"].map(Bytes::from)),
+                command: encode_command(
+                    Protocol::Resp2,
+                    Database::new(0),
+                    &["INCR", "n"].map(Bytes::from),
+                ),
             },
         },
         sink: replies.clone(),

@@ -4,6 +4,7 @@
 
 use super::alone::{self, RANGE};
 use bytes::Bytes;
+use rangekv_model::database::Database;
 use rangekv_model::eval::Evaluator;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::codec::{encode_command, Protocol};
@@ -129,14 +130,18 @@ pub fn now(began: Instant) -> Now {
 pub fn redis(line: &str) -> Ask {
     let encode = |line: &str| {
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-        encode_command(Protocol::Resp2, 0, &args)
+        encode_command(Protocol::Resp2, Database::new(0), &args)
     };
     let commands: Vec<&str> = line.split(" ; ").collect();
     let command = match &commands[..] {
         [one] => encode(one),
         all => {
             let all = all.iter().map(|line| encode(line)).collect();
-            encode_command(Protocol::Resp2, 0, &exec::arguments(&[], all))
+            encode_command(
+                Protocol::Resp2,
+                Database::new(0),
+                &exec::arguments(&[], all),
+            )
         }
     };
     (EvaluatorId::REDIS, command)

@@ -5,6 +5,7 @@ use crate::alone;
 use alone::RANGE;
 use bytes::Bytes;
 use prost::Message as _;
+use rangekv_model::database::Database;
 use rangekv_model::eval::{Evaluator, UNITS};
 use rangekv_model_redis::codec::{encode_command, with_author, Protocol};
 use rangekv_model_redis::events::{self, Classes};
@@ -34,7 +35,9 @@ impl ReplySink for Heard {
     fn complete(&self, token: u64, response: Response) {
         let engine = self.engine.lock().unwrap();
         let engine = engine.as_ref().expect("an engine");
-        let is_there = engine.get(&keys::record_key(0, b"k")).is_some();
+        let is_there = engine
+            .get(&keys::record_key(Database::new(0), b"k"))
+            .is_some();
         let notice = response.expect("nothing is lost");
         self.all.lock().unwrap().push((token, notice, is_there));
     }
@@ -159,7 +162,7 @@ impl Store {
 
 fn encode(line: &str) -> Bytes {
     let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-    encode_command(Protocol::Resp2, 0, &args)
+    encode_command(Protocol::Resp2, Database::new(0), &args)
 }
 
 fn names(notes: &Bytes) -> Vec<Bytes> {
@@ -185,7 +188,7 @@ fn written_keys_and_events_are_told_when_they_can_be_read() {
     let written = heard.iter().filter(|(t, ..)| *t == notices::WRITTEN);
     let written: Vec<&Bytes> = written.map(|(_, units, _)| units).collect();
     let mut named = notices::Named::default();
-    let mut units = [b"k", b"l"].map(|key| keys::record_key(0, key));
+    let mut units = [b"k", b"l"].map(|key| keys::record_key(Database::new(0), key));
     units.sort();
     units.iter().for_each(|unit| named.add(unit, 0));
     assert_eq!(written, [&named.finish()]);
@@ -200,7 +203,7 @@ fn writes_of_a_transaction_have_their_author() {
     let mut store = Store::new(UNITS);
     let leader = store.shared.routes().pop().and_then(|route| route.leader);
     let term = leader.expect("a leader").term;
-    let anchor = keys::record_key(0, b"k");
+    let anchor = keys::record_key(Database::new(0), b"k");
     let address = ParticipantAddress {
         anchor: anchor.clone(),
         range: RANGE.0,
@@ -245,7 +248,7 @@ fn after_a_clear_anything_may_have_been_written() {
     let mut store = Store::new(UNITS);
     store.run(&["SET k 1", "SET l 2", "SET m 3"]);
     let heard = store.run(&["\0FLUSH  100 ALL"]);
-    let first = [b"k", b"l", b"m"].map(|key| keys::record_key(0, key));
+    let first = [b"k", b"l", b"m"].map(|key| keys::record_key(Database::new(0), key));
     let first = first.iter().min().expect("three keys");
     let span = notices::bounds(first, &keys::slot_start(keys::SLOTS));
     assert_eq!(heard, [(notices::TAKEN_OVER, span, false)]);

@@ -5,6 +5,7 @@ use crate::alone;
 
 use bytes::Bytes;
 use prost::Message as _;
+use rangekv_model::database::Database;
 use rangekv_model::eval::Evaluator;
 use rangekv_model::memory::Guard;
 use rangekv_model_redis::codec::{encode_command, Protocol};
@@ -217,7 +218,7 @@ const COUNT: &str = "\0COUNT  1000";
 
 pub fn command(line: &str) -> Bytes {
     let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-    encode_command(Protocol::Resp2, 0, &args)
+    encode_command(Protocol::Resp2, Database::ZERO, &args)
 }
 
 /// The first step of a transaction.
@@ -366,7 +367,9 @@ fn a_slow_flush_spares_what_other_databases_get_meanwhile() {
         read_only: false,
         command: encode_command(
             Protocol::Resp2,
-            1,
+            rangekv_model::database::Layout::Interleaved
+                .database(1)
+                .unwrap(),
             &Vec::from_iter(args.iter().copied().map(Bytes::from)),
         ),
     };

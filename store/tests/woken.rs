@@ -2,6 +2,7 @@
 
 use crate::slow_writes::Store;
 use bytes::Bytes;
+use rangekv_model::database::Database;
 use rangekv_model::eval::WOKEN;
 use rangekv_model_redis::blocking::{await_command, wait_name};
 use rangekv_model_redis::layout::keys::record_key;
@@ -12,7 +13,7 @@ use std::iter::once;
 
 /// Lets a client wait for the key `q`. Returns the request's token.
 fn wait(store: &mut Store, kind: ValueKind, id: u8) -> u64 {
-    let (name, key) = (wait_name(kind, &[id]), record_key(0, b"q"));
+    let (name, key) = (wait_name(kind, &[id]), record_key(Database::new(0), b"q"));
     let command = match kind {
         ValueKind::Stream => follow_command(&name, 0, &"+g".into(), once((key, ">".into()))),
         _ => await_command(&name, 0, once(key)),

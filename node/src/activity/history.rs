@@ -2,6 +2,7 @@
 //!
 //! Each node makes columns of its own work, and adds those of all others to its history. So the history outlives any node.
 
+use rangekv_model::database::Database;
 use rangekv_model::keyspace::TABLE_TAG;
 use rangekv_model::slots;
 use rangekv_proto::backup::Deletion;
@@ -29,10 +30,12 @@ fn add_heat(sums: &mut Heat, more: Heat) {
     zip(sums, more).for_each(|(sum, more)| *sum += more);
 }
 
-/// The row of the heat map for a key, as the first key of that row in hex: 256 Redis slots, or a quarter of a table or an index.
+/// The row of the heat map for a key, in hex: 256 slots of database 0, or a quarter of another database, a table or an index. Rows sort as their keys do.
 pub fn band_of(key: &[u8]) -> Option<String> {
     match *key {
         [slots::TAG, high, ..] if u16::from(high) < slots::SLOTS >> 8 => Some(hex(&key[..2])),
+        [slots::TAG, ..] => Database::of_key(key)
+            .map(|(slot, db)| hex(&[slots::TAG, 0x40, db.number, (slot >> 6) as u8 & 0xC0])),
         [TABLE_TAG, a, b, c, d, hash, ..] => Some(hex(&[TABLE_TAG, a, b, c, d, hash & 0xC0])),
         _ => None,
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
 use rangekv_router::last_minute::LastMinute;
 use rangekv_router_redis::session::Door;
-use rangekv_router_redis::tenant_load::Loads;
+use rangekv_router_redis::tenant_load::TenantLoads;
 use rangekv_store::measure::activity::{Change, Note};
 use rangekv_store::metrics::Counter;
 use std::collections::{BTreeMap, VecDeque};
@@ -33,7 +33,7 @@ pub struct Activity {
     /// It knows its clients and their slow commands. Set when it opens; a placement node has none.
     pub redis_door: OnceLock<Weak<Door>>,
     /// The requests of this node's DynamoDB door, by table.
-    pub tables: Loads,
+    pub tables: TenantLoads,
     largest: largest::Largest,
     deletions: Mutex<deletions::Recorder>,
     /// The elections that this store has won since its start. Transfers don't count.

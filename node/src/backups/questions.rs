@@ -107,6 +107,7 @@ pub fn describe(node: &Node) -> Description {
         stores: stores.collect(),
         // closed-while-loading: a store confirms a closing only when a restart would not undo it.
         restores: closed::restores(&node.metadata.durable().records),
+        databases: u32::from(node.layout().last()) + 1,
         led_bytes: led
             .map(|(start, end)| node.engine.approximate_size(&start, &end))
             .sum(),

@@ -4,33 +4,38 @@
 //! replaces. It reads nothing for a database without a bound.
 
 use super::victims::Hand;
-use super::{database_in, DATABASES};
 use crate::Node;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::eval::continue_if;
 use rangekv_model::statistics::Sum;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, DatabaseSet, Layout};
 use rangekv_proto::internal::RangeUsage;
 use rangekv_proto::RangeDescriptor;
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Reports, and the other workers, wait no longer for a worker that is stalled in a write.
+const LOCK_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The counts, in key order. Workers share the lock while they write, so a new count's snapshot lies between two writes.
 #[derive(Default)]
 pub(super) struct Counts(RwLock<Vec<Arc<Count>>>);
 
-/// One range, within the same bounds and term.
+/// One range, within the same bounds, term and layout.
 pub(super) struct Count {
     pub range: RangeDescriptor,
     pub term: u64,
     /// The range's part of Redis's keys.
     pub span: (Bytes, Bytes),
-    /// The counted databases, as bits.
-    databases: u32,
-    bytes: [AtomicI64; DATABASES],
+    pub layout: Layout,
+    /// The counted databases.
+    databases: DatabaseSet,
+    /// For each database of the layout.
+    bytes: Vec<AtomicI64>,
     is_measured: AtomicBool,
     /// A part of the span was cleared, or the count is no longer kept.
     is_lost: AtomicBool,
@@ -40,20 +45,23 @@ pub(super) struct Count {
 
 impl Count {
     /// `None` if the range has no Redis keys.
-    fn new(range: RangeDescriptor, term: u64, databases: u32) -> Option<Arc<Count>> {
+    fn new(
+        range: RangeDescriptor,
+        term: u64,
+        layout: Layout,
+        databases: DatabaseSet,
+    ) -> Option<Arc<Count>> {
         let (start, end) = rangekv_store::meta::spans(&range).data;
-        let span = (
-            start.max(keys::slot_start(0)),
-            end.min(keys::slot_start(keys::SLOTS)),
-        );
-        let (bytes, is_measured, is_lost, hands) = Default::default();
+        let span = (start.max(layout.span().start), end.min(layout.span().end));
+        let (is_measured, is_lost, hands) = Default::default();
         (span.0 < span.1).then(|| {
             Arc::new(Count {
                 range,
                 term,
                 span,
+                layout,
                 databases,
-                bytes,
+                bytes: layout.databases().map(|_| AtomicI64::new(0)).collect(),
                 is_measured,
                 is_lost,
                 hands,
@@ -65,9 +73,24 @@ impl Count {
         self.bytes[usize::from(db)].load(SeqCst).max(0) as u64
     }
 
+    /// The databases with records here, and their bytes.
+    pub fn used(&self) -> impl Iterator<Item = (u8, u64)> + '_ {
+        let all = (0..=self.layout.last()).map(|db| (db, self.bytes(db)));
+        all.filter(|it| it.1 > 0)
+    }
+
+    /// `None` if the record, or the bucket, is not counted.
+    fn counter(&self, key: &[u8]) -> Option<&AtomicI64> {
+        let (_, db) = keys::slot_and_database(key)?;
+        let is_counted = self.layout.serves(db) && self.databases.contains(db.number);
+        self.bytes
+            .get(usize::from(db.number))
+            .filter(|_| is_counted)
+    }
+
     fn add(&self, key: &[u8], bytes: impl FnOnce() -> i64) {
-        if let Some(db) = database_in(self.databases, key) {
-            self.bytes[usize::from(db)].fetch_add(bytes(), SeqCst);
+        if let Some(counter) = self.counter(key) {
+            counter.fetch_add(bytes(), SeqCst);
         }
     }
 
@@ -78,7 +101,7 @@ impl Count {
         while start < end && !self.is_lost.load(SeqCst) {
             let sum = Sum {
                 now_ms: 0,
-                wants: &|bucket| database_in(self.databases, bucket).is_some(),
+                wants: &|bucket| self.counter(bucket).is_some(),
                 may_read: &mut || true,
                 add: &mut |bucket, it| self.add(bucket, || it.bytes),
             };
@@ -95,14 +118,15 @@ impl Count {
     pub fn usage(&self) -> RangeUsage {
         let mut hands = self.hands.lock();
         hands.retain(|db, _| self.bytes(*db) > 0);
-        let used = (0..keys::DATABASES).filter(|db| self.bytes(*db) > 0);
         RangeUsage {
             start: self.span.0.clone(),
             end: self.span.1.clone(),
             version: self.range.epoch.version,
             term: self.term,
-            databases: used
-                .map(|db| hands.entry(db).or_default().usage(db, self.bytes(db)))
+            has_separate_databases: self.layout != Layout::Interleaved,
+            databases: self
+                .used()
+                .map(|(db, bytes)| hands.entry(db).or_default().usage(db, bytes))
                 .collect(),
         }
     }
@@ -120,41 +144,48 @@ impl Counts {
             .collect()
     }
 
-    /// Counts these `databases` in the ranges that `node` leads now, and nothing else.
-    pub async fn follow(&self, node: &Arc<Node>, databases: u32) {
-        let identity = |it: &Count| (it.range.id, it.range.epoch.version, it.term, it.databases);
+    /// Counts these `databases` in the ranges that `node` leads now, and nothing else. Returns false if it must be called again for that.
+    pub async fn follow(&self, node: &Arc<Node>, databases: DatabaseSet) -> bool {
+        let layout = node.layout();
+        let identity = |it: &Count| (it.range.id, it.range.epoch.version, it.term, it.databases.0);
         let mut old = BTreeMap::from_iter(
             self.0
                 .read_recursive()
                 .iter()
                 .map(|it| (identity(it), it.clone())),
         );
-        let led = node.led_data().into_iter().filter(|_| databases != 0);
+        let outdated = old.values().filter(|it| it.layout != layout);
+        outdated.for_each(|it| it.is_lost.store(true, SeqCst));
+        let led = node
+            .led_data()
+            .into_iter()
+            .filter(|_| !databases.is_empty());
         let (mut all, mut new) = (Vec::new(), Vec::new());
-        for count in led.filter_map(|(range, term)| Count::new(range, term, databases)) {
-            let kept = old
-                .remove(&identity(&count))
-                .filter(|it| !it.is_lost.load(SeqCst));
+        for count in led.filter_map(|(range, term)| Count::new(range, term, layout, databases)) {
+            let kept = old.remove(&identity(&count));
+            let kept = kept.filter(|it| !it.is_lost.load(SeqCst));
             new.extend(kept.is_none().then(|| count.clone()));
             all.push(kept.unwrap_or(count));
         }
         if old.is_empty() && new.is_empty() {
-            return;
+            return true;
         }
         old.values().for_each(|it| it.is_lost.store(true, SeqCst));
         all.sort_by(|a, b| a.span.cmp(&b.span));
         let this = node.clone();
         // A worker may hold the lock while it waits for the disk.
         let replace = move || {
-            let mut counts = this.eviction.counts.0.write();
+            let mut counts = this.eviction.counts.0.try_write_for(LOCK_TIME_MAX)?;
             *counts = all;
-            this.engine.snapshot()
+            Some(this.engine.snapshot())
         };
-        if let Ok(snapshot) = node.world.blocking(replace).await {
+        if let Ok(Some(snapshot)) = node.world.blocking(replace).await {
             node.world.spawn_blocking(Box::new(move || {
                 new.iter().for_each(|it| it.measure(&snapshot))
             }));
+            return true;
         }
+        false
     }
 
     /// Writes a batch, and counts its changes.

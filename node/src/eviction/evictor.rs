@@ -10,6 +10,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use rangekv_model::eval::View;
 use rangekv_model_redis::cache::{self, Policy};
+use rangekv_model_redis::layout::keys::Database;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +56,8 @@ pub(super) async fn run(node: &Arc<Node>, pool: Pool) {
 
 async fn evict(node: &Arc<Node>, pool: Pool) {
     let eviction = &node.eviction;
-    eviction.own_usage();
+    let counts = eviction.counts.measured();
+    let ranges = eviction.own_usage(&counts);
     let (limits, excess, all) = {
         let state = eviction.state.lock();
         let excess = state.usage.bytes(pool).saturating_sub(pool.limit_bytes);
@@ -67,16 +69,16 @@ async fn evict(node: &Arc<Node>, pool: Pool) {
     };
     // What the other stores are evicting now is not reported yet.
     let excess = excess.min(excess / 2 + pool.limit_bytes / NEWS_DIVISOR + 1);
-    let (cutoff, closed) = (all.cutoff(excess), node.backups.closed.redis());
-    let mut hands = Vec::new();
-    for count in eviction.counts.measured() {
-        for usage in count
-            .usage()
-            .databases
-            .into_iter()
-            .filter(|it| pool.has(it.db) && closed >> it.db & 1 == 0)
-        {
-            let (db, ranks) = (usage.db as u8, Histogram(usage.evictable));
+    let closed = node.backups.closed.redis(node.shared.cluster_version());
+    let (cutoff, layout, mut hands) = (all.cutoff(excess), node.layout(), Vec::new());
+    let may_evict =
+        |db: &Database| pool.has(db.number) && layout.serves(*db) && !closed.contains(*db);
+    for (count, range) in counts.iter().zip(ranges) {
+        for usage in range.databases {
+            let Some(db) = count.layout.database(usage.db).filter(may_evict) else {
+                continue;
+            };
+            let ranks = Histogram(usage.evictable);
             let is_unknown =
                 ranks.bytes_up_to(0) > 0 || ranks.bytes() + usage.kept_bytes < usage.bytes;
             let planned = |policy| Move {
@@ -88,7 +90,7 @@ async fn evict(node: &Arc<Node>, pool: Pool) {
             };
             hands.extend(
                 limits
-                    .policy(db)
+                    .policy(db.number)
                     .map(|it| (ranks.bytes_up_to(cutoff), is_unknown, planned(it))),
             );
         }
@@ -122,7 +124,7 @@ async fn evict(node: &Arc<Node>, pool: Pool) {
 #[derive(Clone)]
 struct Move {
     count: Arc<Count>,
-    db: u8,
+    db: Database,
     policy: Policy,
     cutoff: u64,
     /// The bytes to evict. If there are none, the hand only looks for new candidates.
@@ -142,15 +144,22 @@ impl Move {
             this,
         ) = (self.clone(), node.clone());
         let (now_ms, seed) = (node.time_ms(), node.world.random());
-        let mut hand = count.hands.lock().get(&db).cloned().unwrap_or_default();
+        let mut hand = count
+            .hands
+            .lock()
+            .get(&db.number)
+            .cloned()
+            .unwrap_or_default();
         let choose = move || {
             let (view, statistics) = (&*this.engine as &dyn View, &this.eviction.statistics);
+            let ((start, end), own) = (count.span.clone(), db.span());
+            let span = (start.max(own.start), end.min(own.end));
             let search = Search {
                 view,
                 statistics,
-                span: &count.span,
+                span: &span,
                 db,
-                bytes: count.bytes(db),
+                bytes: count.bytes(db.number),
                 policy,
                 cutoff,
                 now_ms,
@@ -168,7 +177,7 @@ impl Move {
             .timeout(REMOVAL_TIME_MAX, join_all(removals))
             .await;
         // Until now the other stores had to count on these victims.
-        self.count.hands.lock().insert(db, hand);
+        self.count.hands.lock().insert(db.number, hand);
     }
 
     /// Evicts keys, and has their elements swept. If the range refuses, the next lap finds them again.
@@ -179,12 +188,22 @@ impl Move {
             .filter(|it| it.exists)
             .map(|it| it.key.clone());
         let reply = node
-            .write_redis(range, *term, cache::command(self.policy, existing))
+            .write_redis(
+                range,
+                *term,
+                cache::command(self.db.layout, self.policy, existing),
+            )
             .await;
         let Some(evicted) = reply.and_then(|it| cache::Evicted::parse(&it)) else {
             return;
         };
-        node.eviction.state.lock().evicted_here[usize::from(self.db)] += evicted.keys;
+        *node
+            .eviction
+            .state
+            .lock()
+            .evicted_here
+            .entry(self.db.number)
+            .or_default() += evicted.keys;
         let owners = Vec::from_iter(
             victims
                 .iter()

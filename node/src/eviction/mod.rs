@@ -17,27 +17,25 @@ mod victims;
 use crate::Node;
 use access_statistics::{behind, count_after, AccessStatistics};
 use bytes::Bytes;
-use counts::Counts;
+use counts::{Count, Counts};
 use futures::future::{join, join_all, pending, select};
 use parking_lot::Mutex;
 use prost::Message;
 use rangekv_model::cache::CacheState;
 pub use rangekv_model_redis::cache::Memory;
 use rangekv_model_redis::cache::Order;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, DatabaseSet};
 use rangekv_proto::internal::{Accesses, EvictionReport, RangeUsage};
 use rangekv_proto::{ClusterVersion, PeerCall, RequestError, Response, StoreId};
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use rangekv_store::write_observer::WriteObserver;
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use usage::{Limits, Pool, Usage};
-
-const DATABASES: usize = keys::DATABASES as usize;
 
 /// The time between two looks at the counts.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -57,10 +55,10 @@ const COPY_TIME_MAX: Duration = Duration::from_secs(30);
 pub struct Eviction {
     statistics: AccessStatistics,
     counts: Counts,
-    /// The databases whose reads, and whose writes, count as accesses; as bits.
-    tracked: [AtomicU32; 2],
+    /// The databases whose reads, and whose writes, count as accesses.
+    tracked: [SharedSet; 2],
     /// See [`CacheState::full_databases`].
-    full: AtomicU32,
+    full: SharedSet,
     state: Mutex<State>,
     /// The limits have changed.
     changed: Notify,
@@ -79,19 +77,26 @@ struct State {
     /// Of the last look.
     now_ms: u64,
     /// The time of the last report, and this store's bytes of each database then.
-    reported: (u64, [u64; DATABASES]),
+    reported: (u64, BTreeMap<u8, u64>),
     /// Since when each pool has been far above its bound, by its databases.
-    behind_since_ms: BTreeMap<u32, u64>,
+    behind_since_ms: BTreeMap<[u64; 4], u64>,
     /// Keys by database, and by store.
-    evicted_here: [u64; DATABASES],
+    evicted_here: BTreeMap<u8, u64>,
     evicted_elsewhere: BTreeMap<u64, u64>,
 }
 
-/// The database of a record key, if it is among these bits.
-fn database_in(databases: u32, key: &[u8]) -> Option<u8> {
-    keys::slot_and_database(key)
-        .map(|it| it.1)
-        .filter(|db| databases >> db & 1 != 0)
+/// A set that is read without a lock. Each database's membership changes atomically.
+#[derive(Default)]
+struct SharedSet([AtomicU64; 4]);
+
+impl SharedSet {
+    fn load(&self) -> DatabaseSet {
+        DatabaseSet(self.0.each_ref().map(|it| it.load(Relaxed)))
+    }
+
+    fn store(&self, set: DatabaseSet) {
+        std::iter::zip(&self.0, set.0).for_each(|(own, bits)| own.store(bits, Relaxed));
+    }
 }
 
 impl Eviction {
@@ -119,13 +124,14 @@ impl Eviction {
                     Order::LeastRecentlyUsed | Order::LeastFrequentlyUsed
                 )
             });
-            let writes = reads | limits.with_policy(|it| it.order == Order::LeastRecentlyModified);
-            if writes != 0 {
+            let writes =
+                reads.union(limits.with_policy(|it| it.order == Order::LeastRecentlyModified));
+            if !writes.is_empty() {
                 // No worker has to wait for it then.
                 this.statistics.table();
             }
-            this.tracked[0].store(reads, Relaxed);
-            this.tracked[1].store(writes, Relaxed);
+            this.tracked[0].store(reads);
+            this.tracked[1].store(writes);
             if state.limits.pools.is_empty() {
                 state.usage = Usage::default();
             }
@@ -152,21 +158,26 @@ impl Eviction {
         let state = self.state.lock();
         state
             .evicted_here
-            .iter()
+            .values()
             .chain(state.evicted_elsewhere.values())
             .sum()
     }
 
     /// The keys of a database that this process has evicted.
     pub fn evicted_here(&self, db: u8) -> u64 {
-        self.state.lock().evicted_here[usize::from(db)]
+        self.state
+            .lock()
+            .evicted_here
+            .get(&db)
+            .copied()
+            .unwrap_or(0)
     }
 
     /// A sentence about each bound that is not kept.
     pub(crate) fn problems(&self) -> Vec<String> {
         let state = self.state.lock();
         let problem = |pool: &Pool| {
-            let what = match Vec::from_iter(pool.members())[..] {
+            let what = match Vec::from_iter(pool.databases.iter())[..] {
                 [db] => format!("database {db} takes more than its `maxmemory`"),
                 _ => "Redis's keys take more than `maxmemory`".into(),
             };
@@ -174,7 +185,7 @@ impl Eviction {
                 return Some(what);
             }
             let is_behind =
-                state.now_ms > state.behind_since_ms.get(&pool.databases)? + BEHIND_AFTER_MS;
+                state.now_ms > state.behind_since_ms.get(&pool.databases.0)? + BEHIND_AFTER_MS;
             is_behind.then(|| what + ", since eviction does not keep up")
         };
         state.limits.pools.iter().filter_map(problem).collect()
@@ -209,45 +220,49 @@ impl Eviction {
     }
 
     fn is_full(&self, pool: Pool) -> bool {
-        self.full_databases() & pool.databases != 0
+        self.full_databases().overlaps(pool.databases)
     }
 
     fn is_tracked(&self, key: &[u8], writes: bool) -> bool {
-        let databases = self.tracked[usize::from(writes)].load(Relaxed);
-        databases != 0 && database_in(databases, key).is_some()
+        let databases = self.tracked[usize::from(writes)].load();
+        !databases.is_empty()
+            && keys::slot_and_database(key).is_some_and(|(_, db)| databases.contains(db.number))
     }
 
     fn add_usage(&self, state: &mut State, ranges: Vec<RangeUsage>) {
         ranges
             .into_iter()
             .for_each(|it| state.usage.add(it, state.now_ms));
-        let mut full = 0;
+        let mut full = DatabaseSet::NONE;
         for pool in &state.limits.pools {
             if state.usage.is_full(*pool, &state.limits) {
-                full |= pool.databases;
+                full = full.union(pool.databases);
             }
             if state.usage.bytes(*pool) > pool.limit_bytes + pool.limit_bytes / 5 {
                 state
                     .behind_since_ms
-                    .entry(pool.databases)
+                    .entry(pool.databases.0)
                     .or_insert(state.now_ms);
             } else {
-                state.behind_since_ms.remove(&pool.databases);
+                state.behind_since_ms.remove(&pool.databases.0);
             }
         }
-        self.full.store(full, Relaxed);
+        self.full.store(full);
     }
 
-    /// Brings the usage of this store's ranges up to date, and returns it.
-    fn own_usage(&self) -> Vec<RangeUsage> {
-        let ranges = Vec::from_iter(self.counts.measured().iter().map(|it| it.usage()));
+    /// Brings the usage of these ranges of this store up to date, and returns it.
+    fn own_usage(&self, counts: &[Arc<Count>]) -> Vec<RangeUsage> {
+        let ranges = Vec::from_iter(counts.iter().map(|it| it.usage()));
         self.add_usage(&mut self.state.lock(), ranges.clone());
         ranges
     }
 
-    fn own_bytes(&self) -> [u64; DATABASES] {
-        let counts = self.counts.measured();
-        std::array::from_fn(|db| counts.iter().map(|it| it.bytes(db as u8)).sum())
+    fn own_bytes(&self) -> BTreeMap<u8, u64> {
+        let mut sums = BTreeMap::new();
+        for (db, bytes) in self.counts.measured().iter().flat_map(|it| it.used()) {
+            *sums.entry(db).or_default() += bytes;
+        }
+        sums
     }
 
     fn forget_hands(&self, of: impl Fn(u8) -> bool) {
@@ -263,11 +278,11 @@ impl Eviction {
         self.state.lock().reported = (node.world.now_ms(), bytes);
         let report = EvictionReport {
             store: node.identity.store,
-            ranges: self.own_usage(),
+            ranges: self.own_usage(&self.counts.measured()),
             accesses: Some(self.statistics.take_unreported()),
             wanted_page: None,
             revision: node.metadata.latest().revision,
-            evicted_keys: self.state.lock().evicted_here.iter().sum(),
+            evicted_keys: self.state.lock().evicted_here.values().sum(),
         };
         let message = Bytes::from(report.encode_to_vec());
         for store in peers(node) {
@@ -284,12 +299,13 @@ impl Eviction {
         let (bytes, mut state) = (self.own_bytes(), self.state.lock());
         state.now_ms = now_ms;
         state.usage.forget_lost(now_ms);
-        let (then_ms, then) = state.reported;
+        let (then_ms, mut changes) = state.reported.clone();
+        for (db, now) in bytes {
+            let then = changes.entry(db).or_default();
+            *then = now.abs_diff(*then);
+        }
         let is_news = |pool: &Pool| {
-            let changes = pool
-                .members()
-                .map(usize::from)
-                .map(|db| bytes[db].abs_diff(then[db]));
+            let changes = changes.iter().filter(|it| pool.has(*it.0)).map(|it| it.1);
             changes.sum::<u64>() > pool.limit_bytes / NEWS_DIVISOR
         };
         now_ms >= then_ms + REPORT_EVERY_MS
@@ -324,8 +340,8 @@ impl CacheState for Eviction {
             .map_or(0, |node| count_after(node.activity.accesses(key)))
     }
 
-    fn full_databases(&self) -> u32 {
-        self.full.load(Relaxed)
+    fn full_databases(&self) -> DatabaseSet {
+        self.full.load()
     }
 }
 
@@ -374,16 +390,9 @@ async fn keep_reporting(node: Arc<Node>) {
         eviction
             .statistics
             .set_time(world.uptime().as_millis() as u64);
-        let bounded: u32 = eviction
-            .state
-            .lock()
-            .limits
-            .pools
-            .iter()
-            .map(|it| it.databases)
-            .sum();
-        eviction.counts.follow(&node, bounded).await;
-        if bounded | eviction.tracked[1].load(Relaxed) == 0 {
+        let bounded = eviction.state.lock().limits.bounded();
+        let has_followed = eviction.counts.follow(&node, bounded).await;
+        if has_followed && bounded.union(eviction.tracked[1].load()).is_empty() {
             changed.await;
             continue;
         }
@@ -405,7 +414,7 @@ async fn copy_statistics(node: Arc<Node>) {
         .is_none()
     {}
     let has_statistics = || node.eviction.state.lock().has_statistics;
-    while node.eviction.tracked[1].load(Relaxed) != 0
+    while !node.eviction.tracked[1].load().is_empty()
         && !node.stores.others().is_empty()
         && !has_statistics()
     {

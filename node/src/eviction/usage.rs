@@ -3,7 +3,7 @@
 use super::histogram::Histogram;
 use bytes::Bytes;
 use rangekv_model_redis::cache::Policy;
-use rangekv_model_redis::layout::keys::DATABASES;
+use rangekv_model_redis::layout::keys::DatabaseSet;
 use rangekv_proto::database_settings::DatabaseSettings;
 use rangekv_proto::internal::{DatabaseUsage, RangeUsage};
 use rangekv_proto::settings::{Values, MEMORY_MAX};
@@ -27,19 +27,14 @@ pub(super) struct Limits {
 /// Databases with a common bound: one with its own `maxmemory`, or all that share the cluster's.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Pool {
-    /// As bits.
-    pub databases: u32,
+    pub databases: DatabaseSet,
     /// Above 0.
     pub limit_bytes: u64,
 }
 
 impl Pool {
     pub fn has(self, db: impl Into<u32>) -> bool {
-        self.databases.unbounded_shr(db.into()) & 1 != 0
-    }
-
-    pub fn members(self) -> impl Iterator<Item = u8> {
-        (0..DATABASES).filter(move |db| self.has(*db))
+        u8::try_from(db.into()).is_ok_and(|db| self.databases.contains(db))
     }
 }
 
@@ -48,19 +43,19 @@ impl Limits {
         let limit_bytes = Values::new(records).number(&MEMORY_MAX) as u64;
         let (mut pools, mut policies) = (
             vec![Pool {
-                databases: 0,
+                databases: DatabaseSet::NONE,
                 limit_bytes,
             }],
             Vec::new(),
         );
-        for db in 0..DATABASES {
+        for db in 0..=u8::MAX {
             let settings = DatabaseSettings::read(records, db);
             match settings.memory_max {
                 Some(limit_bytes) => pools.push(Pool {
-                    databases: 1 << db,
+                    databases: DatabaseSet::from_iter([db]),
                     limit_bytes,
                 }),
-                None => pools[0].databases |= 1 << db,
+                None => pools[0].databases.insert(db),
             }
             policies.push(settings.policy);
         }
@@ -73,12 +68,18 @@ impl Limits {
         Policy::named(self.policies.get(usize::from(db))?)
     }
 
-    /// The databases whose policy is of a kind, as bits.
-    pub fn with_policy(&self, kind: impl Fn(Policy) -> bool) -> u32 {
-        (0..DATABASES)
+    /// The databases whose policy is of a kind.
+    pub fn with_policy(&self, kind: impl Fn(Policy) -> bool) -> DatabaseSet {
+        (0..=u8::MAX)
             .filter(|db| self.policy(*db).is_some_and(&kind))
-            .map(|db| 1 << db)
-            .sum()
+            .collect()
+    }
+
+    /// The databases of all pools.
+    pub fn bounded(&self) -> DatabaseSet {
+        self.pools
+            .iter()
+            .fold(DatabaseSet::NONE, |all, it| all.union(it.databases))
     }
 }
 
@@ -87,8 +88,15 @@ impl Limits {
 pub(super) struct Usage(BTreeMap<Bytes, (RangeUsage, u64)>);
 
 impl Usage {
-    /// Takes in a report, unless it is from an earlier leader or about earlier bounds.
+    /// Takes in a report, unless it is from an earlier leader, or about earlier bounds or the earlier layout.
     pub fn add(&mut self, new: RangeUsage, now_ms: u64) {
+        // Reports of both layouts would count a migrated key twice, in two ranges.
+        let known = self.0.values().next().map(|it| it.0.has_separate_databases);
+        match (known, new.has_separate_databases) {
+            (Some(true), false) => return,
+            (Some(false), true) => self.0.clear(),
+            _ => {}
+        }
         let before_end = self.0.range(..new.end.clone()).rev().map(|it| it.1);
         let overlapping = Vec::from_iter(before_end.take_while(|(old, _)| old.end > new.start));
         let is_newer = |(old, at_ms): &&(RangeUsage, u64)| {
@@ -141,6 +149,32 @@ mod tests {
     use super::*;
 
     #[test]
+    fn no_key_counts_twice_while_the_layout_is_switched() {
+        let mut usage = Usage::default();
+        let pool = Pool {
+            databases: DatabaseSet::ALL,
+            limit_bytes: 1,
+        };
+        for (start, end, has_separate_databases) in
+            [("a", "m", false), ("m", "z", true), ("a", "m", false)]
+        {
+            let report = RangeUsage {
+                start: start.into(),
+                end: end.into(),
+                databases: vec![DatabaseUsage {
+                    db: 1,
+                    bytes: 100,
+                    ..Default::default()
+                }],
+                has_separate_databases,
+                ..Default::default()
+            };
+            usage.add(report, 0);
+            assert_eq!(usage.bytes(pool), 100);
+        }
+    }
+
+    #[test]
     fn no_key_counts_twice_through_elections_splits_and_merges() {
         let mut usage = Usage::default();
         for (start, end, version, term, bytes, now_ms, expected) in [
@@ -164,12 +198,13 @@ mod tests {
                     version,
                     term,
                     databases,
+                    has_separate_databases: true,
                 },
                 now_ms,
             );
             assert_eq!(
                 usage.bytes(Pool {
-                    databases: 0b10,
+                    databases: DatabaseSet::from_iter([1]),
                     limit_bytes: 1
                 }),
                 expected

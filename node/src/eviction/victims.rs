@@ -9,7 +9,7 @@ use super::histogram::{share, Histogram};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
 use rangekv_model_redis::cache::Policy;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::layout::value::{Value, ValueKind};
 use rangekv_proto::internal::DatabaseUsage;
 use std::collections::VecDeque;
@@ -59,8 +59,9 @@ impl Victim {
 pub(super) struct Search<'a> {
     pub view: &'a dyn View,
     pub statistics: &'a AccessStatistics,
+    /// The range's part of the database's span.
     pub span: &'a (Bytes, Bytes),
-    pub db: u8,
+    pub db: Database,
     /// The database's bytes in the span.
     pub bytes: u64,
     pub policy: Policy,
@@ -100,12 +101,8 @@ impl Page {
         if was_full {
             return Some(Bytes::copy_from_slice(prefix));
         }
-        let (slot, db) = keys::slot_and_database(key)?;
-        if db != search.db {
-            return Some(keys::database_start(
-                slot + u16::from(db > search.db),
-                search.db,
-            ));
+        if !search.db.contains(key) {
+            return search.db.skip(key);
         }
         let value = (prefix.len() == key.len()).then(|| Value::parse(record));
         let live = value.filter(|it| !it.is_expired(search.now_ms));
@@ -287,7 +284,8 @@ mod tests {
 
     #[test]
     fn garbage_goes_first_and_keys_without_expiries_or_of_other_databases_never() {
-        let key = |n: u64| keys::record_key((n % 3) as u8, n.to_string().as_bytes());
+        let db = |n: u64| keys::Layout::Interleaved.database(n % 3).unwrap();
+        let key = |n: u64| keys::record_key(db(n), n.to_string().as_bytes());
         let record = |n: u64| string(0, (n < 100).then_some(1_000 + n), &[b"value"]);
         let size = |from: u64| {
             (from..200)
@@ -299,7 +297,7 @@ mod tests {
             view: &BTreeMap::from_iter((0..200).map(|n| (key(n), record(n)))),
             statistics: &AccessStatistics::new(0),
             span: &(keys::slot_start(0), keys::slot_start(keys::SLOTS)),
-            db: 1,
+            db: db(1),
             bytes: size(1),
             policy: Policy::named("volatile-ttl").unwrap(),
             cutoff: 1_010,

@@ -107,7 +107,7 @@ checks! {
         "`redis-cli SCRIPT KILL`, `FUNCTION KILL` or `CLIENT UNPAUSE`";
     OVER_MAXMEMORY = "over-maxmemory", Critical,
         "a Redis database exceeds its `maxmemory`, and too few keys may be evicted; or eviction has been a fifth behind for 5 minutes",
-        "writes get `OOM`",
+        "writes get `OOM` if too few keys may be evicted; otherwise the data outgrows its bound",
         "delete keys, or set a higher `maxmemory` or another policy, by `rangekv ctl database set` or `CONFIG SET`";
     TOO_MANY_CLIENTS = "too-many-clients", Critical,
         "a node has refused Redis connections for three seconds",
@@ -225,6 +225,10 @@ checks! {
         "the cluster or a database is closed for a restore or an import, or as a standby",
         "requests for that data are refused",
         "wait for the restore or the cut-over. `rangekv ctl promote` opens a standby";
+    MIGRATING = "migrating", Warning,
+        "after an upgrade from release 0.1, the Redis databases still move to keyspaces of their own",
+        "restores and imports of Redis's data are refused",
+        "wait. `rangekv ctl jobs` shows the progress, or what holds it up";
     STORE_TROUBLE = "store-trouble", Warning,
         "a store of another release reports something that has no check in this one",
         "that is not known",

@@ -79,8 +79,8 @@ pub enum DataDirError {
         /// What this one does.
         supports: ClusterVersion,
     },
-    /// Last used in a cluster below the oldest supported version.
-    #[error("{path} has cluster version {found}, and this program needs version {} or later; the directory is unchanged. It comes from a development build, and no release reads it. Copy its data out with the program that last ran on it", ClusterVersion::OLDEST)]
+    /// Last used by a development build.
+    #[error("{path} has cluster version {found}, which this program does not support; the directory is unchanged. It comes from a development build, and no release reads it. Copy its data out with the program that last ran on it")]
     TooOld {
         path: PathBuf,
         /// The cluster's version, as the directory last heard it.
@@ -313,7 +313,7 @@ fn read_owner(
     };
     let cluster = ClusterVersion(owner.cluster_version);
     let sealed = ClusterVersion(format);
-    if cluster < ClusterVersion::OLDEST {
+    if cluster.is_of_development_build() {
         return Err(DataDirError::TooOld {
             path: path.to_path_buf(),
             found: cluster.max(ClusterVersion(1)),
@@ -433,7 +433,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("IDENTITY");
         // The last one is sealed for version 8, but has not heard that the cluster has it.
-        for (cluster_version, sealed, found) in [(0, 1, 1), (7, 7, 7), (7, 8, 7)] {
+        for (cluster_version, sealed, found) in [(0, 1, 1), (11, 11, 11), (7, 7, 7), (7, 8, 7)] {
             let owner = Owner {
                 identity: identity(5),
                 cluster_version,
@@ -445,7 +445,7 @@ mod tests {
             let before = fs::read(&path).unwrap();
             let refusal = DataDir::open(root.path()).err().unwrap().to_string();
             for said in [
-                &format!("has cluster version {found}, and this program needs version 8 or later"),
+                &format!("has cluster version {found}, which this program does not support"),
                 "no release reads it",
             ] {
                 assert!(refusal.contains(said), "{refusal}");

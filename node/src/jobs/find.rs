@@ -6,12 +6,14 @@ use crate::backups;
 use crate::operator::wire::JobProgress;
 use crate::operator::CALL_TIME_MAX;
 use crate::tables::Ranges;
+use rangekv_backup::closed;
 use rangekv_backup::restore::table::{is_left_over, record_name};
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::{Restore, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::TableRecord;
+use rangekv_proto::ClusterVersion;
 use rangekv_router::retry::DoorError;
 use rangekv_router_dynamo::transfers::CANCELLED;
 use rangekv_router_dynamo::{needs_backup, streams, table};
@@ -74,6 +76,27 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, DoorError> {
     }
     for transfer in transfers.into_iter().filter(|it| it.ended_ms == 0) {
         jobs.of_transfer(restores.get(&record_name(transfer.table_id)), transfer);
+    }
+    if node.shared.cluster_version() == ClusterVersion::MIGRATION {
+        let mut what = "moving each Redis database to a keyspace of its own".to_owned();
+        what.extend(
+            node.backups
+                .closed
+                .migration_trouble()
+                .map(|why| format!("; {why}")),
+        );
+        let job = jobs.add(
+            "migrate",
+            "databases",
+            what,
+            Work::External(ExternalJob::Migration),
+        );
+        job.is_ready = node
+            .backups
+            .closed
+            .redis(ClusterVersion::MIGRATION)
+            .loading
+            .is_empty();
     }
     for (name, restore) in restores {
         jobs.of_restore(name, restore, &reply.tables, node.time_ms());
@@ -209,7 +232,10 @@ impl JobList {
         if table.iter().flat_map(|it| &it.restore).any(|it| it.is_job) {
             return;
         }
-        let (is_import, db) = (restore.import.is_some(), scope.databases.trailing_zeros());
+        let (is_import, db) = (
+            restore.import.is_some(),
+            closed::databases(&scope).iter().next().unwrap_or(0),
+        );
         let abort = match table {
             Some(it) if is_import => format!("rangekv import abort --table {}", it.name),
             Some(it) => format!("aws dynamodb delete-table --table-name {}", it.name),

@@ -15,6 +15,7 @@
 mod execute;
 pub mod external;
 pub mod find;
+mod migration;
 mod transfers;
 pub mod upkeep;
 

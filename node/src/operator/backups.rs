@@ -13,12 +13,12 @@ use prost::Message;
 use rangekv_backup::closed::{self, CLUSTER};
 use rangekv_backup::time_text;
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::layout::keys::{record_key, DATABASES};
+use rangekv_model_redis::layout::keys::record_key;
 use rangekv_model_redis::{answer::Answer, internal::Internal, reply};
 use rangekv_proto::backup::restore_keys::Key;
 use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
 use rangekv_proto::internal::placement_command::Kind;
-use rangekv_proto::{Body, ClusterVersion, EvaluatorId, RequestError};
+use rangekv_proto::{migration, Body, ClusterVersion, EvaluatorId, RequestError};
 use rangekv_router::cache::SentTo;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
@@ -114,6 +114,14 @@ impl Cluster<'_> {
                 added.users.retain(|name, _| closed::is_user(name));
                 let add = |records: &mut closed::Records| {
                     records.extend(added.users.clone());
+                    if (u32::from(migration::last_database(records)) + 2..=256)
+                        .contains(&added.databases)
+                    {
+                        records.insert(
+                            migration::DATABASES.into(),
+                            added.databases.to_string().into(),
+                        );
+                    }
                     Ok(())
                 };
                 self.change_metadata(add).await?;
@@ -138,7 +146,7 @@ impl Cluster<'_> {
 
     /// Reads the digest of a key, or replaces the key, at most once. The failure of a write is its reply: other keys go on.
     async fn key(self, database: u32, key: Key) -> Result<Bytes, Failure> {
-        let db = u8::try_from(database).ok().filter(|db| *db < DATABASES);
+        let db = self.node.layout().database(database);
         let db = db.ok_or_else(|| Failure::Invalid(format!("there is no database {database}")))?;
         let (at, reads) = (record_key(db, &key.name), key.value.is_empty());
         let args = if reads {

@@ -67,7 +67,7 @@ pub async fn carry_out(
         CtlCommand::RangeWhy { range } => encode(cluster.why(RangeId(range)).await),
         CtlCommand::RangeSplit { range, key } => {
             let not_hex = || Failure::Invalid(format!("{key:?} is not hex"));
-            let key = unhex(&key).ok_or_else(not_hex)?;
+            let key = cluster.in_layout(unhex(&key).ok_or_else(not_hex)?.into())?;
             encode(cluster.split(range.map(RangeId), &key).await)
         }
         CtlCommand::RangeCheck {

@@ -1,6 +1,7 @@
 //! What people call the keys of records, and the rows of the heat map.
 
 use crate::Node;
+use rangekv_model::database::HEADER_BYTES;
 use rangekv_model_dynamo::keys as items;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::hex::unhex;
@@ -52,6 +53,7 @@ impl Names {
                 u32::from(high) << 8,
                 u32::from(high) << 8 | 0xFF
             ),
+            [_, _, db, slot] => format!("database {db}, quarter {}", 1 + (slot >> 6)),
             [_, a, b, c, d, hash] => format!(
                 "{}, quarter {}",
                 self.table(u32::from_be_bytes([a, b, c, d])),
@@ -64,7 +66,7 @@ impl Names {
     /// Where a unit lies, such as `database 0`, and its key there. Keys that no client has made have none.
     pub fn unit(&self, unit: &[u8]) -> (String, Option<String>) {
         if let Some((_, db)) = keys::slot_and_database(unit) {
-            let cut_off = || format!("{}…", shown(&unit[keys::database_start(0, 0).len()..]));
+            let cut_off = || format!("{}…", shown(&unit[HEADER_BYTES..]));
             let key = keys::decode(unit).map_or_else(cut_off, |it| shown(&it.2));
             return (format!("database {db}"), Some(key));
         }

@@ -36,6 +36,22 @@ pub fn cut_at(key: &[u8]) -> Vec<u8> {
 }
 
 impl Cluster<'_> {
+    /// The key that `ctl` means. It does not know the layout, and names databases 1 to 15 as release 0.1 does.
+    pub(super) fn in_layout(self, key: Bytes) -> Result<Bytes, Failure> {
+        let Some((_, named)) = keys::slot_and_database(&key).filter(|_| !self.passed_on) else {
+            return Ok(key);
+        };
+        let layout = self.node.layout();
+        match layout.database(named.number) {
+            Some(db) if named.is_interleaved() => Ok(named.translate(&key, db)),
+            Some(_) => Ok(key),
+            None => Err(Failure::Invalid(format!(
+                "there is no database {named}: expected 0 to {}",
+                layout.last()
+            ))),
+        }
+    }
+
     /// Cuts the range that holds `key` in two before it; `range`, if given, must be that range.
     pub async fn split(self, range: Option<RangeId>, key: &[u8]) -> Result<SplitDone, Failure> {
         let key = &Bytes::from(cut_at(key));

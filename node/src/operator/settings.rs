@@ -5,7 +5,7 @@ use super::wire::Setting;
 use super::{placement_state, Cluster, CALL_TIME_MAX};
 use rangekv_proto::internal::placement_command::{Kind, ReadState, SetConfig};
 use rangekv_proto::internal::{MetadataSet, PlacementState};
-use rangekv_proto::settings::{Scope, Setting as Row, Values, SETTINGS};
+use rangekv_proto::settings::{Scope, Setting as Row, Values, DATABASES, SETTINGS};
 
 impl Cluster<'_> {
     /// All settings, by name.
@@ -35,12 +35,16 @@ impl Cluster<'_> {
 
     async fn set_for_redis(self, row: &Row, value: &str) -> Result<Setting, Failure> {
         let mut values = Values::default();
+        let invalid = |why| Failure::Invalid(format!("{} can't be \"{value}\": {why}", row.name));
         if value != "default" {
-            let invalid =
-                |why| Failure::Invalid(format!("{} can't be \"{value}\": {why}", row.name));
             values.set(row, value.as_bytes()).map_err(invalid)?;
         }
+        let cluster = self.node.shared.cluster_version();
+        values.check_version(cluster).map_err(invalid)?;
         self.change_metadata(|records| {
+            if row.name == DATABASES.name {
+                values.check_raises_databases(records).map_err(invalid)?;
+            }
             records.remove(&row.record_name());
             values.store(records);
             Ok(())

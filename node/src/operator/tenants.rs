@@ -16,7 +16,7 @@ use rangekv_model_redis::layout::keys;
 use rangekv_proto::database_settings::DatabaseSettings;
 use rangekv_proto::settings::{Values, POLICY};
 use rangekv_proto::ClusterVersion;
-use rangekv_router_redis::tenant_load::{Load, Loads};
+use rangekv_router_redis::tenant_load::{Load, TenantLoads};
 use rangekv_router_redis::users::RateLimit;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -112,7 +112,7 @@ impl UserInfo {
 impl Tenants {
     /// This node's numbers, without names and settings. Requests are those of the last minute, or all `since_start`.
     pub async fn of_node(node: &Node, since_start: bool) -> Tenants {
-        let read = |it: &Loads| {
+        let read = |it: &TenantLoads| {
             let loads = if since_start {
                 it.totals()
             } else {
@@ -137,7 +137,8 @@ impl Tenants {
                 user.throttled_ms = waited_ms;
             }
         }
-        for db in (0..keys::DATABASES).filter(|db| node.eviction.evicted_here(*db) > 0) {
+        let layout = node.layout();
+        for db in (0..=layout.last()).filter(|db| node.eviction.evicted_here(*db) > 0) {
             all.databases.entry(db.into()).or_default().evictions = node.eviction.evicted_here(db);
         }
         let (statistics, led) = (node.statistics.clone(), node.led_data());
@@ -146,7 +147,9 @@ impl Tenants {
                 statistics.each_bucket(&range.start, &range.end, |prefix, counts| {
                     let (tenant, count) = match (keys::slot_and_database(prefix), table_of(prefix))
                     {
-                        (Some((_, db)), _) => (all.databases.entry(db.into()), counts.keys),
+                        (Some((_, db)), _) if layout.serves(db) => {
+                            (all.databases.entry(db.number.into()), counts.keys)
+                        }
                         (_, Some(id)) => (all.tables.entry(id), counts.records),
                         _ => return,
                     };
@@ -209,7 +212,7 @@ impl Tenants {
     fn described(mut self, node: &Node, with_names: bool) -> Tenants {
         let metadata = node.metadata.latest();
         let shared = Values::new(&metadata.records);
-        for db in 0..keys::DATABASES {
+        for db in 0..=node.layout().last() {
             let own = DatabaseSettings::read(&metadata.records, db);
             let is_set = !own.name.is_empty()
                 || own.memory_max.is_some()
@@ -240,13 +243,13 @@ impl Cluster<'_> {
         settings: &[(String, String)],
     ) -> Result<(), Failure> {
         self.require_tenants()?;
+        let last = self.node.layout().last();
         self.change_metadata(|records| {
             let is_meant = |db: &u8| {
                 database.parse::<u8>() == Ok(*db)
                     || !database.is_empty() && DatabaseSettings::read(records, *db).name == database
             };
-            let Some(db) = (0..keys::DATABASES).find(is_meant) else {
-                let last = keys::DATABASES - 1;
+            let Some(db) = (0..=last).find(is_meant) else {
                 let why =
                     format!("there is no database {database:?}: expected a name, or 0 to {last}");
                 return Err(Failure::NotFound(why));

@@ -9,7 +9,7 @@ use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::Internal;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_proto::reservation::copies;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::client::{each_range, ClusterClient};
@@ -41,7 +41,7 @@ pub enum Failure {
 
 /// Sets a string, whatever was there; returns when it is on a majority's disks.
 pub async fn set(node: &Node, key: &Bytes, value: &Bytes) -> Result<(), Failure> {
-    if node.eviction.full_databases() & 1 != 0 {
+    if node.eviction.full_databases().contains(0) {
         return Err(Failure::Invalid(CommandError::MemoryExceeded.to_string()));
     }
     let words = [Bytes::from_static(b"SET"), key.clone(), value.clone()];
@@ -138,7 +138,7 @@ async fn command(
     read_only: bool,
     words: &[Bytes],
 ) -> Result<Bytes, Failure> {
-    let key = keys::record_key(0, key);
+    let key = keys::record_key(Database::ZERO, key);
     evaluate(node, &key, read_only, words, node.world.uptime()).await
 }
 
@@ -152,7 +152,7 @@ async fn evaluate(
 ) -> Result<Bytes, Failure> {
     // Who does not answer is forgotten as leader; whom it was asked of is worth telling.
     let leader = leader(node, Target::Key(record));
-    let command = encode_command(Protocol::Resp2, 0, words);
+    let command = encode_command(Protocol::Resp2, node.layout().first(), words);
     let within = REQUEST_TIME_MAX.saturating_sub(node.world.since(began));
     let command = RangeCommand::at(record.clone(), EvaluatorId::REDIS, read_only, command);
     let asked = node.client.within(within).command(command).await;

@@ -119,15 +119,15 @@ pub(super) fn moves_left(view: &ClusterView) -> u64 {
 /// The split of a range of which one half could move. It waits until all else is done, and leaves some splits for load.
 fn split(view: &ClusterView, held: &BTreeMap<StoreId, u64>, tolerance: u64) -> Option<Proposal> {
     let shares = Shares::of(view);
-    let may_split = shares.splits_data
-        && shares.ranges_left > shares.stores as isize / 3
+    let may_split = shares.ranges_left > shares.stores as isize / 3
         && view.config.is_on("range-split")
         && view
             .ranges
             .iter()
             .all(|r| r.goal.is_none() && r.lagging.is_empty());
     let half = |r: &RangeView| {
-        (r.size_bytes >= shares.bytes * 2 / 3 && !r.is_unsplittable).then_some(r.size_bytes / 2)
+        (r.size_bytes >= shares.bytes * 2 / 3 && !r.is_unsplittable && shares.splits_data.covers(r))
+            .then_some(r.size_bytes / 2)
     };
     let Move { range, from, to } = may_split.then(|| best_move(view, held, tolerance, half))??;
     Some(Proposal {

@@ -170,7 +170,7 @@ impl Rules {
         let is_due = |r: &RangeView| {
             r.goal.is_none()
                 && !r.is_unsplittable
-                && (shares.is_too_large(r.size_bytes) || is_too_busy(r, shares.qps * 3 / 2))
+                && (shares.is_too_large(&[r]) || is_too_busy(r, shares.qps * 3 / 2))
         };
         Rules {
             shares,
@@ -185,15 +185,16 @@ impl Rules {
         let fits = |sum: u64, share: u64| sum * 10 <= share * self.tenths_max;
         let mut after = *shares;
         after.add_ranges(-1);
-        if pair.right.is_split_failed && !after.is_too_large(pair.size_bytes()) {
+        if pair.right.is_split_failed && !after.is_too_large(&both) {
             return Some("their split has slowed the load down");
         }
         let is_spare = shares.ranges > shares.stores || pair.size_bytes() <= shares.bytes / 2;
-        if shares.keeps_data_split && !(is_spare && fits(pair.size_bytes(), shares.bytes)) {
+        let keeps_split = shares.keeps_data_split.covers(pair.right)
+            || !pair.right.is_split_harmful && shares.keeps_data_split.covers(pair.left);
+        if keeps_split && !(is_spare && fits(pair.size_bytes(), shares.bytes)) {
             return None;
         }
-        let is_cheap =
-            || !shares.keeps_data_split || !pair.moves.is_large() || pair.new_stores().is_empty();
+        let is_cheap = || !keeps_split || !pair.moves.is_large() || pair.new_stores().is_empty();
         if pair.right.is_split_harmful && is_cheap() {
             return Some("their boundary slows the load down");
         }

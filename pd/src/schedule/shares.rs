@@ -8,6 +8,7 @@ use super::split_ranges::DIVIDED_PERCENT_MAX;
 use crate::affinity::CROSSING_QPS_MIN;
 use crate::operator::Goal;
 use crate::view::{ClusterView, RangeView};
+use rangekv_model::database::{all_databases, Database, DatabaseSet};
 use rangekv_proto::StoreId;
 use std::collections::BTreeMap;
 
@@ -38,9 +39,31 @@ pub struct Shares {
     pub qps: u64,
     /// Ranges are split for their size: there is `range-spread-size` of data, and there are more stores than replicas, or than three.
     /// Stores that hold all data then share the leaders, and so their caches and disks. Unless the data needs the space, the load has a veto.
-    pub splits_data: bool,
+    pub splits_data: Spread,
     /// Such splits stay. That takes only half as much data.
-    pub keeps_data_split: bool,
+    pub keeps_data_split: Spread,
+}
+
+/// Where data is spread for its size: everywhere but in these databases.
+#[derive(Clone, Copy, Debug)]
+pub struct Spread(DatabaseSet);
+
+impl Spread {
+    /// Whether `range` has only data that is spread.
+    pub fn covers(self, range: &RangeView) -> bool {
+        !databases(&range.range.start, &range.range.end).overlaps(self.0)
+    }
+}
+
+/// The databases that the veto of a range's load extends to. Tables count as database 0, and as the last one, which they follow.
+fn databases(start: &[u8], end: &[u8]) -> DatabaseSet {
+    if *start >= all_databases().end[..] {
+        return DatabaseSet::from_iter([0, u8::MAX]);
+    }
+    let bounds = || (1..=u8::MAX).map(|number| Database::new(number).header(0));
+    let first = bounds().take_while(|it| it[..] <= *start).count();
+    let reached = bounds().take_while(|it| end.is_empty() || it[..] < *end);
+    (first as u8..=reached.count() as u8).collect()
 }
 
 impl Shares {
@@ -53,11 +76,16 @@ impl Shares {
         let replicas = largest.map_or(0, |r| view.target(r)).max(2);
         let (all_bytes, spread_bytes) =
             (view.sum(|r| r.size_bytes), view.config.range_spread_bytes);
-        let is_spread = |stores: usize, least_bytes: u64, is_vetoed: fn(&RangeView) -> bool| {
-            stores > replicas && all_bytes >= SPACE_FIRST_FACTOR * least_bytes
-                || stores > replicas.min(3)
-                    && all_bytes >= least_bytes
-                    && !view.data_ranges().any(is_vetoed)
+        let spread = |stores: usize, least_bytes: u64, is_vetoed: fn(&RangeView) -> bool| {
+            if stores > replicas && all_bytes >= SPACE_FIRST_FACTOR * least_bytes {
+                return Spread(DatabaseSet::NONE);
+            }
+            if stores <= replicas.min(3) || all_bytes < least_bytes {
+                return Spread(DatabaseSet::ALL);
+            }
+            let vetoes = view.data_ranges().filter(|r| is_vetoed(r));
+            let vetoed = vetoes.map(|r| databases(&r.range.start, &r.range.end));
+            Spread(vetoed.fold(DatabaseSet::NONE, DatabaseSet::union))
         };
         let mut shares = Shares {
             stores,
@@ -66,8 +94,8 @@ impl Shares {
             ranges_left: (2 * staying().count()) as isize - ranges as isize,
             bytes: (all_bytes / stores as u64).max(spread_bytes / 16),
             qps: view.sum(RangeView::qps) / stores as u64,
-            splits_data: is_spread(stores, spread_bytes, would_suffer),
-            keeps_data_split: is_spread(staying().count(), spread_bytes / 2, |r| {
+            splits_data: spread(stores, spread_bytes, would_suffer),
+            keeps_data_split: spread(staying().count(), spread_bytes / 2, |r| {
                 r.is_split_harmful && !r.is_split_failed
             }),
         };
@@ -82,10 +110,11 @@ impl Shares {
         shares
     }
 
-    /// Whether a range of this size holds too much of the data. The bound is lower while some store has no range to lead.
-    pub fn is_too_large(&self, size_bytes: u64) -> bool {
+    /// Whether a range made of `parts` holds too much of the data. The bound is lower while some store has no range to lead.
+    pub fn is_too_large(&self, parts: &[&RangeView]) -> bool {
+        let size_bytes: u64 = parts.iter().map(|r| r.size_bytes).sum();
         let tenths = if self.ranges < self.stores { 10 } else { 14 };
-        self.splits_data && size_bytes > self.bytes / 10 * tenths
+        size_bytes > self.bytes / 10 * tenths && parts.iter().all(|r| self.splits_data.covers(r))
     }
 
     /// The size up to which each store of `range` has ample [space for a snapshot](crate::view::snapshot_disk_bytes). The lower bounds keep
@@ -168,5 +197,19 @@ impl LeaderLoads {
             qps,
             fair_qps: (mean * 11 / 10).max(least),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_veto_stays_in_its_databases() {
+        let bound = Database::new(1).span().start;
+        let (cache, queue) = (databases(b"", &bound), databases(&bound, b""));
+        let tables = databases(&all_databases().end, b"");
+        assert!(!queue.overlaps(cache));
+        assert!(tables.overlaps(cache) && tables.overlaps(queue));
     }
 }

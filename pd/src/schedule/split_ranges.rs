@@ -14,6 +14,7 @@ use super::Verdict;
 use crate::operator::{Goal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use bytes::Bytes;
+use rangekv_model::database::Database;
 use rangekv_proto::PLACEMENT_RANGE;
 use std::cmp::Reverse;
 
@@ -97,6 +98,14 @@ pub(super) fn is_too_busy(range: &RangeView, qps_min: u64) -> bool {
     range.hot && !range.reshaped && range.qps() > qps_min && SplitVeto::of(range).is_none()
 }
 
+/// The bound between two loaded databases of `range`. Its leader has judged only the harm of this cut, so a split for size takes it first.
+/// The load of each side then has its own veto.
+fn bound_between_loads(range: &RangeView) -> Option<Bytes> {
+    let bound = Database::of_key(&range.load_key)?.1.span().start;
+    let is_inside = range.range.contains(&bound) && bound != range.range.start;
+    (bound == range.load_key && is_inside).then_some(bound)
+}
+
 /// Proposes the busiest ranges first, then the largest.
 pub fn schedule(view: &ClusterView) -> Verdict {
     if view.is_partial {
@@ -114,9 +123,11 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         let id = range.range.id;
         let is_over_limit = range.size_bytes >= view.config.range_split_bytes
             || shares.is_too_large_to_copy(view, range);
-        let (key, reason, kept) = if is_over_limit || shares.is_too_large(range.size_bytes) {
+        let (key, reason, kept) = if is_over_limit || shares.is_too_large(&[range]) {
             (
-                Bytes::new(),
+                bound_between_loads(range)
+                    .filter(|_| !is_over_limit)
+                    .unwrap_or_default(),
                 format!("it holds {} bytes", range.size_bytes),
                 0,
             )

@@ -229,7 +229,9 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
     };
     let target = text(&parts.headers, &TARGET);
     let began = Instant::now();
-    let stripe = door.counters.metrics.stripe(0);
+    // Spreads connections over the stripes of the counters. Linux gives clients even ports.
+    let connection = u64::from(visitor.address.port() / 2);
+    let stripe = door.counters.metrics.stripe(connection);
     let operation = target.rsplit('.').next().unwrap_or_default();
     let index = OPERATIONS.iter().position(|known| *known == operation);
     stripe.requests(index.unwrap_or(usize::MAX), 1);
@@ -277,7 +279,7 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
     if let Some(node) = door.node.get() {
         let (loads, errors) = (&node.activity.tables, u64::from(answered.is_err()));
         for table in tables {
-            loads.count(0, table, 1, errors, Some(took_us));
+            loads.count(connection, table, 1, errors, Some(took_us));
         }
     }
     if let Err(error) = &answered {

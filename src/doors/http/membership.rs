@@ -161,9 +161,9 @@ pub fn stats(snapshot: &Snapshot) -> Answer {
 pub fn of_key(snapshot: &Snapshot, query: &Query) -> Result<Answer, Failure> {
     let (record, slot) = match (query.bytes("key"), query.text("raw_key")) {
         (Some(key), None) => {
-            let last = u64::from(keys::DATABASES) - 1;
-            let db = query.number("db", last)?.unwrap_or(0);
-            let record = keys::record_key(db as u8, key).to_vec();
+            let layout = snapshot.layout;
+            let number = query.number("db", layout.last().into())?.unwrap_or(0) as u8;
+            let record = keys::record_key(keys::Database { number, layout }, key).to_vec();
             (record, Some(keys::slot(key)))
         }
         (None, Some(raw)) => match unhex(&raw) {

@@ -6,7 +6,7 @@
 
 use crate::doors::http::answer::Failure;
 use crate::node::running::Running;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database, Layout};
 use rangekv_node::operator::wire::{Overview, RangeInfo, StoreInfo};
 use rangekv_node::operator::Cluster;
 use rangekv_proto::hex::{hex, unhex};
@@ -40,6 +40,8 @@ pub struct Snapshot {
     /// Time of the snapshot, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
     pub overview: Overview,
+    /// Where the Redis databases lie.
+    pub layout: Layout,
     /// The indexes of DynamoDB tables that are being filled.
     backfills: Vec<Value>,
     /// The JSON that [`events`](super::events) sends, made when it is first needed.
@@ -75,6 +77,7 @@ impl Snapshot {
             me,
             taken_ms,
             overview,
+            layout: Layout::DEFAULT,
             backfills: Vec::new(),
             page: OnceLock::new(),
         }
@@ -84,6 +87,7 @@ impl Snapshot {
         let overview = Cluster::of(node).overview().await;
         let overview = overview.map_err(|failure| Failure::unavailable(failure.to_string()))?;
         let mut snapshot = Snapshot::new(me(node), crate::clock::wall_ms(), overview);
+        snapshot.layout = node.layout();
         if snapshot.is_of_leader() {
             snapshot.backfills = backfills(node).await;
         }
@@ -202,10 +206,38 @@ async fn backfills(node: &Running) -> Vec<Value> {
 pub fn range(range: &RangeInfo) -> Value {
     let mut value = serde_json::to_value(range).expect("plain data");
     value["slots"] = slots(range);
+    if let Some(bounds) = databases(range) {
+        value["databases"] = json!(bounds);
+    }
     value
 }
 
-/// The first and last hash slot of which the range holds keys; null = none. If a slot is split, two
+/// The first and the last database from 1 on of which the range holds keys, each with a slot. `None` if it holds none of them, or all
+/// of them together with slots of database 0, as in a cluster that has not migrated.
+fn databases(range: &RangeInfo) -> Option<[(u8, u16); 2]> {
+    let (start, end) = (unhex(&range.start)?, unhex(&range.end)?);
+    let is_before_end = |key: &[u8]| end.is_empty() || *key < end[..];
+    if keys::slot_at(&start) < keys::SLOTS && is_before_end(&keys::all_databases().end) {
+        return None;
+    }
+    let mut held = (1..=u8::MAX)
+        .map(Database::new)
+        .filter(|db| db.slot_at(&start) < keys::SLOTS && is_before_end(&db.header(0)));
+    let first = held.next()?;
+    let last = held.next_back().unwrap_or(first);
+    let after = if end.is_empty() {
+        keys::SLOTS
+    } else {
+        last.slot_at(&end)
+    };
+    let is_shared = after < keys::SLOTS && is_before_end(&last.header(after));
+    Some([
+        (first.number, first.slot_at(&start)),
+        (last.number, after - u16::from(!is_shared)),
+    ])
+}
+
+/// The first and last hash slot of database 0 of which the range holds keys; null = none. If a slot is split, two
 /// ranges share it.
 fn slots(range: &RangeInfo) -> Value {
     if range.id == PLACEMENT_RANGE.0 {
@@ -356,6 +388,14 @@ pub mod tests {
         inside.start = "204000".into();
         inside.end = String::new();
         assert_eq!(slots(&inside), Value::Null);
+        assert_eq!(databases(&inside), Some([(1, 0), (255, 16383)]));
+        (inside.start, inside.end) = ("20404005".into(), "2040c000".into());
+        assert_eq!(databases(&inside), Some([(1, 5), (2, 16383)]));
+        assert!(snapshot
+            .overview
+            .ranges
+            .iter()
+            .all(|it| databases(it).is_none()));
     }
 
     #[test]
@@ -363,8 +403,8 @@ pub mod tests {
         let snapshot = example();
         let id = |key: &[u8]| snapshot.range_of(key).map(|r| r.id);
         assert_eq!(id(b"\x01\x01"), Some(1));
-        assert_eq!(id(&keys::record_key(0, b"foo")), Some(3));
-        assert_eq!(id(&keys::record_key(0, b"123456789")), Some(3));
+        assert_eq!(id(&keys::record_key(Database::ZERO, b"foo")), Some(3));
+        assert_eq!(id(&keys::record_key(Database::ZERO, b"123456789")), Some(3));
         assert_eq!(id(&keys::slot_start(8191)), Some(2));
     }
 

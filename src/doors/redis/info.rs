@@ -6,6 +6,7 @@ use crate::procfs;
 use bytes::Bytes;
 use rand::Rng;
 use rangekv_model::cache::CacheState;
+use rangekv_model::database::DatabaseSet;
 use rangekv_node::backups;
 use rangekv_node::eviction::Memory;
 use rangekv_node::sentinel::{self, cluster_view};
@@ -51,7 +52,7 @@ impl Node for NodeInfo {
         self.node.shared.cluster_version()
     }
 
-    fn full_databases(&self) -> u32 {
+    fn full_databases(&self) -> DatabaseSet {
         self.node.eviction.full_databases()
     }
 

@@ -5,6 +5,7 @@
 //! time, so they are sampled apart, with their lowest and highest key. A request that is not sampled only pays for one
 //! load of a counter that it increments anyway.
 
+use super::size::database_bounds;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::{Evaluator, View, Visitor, WriteVisitor};
@@ -31,6 +32,9 @@ const KEPT_MIN: usize = 32;
 /// Each half must get at least one part in this many of the load.
 const PART: usize = 4;
 
+/// The same at a bound of a database. So a database is cut only if it has more than three quarters of the load.
+const PART_AT_DATABASE: usize = 8;
+
 /// The newest sampled requests of one range.
 #[derive(Debug, Default)]
 pub struct Samples {
@@ -47,6 +51,8 @@ pub struct Cut {
     pub key: Bytes,
     /// How many of a hundred requests on several keys would have keys on both sides.
     pub divided_percent: u64,
+    /// It is a bound of a Redis database, which pipelines hardly ever cross.
+    pub is_database_bound: bool,
 }
 
 impl Samples {
@@ -79,7 +85,8 @@ impl Samples {
     }
 
     /// A boundary of one of the `models` strictly inside `range`, with at least a quarter of the samples on either side.
-    /// Of those that divide the fewest requests, it is the nearest to the middle. `None` if there is none.
+    /// Of those that divide the fewest requests, it is the nearest to the middle. The bounds of databases come first, and need fewer
+    /// samples. `None` if there is none.
     pub fn best_cut(&self, range: &RangeDescriptor, models: &[&dyn Evaluator]) -> Option<Cut> {
         let mut keys: Vec<Bytes> = self.first_keys.lock().iter().cloned().collect();
         keys.retain(|key| range.contains(key));
@@ -92,15 +99,19 @@ impl Samples {
             let cut = |near: &Bytes| model.split_key(&range.start, &range.end, near);
             keys.iter().filter_map(cut)
         });
-        let judge = |cut: Bytes| {
+        let judge = |cut: Bytes, part: usize| {
             let left = keys.partition_point(|key| *key < cut);
-            let is_even = left.min(keys.len() - left) >= keys.len() / PART;
+            let is_even = left.min(keys.len() - left) >= keys.len() / part;
             let divided = footprints.iter().filter(|f| f.is_divided_by(&cut)).count();
             is_even.then(|| (divided, left.abs_diff(keys.len() / 2), cut))
         };
-        let (divided, _, key) = cuts.filter_map(judge).min()?;
+        let bounds = keys.iter().filter_map(|key| database_bounds(key)).flatten();
+        let bound = bounds.filter_map(|it| judge(it, PART_AT_DATABASE)).min();
+        let is_database_bound = bound.is_some();
+        let (divided, _, key) = bound.or_else(|| cuts.filter_map(|it| judge(it, PART)).min())?;
         Some(Cut {
             key,
+            is_database_bound,
             divided_percent: (divided * 100).div_ceil(footprints.len().max(1)) as u64,
         })
     }
@@ -248,6 +259,37 @@ mod tests {
         assert_eq!(cut(&[["ccx", "ccy"]]), ("cc".into(), 0));
         assert_eq!(cut(&[["aax", "ddx"]]), ("cc".into(), 100));
         assert_eq!(cut(&[["aax", "ddx"], ["aax", "aay"]]), ("cc".into(), 50));
+    }
+
+    #[test]
+    fn busy_databases_are_separated_before_one_is_cut() {
+        use rangekv_model::database::Database;
+        let range = RangeDescriptor {
+            id: RangeId(7),
+            start: Bytes::new(),
+            end: Bytes::new(),
+            epoch: Epoch::default(),
+            replicas: vec![],
+        };
+        for (loads, number, slot) in [
+            ([0, 80, 20], 2, 0),
+            ([48, 10, 42], 1, 0),
+            ([5, 90, 5], 1, 45),
+        ] {
+            let samples = Samples::default();
+            for (db, load) in (0..3).map(Database::new).zip(loads) {
+                (0..load).for_each(|slot| {
+                    samples.add([&db.header(slot)[..], b"k\0\x01"].concat().into())
+                });
+            }
+            let cut = samples
+                .best_cut(&range, &[&rangekv_model_redis::RedisModel])
+                .unwrap();
+            assert_eq!(
+                (cut.key, cut.is_database_bound),
+                (Database::new(number).slot_start(slot), slot == 0)
+            );
+        }
     }
 
     #[test]

@@ -165,7 +165,12 @@ impl Meter {
         let (local, parts) = self.work;
         let all = self.qps().saturating_sub(several) + local + parts;
         // Every second pipelined command would go to another range than the one before it.
-        let divided = local * cut.divided_percent + parts * 100 + self.pipelined * 50;
+        let pipelined = if cut.is_database_bound {
+            0
+        } else {
+            self.pipelined
+        };
+        let divided = local * cut.divided_percent + parts * 100 + pipelined * 50;
         Some((cut.key, (divided / all.max(1)).min(100)))
     }
 }
@@ -173,6 +178,7 @@ impl Meter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rangekv_model::database::Database;
     use rangekv_model_redis::layout::keys::record_key;
     use rangekv_model_redis::RedisModel;
     use rangekv_proto::RangeId;
@@ -184,12 +190,13 @@ mod tests {
         cell.writes.fetch_add(sets + jobs, Relaxed);
         for n in 0..128 {
             let key = format!("key:{n}");
-            cell.samples.add(record_key(0, key.as_bytes()));
+            cell.samples
+                .add(record_key(Database::new(0), key.as_bytes()));
         }
         for n in 0..jobs {
             let mut footprint = Footprint::default();
             for key in of_job(n) {
-                footprint.add(&record_key(0, key.as_bytes()));
+                footprint.add(&record_key(Database::new(0), key.as_bytes()));
             }
             cell.transactions
                 .command(footprint, 30, true, &cell.samples);

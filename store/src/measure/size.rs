@@ -6,11 +6,15 @@
 use crate::engine::StateEngine;
 use crate::meta;
 use bytes::Bytes;
+use rangekv_model::database::Database;
 use rangekv_model::eval::Evaluator;
 use rangekv_proto::{RangeDescriptor, PLACEMENT_RANGE};
 
 /// Bytes of a key that the bisection uses, after the common prefix of the bounds.
 const LOOKED_AT: usize = 16;
+
+/// A database's bound takes the place of the middle if one part in this many of the bytes lies beyond it.
+const PART: u64 = 4;
 
 /// A key that cuts `range` into halves, if the range holds more than about `bytes_max` and one of the `models`
 /// has a boundary strictly inside it. The first such model decides. `None` for the placement driver's range.
@@ -28,8 +32,33 @@ pub fn split_key(
     let last = engine.last_key(&start, &end)?;
     let near = engine.first_key(&middle(engine, &first, &last), &end)?;
     let cut = |model: &&dyn Evaluator| model.split_key(&range.start, &range.end, &near);
-    let key = models.iter().find_map(cut)?;
+    let key =
+        database_bound(engine, [&first, &near, &last]).or_else(|| models.iter().find_map(cut))?;
     (range.contains(&key) && key != range.start).then_some(key)
+}
+
+/// The start and the end of the Redis database of `key`, unless that is or lies in database 0.
+pub(super) fn database_bounds(key: &[u8]) -> Option<[Bytes; 2]> {
+    let (_, db) = Database::of_key(key).filter(|(_, db)| db.number > 0 && !db.is_interleaved())?;
+    let span = db.span();
+    Some([span.start, span.end])
+}
+
+/// The bound of the database of `near` that divides the records from `first` to `last` best. `None` if the database has so many of them,
+/// more than half, that it must be cut itself.
+fn database_bound(engine: &dyn StateEngine, [first, near, last]: [&[u8]; 3]) -> Option<Bytes> {
+    let ([start, end], behind) = (database_bounds(near)?, [last, &[0]].concat());
+    let size = |from: &[u8], to: &[u8]| {
+        if from < to {
+            engine.approximate_size(from, to)
+        } else {
+            0
+        }
+    };
+    let own = size(first.max(&start[..]), behind.as_slice().min(&end[..]));
+    let (before, after) = (size(first, &start), size(&end, &behind));
+    let (beyond, bound) = (before, start).max((after, end));
+    (beyond > (before + own + after) / PART).then_some(bound)
 }
 
 /// The least key in `[first, last]` with half of the bytes below it, as far as the estimates tell.
@@ -108,6 +137,33 @@ mod tests {
             engine((0..1000).map(|i| (format!("key:{i:04}"), if i < 900 { 1 } else { 1000 })));
         let key = split_key(&skewed, &range(b"", b""), &[&Anywhere], 1000).expect("too large");
         assert!(&key[..] > b"key:0900".as_slice(), "{key:?}");
+    }
+
+    #[test]
+    fn cuts_a_database_only_if_it_has_most_of_the_bytes() {
+        // The slots with a record in databases 0 to 2, and the database and the slots of the cut.
+        for (sizes, number, slots) in [
+            ([500, 40, 490], 1, 0..1),
+            ([490, 40, 500], 2, 0..1),
+            ([0, 600, 400], 2, 0..1),
+            ([10, 1000, 10], 1, 490..510),
+            ([0, 1000, 0], 1, 490..510),
+            ([0, 10, 1000], 2, 485..505),
+        ] {
+            let (engine, mut batch) = (MemEngine::new(), WriteBatch::default());
+            for (db, size) in (0..3).map(Database::new).zip(sizes) {
+                for slot in 0..size {
+                    batch.put([&db.header(slot)[..], b"k"].concat(), vec![0u8; 100]);
+                }
+            }
+            engine.write(&batch);
+            let key = split_key(&engine, &range(b"", b""), &[&Anywhere], 0).unwrap();
+            let (slot, db) = Database::of_key(&key).unwrap();
+            assert!(
+                db.number == number && slots.contains(&slot),
+                "{sizes:?}: {key:?}"
+            );
+        }
     }
 
     #[test]

@@ -366,7 +366,6 @@ impl Replica {
         let clearing = may_clear.then_some(Clearing {
             records_min: ctx.config.clear_records_min,
             held: &held,
-            is_later: false,
         });
         let mut txn = txn
             .with_watches(&remembered)

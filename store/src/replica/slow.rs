@@ -177,7 +177,6 @@ impl SlowEvaluation {
                 let clearing = self.clears_from.map(|records_min| Clearing {
                     records_min,
                     held: &held,
-                    is_later: true,
                 });
                 let txn = Txn::new(&touching).with_watches(&remembered);
                 let txn = txn.with_clearing(clearing);
@@ -670,6 +669,18 @@ impl Replica {
     pub(crate) fn has_slow_writes(&self) -> bool {
         let writes = |lead: &Lead| lead.slow.has_writes() || lead.table.has_closed();
         self.lead.as_ref().is_some_and(writes) && !self.is_frozen()
+    }
+
+    /// Whether this leader may yet apply a write to one of some keys without a new evaluation. A slow read does not count:
+    /// it only removes what has expired.
+    pub(crate) fn may_write(&self, is_meant: impl Fn(&Bytes) -> bool) -> bool {
+        // It is blocked while it clears spans, and until it knows its locks.
+        self.blocked()
+            || self.overlay.keys().any(&is_meant)
+            || self
+                .lead
+                .as_ref()
+                .is_some_and(|lead| lead.slow.has_writes() || lead.table.units().any(&is_meant))
     }
 
     /// Whether no further slow command may begin to write here: a request to change the bounds waits for its turn, or

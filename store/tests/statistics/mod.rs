@@ -4,6 +4,7 @@ mod oracle;
 
 use crate::storage_support::{named, seeds, Rng};
 use bytes::Bytes;
+use rangekv_model::database::Database;
 use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::sweep;
@@ -45,7 +46,7 @@ const COMMANDS: [&str; 22] = [
 type Span = (Bytes, Bytes);
 
 fn everything() -> Span {
-    (keys::slot_start(0), keys::slot_start(keys::SLOTS))
+    (keys::all_databases().start, keys::all_databases().end)
 }
 
 fn evaluate(txn: &mut Txn<'_>, (start, end): &Span, now_ms: u64, command: &Bytes) -> Bytes {
@@ -71,7 +72,7 @@ fn count(view: &dyn View, range: &Span, now_ms: u64, limit: u64) -> (u64, u64) {
     while pages == 0 || !next.is_empty() {
         let command = encode_command(
             Protocol::Resp2,
-            0,
+            Database::new(0),
             &["\0COUNT".into(), next, limit.to_string().into()],
         );
         let page = evaluate(&mut Txn::new(view), range, now_ms, &command);
@@ -99,7 +100,7 @@ fn draw_key(rng: &mut Rng) -> String {
 
 fn draw_span(rng: &mut Rng) -> Span {
     let mut bounds = [everything().0, everything().1].map(|end| {
-        let key = keys::record_key(0, draw_key(rng).as_bytes());
+        let key = keys::record_key(Database::new(0), draw_key(rng).as_bytes());
         [end, key.slice(..3), key.slice(..4), key][rng.below(4) as usize].clone()
     });
     bounds.sort();
@@ -118,7 +119,11 @@ fn draw_command(rng: &mut Rng) -> Bytes {
             _ => vec![word.into()],
         });
     let args = Vec::from_iter(words.map(Bytes::from));
-    encode_command(Protocol::Resp2, u8::from(rng.below(8) == 0), &args)
+    encode_command(
+        Protocol::Resp2,
+        Database::new(u8::from(rng.below(8) == 0)),
+        &args,
+    )
 }
 
 /// Returns how many keys had garbage, and how many were deferred.
@@ -162,7 +167,7 @@ fn run(rng: &mut Rng) -> (usize, usize) {
                         &mut txn,
                         &all,
                         now_ms + 3,
-                        &sweep::command_for(&found.keys, &Bytes::new(), 200),
+                        &sweep::command_for(keys::Layout::DEFAULT, &found.keys, &Bytes::new(), 200),
                     );
                     write(&engine, txn);
                 }
@@ -207,7 +212,10 @@ fn statistics_agree_with_a_scan() {
 
 #[test]
 fn a_stored_summary_spares_the_read_of_a_large_record() {
-    let (disk, key) = (Arc::new(MemEngine::new()), keys::record_key(0, b"k"));
+    let (disk, key) = (
+        Arc::new(MemEngine::new()),
+        keys::record_key(Database::new(0), b"k"),
+    );
     let set = |engine: &dyn StateEngine, bytes| {
         let mut batch = WriteBatch::default();
         batch.put(key.clone(), value::string(0, None, &[&vec![0; bytes]]));
@@ -232,7 +240,7 @@ fn many_keys_are_counted_in_one_page_and_leave_no_entries() {
         let mut batch = WriteBatch::default();
         (0..KEYS).for_each(|n| {
             batch.put(
-                keys::record_key(0, n.to_string().as_bytes()),
+                keys::record_key(Database::new(0), n.to_string().as_bytes()),
                 value::string(0, expiry_ms, &[b"v"]),
             )
         });

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
 use rangekv_model::statistics::{Counts, RecordModel, Sum};
-use rangekv_model_redis::layout::keys::{slot_start, SLOTS};
+use rangekv_model_redis::layout::keys::all_databases;
 use rangekv_model_redis::RedisModel;
 use rangekv_store::engine::statistics::Statistics;
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ pub fn check(engine: &Statistics) -> Vec<Bytes> {
     while engine.read_deferred(100) > 0 {}
     while engine.recount(1 << 20).expect("no damage") {}
     assert_eq!(engine.estimated_buckets(), 0);
-    let (start, end) = (slot_start(0), slot_start(SLOTS));
+    let std::ops::Range { start, end } = all_databases();
     let (mut difference, mut due, mut owners) = (Counts::default(), Vec::new(), BTreeSet::new());
     engine.scan(&start, &end, &mut |key, record| {
         let summary = RedisModel.summarize(key, record);

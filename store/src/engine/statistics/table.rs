@@ -18,9 +18,11 @@ pub(super) const END: u64 = (meta::USER_END[0] as u64) << 56;
 
 /// The bytes of the prefixes of a bucket, and of its group.
 fn lengths(id: u64) -> (usize, usize) {
-    match id.to_be_bytes()[0] {
-        slots::TAG => (4, 2),
-        TABLE_TAG | STREAM_TAG => (6, 5),
+    match id.to_be_bytes() {
+        // A group has 256 slots, in both forms of a database's header.
+        [slots::TAG, ..0x40, ..] => (4, 2),
+        [slots::TAG, ..] => (4, 3),
+        [TABLE_TAG | STREAM_TAG, ..] => (6, 5),
         _ => (1, 1),
     }
 }

@@ -139,7 +139,15 @@ export const swatch = (cluster, store) => make("span", { class: `swatch ${colour
 /** Slots of a range, for people. */
 export function slots(range) {
   if (range.id === 1) return "placement driver";
-  if (!range.slots) return "no Redis slots";
-  const [first, last] = range.slots;
-  return first === last ? `slot ${first}` : `slots ${first}–${last}`;
+  const parts = [];
+  if (range.slots) {
+    const [first, last] = range.slots;
+    parts.push(first === last ? `slot ${first}` : `slots ${first}–${last}`);
+  }
+  if (range.databases) {
+    const [[first, from], [last, to]] = range.databases;
+    const place = (db, slot) => (from === 0 && to === 16383 ? `db ${db}` : `db ${db} slot ${slot}`);
+    parts.push([...new Set([place(first, from), place(last, to)])].join(" – "));
+  }
+  return parts.join(", ") || "no Redis slots";
 }

@@ -120,7 +120,7 @@ function join(shown, step_ms) {
   return [...columns.values()];
 }
 
-/** The groups of rows in key order: the Redis slots, and the busiest tables. A group has its idle bands, too. */
+/** The groups of rows in key order: the slots of database 0, and the busiest tables and other databases. A group has its idle bands, too. */
 function group(columns) {
   const found = new Map();
   for (const column of columns) {
@@ -155,7 +155,7 @@ function draw() {
   if (!view && !trouble) notes.push("Nothing is recorded yet. The first period appears after ten seconds.");
   if (view?.groups.length === 0) notes.push("No request for a key was sampled in this time.");
   if (view?.groups.length > 0) notes.push("The rows are the keyspace in key order. Reads, writes and bytes are estimated from samples.");
-  if (view?.omitted > 0) notes.push(`Only the ${TABLES_MAX} busiest of ${number(TABLES_MAX + view.omitted)} tables and indexes are shown.`);
+  if (view?.omitted > 0) notes.push(`Only the ${TABLES_MAX} busiest of ${number(TABLES_MAX + view.omitted)} tables, indexes and databases other than 0 are shown.`);
   say(at("timeline-note"), notes.join(" "));
   set(at("plots"), "hidden", !view);
   set(at("scale"), "hidden", !view?.groups.length);

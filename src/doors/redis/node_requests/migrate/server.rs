@@ -59,7 +59,7 @@ impl Server {
         })?;
         let says = |line: &str| info.lines().any(|said| said == line);
         if says(&format!("rangekv_cluster:{own_cluster:016x}"))
-            && job.to_db == i64::from(job.from_db)
+            && job.to_db == i64::from(job.from_db.number)
         {
             let text = "ERR The target is this cluster, and the keys are in that database already";
             return Err(Refusal::Server(reply::error(text)));
@@ -234,6 +234,7 @@ async fn within<T>(time: Duration, done: impl Future<Output = io::Result<T>>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rangekv_model_redis::layout::keys::Database;
     use tokio::net::TcpListener;
 
     /// Replies to `AUTH`, `SELECT` and `INFO`.
@@ -253,7 +254,7 @@ mod tests {
         let job = Migration {
             host: "127.0.0.1".into(),
             port,
-            from_db: 0,
+            from_db: Database::new(0),
             to_db,
             timeout_ms: 60_000,
             copies: false,

@@ -352,6 +352,7 @@ seeds-search         sim      seeds::search
 seeds-cache          sim      seeds::cache
 seeds-restore        sim      seeds::restore
 seeds-table-jobs     sim      seeds::table_jobs
+seeds-migration      sim      seeds::migration
 seeds-backups        sim      seeds::backups
 scenarios            sim      seeds::scenarios
 planted-plain        sim      planted::plain
@@ -495,7 +496,7 @@ setup_for_distance() {
 build_for_benchmarks() { cargo build --release --locked --package rangekv --package rangekv-bench --bins; }
 
 compare() {
-    if [[ " $* " == *" --rtt"[\ =]* ]]; then
+    if [[ " $* " == *" --rtt"[\ =]* || ${1-} == databases ]]; then
         setup_for_distance
     fi
     if ! [[ " $* " =~ \ (--help|-h)\  ]]; then

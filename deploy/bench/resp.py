@@ -55,10 +55,13 @@ def connect(address):
 
 
 class Connection:
-    """A blocking client."""
+    """A blocking client. Its address is HOST:PORT, or HOST:PORT/DATABASE."""
 
     def __init__(self, address):
+        address, _, database = address.partition("/")
         self.socket = connect(address)
+        if database:
+            self.ask("SELECT", database)
 
     def __enter__(self):
         return self

@@ -80,6 +80,7 @@ class Drill(Base):
                     f"rangekv ctl --endpoints {host.grpc} --json status | jq .ranges_under_replicated") == "0")
                 settle([host], keys=8)
             until("nothing holds the cluster's version back", lambda: self.version()[1] == 0)
+            until("the databases have migrated", lambda: self.version()[0] >= 13)
             load.wait_for()
             gap = load.mark()
         print(f"    cluster version {before}, then {self.version()[0]}; "
@@ -105,7 +106,7 @@ class Drill(Base):
         host = self.hosts[2]
         segment = max((host.disk / "log").glob("*.log"))
         for path, change, said in ((host.disk / "IDENTITY", newer_file, "is closed to programs that don't support cluster version 99"),
-                                   (host.disk / "IDENTITY", older_identity, "has cluster version 7, and this program needs version 8 or later"),
+                                   (host.disk / "IDENTITY", older_identity, "has cluster version 7, which this program does not support"),
                                    (segment, newer_segment, "has format 2, which this version does not know")):
             host.stop()
             # The node is stopped. Everything that it writes from here on is lost when `kept` is written back.

@@ -103,6 +103,7 @@ def interrupted_beside_clients(cluster):
         until("a single backup is made", lambda: cluster.ask("backup create --to single"))
         assert cluster.ask("backup verify --deep --scratch . --from single")["deep"]["index_entries"] == 50
         assert "database 3 is not empty" in cluster.ask("restore --from single --database 2 --as 3", 1)
+        assert "CONFIG SET databases 201" in cluster.ask("restore --from single --database 2 --as 200", 1)
         assert "the cluster is not empty" in cluster.ask("restore --from single", 1)
         assert "the table orders exists" in cluster.ask("restore --from single --table orders", 1)
         assert "It has orders" in cluster.ask("restore --from single --table absent", 1)

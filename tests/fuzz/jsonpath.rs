@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model::memory::briefly;
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::layout::value::Value;
 use rangekv_model_redis::types::json;
 use rangekv_model_redis::RedisModel;
@@ -37,7 +38,7 @@ pub fn check(input: &[u8]) -> bool {
             word => word.as_bytes(),
         });
         let args = Vec::from_iter(args.map(Bytes::copy_from_slice));
-        let command = encode_command(Protocol::Resp2, 0, &args);
+        let command = encode_command(Protocol::Resp2, Database::new(0), &args);
         let mut txn = Txn::new(records).with_steps(50_000);
         let reply = briefly(|| RedisModel.evaluate(&context, &command, &mut txn))?;
         let writes = txn.into_writes();

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model::memory::briefly;
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::{script, RedisModel};
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ pub fn check(input: &[u8]) -> bool {
     script::limit_memory(64 << 20);
     let text = [VALUES.as_bytes(), input].concat();
     let args = [b"EVAL", &text[..], b"1", b"k", b"v"].map(Bytes::copy_from_slice);
-    let command = encode_command(Protocol::Resp2, 0, &args);
+    let command = encode_command(Protocol::Resp2, Database::new(0), &args);
     let context = Context {
         now_ms: 1,
         latest_ms: 1,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn};
 use rangekv_model_redis::import;
+use rangekv_model_redis::layout::keys::Layout;
 use rangekv_model_redis::rdb::digest::Digest;
 use rangekv_model_redis::rdb::file::{self, Entry, Fault, Selection};
 use rangekv_model_redis::rdb::Dialect;
@@ -20,7 +21,7 @@ fn load(input: &mut dyn Read) -> Result<(BTreeMap<Bytes, Bytes>, Values), Fault>
         let Entry::Piece(piece) = entry else {
             return Ok(());
         };
-        let db = u8::try_from(piece.name.db).ok().filter(|db| *db < 16);
+        let db = Layout::DEFAULT.database(piece.name.db);
         let db = db.ok_or(Fault::Data("no such database".into()))?;
         digest.add(&piece, 0);
         if piece.is_last {

@@ -1,14 +1,14 @@
 //! Runs `rangekv ctl --json` against a cluster.
 
 use crate::cluster::{rangekv, until, Cluster};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use serde_json::Value;
 use std::process::Command;
 
 /// Index of the node whose store leads the range of the Redis key `key`. Waits until there is a
 /// leader.
 pub fn leader_of(cluster: &Cluster, key: &str) -> usize {
-    let record: String = keys::record_key(0, key.as_bytes())
+    let record: String = keys::record_key(Database::new(0), key.as_bytes())
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();

@@ -6,7 +6,13 @@
 #
 # The release keeps its own Cargo.lock and features, because they decide what it writes. Features that have changed since
 # reach nearly all dependencies, so today's compiled ones are of no use. Nothing is optimised instead, which is the quickest.
+#
+# RANGEKV_OLD_BINARY names another old program by its absolute path. Then nothing is built.
 set -euo pipefail
+if [ -n "${RANGEKV_OLD_BINARY:-}" ]; then
+    realpath --canonicalize-existing "$RANGEKV_OLD_BINARY"
+    exit
+fi
 repository=$(cd "$(dirname "$0")/../.." && pwd)
 read -r version commit < <(tail -n 1 "$repository/tests/upgrade/releases/commits.txt")
 kept=${CARGO_TARGET_DIR:-$repository/target}/releases/$version-$commit

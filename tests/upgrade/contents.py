@@ -21,6 +21,10 @@ from lab import access_key  # noqa: E402
 
 # `read` leaves this database out, and all tables and users whose names begin so.
 SCRATCH_DB, SCRATCH = 9, "scratch"
+# It also leaves out these, which have the load that checks the migration.
+MIGRATING = 2, 8, 14
+# These get each type. The fixture of 0.1.0 has only the first, and two strings in database 3.
+FILLED = 0, 1, 15
 # The year 2100.
 FAR_MS = 4_102_444_800_000
 STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
@@ -44,7 +48,9 @@ def cluster_version(node):
 def fill(node, after=0):
     """Writes the data of each cluster version above `after`, up to the cluster's."""
     until("the cluster has a version", lambda: cluster_version(node))
-    for version in range(max(after + 1, min(FILLS)), cluster_version(node) + 1):
+    newest = cluster_version(node)
+    assert newest in FILLS, f"cluster version {newest} has no data"
+    for version in (it for it in FILLS if after < it <= newest):
         FILLS[version](node)
 
 
@@ -53,7 +59,12 @@ def fill_8(node):
     Path("certs/dynamo-credentials").write_text(node.ctl("key create default --allow all:*"))
     node.ctl("key create reader --allow read:orders")
     node.ctl("config set max-store-down-time 47m")
-    fill_redis(commands(node))
+    call = commands(node)
+    call("ACL", "SETUSER", "shop", "on", ">hunter2", "~cart:*", "%R~plain", "&news", "+@all", "-@dangerous")
+    call("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('length', function(keys) return redis.call('STRLEN', keys[1]) end)")
+    for db in FILLED:
+        fill_redis(commands(node, db))
+        commands(node, db)("SET", "database", db)
     commands(node, 3)("MSET", "plain", "of database 3", "only here", 3)
     fill_tables(tables(node))
 
@@ -63,8 +74,6 @@ def fill_redis(call):
     def many(command, key, words):
         call(command, key, *(word for group in words for word in group))
 
-    call("ACL", "SETUSER", "shop", "on", ">hunter2", "~cart:*", "%R~plain", "&news", "+@all", "-@dangerous")
-    call("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('length', function(keys) return redis.call('STRLEN', keys[1]) end)")
     call("MSET", "plain", "text", "empty", "", "number", 41, bytes(range(256)), bytes(range(256)), "{tag}a", 1, "{tag}b", 2)
     call("SET", "expires", "later", "PXAT", FAR_MS)
     call("SET", "string:large", b"0123456789abcdef" * 4500)
@@ -146,13 +155,19 @@ def fill_9(node):
     until("the index is built", lambda: call("FT.SEARCH", "numbers", "@f1:[1 1]", "NOCONTENT")[0] == 2)
 
 
-FILLS = {8: fill_8, 9: fill_9}
+def fill_13(node):
+    call = commands(node, 13)
+    call("SET", "plain", "in a span of its own")
+    call("SADD", "set:large", *(f"m{n}" for n in range(600)))
+
+
+FILLS = {8: fill_8, 9: fill_9, 13: fill_13}
 
 
 def read(node):
     """All that clients can see, as a map from names to JSON."""
     call, client, found = commands(node), tables(node), {}
-    for db in set(range(16)) - {SCRATCH_DB}:
+    for db in set(range(16)) - {SCRATCH_DB, *MIGRATING}:
         in_db = commands(node, db)
         found |= {f"database {db}, key {key!r}": read_key(in_db, key) for key in in_db("KEYS", "*")}
     found["functions"] = call("FUNCTION", "LIST", "WITHCODE"), call("FCALL", "length", 1, "plain")
@@ -250,9 +265,7 @@ def compare(found, expected):
     assert not wrong, "\n".join(f"{name}: {found.get(name)!s:.600} instead of {expected.get(name)!s:.600}" for name in wrong)
 
 
-def change(node):
-    """Writes to the values of `fill_8`, in the layouts that they have."""
-    call, client = commands(node), tables(node)
+def change_redis(call):
     assert call("INCR", "number") == 42
     assert call("APPEND", "string:large", "!") == 72_001 and call("GETRANGE", "string:large", -3, -1) == b"ef!"
     for size, count in ("small", 3), ("large", 600):
@@ -262,6 +275,14 @@ def change(node):
         assert call("ZRANK", f"zset:{size}", "last") == count
     assert call("LMOVE", "list:large", "list:small", "LEFT", "RIGHT") == b"5"
     assert call("XREADGROUP", "GROUP", "workers", "bob", "COUNT", 1, "STREAMS", "stream", ">") == [[b"stream", [[b"6-1", [b"n", b"6"]]]]]
+
+
+def change(node):
+    """Writes to the values of `fill_8`, in the layouts that they have."""
+    for db in FILLED if commands(node)("EXISTS", "database") else [0]:
+        change_redis(commands(node, db))
+    assert commands(node, 3)("INCR", "only here") == 4
+    client = tables(node)
     client.put_item(TableName="orders", Item=order(0) | {"state": {"S": "sent"}})
     states = [item["state"]["S"] for item in scan(client, "orders", IndexName="by-state")]
     assert sorted(states) == ["open"] * 4 + ["paid"] * 5 + ["sent"], states

@@ -1,11 +1,13 @@
 """Upgrades a cluster of the last release to today's program, as docs/OPERATIONS.md says: last_release.py BINARY RELEASE
 
 Four stores are replaced one after the other under a checked load, and one of them goes back once. While the cluster has both
-programs, each of them leads all ranges in turn, and serves the clients of the other.
+programs, each of them leads all ranges in turn, and serves the clients of the other. At the end the databases migrate.
 """
 
+import collections
 import itertools
 import json
+import math
 import random
 import shlex
 import sys
@@ -19,7 +21,7 @@ import redis
 
 import contents
 from clusters import BINARY, PATIENCE, Clients, Cluster, index, items, put, refused, run, until, wait_for_table
-from contents import SCRATCH, SCRATCH_DB
+from contents import MIGRATING, SCRATCH, SCRATCH_DB
 
 RELEASE = sys.argv[2]
 ACCOUNTS, BALANCE = 6, 100
@@ -156,6 +158,65 @@ class Load:
             assert [old for _, old, _ in changes] == [None] + [new for _, _, new in changes[:-1]], changes
 
 
+class MigrationLoad:
+    """Clients of the databases that migrate. They begin before the last node is replaced, and use only the other nodes."""
+
+    SCRIPT = "redis.call('INCR', KEYS[1]) redis.call('SELECT', ARGV[1]) return redis.call('INCR', KEYS[1])"
+
+    def __init__(self, nodes):
+        self.redis = {db: [contents.commands(node, db, redis.Redis).__self__ for node in nodes] for db in MIGRATING}
+        self.functions = [self.checked(it) for it in (self.count, self.move, self.script)]
+        # By function: its last count, and how many of its requests have had an unknown outcome.
+        self.counts, self.unknown = collections.Counter(), collections.Counter()
+        # No request that begins after this time may fail.
+        self.strict_from, self.longest_wait = math.inf, 0
+        self.redis[MIGRATING[0]][0].hset("moved", "count", 0)
+        self.blocked = redis.Connection(host=nodes[0].host, port=nodes[0].ports["Redis"], db=MIGRATING[0], protocol=2, socket_timeout=PATIENCE)
+        self.blocked.send_command("BLPOP", "awaited", 0)
+
+    def checked(self, function):
+        """`function` adds one to its counter, and returns the sum."""
+        def call():
+            time.sleep(0.02)
+            name, began = function.__name__, time.monotonic()
+            try:
+                count = function()
+            except redis.RedisError as error:
+                assert began < self.strict_from, f"{name}: {error!r}"
+                self.unknown[name] += 1
+                raise
+            skipped = count - self.counts[name] - 1
+            assert 0 <= skipped <= self.unknown[name], f"{name}: {count} follows {self.counts[name]}"
+            self.counts[name], self.unknown[name] = count, self.unknown[name] - skipped
+            if time.monotonic() >= self.strict_from:
+                self.longest_wait = max(self.longest_wait, time.monotonic() - began)
+        return call
+
+    def count(self):
+        return random.choice(self.redis[MIGRATING[2]]).incr("counter")
+
+    def move(self):
+        """Takes a hash to another database, counts there, and takes it back."""
+        home, away, _ = MIGRATING
+        multi = random.choice(self.redis[home]).pipeline()
+        multi.move("moved", away).select(away).hincrby("moved", "count").move("moved", home).select(home)
+        left, _, count, returned, _ = multi.execute()
+        assert left == returned == 1, (left, returned)
+        return count
+
+    def script(self):
+        return random.choice(self.redis[MIGRATING[1]]).eval(self.SCRIPT, 1, "scripted", MIGRATING[2])
+
+    def check_end(self, node):
+        first, second, third = (contents.commands(node, db) for db in MIGRATING)
+        assert int(second("GET", "scripted")) == int(third("GET", "scripted")) == self.counts["script"]
+        assert int(first("HGET", "moved", "count")) == self.counts["move"] and int(third("GET", "counter")) == self.counts["count"]
+        first("RPUSH", "awaited", "at last")
+        assert self.blocked.read_response() == [b"awaited", b"at last"]
+        assert [call("DBSIZE") for call in (first, second, third)] == [1, 1, 2]
+        print(f"{self.counts.total()} writes across the migration; the longest has waited {self.longest_wait:.2f} s")
+
+
 def is_retryable(error):
     if isinstance(error, botocore.exceptions.ClientError):
         return error.response["Error"]["Code"] in RETRYABLE_DYNAMO or "TransactionConflict" in str(error)
@@ -278,11 +339,17 @@ def check():
         check_mixed(cluster, clients, expected, replies, n3, n2)
         cluster.replace(n2, BINARY)
         assert contents.cluster_version(n2) == before
-        cluster.replace(n4, BINARY)
-        for node in cluster.nodes:
-            until("the cluster version rises", lambda: version_at(node) == newest)
+        migrating = MigrationLoad([n1, n2, n3])
+        with Clients(*migrating.functions) as others:
+            others.wait()
+            cluster.replace(n4, BINARY)
+            migrating.strict_from = time.monotonic()
+            for node in cluster.nodes:
+                until("the cluster version rises", lambda: version_at(node) == newest)
+            others.wait(20)
+        migrating.check_end(n4)
         clients.wait(20)
-    strange = [repr(error) for error in clients.failed if not is_retryable(error)]
+    strange = [repr(error) for error in clients.failed + others.failed if not is_retryable(error)]
     assert not strange, strange
     load.check_end(n4)
     print(f"cluster version {before}, then {newest}; {sum(clients.done)} checked operations, {len(clients.failed)} retryable errors")

@@ -4,6 +4,7 @@
 
 Five stores are 1 ms apart. The measured user sends one GET or SET at a time. The other user sends pipelines of 200 SETs on 50 connections.
 Its limit is REQUESTS a second on each node (default 200).
+As a control, it first sends that rate evenly and without a limit. That row shows what the admitted work itself costs the measured user.
 """
 import concurrent.futures
 import multiprocessing
@@ -38,6 +39,25 @@ def flood(doors, answered, stop):
                 unanswered[key.fileobj] = PIPELINE
 
 
+def polite(doors, rate, answered, stop):
+    """Sends the flood's SETs at even intervals, `rate` a second to each door, whether or not the replies have come."""
+    clients, selector = [resp.Connection(doors[n % len(doors)]) for n in range(CONNECTIONS)], selectors.DefaultSelector()
+    for client in clients:
+        client.ask("AUTH", "flood", "word")
+        client.ask("SELECT", 1)
+        selector.register(client.socket, selectors.EVENT_READ)
+    sent, began = 0, time.monotonic()
+    while not stop.is_set():
+        turn, n = divmod(sent, CONNECTIONS)
+        clients[n].socket.sendall(resp.encode("SET", f"flood:{n}:{turn % PIPELINE}", VALUE))
+        sent += 1
+        for key, _ in selector.select(0):
+            replies = key.fileobj.recv(1 << 16)
+            assert replies and b"-" not in replies, f"the polite user is refused: {replies[-200:]}"
+            answered.value += replies.count(b"\n")
+        time.sleep(max(0, began + sent / (rate * len(doors)) - time.monotonic()))
+
+
 def latencies(door):
     """In milliseconds."""
     found, end = [], time.monotonic() + SECONDS
@@ -66,6 +86,13 @@ if __name__ == "__main__":
         with resp.Connection(cluster.doors[0]) as admin:
             admin.ask(*"ACL SETUSER flood on >word ~* +@all".split())
         rows = [measure("alone", cluster.doors, answered)]
+        control = processes.Process(target=polite, args=(cluster.doors, limit, answered, stop), daemon=True)
+        control.start()
+        rows.append(measure("beside a polite user at the limit's rate", cluster.doors, answered))
+        assert control.is_alive(), "the polite user has failed"
+        stop.set()
+        control.join()
+        stop.clear()
         cluster.ctl("user", "set", "flood", f"requests={limit}")
         flooder = processes.Process(target=flood, args=(cluster.doors, answered, stop), daemon=True)
         flooder.start()

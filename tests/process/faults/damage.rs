@@ -4,7 +4,7 @@ use crate::cluster::{until, Cluster, Node};
 use crate::operator::{ask, command, keep_leaders, leader_of};
 use crate::resp::{describe, Reply};
 use rangekv_model::eval::View;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use serde_json::{json, Value};
@@ -113,7 +113,10 @@ fn a_leader_that_differs_and_a_damaged_file_are_replaced_from_the_majority() {
         &RocksConfig::default(),
     )
     .unwrap();
-    let (record, mut batch) = (keys::record_key(0, b"k7"), WriteBatch::default());
+    let (record, mut batch) = (
+        keys::record_key(Database::new(0), b"k7"),
+        WriteBatch::default(),
+    );
     let mut value = engine.get(&record).unwrap().to_vec();
     *value.last_mut().unwrap() ^= 1;
     batch.put(record, value);

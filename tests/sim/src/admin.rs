@@ -14,7 +14,7 @@ use prost::Message as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::Rng;
-use rangekv_model_redis::layout::keys::slot_start;
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::internal::admin_command::{
     Change, ChangeKind, ChangeReplicas, Kind, Merge, Split, TransferLeader,
 };
@@ -85,13 +85,14 @@ impl Admin {
         let key = keys.choose(&mut self.rng)?;
         let led = ranges.iter().find(|(d, _)| d.contains(key))?;
         let descriptor = &led.0;
-        let slot = u16::from_be_bytes([key[1], key[2]]);
+        let db = Database::of_key(key).map_or(Database::ZERO, |(_, db)| db);
+        let slot = db.slot_at(key);
         let at = match self.rng.random_range(0..4) {
             0 => key.clone(),
-            1 => slot_start(slot),
-            2 => slot_start((slot + 1).min(16_383)),
+            1 => db.slot_start(slot),
+            2 => db.slot_start((slot + 1).min(16_383)),
             // Any slot; often refused.
-            _ => slot_start(self.rng.random_range(0..16_384)),
+            _ => db.slot_start(self.rng.random_range(0..16_384)),
         };
         if !descriptor.contains(&at) || at == descriptor.start {
             return None;

@@ -17,6 +17,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::Rng;
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::{
     Body, EvaluatorId, LaneTag, Mark, Request, RequestError, Response, Route, StoreId, WriteId,
     INITIAL_TERM,
@@ -182,7 +183,8 @@ impl Client {
         let (evaluator, command, item) = match op {
             Op::Item(op) => (EvaluatorId::DYNAMO, op.command(name), Some(op.clone())),
             op => {
-                let command = encode_command(Protocol::Resp2, 0, &op.arguments(name));
+                let command =
+                    encode_command(Protocol::Resp2, Database::new(0), &op.arguments(name));
                 (EvaluatorId::REDIS, command, None)
             }
         };

@@ -13,6 +13,7 @@ use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use rand::seq::IteratorRandom;
 use rand::Rng;
+use rangekv_model::database::DatabaseSet;
 use rangekv_node::sentinel;
 use rangekv_node::sequencer::{SequencerDriver, SequencerMail, SequencerMailbox};
 use rangekv_node::tables::Ranges;
@@ -36,7 +37,7 @@ use std::time::Duration;
 const LOOK: Time = 50 * MS;
 
 /// A door tries a client's command or transaction for so long.
-const TIME_BUDGET: Duration = Duration::from_millis(2_500);
+pub(crate) const TIME_BUDGET: Duration = Duration::from_millis(2_500);
 
 /// Async work for a node, which it reaches through its backend for DynamoDB.
 pub type NodeWork = Box<dyn FnOnce(Ranges) -> BoxFuture<'static, Response> + Send>;
@@ -64,7 +65,7 @@ impl Node for Process {
     fn unix_micros(&self) -> u64 {
         0
     }
-    fn full_databases(&self) -> u32 {
+    fn full_databases(&self) -> DatabaseSet {
         rangekv_model::cache::CacheState::full_databases(&*self.0.eviction)
     }
     fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
@@ -128,6 +129,13 @@ impl Front {
             node.transactions.clone(),
             process,
         ));
+        // The door holds the node, which must be freed when its process ends.
+        let follower = Arc::downgrade(&door);
+        node.metadata.watch(Box::new(move |set, _| {
+            if let Some(door) = follower.upgrade() {
+                door.follow_migration(&set.records);
+            }
+        }));
         world.spawn(sentinel::watch(node.clone(), door.clone()));
         Front {
             door,
@@ -371,7 +379,7 @@ impl Cluster {
 }
 
 /// What the client hears.
-fn response(ended: Ended) -> Response {
+pub(crate) fn response(ended: Ended) -> Response {
     let why = match ended {
         Ok(reply) => return Ok(reply),
         Err(Failure::Conflict(unit)) => format!("{unit:?} was held"),

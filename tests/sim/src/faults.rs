@@ -6,6 +6,7 @@
 use crate::world::random::{log_uniform, stream};
 use crate::world::schedule::{Time, MS, SEC};
 use rand::Rng;
+use rangekv_proto::ClusterVersion;
 use std::fmt;
 use std::str::FromStr;
 
@@ -146,6 +147,8 @@ pub struct Faults {
     pub duration: Time,
     /// The nemesis begins after this time.
     pub calm: Time,
+    /// The first version of a cluster whose directories are prepared.
+    pub founded_at: ClusterVersion,
     /// Share of messages lost.
     pub loss: f64,
     /// Share of messages duplicated.
@@ -295,6 +298,7 @@ impl Faults {
             stores,
             duration,
             calm: 0,
+            founded_at: ClusterVersion::CURRENT,
             loss: share(on(Class::Loss), loss),
             duplicate: share(on(Class::Duplicate), duplicate),
             delay_mean: [200_000, delay_mean][usize::from(on(Class::Delay))],

@@ -293,9 +293,10 @@ impl Node {
         let (statistics, state) = self.open_engine(seed);
         let engine = Arc::new(Cached::new(state.clone(), CACHE_BYTES, seed));
         let indexes = self.indexes(shared.clone(), engine.clone());
+        let closed_to_search = closed.clone();
         let search = SearchModel {
             indexes: indexes.clone(),
-            closed: Box::new(|| 0),
+            closed: Box::new(move |cluster| closed_to_search.redis(cluster)),
         };
         let placement = Arc::new(WatchedPlacement(Arc::default()));
         let evaluators = Evaluators::new([

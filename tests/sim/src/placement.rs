@@ -9,6 +9,7 @@
 use crate::bugs;
 use crate::cluster::Cluster;
 use crate::faults::Class;
+use crate::run::Clients;
 use crate::startup::address;
 use crate::world::schedule::{Time, SEC};
 use bytes::Bytes;
@@ -113,11 +114,11 @@ impl Cluster {
         }
         self.commands.iter().for_each(|command| command.abort());
         self.begin_placement();
-        // A restore waits for all stores that are not removed.
+        // A restore or a migration waits for all stores that are not removed.
         let restores = self
             .tasks
             .as_ref()
-            .is_some_and(|it| it.clients == crate::run::Clients::Restore);
+            .is_some_and(|it| [Clients::Restore, Clients::Migration].contains(&it.clients));
         if let Some(lost) = self.nodes.iter().find(|it| it.wiped && restores) {
             self.set_store_state(lost.store, 2);
         }

@@ -4,6 +4,7 @@ use crate::cluster::{Cluster, Counts};
 use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, SEC};
+use rangekv_proto::ClusterVersion;
 use std::any::Any;
 use std::cell::RefCell;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -22,6 +23,7 @@ pub enum Clients {
     Cache,
     Restore,
     TableJobs,
+    Migration,
 }
 
 impl Clients {
@@ -48,6 +50,7 @@ impl Clients {
             Clients::Cache => "cache",
             Clients::Restore => "restore",
             Clients::TableJobs => "table-jobs",
+            Clients::Migration => "migration",
         })
     }
 
@@ -60,6 +63,7 @@ impl Clients {
                 | Clients::Cache
                 | Clients::Restore
                 | Clients::TableJobs
+                | Clients::Migration
         )
     }
 }
@@ -103,9 +107,12 @@ impl RunParameters {
             // The plain workload covers upgrades.
             without.push(Class::Upgrade);
         }
-        // Heartbeats bring the sum for eviction, and the stores whose majority keeps the metadata.
-        let needs_heartbeats =
-            [Clients::Cache, Clients::Restore, Clients::TableJobs].contains(&self.clients);
+        let migrates = self.clients == Clients::Migration;
+        // Programs that found a cluster give it their own version.
+        without.extend(migrates.then_some(Class::Bootstrap));
+        // Heartbeats bring the list of stores. These report to each other for eviction, and their majority keeps the metadata.
+        let needs_heartbeats = migrates
+            || [Clients::Cache, Clients::Restore, Clients::TableJobs].contains(&self.clients);
         let mut faults = Faults::draw_with(
             self.seed,
             needs_heartbeats.then_some(Class::Placement),
@@ -115,8 +122,11 @@ impl RunParameters {
             // In one range, no write is a transaction and no shard closes.
             faults.split_every = SEC;
         }
-        if [Clients::Restore, Clients::TableJobs].contains(&self.clients) {
-            // A restore begins only when all stores answer. Most seeds let it, so that their faults meet its loads.
+        if migrates {
+            faults.founded_at = ClusterVersion::BACKUPS;
+        }
+        if migrates || [Clients::Restore, Clients::TableJobs].contains(&self.clients) {
+            // A restore or a migration begins only when all stores answer. Most seeds let it, so that their faults meet its loads.
             faults.calm = self.seed % 4 * SEC;
             faults.duration += 10 * SEC;
         }

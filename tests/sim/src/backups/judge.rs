@@ -17,6 +17,7 @@ use rangekv_backup::{verify, Error};
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::backup::Catalog;
 use rangekv_proto::ClusterVersion;
@@ -130,16 +131,16 @@ impl Cluster {
             let stored = archive.read(number).await?;
             for point in &stored.object.points {
                 let point = archive.complete(&stored, *point).await?;
-                let from = match replayed.replace((point.start, point.end)) {
-                    Some((start, end)) if start == point.start => end,
+                let base = (point.start, point.catalog.has_separate_databases);
+                let from = match replayed.replace((base, point.end)) {
+                    Some((earlier, end)) if earlier == base => end,
                     _ => {
                         (state, self.counts.full_backups) =
                             (MemEngine::new(), self.counts.full_backups + 1);
                         point.start
                     }
                 };
-                let mut replay =
-                    Replay::new(archive, point.archive, &Mapping::Cluster, from, point.end);
+                let mut replay = Replay::of_point(archive, &point, &Mapping::Cluster, from);
                 while let Some(changes) = replay.next().await? {
                     verify::apply(changes, &state);
                 }
@@ -168,6 +169,7 @@ impl Cluster {
         }
         let catalog = Catalog {
             tables: cut.table.iter().cloned().collect(),
+            has_separate_databases: true,
             ..Catalog::default()
         };
         self.counts.entries += verify::check(state, &catalog, &table::layout)?.entries;
@@ -175,7 +177,7 @@ impl Cluster {
             evaluate(
                 &RedisModel,
                 state,
-                &encode_command(Protocol::Resp2, 0, args),
+                &encode_command(Protocol::Resp2, Database::new(0), args),
             )
         };
         let (client, (began, ended)) = (FIRST_CLIENT + self.counts.points as u32, cut.positions);

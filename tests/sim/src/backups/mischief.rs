@@ -8,7 +8,7 @@ use rangekv_backup::archive::writer::Writer;
 use rangekv_backup::archive::{Archive, Keys};
 use rangekv_backup::outside::World;
 use rangekv_backup::Error;
-use rangekv_model_redis::layout::keys::record_key;
+use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_proto::backup::checkpoint::Seen;
 use rangekv_proto::RangeDescriptor;
 use std::rc::Rc;
@@ -45,7 +45,7 @@ pub(super) fn keys(letters: &str) -> Keys {
 
 /// A key that only the other history has written.
 pub(super) fn ghost() -> Bytes {
-    record_key(0, b"ghost")
+    record_key(Database::new(0), b"ghost")
 }
 
 pub(super) async fn run(shared: Shared, mischief: Mischief) {

@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
-use rangekv_model_redis::layout::keys::record_key;
+use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_pd::operator::Scheduler;
 use rangekv_proto::internal::placement_command::{Kind, SetConfig};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
@@ -51,7 +51,7 @@ pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
         .iter()
         .flat_map(|it| it.names())
         .filter(|name| !name.starts_with(b"wallet"));
-    let hot = BTreeSet::from_iter(names.map(|name| record_key(0, &name)));
+    let hot = BTreeSet::from_iter(names.map(|name| record_key(Database::new(0), &name)));
     for cut in (1..5).filter_map(|n| hot.iter().nth(n * hot.len() / 5)) {
         let holder = cluster.led().into_iter().find(|it| it.0.contains(cut));
         if let Some((store, split)) = holder.and_then(|it| cluster.admin.split_at(&it, cut.clone()))

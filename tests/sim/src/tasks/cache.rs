@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::join;
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_node::operator::Cluster;
 use rangekv_proto::{RequestError, Response};
 use rangekv_router::txn::work::Ask;
@@ -176,8 +176,12 @@ impl Clients<'_> {
     /// Takes the TTLs of two keys away in one transaction. They are victims until it commits.
     async fn persist(&self, both: [&Hash; 2]) -> Response {
         let asks = both.map(|Hash { name, .. }| Ask {
-            units: vec![(keys::record_key(0, name.as_bytes()), true)],
-            command: encode_command(Protocol::Resp2, 0, &words(&format!("PERSIST {name}"))),
+            units: vec![(keys::record_key(Database::new(0), name.as_bytes()), true)],
+            command: encode_command(
+                Protocol::Resp2,
+                Database::new(0),
+                &words(&format!("PERSIST {name}")),
+            ),
         });
         self.door
             .call(Call::Ask(DoorRequest::Transaction(Box::new(Together(

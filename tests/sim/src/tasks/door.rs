@@ -15,7 +15,7 @@ use rand::Rng;
 use rangekv_backup::restore::{everything, Site};
 use rangekv_model_dynamo::command::{Command, Reply};
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_node::operator::CALL_TIME_MAX;
 use rangekv_node::tables::Ranges;
 use rangekv_proto::backup::{load, Scope};
@@ -213,6 +213,7 @@ impl Door {
 
     /// The same in any database.
     pub async fn redis_in(&self, db: u8, line: &str) -> Response {
+        let db = Database::new(db);
         let args = words(line);
         let command = RangeCommand {
             to: Destination::At(keys::record_key(db, &args[1])),

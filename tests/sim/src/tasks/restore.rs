@@ -51,7 +51,7 @@ const WRITTEN: u64 = u64::MAX;
 type Contents = BTreeMap<u64, u64>;
 
 fn record_key(key: u64) -> Bytes {
-    keys::record_key(0, format!("k{key}").as_bytes())
+    keys::record_key(keys::Database::new(0), format!("k{key}").as_bytes())
 }
 
 fn record(number: u64) -> Bytes {
@@ -270,6 +270,8 @@ impl Scenario<'_> {
             ClusterVersion::CURRENT.0,
             Catalog {
                 closed_databases: (number == 0).into(),
+                // The source migrates on the way.
+                has_separate_databases: number > 3,
                 ..Catalog::default()
             },
         );

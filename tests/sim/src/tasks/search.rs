@@ -14,7 +14,7 @@ use futures::future::join_all;
 use futures::join;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::Internal;
-use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::Search;
 use rangekv_model_search::door;
@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Other clients count the keys of database 0.
-const DATABASE: u8 = 3;
+const DATABASE: Database = Database::new(3);
 
 /// So many hashes, of which every [`SLOTS`]th lies in the same slot.
 const HASHES: usize = 24;

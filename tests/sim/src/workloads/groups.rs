@@ -13,7 +13,7 @@ use crate::world::random::{log_uniform, stream};
 use bytes::Bytes;
 use rand::seq::IteratorRandom;
 use rand::Rng;
-use rangekv_model_redis::layout::keys::record_key;
+use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_router_redis::reply;
 use std::collections::BTreeMap;
 
@@ -81,7 +81,7 @@ impl Groups {
 
     /// The records of all keys, near which ranges are split.
     pub fn records(&self) -> impl Iterator<Item = Bytes> + '_ {
-        self.names().map(|name| record_key(0, &name))
+        self.names().map(|name| record_key(Database::new(0), &name))
     }
 
     /// Whether what has happened to the streams can be explained.

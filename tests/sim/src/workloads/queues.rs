@@ -16,7 +16,7 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::Rng;
-use rangekv_model_redis::layout::keys::record_key;
+use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_router_redis::reply;
 
 /// Adds an element to each list.
@@ -66,7 +66,7 @@ impl Queues {
 
     /// The records of all keys, near which ranges are split.
     pub fn records(&self) -> impl Iterator<Item = Bytes> + '_ {
-        self.names().map(|name| record_key(0, &name))
+        self.names().map(|name| record_key(Database::new(0), &name))
     }
 
     /// Whether what has happened to the queues can be explained.

@@ -11,7 +11,7 @@ use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::Rng;
-use rangekv_model_redis::layout::keys::record_key;
+use rangekv_model_redis::layout::keys::{record_key, Database};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -71,7 +71,7 @@ impl Key {
         };
         key.record = match kind {
             KeyKind::Item => items::record(&key.name),
-            _ => record_key(0, &key.names()[0]),
+            _ => record_key(Database::new(0), &key.names()[0]),
         };
         key
     }
@@ -158,7 +158,7 @@ impl Workload {
         };
         let keeps = (0..keeps).map(|n| {
             let name = Bytes::from(format!("{KEPT}{n}"));
-            let record = record_key(0, &name);
+            let record = record_key(Database::new(0), &name);
             (name, record)
         });
         let connections = match rng.random_range(0..6) {

@@ -250,6 +250,6 @@ fn after_a_clear_anything_may_have_been_written() {
     let heard = store.run(&["\0FLUSH  100 ALL"]);
     let first = [b"k", b"l", b"m"].map(|key| keys::record_key(Database::new(0), key));
     let first = first.iter().min().expect("three keys");
-    let span = notices::bounds(first, &keys::slot_start(keys::SLOTS));
+    let span = notices::bounds(first, &keys::all_databases().end);
     assert_eq!(heard, [(notices::TAKEN_OVER, span, false)]);
 }

@@ -143,7 +143,7 @@ def limits():
     command = [b"*3\r\n$6\r\nEXISTS\r\n", b"$%d\r\n" % half, b"x" * half, b"\r\n"]
     within = half - 200
     said = answer(*command, b"$%d\r\n" % within, b"x" * within, b"\r\n")
-    assert b"client-query-buffer-limit" not in said, said
+    assert said == b":0\r\n" or b"a key whose name has 1 MiB" in said, said
     said = answer(*command, b"$%d\r\n" % half, b"x" * half, b"\r\n")
     assert said.startswith(b"-ERR") and str(most).encode() in said, said
     # A connection that is still counted, and then goes, would make room for one more.

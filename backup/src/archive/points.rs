@@ -8,7 +8,6 @@ use super::{Archive, Listing, Stored, SEARCH_READS_MAX};
 use crate::pb::{ArchivePosition, Catalog, Checksums, Object, Point, Proof, Window};
 use crate::replay::order;
 use crate::{checksums, time_text, Error};
-use rangekv_proto::ClusterVersion;
 use std::rc::Rc;
 
 /// Points are a second apart. So no unreadable object hides a better point for a time than one that is this near, ms.
@@ -235,11 +234,6 @@ impl Archive {
             let fault = "is damaged: it lacks a catalog".into();
             return Err(self.fault(point.catalog_object, fault).await);
         };
-        let version = ClusterVersion(point.cluster_version);
-        if version > ClusterVersion::BACKUPS && version.is_of_development_build() {
-            let why = format!("the backup is of cluster version {version}, which only development builds have had");
-            return Err(Error::Refused(why));
-        }
         Ok(RestorePoint {
             archive: holder.object.archive,
             cluster: holder.object.cluster,

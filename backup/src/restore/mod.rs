@@ -149,6 +149,12 @@ async fn find_again(
 async fn check_version(site: Site<'_>, point: &RestorePoint) -> Result<Description, Error> {
     let destination = tailer::describe(site.destination).await?;
     let version = destination.cluster_version;
+    if ClusterVersion(point.cluster_version).is_of_development_build() {
+        return Err(Error::Refused(format!(
+            "the backup is of cluster version {}, which only development builds have had",
+            point.cluster_version
+        )));
+    }
     if version < point.cluster_version {
         return Err(Error::Refused(format!(
             "the backup is of cluster version {}, and this cluster has version {version}: upgrade it first",

@@ -103,9 +103,10 @@ impl<'a> Export<'a> {
         process: &'a Process<'a>,
     ) -> Result<Self> {
         let (point, listing) = process.wait(archive.checked_point(at_ms))?;
-        if point.cluster_version > ClusterVersion::CURRENT.0 {
+        let version = ClusterVersion(point.cluster_version);
+        if version > ClusterVersion::CURRENT || version.is_of_development_build() {
             return Err(Error::Refused(format!(
-                "the data is of cluster version {}: export it with a newer rangekv",
+                "the data is of cluster version {}: export it with the rangekv that has written it",
                 point.cluster_version
             )));
         }

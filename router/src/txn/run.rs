@@ -359,7 +359,28 @@ impl TxnRun {
         }
     }
 
+    /// Each round copies, hashes and compares its units dozens of times, also on the leaders' workers, and a lock puts them into the log. With
+    /// keys of many megabytes that would cause elections. A wait has only one round.
+    fn refusal_of_long_unit(&self, next: &Next) -> Option<DoorError> {
+        const UNIT_BYTES_MAX: usize = 1 << 20;
+        let (Next::OptimisticRead(asks)
+        | Next::Step(asks)
+        | Next::Commit(asks)
+        | Next::SpeculativeRun { asks, .. }) = next
+        else {
+            return None;
+        };
+        let mut units = asks.iter().flat_map(|ask| &ask.units);
+        let why =
+            "a key whose name has 1 MiB or more can't be used together with keys of other ranges";
+        (units.any(|(unit, _)| unit.len() > UNIT_BYTES_MAX) && self.work.farewell().is_none())
+            .then(|| DoorError::Invalid(why.into()))
+    }
+
     fn carry_out(&mut self, next: Next, io: Io<'_>) -> Flow {
+        if let Some(error) = self.refusal_of_long_unit(&next) {
+            return Flow::End(Err(Failure::Door(error)));
+        }
         // A read that is disturbed would otherwise find its busy units one by one, each in a try of its own.
         if let Next::SpeculativeRun { asks, .. } | Next::OptimisticRead(asks) = &next {
             let may_lock = self.retries.repeats > 0 || matches!(next, Next::SpeculativeRun { .. });

@@ -147,6 +147,8 @@ pub struct Faults {
     pub duration: Time,
     /// The nemesis begins after this time.
     pub calm: Time,
+    /// It spares machines and links until a migration reaches this phase, and then strikes at once.
+    pub spared_until: Option<rangekv_proto::migration::Phase>,
     /// The first version of a cluster whose directories are prepared.
     pub founded_at: ClusterVersion,
     /// Share of messages lost.
@@ -298,6 +300,7 @@ impl Faults {
             stores,
             duration,
             calm: 0,
+            spared_until: None,
             founded_at: ClusterVersion::CURRENT,
             loss: share(on(Class::Loss), loss),
             duplicate: share(on(Class::Duplicate), duplicate),

@@ -180,6 +180,19 @@ impl Cluster {
             | Trouble::FastDisk(_)
             | Trouble::DiskFree(_) => {}
             _ if self.healed => return Ok(()),
+            Trouble::Partition
+            | Trouble::Clog
+            | Trouble::Crash
+            | Trouble::Pause
+            | Trouble::Deafen
+            | Trouble::Amnesia
+            | Trouble::SlowDisk
+            | Trouble::DiskFull
+                if self.faults.spared_until.is_some() =>
+            {
+                self.come_again(trouble);
+                return Ok(());
+            }
             _ => self.note(9, self.nodes.len(), self.interval(&trouble)),
         }
         match trouble.clone() {

@@ -4,6 +4,7 @@ use crate::cluster::{Cluster, Counts};
 use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, SEC};
+use rangekv_proto::migration::Phase;
 use rangekv_proto::ClusterVersion;
 use std::any::Any;
 use std::cell::RefCell;
@@ -124,6 +125,9 @@ impl RunParameters {
         }
         if migrates {
             faults.founded_at = ClusterVersion::BACKUPS;
+            // The switch needs all stores, so under steady faults it comes only after them.
+            let phases = [Phase::Paused, Phase::Frozen, Phase::Switched];
+            faults.spared_until = phases.get((self.seed % 5) as usize).copied();
         }
         if migrates || [Clients::Restore, Clients::TableJobs].contains(&self.clients) {
             // A restore or a migration begins only when all stores answer. Most seeds let it, so that their faults meet its loads.

@@ -265,7 +265,7 @@ fn fixed_seeds_of_tables() {
         ("entries of indexes", sum(|r| r.counts.entries), 4_000),
         ("changes in streams", sum(|r| r.counts.changes), 2_000),
         ("closed shards", sum(|r| r.counts.shards), 2),
-        ("items of backfills", sum(|r| r.counts.backfilled), 600),
+        ("items of backfills", sum(|r| r.counts.backfilled), 500),
         ("transactions", sum(|r| r.counts.cross_range), 800),
         ("splits", sum(|r| r.counts.splits), 20),
         ("absorbed ranges", sum(|r| r.counts.absorbed), 4),

@@ -156,10 +156,12 @@ fn a_waiting_command_loses_its_database() {
 
 #[test]
 fn a_change_of_the_user_gives_waiting_commands_no_other_database() {
-    for (change, answer) in [("RESET", "+RESET\r\n"), ("AUTH u p", OK)] {
+    for (change, answer) in [("AUTH u p", OK), ("RESET", "+RESET\r\n")] {
         let mut world = world();
         assert_eq!(admin(&world, "ACL SETUSER u on >p ~* +@all db=4"), OK);
-        assert_eq!(admin(&world, "ACL SETUSER default >other"), OK);
+        if change == "RESET" {
+            assert_eq!(admin(&world, "ACL SETUSER default >other"), OK);
+        }
         world.ask("SELECT 3");
         world.send("BLPOP a 0.1");
         world.send("INFO keyspace");

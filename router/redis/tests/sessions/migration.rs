@@ -92,6 +92,9 @@ fn a_blocked_client_outlasts_refusals_and_moves_to_the_new_keys() {
         let mut world = interleaved();
         world.door.set_migration(Phase::Switched, 15);
         world.ask(gives);
+        // The connection that has pushed would begin with a wait, not with a try.
+        world.session = session(&world.door, 8);
+        world.ask("SELECT 1");
         world.door.set_migration(Phase::Copying, 15);
         assert_eq!(run(&mut world, &[asks], 200), "");
         // The leaders are frozen before the door hears of it.

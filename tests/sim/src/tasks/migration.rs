@@ -8,8 +8,9 @@
 use super::clients::Notes;
 use super::door::{words, Call, Door};
 use super::Tasks;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Event};
 use crate::door::{response, DoorRequest, TIME_BUDGET};
+use crate::nemesis::Trouble;
 use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -96,6 +97,22 @@ impl Cluster {
         let phases = nodes
             .map(|it| migration::phase(&it.metadata.latest().records, it.shared.cluster_version()));
         notes.phase.set(phases.max().unwrap_or(Phase::Waiting));
+        if self
+            .faults
+            .spared_until
+            .take_if(|it| notes.phase.get() >= *it)
+            .is_some()
+        {
+            for (every, trouble) in [
+                (self.faults.crash_every, Trouble::Crash),
+                (self.faults.partition_every, Trouble::Partition),
+            ] {
+                if every > 0 {
+                    self.schedule
+                        .after(door.draw(200 * MS), Event::Trouble(trouble));
+                }
+            }
+        }
         self.counts.migrations |= u64::from(notes.phase.get() >= Phase::Switched && !self.healed);
         if self.archives.is_none() && notes.entries.get() >= WRITES_BEFORE {
             let archives = door.world().archives.clone();

@@ -345,7 +345,7 @@ fn fixed_seeds_of_migrations() {
     at_least(&[
         ("writes", sum(|r| r.counts.entries), 1_000),
         ("writes during a pause", sum(|r| r.counts.changes), 30),
-        ("switches under faults", sum(|r| r.counts.migrations), 3),
+        ("pauses under faults", sum(|r| r.counts.migrations), 3),
         ("crashes", sum(|r| r.counts.crashes), 6),
     ]);
 }

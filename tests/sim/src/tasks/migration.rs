@@ -113,7 +113,7 @@ impl Cluster {
                 }
             }
         }
-        self.counts.migrations |= u64::from(notes.phase.get() >= Phase::Switched && !self.healed);
+        self.counts.migrations |= u64::from(notes.phase.get() >= Phase::Paused && !self.healed);
         if self.archives.is_none() && notes.entries.get() >= WRITES_BEFORE {
             let archives = door.world().archives.clone();
             archives.lock().is_ended = true;

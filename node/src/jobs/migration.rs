@@ -1,4 +1,4 @@
-//! The job that runs the [migration](rangekv_backup::migration) of Redis's databases, and then raises the cluster's version.
+//! The job that runs the [`migration`] of Redis's databases, and then raises the cluster's version.
 
 use super::execute::JobAttempt;
 use crate::operator::wire::JobProgress;

@@ -165,6 +165,16 @@ impl Cluster {
         }
     }
 
+    /// Whether this fault must wait until a migration has reached its phase.
+    fn spares_migration(&self, trouble: &Trouble) -> bool {
+        use Trouble::{Amnesia, Clog, Crash, Deafen, DiskFull, Partition, Pause, SlowDisk};
+        self.faults.spared_until.is_some()
+            && matches!(
+                trouble,
+                Partition | Clog | Crash | Pause | Deafen | Amnesia | SlowDisk | DiskFull
+            )
+    }
+
     /// Starts or ends a fault.
     pub(crate) fn trouble(&mut self, trouble: Trouble) -> Result<(), String> {
         match &trouble {
@@ -180,16 +190,7 @@ impl Cluster {
             | Trouble::FastDisk(_)
             | Trouble::DiskFree(_) => {}
             _ if self.healed => return Ok(()),
-            Trouble::Partition
-            | Trouble::Clog
-            | Trouble::Crash
-            | Trouble::Pause
-            | Trouble::Deafen
-            | Trouble::Amnesia
-            | Trouble::SlowDisk
-            | Trouble::DiskFull
-                if self.faults.spared_until.is_some() =>
-            {
+            _ if self.spares_migration(&trouble) => {
                 self.come_again(trouble);
                 return Ok(());
             }

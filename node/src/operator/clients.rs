@@ -84,7 +84,8 @@ impl ClientLoad {
     fn ranked(self) -> ClientLoad {
         let bytes = |it: &ClientInfo| it.received_bytes + it.sent_bytes;
         ClientLoad {
-            slowest: top(self.slowest, SHOWN, |it| it.took_us),
+            // With a threshold of 0, the log has commands that took less than a microsecond.
+            slowest: top(self.slowest, SHOWN, |it| it.took_us.max(1)),
             most_commands: top(self.most_commands, SHOWN, |it| it.commands),
             most_bytes: top(self.most_bytes, SHOWN, bytes),
             ..self

@@ -25,6 +25,8 @@ pub struct Memory {
     pub refuses_deletes: Cell<bool>,
     /// It takes no object until one is removed.
     pub is_full: Cell<bool>,
+    /// All objects go just before the next one is created.
+    pub vanishes: Cell<bool>,
 }
 
 impl Target for Memory {
@@ -35,6 +37,9 @@ impl Target for Memory {
     fn create(&self, name: &str, bytes: Bytes) -> Call<bool> {
         if self.is_full.get() {
             return Box::pin(ready(Err("no space left".into())));
+        }
+        if self.vanishes.take() {
+            self.objects.take();
         }
         let is_free = self.overwrites.get() || !self.objects.borrow().contains_key(name);
         self.objects

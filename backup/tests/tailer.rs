@@ -272,6 +272,10 @@ fn a_lost_end_gets_a_new_full_backup_and_a_lost_archive_nothing() {
     let mut tailer = reopen(&target).unwrap();
     step_until(&store, &mut tailer, |it| it.trouble().is_none());
     assert_eq!(tailer.stored().last().unwrap().full_backup, last + 1);
+    target.vanishes.set(true);
+    let refusal = reopen(&target).err().unwrap().to_string();
+    assert!(refusal.contains("has lost the archive"), "{refusal}");
+    assert!(target.objects.borrow().is_empty());
 }
 
 /// An archive with two proven full backups, and the first object of the second one.

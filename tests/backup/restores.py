@@ -190,7 +190,7 @@ def some_keys(cluster):
 
 
 def emptied_target(cluster):
-    # The last step has restarted a store. A tailer that is just starting would take the loss for damage, and begin a full backup.
+    # The last step has restarted a store.
     cluster.wait_for_point()
     os.rename("archive", "removed")
     until("the loss is trouble", lambda: "has lost the archive" in (cluster.backup()["trouble"] or ""))

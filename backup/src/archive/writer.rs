@@ -95,11 +95,14 @@ impl Writer {
             archive.last.take();
         }
         // lost-archive-stays-lost
-        if expected != 0 && expected != open.archive {
-            return Err(Error::Refused(format!(
+        let lost = || {
+            Error::Refused(format!(
                 "{} has lost the archive that it held, or is a new target. Mount it or put it back, or begin a new archive with `rangekv backup reset`",
                 archive.name()
-            )));
+            ))
+        };
+        if expected != 0 && expected != open.archive {
+            return Err(lost());
         }
         if open.keys.values().next_back() != Some(&archive.keys.id()) {
             open.keys.insert(open.number, archive.keys.id());
@@ -108,8 +111,14 @@ impl Writer {
         let marker = || archive.target.create(MARKER, MARKER_TEXT.into());
         let is_new = marker()
             .await
-            .or_else(|why| (open.number > 1).then_some(false).ok_or(why));
-        if is_new.map_err(Error::Target)? && marker().await.map_err(Error::Target)? {
+            .or_else(|why| (open.number > 1).then_some(false).ok_or(why))
+            .map_err(Error::Target)?;
+        // The marker may have been missing because the whole archive has gone since it was read.
+        if is_new && open.number > 1 && archive.list(0).await?.is_empty() {
+            archive.target.delete(MARKER).await.map_err(Error::Target)?;
+            return Err(lost());
+        }
+        if is_new && marker().await.map_err(Error::Target)? {
             archive.target.delete(MARKER).await.map_err(Error::Target)?;
             return Err(Error::Refused(format!(
                 "{} has created one object twice. An archive needs conditional writes (If-None-Match)",

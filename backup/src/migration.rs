@@ -232,7 +232,7 @@ impl Migration<'_> {
         }
         while let Some(Span { start, end }) = self.unread.first_in(&old_span()) {
             let (mut ranges, mut copies) =
-                (each_range(start.clone()..end.clone()), Copies::default());
+                (each_range(start.clone()..end.clone()), MigratedWrites::default());
             let mut goes_on = true;
             while !ranges.is_done() && copies.bytes < BATCH_BYTES && goes_on {
                 copies.write_all(self.site.read(&mut ranges, &read).await?);
@@ -272,7 +272,7 @@ impl Migration<'_> {
             .chain(entries::states(&cut))
             .collect();
         let mut logs = Logs::new(&self.cut, &cut, &seen);
-        let mut copies = Copies::default();
+        let mut copies = MigratedWrites::default();
         while logs
             .read(self.site.destination, BATCH_BYTES, &mut copies)
             .await?
@@ -294,7 +294,7 @@ impl Migration<'_> {
     }
 
     /// A failed load ends the attempt, since the loader has tried for a minute, and some loads may still take effect.
-    async fn load(&mut self, mut copies: Copies) -> Result<(), Error> {
+    async fn load(&mut self, mut copies: MigratedWrites) -> Result<(), Error> {
         if self.loader.record.migration() != Phase::Copying && !copies.changes.cleared.is_empty() {
             // That may take minutes, and clients wait.
             return Err(Error::Cluster(
@@ -309,12 +309,12 @@ impl Migration<'_> {
 
 /// Changes of the old records, under their new keys.
 #[derive(Default)]
-struct Copies {
+struct MigratedWrites {
     changes: Changes,
     bytes: u64,
 }
 
-impl WriteSink for Copies {
+impl WriteSink for MigratedWrites {
     fn write_all(&mut self, writes: Vec<Write>) {
         for (key, value) in writes {
             if let Some((_, db)) = Database::of_key(&key).filter(|(_, db)| db.is_interleaved()) {

@@ -11,7 +11,6 @@
 
 use crate::slots::{self, SLOTS, TAG};
 use bytes::Bytes;
-use rangekv_proto::migration::Phase;
 use std::ops::Range;
 
 /// Bytes of the header.
@@ -45,14 +44,6 @@ impl Layout {
     pub const DEFAULT: Layout = Layout::Separate {
         last: DATABASES_DEFAULT - 1,
     };
-
-    /// The layout of a cluster in this phase of its migration.
-    pub fn of(phase: Phase, last: u8) -> Layout {
-        if phase < Phase::Switched {
-            return Layout::Interleaved;
-        }
-        Layout::Separate { last }
-    }
 
     /// The highest number of a database.
     pub fn last(self) -> u8 {

@@ -56,9 +56,9 @@ pub struct Eviction {
     statistics: AccessStatistics,
     counts: Counts,
     /// The databases whose reads, and whose writes, count as accesses.
-    tracked: [SharedSet; 2],
+    tracked: [AtomicDatabaseSet; 2],
     /// See [`CacheState::full_databases`].
-    full: SharedSet,
+    full: AtomicDatabaseSet,
     state: Mutex<State>,
     /// The limits have changed.
     changed: Notify,
@@ -87,9 +87,9 @@ struct State {
 
 /// A set that is read without a lock. Each database's membership changes atomically.
 #[derive(Default)]
-struct SharedSet([AtomicU64; 4]);
+struct AtomicDatabaseSet([AtomicU64; 4]);
 
-impl SharedSet {
+impl AtomicDatabaseSet {
     fn load(&self) -> DatabaseSet {
         DatabaseSet(self.0.each_ref().map(|it| it.load(Relaxed)))
     }

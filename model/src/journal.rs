@@ -1,9 +1,11 @@
-//! The contract between a store and an index that a model derives from its records, in memory.
+//! The contract between a store and an index that a model derives from its records.
 //!
 //! A *journal* names the units of a range that were written since the index last read them.
 //!
 //! Invariant (journal-complete): a unit that is not in the journal has the same records in the applied state as when it was last
 //! [forgotten](Journal::forget), or as when the journal was opened. If the store can't say that, the journal is lost.
+//!
+//! A follower may show a unit as settled that is half written. The rest of the write names the unit again, before the replica can serve.
 
 use crate::eval::View;
 use bytes::Bytes;
@@ -16,10 +18,15 @@ pub type Bounds = (Bytes, Bytes);
 /// The unit of a record that the journal is to note; `None` for any other record.
 pub type Filter = Box<dyn Fn(&[u8]) -> Option<&[u8]> + Send + Sync>;
 
+/// About the memory that a unit takes in a journal.
+pub fn unit_bytes(unit: &[u8]) -> usize {
+    unit.len() + 80
+}
+
 /// The applied state of a store.
 pub trait Journals: Send + Sync {
-    /// The ranges that the store leads.
-    fn led(&self) -> Vec<Bounds>;
+    /// The ranges of which the store has a replica, whether that leads, follows or learns.
+    fn replicas(&self) -> Vec<Bounds>;
 
     /// Calls `read` with the range's bounds. Returns whether the applied state had all visible writes of the range meanwhile: the store
     /// held its lease, and no unit was locked or half written at the start.
@@ -31,18 +38,21 @@ pub trait Journals: Send + Sync {
 
 /// See the module's documentation. It ends when it is dropped.
 pub trait Journal: Send + Sync {
-    /// How many units it names; `None` = it is lost.
+    /// The sum of its [`unit_bytes`]; `None` = it is lost.
     fn backlog(&self) -> Option<usize>;
 
-    /// The applied state of this moment, and the units that the journal names. `None` = it is lost.
-    fn changes(&self) -> Option<Changes>;
+    /// All units that it names, also after its range has split or merged. `None` = it is lost.
+    fn units(&self) -> Option<Vec<Bytes>>;
+
+    /// The applied state of this moment, and the first units that the journal names. `None` = it is lost, or the store no longer has a
+    /// range with its bounds.
+    fn changes(&self, settled_max: usize) -> Option<Changes>;
 
     /// Removes the settled units, unless they were written again.
     fn forget(&self, changes: &Changes);
 
-    /// To be called for each unit that is read from a state without being one of its changes. The journal names the unit if the state
-    /// may have only a part of a write to it.
-    fn recheck(&self, unit: &[u8]);
+    /// Names these units as if they had just been written.
+    fn add(&self, units: Vec<Bytes>);
 }
 
 /// See [`Journal::changes`].
@@ -53,6 +63,8 @@ pub struct Changes {
     pub settled: Vec<Bytes>,
     /// Units that are being written. `state` may be wrong about them.
     pub unsettled: Vec<Bytes>,
+    /// The journal names no other units.
+    pub is_all: bool,
     /// The number of the last write that `state` certainly has.
     pub number: u64,
 }

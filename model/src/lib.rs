@@ -9,6 +9,7 @@ pub mod footprint;
 pub mod journal;
 pub mod keyspace;
 pub mod memory;
+pub mod meter;
 pub mod quarantine;
 pub mod slots;
 pub mod statistics;

@@ -36,6 +36,21 @@ pub struct Usage {
 /// Says whether an evaluation may go on.
 pub type Guard = Arc<dyn Fn(Usage) -> bool + Send + Sync>;
 
+static NEW_GUARD: OnceLock<Box<dyn Fn() -> Guard + Send + Sync>> = OnceLock::new();
+
+/// Sets how this process answers [`new_guard`]. Only the first call counts.
+pub fn set_guards(new_guard: impl Fn() -> Guard + Send + Sync + 'static) {
+    NEW_GUARD.get_or_init(|| Box::new(new_guard));
+}
+
+/// A guard for work that begins now, from the process's memory budget. Without a budget it always agrees.
+pub fn new_guard() -> Guard {
+    match NEW_GUARD.get() {
+        Some(new_guard) => new_guard(),
+        None => Arc::new(|_| true),
+    }
+}
+
 static IS_SAFE: OnceLock<Box<dyn Fn(usize) -> bool + Send + Sync>> = OnceLock::new();
 
 /// Sets how this process answers [`is_safe`]. Only the first call counts.
@@ -132,10 +147,29 @@ fn ask(next_bytes: usize) {
         guard(*usage).then_some(())
     });
     if agrees.is_none() {
-        // Destructors must not be given up again.
-        LEFT.set(usize::MAX);
-        GUARDED.take();
-        give_up();
+        refuse();
+    }
+}
+
+fn refuse() -> ! {
+    // Destructors must not be given up again.
+    LEFT.set(usize::MAX);
+    GUARDED.take();
+    give_up()
+}
+
+static SCHEDULER: OnceLock<fn() -> bool> = OnceLock::new();
+
+/// Sets what a [`checkpoint`] calls. It may sleep, and says whether the thread's work goes on. Only the first call counts.
+pub fn set_scheduler(goes_on: fn() -> bool) {
+    SCHEDULER.get_or_init(|| goes_on);
+}
+
+/// Lets the process pause a [`guarded`] evaluation, or end it as if its guard had refused. Code that counts steps calls this.
+pub fn checkpoint() {
+    let may_end = !time_budget::is_running() && GUARDED.with_borrow(Option::is_some);
+    if may_end && !std::thread::panicking() && SCHEDULER.get().is_some_and(|goes_on| !goes_on()) {
+        refuse();
     }
 }
 

@@ -76,9 +76,12 @@ pub fn used_ns() -> u64 {
     RUNNING.get().map_or(0, |stopwatch| stopwatch.used_ns)
 }
 
-/// Gives a brief evaluation up if its time is over.
+/// Gives a brief evaluation up if its time is over. For a slow one, this is a [checkpoint](crate::memory::checkpoint).
 pub(crate) fn look() {
-    RUNNING.set(RUNNING.get().map(Stopwatch::look));
+    match RUNNING.get() {
+        Some(stopwatch) => RUNNING.set(Some(stopwatch.look())),
+        None => crate::memory::checkpoint(),
+    }
 }
 
 /// Says that the evaluation goes through so many bytes in memory, which takes no steps.

@@ -40,13 +40,17 @@ fn keep_files_from_others() {
 
 /// A panic of a thread of ours is a broken invariant, or leaves work undone for ever: the
 /// process ends, and others take over. A panic of one connection's task or turn ends that
-/// connection, and one of a received snapshot that snapshot.
+/// connection, and one of a received snapshot that snapshot. One in search fails a document or a query.
 fn end_with_panics_of_threads() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
+        if rangekv_model::meter::is_tolerated() {
+            return;
+        }
         report(panic);
         match std::thread::current().name() {
             Some(IO_THREADS | REDIS_THREADS | SNAPSHOT_THREADS) => {}
+            _ if rangekv_model::meter::is_contained() => {}
             _ => std::process::abort(),
         }
     }));

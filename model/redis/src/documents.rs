@@ -7,10 +7,14 @@ use crate::layout::meta::Meta;
 use crate::layout::value::Value;
 use crate::types::hash::hash_expiry;
 use bytes::Bytes;
+use rangekv_model::database::HEADER_BYTES;
 use rangekv_model::eval::View;
 
-/// A page ends after so many records, or bytes of records that it keeps.
+/// A page ends after it has visited so many records, or bytes.
 const PAGE: (usize, usize) = (1_000, 1 << 20);
+
+/// A seek costs about as much as to step over so many records, or bytes.
+const SEEK: (usize, usize) = (8, 16 << 10);
 
 /// The fields of a hash that have not expired at one time.
 pub struct Hash<'a> {
@@ -64,34 +68,94 @@ pub fn next_expiry_ms(value: &Value<Bytes>) -> Option<u64> {
     Meta::next_expiry_of(value)
 }
 
-/// The first own records of the database `db` in `[start, end)` whose record keys are `wanted`, and where to go on.
-pub fn page(
-    view: &dyn View,
+/// The keys of one database that begin with any of some prefixes.
+pub struct Prefixes {
     db: Database,
-    (start, end): (&Bytes, &Bytes),
-    wanted: &dyn Fn(&[u8]) -> bool,
-) -> (Vec<(Bytes, Bytes)>, Bytes) {
-    let span = db.span();
-    let (mut at, until) = (span.start.max(start.clone()), span.end.min(end.clone()));
-    let (mut found, mut visited, mut bytes) = (Vec::new(), 0, 0);
-    while at < until && visited < PAGE.0 && bytes < PAGE.1 {
-        let mut next = None;
-        view.scan(&at, &until, &mut |key, record| {
-            next = match db.skip(key) {
-                _ if visited >= PAGE.0 || bytes >= PAGE.1 => Some(Bytes::copy_from_slice(key)),
-                Some(own) => Some(own),
-                _ if !keys::is_metadata(key) => keys::next_user_key_prefix(key),
-                _ if wanted(key) => {
-                    bytes += record.len();
-                    found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(record)));
-                    None
-                }
-                _ => None,
-            };
-            visited += 1;
-            continue_if(next.is_none())
-        });
-        at = next.unwrap_or_else(|| end.clone());
+    /// As record keys have them behind their header. They are sorted, and none begins with another.
+    escaped: Vec<Bytes>,
+}
+
+impl Prefixes {
+    /// `prefixes` are those of user keys.
+    pub fn new(db: Database, prefixes: &[Bytes]) -> Prefixes {
+        let escape = |prefix: &Bytes| {
+            let key = keys::record_key(db, prefix);
+            key.slice(HEADER_BYTES..HEADER_BYTES + key.len() - keys::PLAIN_KEY_EXTRA_BYTES)
+        };
+        Prefixes::of_escaped(db, prefixes.iter().map(escape).collect())
     }
-    (found, if at < until { at } else { end.clone() })
+
+    /// The keys that any of `all` has. They all belong to `db`.
+    pub fn union<'a>(db: Database, all: impl Iterator<Item = &'a Prefixes>) -> Prefixes {
+        Prefixes::of_escaped(db, all.flat_map(|it| &it.escaped).cloned().collect())
+    }
+
+    fn of_escaped(db: Database, mut escaped: Vec<Bytes>) -> Prefixes {
+        escaped.sort();
+        escaped.dedup_by(|later, earlier| later.starts_with(earlier));
+        Prefixes { db, escaped }
+    }
+
+    /// Whether a record key has one of the prefixes.
+    pub fn has(&self, record: &[u8]) -> bool {
+        self.db.contains(record) && {
+            let name = &record[HEADER_BYTES..];
+            let before = self.around(name).0.last();
+            before.is_some_and(|prefix| name.starts_with(prefix))
+        }
+    }
+
+    /// The record keys of its first keys in `[start, end)`, and where to go on. That span lies within the database's. It seeks to the
+    /// prefixes in each slot, so its cost is bounded however many other keys there are. `spend` counts its steps.
+    pub fn page(
+        &self,
+        view: &dyn View,
+        (start, end): &(Bytes, Bytes),
+        spend: &dyn Fn(u64),
+    ) -> (Vec<Bytes>, Bytes) {
+        let (mut found, mut at, mut visited) = (Vec::new(), start.clone(), (0, 0));
+        let is_below =
+            |count: (usize, usize), max: (usize, usize)| count.0 < max.0 && count.1 < max.1;
+        while at < *end && is_below(visited, PAGE) {
+            let (mut next, mut skipped) = (None, (0, 0));
+            view.scan(&at, end, &mut |key, record| {
+                let bytes = key.len() + record.len();
+                visited = (visited.0 + 1, visited.1 + bytes);
+                skipped = (skipped.0 + 1, skipped.1 + bytes);
+                if self.has(key) && keys::is_metadata(key) {
+                    found.push(Bytes::copy_from_slice(key));
+                    skipped = (0, 0);
+                }
+                let goes_on = is_below(visited, PAGE) && is_below(skipped, SEEK);
+                if !goes_on {
+                    next = self.after(key);
+                }
+                continue_if(goes_on)
+            });
+            at = next.filter(|it| it < end).unwrap_or_else(|| end.clone());
+        }
+        spend(visited.0 as u64);
+        (found, at)
+    }
+
+    /// The prefixes up to `name`, and those behind it.
+    fn around(&self, name: &[u8]) -> (&[Bytes], &[Bytes]) {
+        let at = self.escaped.partition_point(|it| it[..] <= *name);
+        self.escaped.split_at(at)
+    }
+
+    /// The first place behind `record` at which one of its keys may begin.
+    fn after(&self, record: &[u8]) -> Option<Bytes> {
+        if self.has(record) || !self.db.contains(record) {
+            let next = self.db.skip(record);
+            let next = next.or_else(|| keys::next_user_key_prefix(record));
+            return Some(next.unwrap_or_else(|| [record, &[0]].concat().into()));
+        }
+        let (slot, _) = keys::slot_and_database(record)?;
+        let (slot, prefix) = match self.around(&record[HEADER_BYTES..]).1.first() {
+            Some(prefix) => (slot, prefix),
+            None => (slot + 1, self.escaped.first()?),
+        };
+        Some([&self.db.header(slot)[..], &prefix[..]].concat().into())
+    }
 }

@@ -12,6 +12,18 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     Pattern::new(pattern).matches(text, &|_| {})
 }
 
+/// Whether `pattern` matches every text that begins with `prefix`: it matches the prefix, and ends with a star.
+/// Only `*` covers the empty prefix. Some other patterns that would do, such as `*?`, are not recognized.
+pub fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
+    let read = Pattern::new(pattern);
+    let (mut rest, mut ends_with_star) = (&read.0[..], false);
+    while let Some(first) = rest.first() {
+        ends_with_star = *first == b'*';
+        rest = &rest[match_one(rest, 0).0..];
+    }
+    pattern == b"*" || (ends_with_star && read.matches(prefix, &|_| {}))
+}
+
 /// A pattern that can be compared with many texts. Each comparison takes time for the text, however long the pattern's
 /// classes and runs of stars are.
 ///
@@ -270,7 +282,7 @@ fn write_class(class: &[bool; 256], pattern: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{matches, Pattern, Segment};
+    use super::{covers, matches, Pattern, Segment};
     use proptest::prelude::*;
     use std::cell::Cell;
 
@@ -313,6 +325,19 @@ mod tests {
                 expected,
                 "{pattern} {text}"
             );
+        }
+    }
+
+    #[test]
+    fn a_pattern_matches_all_texts_with_a_prefix_that_it_covers() {
+        let byte = |number: usize, at: usize| br"ab*?\[]^"[(number >> (3 * at)) & 7];
+        for pattern in (0..1 << 12).map(|it| [0, 1, 2, 3].map(|at| byte(it, at))) {
+            let prefixes = ["", "a", "ab", "a*", "ab*", "a\\"].into_iter();
+            for prefix in prefixes.filter(|it| covers(&pattern, it.as_bytes())) {
+                for text in ["", "a", "*", "xyz"].map(|rest| format!("{prefix}{rest}")) {
+                    assert!(matches(&pattern, text.as_bytes()), "{pattern:?} {text}");
+                }
+            }
         }
     }
 

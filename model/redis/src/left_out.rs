@@ -13,8 +13,8 @@ const LEFT_OUT: &[(&str, &str)] = &[
         "RangeKV has no arrays"),
     ("vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",
         "RangeKV has no vector sets. FT.SEARCH finds vectors in hashes and JSON documents"),
-    ("ft.add ft.config ft.del ft.dictadd ft.dictdel ft.dictdump ft.drop ft.explain ft.explaincli ft.get ft.hybrid ft.mget ft.profile \
-      ft.spellcheck ft.sugadd ft.sugdel ft.sugget ft.suglen ft.syndump ft.synupdate ft.tagvals",
+    ("ft.add ft.config ft.del ft.dictadd ft.dictdel ft.dictdump ft.drop ft.explaincli ft.get ft.hybrid ft.mget ft.profile \
+      ft.spellcheck ft.syndump ft.synupdate",
         "RangeKV's search does not have it; see docs/LIMITS.md"),
     ("ts.", "RangeKV has no time series"),
     ("bf. cf. cms. tdigest. topk.", "RangeKV has no Bloom filters, and no other probabilistic type but HyperLogLog"),

@@ -371,7 +371,7 @@ mod tests {
             .collect();
         assert_eq!(
             shrinking.join(" "),
-            "blmpop blpop brpop bzmpop bzpopmax bzpopmin del delex delifeq expire expireat flushall flushdb ft.aliasdel ft.dropindex getdel getex \
+            "blmpop blpop brpop bzmpop bzpopmax bzpopmin del delex delifeq expire expireat flushall flushdb ft.aliasdel ft.dropindex ft.sugdel getdel getex \
              hdel hexpire hexpireat hgetdel hgetex hpersist hpexpire hpexpireat json.arrpop json.arrtrim json.clear json.del \
              json.forget lmpop lpop lrem ltrim migrate persist \
              pexpire pexpireat rpop smove spop srem swapdb unlink xack xackdel xautoclaim xcfgset xclaim xdel xdelex xgroup \

@@ -95,7 +95,7 @@ pub struct RedisArgs {
     #[arg(long, value_name = "N", value_parser = database, help_heading = REDIS)]
     pub database: Option<u8>,
 
-    /// Leave out values of modules other than JSON, and databases and commands that the cluster does not have. They are listed and counted
+    /// Leave out values of modules other than JSON and suggestions, and databases and commands that the cluster does not have. They are listed and counted
     #[arg(long, help_heading = REDIS)]
     pub skip_unsupported: bool,
 

@@ -151,16 +151,15 @@ impl Rights {
             .any(|it| it.databases.contains(db) && it.allows_key(key, 0))
     }
 
-    /// Whether a key pattern lets the user learn the key's value.
-    pub fn may_read(&self, key: &[u8]) -> bool {
-        self.selectors()
-            .any(|selector| selector.allows_key(key, needs::READ))
-    }
-
-    /// Whether a key pattern lets the user change the key.
-    pub fn may_write(&self, key: &[u8]) -> bool {
-        self.selectors()
-            .any(|selector| selector.allows_key(key, needs::WRITE))
+    /// Whether one selector lets the user read every key that begins with one of the `prefixes`, and with `writes` also change it.
+    /// Reports its [steps](rangekv_model::eval::Txn::spend) to `spend`.
+    pub fn cover_prefixes(&self, prefixes: &[Bytes], writes: bool, spend: fn(u64)) -> bool {
+        let needed = needs::READ | if writes { needs::WRITE } else { 0 };
+        self.selectors().any(|selector| {
+            prefixes
+                .iter()
+                .all(|prefix| selector.allows_prefix(prefix, needed, spend))
+        })
     }
 
     /// Whether the user may read all keys.

@@ -184,6 +184,15 @@ impl Selector {
                 .any(|(pattern, rights)| rights & needed == needed && glob::matches(pattern, key))
     }
 
+    /// As [`allows_key`](Self::allows_key), for every key that begins with `prefix`.
+    pub(super) fn allows_prefix(&self, prefix: &[u8], needed: u8, spend: fn(u64)) -> bool {
+        self.all_keys
+            || self.keys.iter().any(|(pattern, rights)| {
+                spend(((1 + pattern.len() / 64) * (1 + prefix.len() / 64)) as u64);
+                rights & needed == needed && glob::covers(pattern, prefix)
+            })
+    }
+
     /// A pattern is allowed only by a rule with the very same pattern. Its messages are filtered by database later.
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let allows = |rule: &Vec<u8>| {

@@ -38,6 +38,7 @@ fn check(view: &dyn View, key: &[u8], record: &[u8]) -> Result<(), String> {
         ValueKind::Hash | ValueKind::Set => &[keys::MEMBERS],
         ValueKind::SortedSet => &[keys::MEMBERS, keys::SCORES],
         ValueKind::List => &[keys::POSITIONS],
+        ValueKind::Suggestions => &[keys::SUGGESTIONS],
         _ => return Ok(()),
     };
     let meta = Meta::parse(&value).ok_or("has a record that does not decode")?;

@@ -3,7 +3,7 @@
 //! Elements are stored in one of two forms. A small hash, set or sorted set is
 //! [`packed`] into its key's own record: a command reads one record and writes one, and
 //! removed members leave no tombstones for later scans to step over. A larger collection, and every
-//! list, is *spread*: each element has its own record, so using one element costs the same at any
+//! list or suggestion dictionary, is *spread*: each element has its own record, so using one element costs the same at any
 //! size.
 //!
 //! Opening a collection reads one record, whatever its size. Deleting it deletes that record. The
@@ -83,7 +83,7 @@ impl Call<'_, '_> {
 
     /// An empty collection. Saving it replaces whatever is at the key.
     pub fn create(&self, key: &Bytes, kind: ValueKind) -> Collection {
-        if kind == ValueKind::List {
+        if !kind.may_be_packed() {
             let new = Collection::new(key.clone(), Meta::new(kind, self.fresh_version()));
             self.txn.begin_prefix(new.prefix.clone());
             return new;
@@ -337,7 +337,7 @@ impl Collection {
     /// old records become garbage when the collection is saved.
     pub fn pack(&mut self, call: &Call<'_, '_>) {
         if self.packed.is_some()
-            || self.meta.kind == ValueKind::List
+            || !self.meta.kind.may_be_packed()
             || self.meta.next_expiry_ms.is_some()
         {
             return;

@@ -27,6 +27,7 @@
 //!                             | 60 to 63 | …
 //!                             | 70 | hash, 6 bytes | field
 //!                             | 71 | time, 8 bytes | field
+//!                             | 80 | text in lower case | ff | text
 //! ```
 //!
 //! - The version is the one in the collection's metadata. Elements of any other version are garbage
@@ -42,6 +43,7 @@
 //! - `50`: pieces of a large string; see [`text`](super::text).
 //! - `60` to `63`: entries, groups and producers of streams; see [`stream`](crate::types::stream).
 //! - `70`, `71`: when fields of hashes expire; see [`hash_expiry`](crate::types::hash::hash_expiry).
+//! - `80`: entries of suggestion dictionaries.
 //! - The order of sub-keys never changes, so a range could be split inside a collection if that
 //!   ever became necessary.
 //!
@@ -186,6 +188,8 @@ pub fn next_user_key_prefix(record: &[u8]) -> Option<Bytes> {
 pub const VERSION_BYTES: usize = 8;
 /// Sub-keys of members and fields.
 pub const MEMBERS: u8 = 0x10;
+/// Sub-keys of suggestions.
+pub const SUGGESTIONS: u8 = 0x80;
 /// Sub-keys of list elements.
 pub const POSITIONS: u8 = 0x20;
 /// Sub-keys of members in the order of their scores.

@@ -69,7 +69,7 @@ impl Value<&[u8]> {
             ValueKind::String | ValueKind::Json => Extent::Empty,
             _ if self.is_packed() => Extent::Empty,
             ValueKind::LargeString => Extent::Positions(Large::parse(self)?.version, 0, 0),
-            ValueKind::Hash | ValueKind::Set | ValueKind::SortedSet => {
+            ValueKind::Hash | ValueKind::Set | ValueKind::SortedSet | ValueKind::Suggestions => {
                 Extent::Positions(Meta::parse(self)?.version, 0, 0)
             }
             ValueKind::List => Meta::parse(self)

@@ -11,6 +11,7 @@
 //!     elements are records of their own.
 //!   - `06` stream: the payload is in [`stream`](crate::types::stream).
 //!   - `07` JSON: the payload is the [document](crate::types::json) as compact text.
+//!   - `08` suggestion dictionary: as `02`.
 //!   - `12`, `14`, `15`: small hash, set or sorted set, whose payload includes the elements.
 //! - Flags: bit 0, there is an expiry; bits 1 and 2, the answer of `OBJECT ENCODING` (for strings [`RAW`]
 //!   and [`TEXT`], for collections see [`meta`](super::meta)); bits 3 to 5, see [`meta`](super::meta); the
@@ -32,6 +33,7 @@ const SET: u8 = 0x04;
 const SORTED_SET: u8 = 0x05;
 const STREAM: u8 = 0x06;
 const JSON: u8 = 0x07;
+const SUGGESTIONS: u8 = 0x08;
 /// Added to the type byte of a collection whose elements stand in this record.
 const PACKED: u8 = 0x10;
 const PACKED_HASH: u8 = PACKED | HASH;
@@ -68,6 +70,8 @@ pub enum ValueKind {
     Stream,
     /// A JSON document.
     Json,
+    /// A dictionary for auto-completion.
+    Suggestions,
     /// A type byte which this version does not know.
     Unknown,
 }
@@ -83,15 +87,21 @@ impl ValueKind {
             ValueKind::SortedSet => "zset",
             ValueKind::Stream => "stream",
             ValueKind::Json => "ReJSON-RL",
+            ValueKind::Suggestions => "trietype0",
             ValueKind::Unknown => "unknown",
         }
     }
 
     /// Whether it has elements, as [`Collection`](super::collection) keeps them.
     pub fn is_collection(self) -> bool {
+        self.may_be_packed() || matches!(self, ValueKind::List | ValueKind::Suggestions)
+    }
+
+    /// Whether a small collection of this kind has its elements in the key's own record.
+    pub(crate) fn may_be_packed(self) -> bool {
         matches!(
             self,
-            ValueKind::Hash | ValueKind::List | ValueKind::Set | ValueKind::SortedSet
+            ValueKind::Hash | ValueKind::Set | ValueKind::SortedSet
         )
     }
 
@@ -105,6 +115,7 @@ impl ValueKind {
             ValueKind::SortedSet => SORTED_SET,
             ValueKind::Stream => STREAM,
             ValueKind::Json => JSON,
+            ValueKind::Suggestions => SUGGESTIONS,
             ValueKind::Unknown => unreachable!("only records of known types are written"),
         }
     }
@@ -193,6 +204,7 @@ fn parse_header(bytes: &[u8]) -> (ValueKind, u8, Option<u64>, usize) {
         SORTED_SET => ValueKind::SortedSet,
         STREAM => ValueKind::Stream,
         JSON => ValueKind::Json,
+        SUGGESTIONS => ValueKind::Suggestions,
         PACKED_HASH => ValueKind::Hash,
         PACKED_SET => ValueKind::Set,
         PACKED_SORTED_SET => ValueKind::SortedSet,
@@ -240,7 +252,7 @@ pub(crate) fn packed(
     expires_at_ms: Option<u64>,
     payload: &[&[u8]],
 ) -> Bytes {
-    debug_assert!(kind.is_collection() && kind != ValueKind::List, "{kind:?}");
+    debug_assert!(kind.may_be_packed(), "{kind:?}");
     encode(kind.byte() | PACKED, flags, expires_at_ms, payload)
 }
 

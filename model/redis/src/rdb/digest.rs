@@ -56,6 +56,11 @@ impl Digest {
                     self.add_unordered(&[member, &(score + 0.0).to_le_bytes()]);
                 }
             }
+            Content::Suggestions(all) => {
+                for it in all {
+                    self.add_unordered(&[&it.text, &it.score.to_le_bytes(), &it.payload]);
+                }
+            }
             Content::Stream(saved) => saved.add_to(self),
             Content::Json(text) => {
                 let sorted = crate::types::json::parse(text).map(|mut document| {

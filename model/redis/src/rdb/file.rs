@@ -297,11 +297,11 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
                 content,
             })
         };
-        let mut document = None;
+        let mut module_id = None;
         let unsupported = match kind {
             kind::MODULE => match module::Id(self.reader.number()?) {
-                id if id.is_document() => {
-                    document = Some(module::read_document(id, &mut self.reader)?);
+                id if id.is_supported() => {
+                    module_id = Some(id);
                     None
                 }
                 id => {
@@ -315,20 +315,22 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
         let last = if let Some(what) = unsupported {
             let key = Some(name.clone());
             Some(Entry::Unsupported { key, what })
-        } else if let Some(document) = document {
-            Some(piece(document, true, true))
         } else {
             // A piece waits until it is known whether another one follows.
             let (mut held, mut is_first) = (None, true);
             self.reader
                 .begin_piece((PIECE_BYTES / (1 + name.key.len() / 128)).max(1));
-            self.reader.value(kind, self.is_of_valkey, &mut |content| {
+            let mut emit = |content| {
                 if let Some(earlier) = held.replace(content) {
                     let earlier = piece(earlier, std::mem::take(&mut is_first), false);
                     self.refusal = (self.take)(earlier).err();
                 }
                 self.refusal.is_none().then_some(()).ok_or(BAD)
-            })?;
+            };
+            match module_id {
+                Some(id) => module::read(id, &mut self.reader, &mut emit)?,
+                None => self.reader.value(kind, self.is_of_valkey, &mut emit)?,
+            }
             held.map(|content| piece(content, is_first, true))
         };
         self.last = Some((name, false));
@@ -509,7 +511,7 @@ impl FileWriter<'_> {
         self.written.version = self.written.version.max(version);
         let needed = match version {
             _ if kind == kind::MODULE && self.selection.dialect != Dialect::Redis8_8 => {
-                "is a JSON document, which needs Redis 8"
+                "is a JSON document or a suggestion dictionary, which needs Redis 8"
             }
             _ if self.selection.dialect.reads(version) => return Ok(()),
             10 => "needs Redis 7.0",

@@ -1,4 +1,4 @@
-//! The data of Redis's modules. RangeKV holds one kind of it: JSON documents.
+//! The data of Redis's modules. RangeKV holds two kinds of it: JSON documents and suggestion dictionaries.
 //!
 //! ```text
 //! id | (tag | number or string) × any number | 0        a value, or data that belongs to no key
@@ -6,19 +6,23 @@
 //! ```
 //!
 //! A document is one string of JSON text. In encoding 2, the name of an index may follow it.
+//! A dictionary is a count, and for each entry a text, a score and a payload. In encoding 2, a number follows each entry.
+//! Its strings end with a zero byte.
 
-use super::{kind, Content, Reader, Writer, BAD};
+use super::{kind, Content, Emit, Reader, Writer, BAD};
 use crate::error::CommandError;
+use bytes::Bytes;
 
 type Read<T> = Result<T, CommandError>;
 
 pub(super) const UNSUPPORTED: CommandError = CommandError::Of(
-    "ERR Bad data format: RangeKV can't hold values of modules other than RedisJSON 2 and later, such as vector sets",
+    "ERR Bad data format: RangeKV can't hold values of modules other than suggestions and RedisJSON 2 and later, such as vector sets",
 );
 
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const ENCODING_BITS: u32 = 10;
 const JSON: &str = "ReJSON-RL";
+const DICTIONARY: &str = "trietype0";
 /// The modules that write a count of their indexes, even if it is 0.
 const INDEXING: [&str; 3] = [JSON, "ft_index0", "scdtype00"];
 
@@ -29,6 +33,15 @@ const UNSIGNED: u64 = 2;
 const FLOAT: u64 = 3;
 const DOUBLE: u64 = 4;
 const STRING: u64 = 5;
+
+/// An entry of a suggestion dictionary.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Suggestion {
+    pub text: Bytes,
+    pub score: f32,
+    /// Empty if there is none.
+    pub payload: Bytes,
+}
 
 /// Says whose data follows.
 #[derive(Clone, Copy)]
@@ -44,9 +57,12 @@ impl Id {
         self.0 % (1 << ENCODING_BITS)
     }
 
-    /// Whether a value with this id is a document that RangeKV can read.
-    pub fn is_document(self) -> bool {
-        self.name() == JSON && matches!(self.encoding(), 2 | 3)
+    /// Whether RangeKV can read a value with this id.
+    pub fn is_supported(self) -> bool {
+        matches!(
+            (self.name().as_str(), self.encoding()),
+            (JSON, 2 | 3) | (DICTIONARY, 1 | 2)
+        )
     }
 }
 
@@ -59,27 +75,71 @@ impl std::fmt::Display for Id {
     }
 }
 
-/// Writes a document in encoding 3.
-pub(crate) fn write_document(text: &[u8], out: &mut Writer) {
+fn begin(name: &str, encoding: u64, out: &mut Writer) {
     let bits = |letter| LETTERS.iter().take_while(|it| **it != letter).count() as u64;
-    let name = JSON
+    let name = name
         .bytes()
         .fold(0, |name, letter| name << 6 | bits(letter));
-    out.begin(kind::MODULE).number(name << ENCODING_BITS | 3);
+    out.begin(kind::MODULE)
+        .number(name << ENCODING_BITS | encoding);
+}
+
+/// Writes a document in encoding 3.
+pub(crate) fn write_document(text: &[u8], out: &mut Writer) {
+    begin(JSON, 3, out);
     out.number(STRING).text(text).number(END);
 }
 
+/// Writes a dictionary in encoding 1. `entries` calls [`write_suggestion`] `count` times.
+pub(crate) fn write_dictionary(count: u64, out: &mut Writer, entries: impl FnOnce(&mut Writer)) {
+    begin(DICTIONARY, 1, out);
+    entries(out.number(UNSIGNED).number(count));
+    out.number(END);
+}
+
+pub(crate) fn write_suggestion(text: &[u8], score: f32, payload: &[u8], out: &mut Writer) {
+    let string = |out: &mut Writer, bytes: &[u8]| {
+        out.number(STRING).length(bytes.len() + 1);
+        out.raw(bytes).byte(0);
+    };
+    string(out, text);
+    out.number(DOUBLE).raw(&f64::from(score).to_le_bytes());
+    string(out, payload);
+}
+
 /// Reads a value behind its id.
-pub(super) fn read_document(id: Id, reader: &mut Reader<'_>) -> Read<Content> {
-    if !id.is_document() {
+pub(super) fn read(id: Id, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()> {
+    if !id.is_supported() {
         return Err(UNSUPPORTED);
     }
-    if reader.number()? != STRING {
-        return Err(BAD);
+    if id.name() == JSON {
+        let text = tagged(reader, STRING)?.text()?;
+        pass(reader, None)?;
+        return emit(Content::Json(text));
     }
-    let text = reader.text()?;
-    pass(reader, None)?;
-    Ok(Content::Json(text))
+    tagged(reader, UNSIGNED)?.parts((Content::Suggestions, emit), |reader, all| {
+        all.push(Suggestion {
+            text: terminated(reader)?,
+            score: tagged(reader, DOUBLE)?.score(true)? as f32,
+            payload: terminated(reader)?,
+        });
+        if id.encoding() == 2 {
+            tagged(reader, UNSIGNED)?.number()?;
+        }
+        Ok(())
+    })?;
+    tagged(reader, END).map(|_| ())
+}
+
+/// The reader behind the next tag, which must be `tag`.
+fn tagged<'r, 'a>(reader: &'r mut Reader<'a>, tag: u64) -> Read<&'r mut Reader<'a>> {
+    (reader.number()? == tag).then_some(reader).ok_or(BAD)
+}
+
+/// A string without the zero byte at its end.
+fn terminated(reader: &mut Reader<'_>) -> Read<Bytes> {
+    let string = tagged(reader, STRING)?.element()?;
+    Ok(string.slice(..string.len().checked_sub(1).ok_or(BAD)?))
 }
 
 /// Passes over data that belongs to no key. Returns its module, unless the data only says that there are no indexes.

@@ -21,6 +21,7 @@ pub(crate) enum Content {
     Stream(stream::Saved),
     /// The text of a whole document, not yet checked.
     Json(Bytes),
+    Suggestions(Vec<module::Suggestion>),
 }
 
 impl Content {
@@ -34,6 +35,7 @@ impl Content {
             Content::SortedSet(_) => ValueKind::SortedSet,
             Content::Stream(_) => ValueKind::Stream,
             Content::Json(_) => ValueKind::Json,
+            Content::Suggestions(_) => ValueKind::Suggestions,
         }
     }
 
@@ -51,6 +53,7 @@ impl Content {
         match self {
             Content::String(_) | Content::List(_) | Content::Stream(_) | Content::Json(_) => {}
             Content::Set(members) => members.sort_unstable(),
+            Content::Suggestions(all) => all.sort_unstable_by(|a, b| a.text.cmp(&b.text)),
             Content::SortedSet(members) => members.sort_unstable_by(|a, b| a.0.cmp(&b.0)),
             Content::Hash(fields) => {
                 fields.retain(|field| field.is_live(now_ms));
@@ -382,7 +385,7 @@ impl<'a> Reader<'a> {
                 return self.parts((Content::Hash, emit), field);
             }
             6 => return Err(module::UNSUPPORTED),
-            7 => module::read_document(module::Id(self.number()?), self)?,
+            7 => return module::read(module::Id(self.number()?), self, emit),
             9 => hash_of(&self.all_of(compact::zipmap)?)?,
             10 => Content::List(self.all_of(compact::ziplist)?),
             11 => Content::Set(self.all_of(compact::intset)?),
@@ -415,7 +418,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A score of eight bytes, or one as a text.
-    fn score(&mut self, binary: bool) -> Read<f64> {
+    pub(super) fn score(&mut self, binary: bool) -> Read<f64> {
         let score = if binary {
             f64::from_le_bytes(*self.take(8)?.first_chunk().ok_or(BAD)?)
         } else {

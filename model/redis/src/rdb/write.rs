@@ -22,7 +22,7 @@ pub enum Dialect {
     Redis7_2,
     /// No streams with idempotent ids or released entries.
     Redis7_4,
-    /// All that RangeKV holds. No other dialect has JSON documents.
+    /// All that RangeKV holds. No other dialect has JSON documents or suggestions.
     #[default]
     Redis8_8,
     /// As Redis 7.4, in a form that Redis does not read.

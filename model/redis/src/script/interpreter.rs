@@ -365,6 +365,8 @@ impl Now {
         let passes_mark = self.steps.replace(left) / STEPS_PER_LOOK != left / STEPS_PER_LOOK;
         if passes_mark && left <= super::STEPS_BESIDE_OTHERS {
             self.stopwatch.set(self.stopwatch.get().look());
+        } else if passes_mark {
+            rangekv_model::memory::checkpoint();
         }
     }
 

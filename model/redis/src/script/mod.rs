@@ -65,7 +65,7 @@ use sha1::{Digest, Sha1};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
-pub use suspended::forget_ended;
+pub use suspended::{forget_all, forget_ended};
 use suspended::{on_own_stack, Pause, Ticket, COMMANDS_FEW};
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";

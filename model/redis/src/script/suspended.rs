@@ -65,6 +65,14 @@ pub fn forget_ended() {
     }
 }
 
+/// Frees all scripts that this thread keeps. It must call this before it ends.
+pub fn forget_all() {
+    while let Some(suspended) = take(|_| true) {
+        suspended.end();
+    }
+    WAITING.with_borrow_mut(|waiting| waiting.shrink_to_fit());
+}
+
 impl Ticket {
     /// Lets the script go on with those of `replies` that it has not seen on this thread. `None`: it does not wait here.
     pub fn resume(&self, replies: &[Bytes]) -> Option<Progress> {

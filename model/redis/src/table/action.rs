@@ -157,9 +157,11 @@ pub enum Search {
     Create,
     Cursor,
     DropIndex,
+    Explain,
     Info,
     List,
     Search,
+    TagVals,
 }
 
 /// Commands about all keys.

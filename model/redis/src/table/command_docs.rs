@@ -331,7 +331,7 @@ fn categories(spec: &Spec, flags: Flags) -> Vec<&'static str> {
         Group::HyperLogLog => categories.push("hyperloglog"),
         Group::Stream => categories.push("stream"),
         Group::Json => categories.push("json"),
-        Group::Search => categories.push("search"),
+        Group::Search | Group::Suggestion => categories.push("search"),
         _ => {}
     }
     categories.push(if has(Flags::FAST) { "fast" } else { "slow" });

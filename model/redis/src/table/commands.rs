@@ -46,7 +46,7 @@ use crate::types::string::{
 use crate::types::zset::zset_algebra::Output::{Count, Members, Stored};
 use crate::types::zset::zset_range::By;
 use crate::types::zset::{self, zset_algebra, zset_pop, zset_range};
-use crate::types::{geo, hyperloglog, list, stream};
+use crate::types::{geo, hyperloglog, list, stream, suggestions};
 use crate::{blocking, exec, script};
 use Group::{
     Bitmap, Cluster, Connection, Generic, Geo, Hash, HyperLogLog, Json, List, PubSub, Scripting,
@@ -227,12 +227,24 @@ pub(crate) static TABLE: &[Spec] = &[
         (Group::Search, "1.0.0", "Creates an index over hashes or JSON documents.")),
     in_router("ft.cursor", -4, READ, NONE, search(Ft::Cursor),
         (Group::Search, "1.1.0", "Reads further rows of an aggregation, or drops them.")),
-    in_router("ft.dropindex", -2, WRITE, NONE, search(Ft::DropIndex),
+    in_router("ft.dropindex", -2, WRITE.and(Flags::DANGEROUS), NONE, search(Ft::DropIndex),
         (Group::Search, "2.0.0", "Removes an index, and with DD its documents.")),
+    in_router("ft.explain", -3, READ, NONE, search(Ft::Explain),
+        (Group::Search, "1.0.0", "Shows how a query is parsed.")),
     in_router("ft.info", 2, READ, NONE, search(Ft::Info),
         (Group::Search, "1.0.0", "Describes an index.")),
     in_router("ft.search", -3, READ, NONE, search(Ft::Search),
         (Group::Search, "1.0.0", "Answers the documents of an index that match a query.")),
+    in_range("ft.sugadd", -4, GROW, one(UPDATES), suggestions::add,
+        (Group::Suggestion, "1.0.0", "Adds a text to a suggestion dictionary.")),
+    in_range("ft.sugdel", 3, WRITE, one(DELETES), suggestions::del,
+        (Group::Suggestion, "1.0.0", "Removes a text from a suggestion dictionary.")),
+    in_range("ft.sugget", -3, READ, one(READS), suggestions::get,
+        (Group::Suggestion, "1.0.0", "Answers the best completions of a prefix.")),
+    in_range("ft.suglen", 2, READ, one(READS), suggestions::len,
+        (Group::Suggestion, "1.0.0", "Answers how many texts a suggestion dictionary has.")),
+    in_router("ft.tagvals", 3, READ, NONE, search(Ft::TagVals),
+        (Group::Search, "1.0.0", "Answers the distinct tags of a field.")),
     in_router("function", -2, PARENT.and(Flags::NOSCRIPT), NONE, Action::Node(NodeCommand::Function),
         (Scripting, "7.0.0", "A container for commands about libraries of functions.")),
     in_range("geoadd", -5, GROW, one(UPDATES), geo::geoadd,

@@ -83,6 +83,8 @@ pub enum Group {
     Json,
     /// Indexes over hashes and JSON documents.
     Search,
+    /// Suggestion dictionaries.
+    Suggestion,
     /// The connection.
     Connection,
     /// The server.
@@ -113,6 +115,7 @@ impl Group {
             Group::Stream => "stream",
             Group::Json => "json",
             Group::Search => "search",
+            Group::Suggestion => "suggestion",
             Group::Connection => "connection",
             Group::Server => "server",
             Group::Transactions => "transactions",

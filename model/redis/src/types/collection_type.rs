@@ -1,4 +1,4 @@
-//! The part of [`DataType`] that is the same for all types whose values are a [`Collection`]: hashes, lists, sets and sorted sets.
+//! The part of [`DataType`] that is the same for all types whose values are a [`Collection`]: hashes, lists, sets, sorted sets and suggestions.
 
 use super::data_type::{sampled_size, Checked, DataType, Judged, Owner};
 use crate::call::Call;

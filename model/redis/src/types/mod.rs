@@ -11,6 +11,7 @@ pub(crate) mod list;
 pub(crate) mod set;
 pub mod stream;
 pub mod string;
+pub(crate) mod suggestions;
 pub(crate) mod zset;
 
 use crate::layout::value::ValueKind;
@@ -26,6 +27,7 @@ pub(crate) fn of(kind: ValueKind) -> Option<&'static dyn DataType> {
         ValueKind::SortedSet => &zset::SortedSets,
         ValueKind::Stream => &stream::Streams,
         ValueKind::Json => &json::Documents,
+        ValueKind::Suggestions => &suggestions::Dictionaries,
         ValueKind::Unknown => return None,
     })
 }

@@ -136,7 +136,8 @@ fn evaluate(call: &mut Call<'_, '_>, readonly: bool) -> Outcome {
         None => None,
         Some(value) => {
             let source = Collection::parse(&key, &value);
-            let sortable = source.filter(|source| source.meta.kind != ValueKind::Hash);
+            let sortable = source
+                .filter(|it| !matches!(it.meta.kind, ValueKind::Hash | ValueKind::Suggestions));
             Some(sortable.ok_or(CommandError::WrongType)?)
         }
     };

@@ -1,6 +1,7 @@
 //! Replacing and removing values of any type: `JSON.SET`, `MSET`, `MERGE`, `DEL`, `FORGET`, `CLEAR`.
 //!
-//! A key keeps its expiry time, even if its whole document is replaced. Of matches within each other, the outermost counts.
+//! A key keeps its expiry time, even if its whole document is replaced. Of matches within each other, the outermost counts, since
+//! the others vanish with it. A merge keeps inner values, so it patches all matches, the innermost first.
 
 use super::input::Input;
 use super::output::Output;
@@ -188,11 +189,11 @@ fn written(
                 Ok(())
             })?;
         }
+        (_, Mode::Merge) => targets.each(&mut document, &mut |_, target| {
+            apply_patch(work, target, value.copy(work)?)
+        })?,
         _ => targets.outermost(&mut document, &mut |target| {
-            match (value.copy(work)?, mode) {
-                (patch, Mode::Merge) => apply_patch(target, patch),
-                (value, _) => *target = value,
-            }
+            *target = value.copy(work)?;
             Ok(())
         })?,
     }
@@ -200,18 +201,20 @@ fn written(
 }
 
 /// JSON Merge Patch (RFC 7396): a member of the patch that is null removes the target's member.
-fn apply_patch(target: &mut Json, patch: Json) {
+fn apply_patch(work: &Work<'_>, target: &mut Json, patch: Json) -> Checked {
     let Json::Object(patch) = patch else {
         *target = patch;
-        return;
+        return Ok(());
     };
     let mut members = match target.take() {
         Json::Object(members) => members,
         _ => Map::new(),
     };
+    work.charge(members.keys().map(|name| 1 + name.len() / 64).sum())?;
     members.retain(|name, _| !patch.get(name).is_some_and(Json::is_null));
     for (name, inner) in patch.into_iter().filter(|(_, it)| !it.is_null()) {
-        apply_patch(members.entry(name).or_insert(Json::Null), inner);
+        apply_patch(work, members.entry(name).or_insert(Json::Null), inner)?;
     }
     *target = Json::Object(members);
+    Ok(())
 }

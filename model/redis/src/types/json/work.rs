@@ -5,8 +5,8 @@
 
 use crate::error::CommandError;
 use crate::types::data_type::Checked;
-use rangekv_model::eval::{Txn, BYTES_PER_STEP};
-use rangekv_model::time_budget;
+use rangekv_model::eval::Txn;
+use rangekv_model::meter;
 use std::cell::Cell;
 
 /// A unit is about 30 ns: a visit of one value, or so many bytes of text.
@@ -28,7 +28,7 @@ impl Steps for Txn<'_> {
     }
 }
 
-/// See the module's documentation. The default has no evaluation at hand, and looks at the thread's clock instead.
+/// See the module's documentation. The default has no evaluation at hand, and charges the thread's [`meter`] instead.
 #[derive(Default)]
 pub(super) struct Work<'a> {
     steps: Option<&'a dyn Steps>,
@@ -53,7 +53,7 @@ impl<'a> Work<'a> {
         match (after / UNITS_PER_STEP - before / UNITS_PER_STEP, self.steps) {
             (0, _) => {}
             (steps, Some(txn)) => txn.take(steps as u64),
-            (steps, None) => time_budget::go_through(steps * BYTES_PER_STEP),
+            (steps, None) => meter::spend(steps as u64),
         }
         Ok(())
     }

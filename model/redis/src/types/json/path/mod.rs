@@ -16,23 +16,30 @@ use jsonpath_rust::parser::model::{Segment, Selector};
 use jsonpath_rust::parser::parse_json_path;
 use rangekv_model::memory::make;
 use select::Selection;
+use std::sync::Arc;
 
 const BYTES_MAX: usize = 16 << 10;
 /// The [work](Work) and the memory of parsing one byte.
 const PARSE_UNITS: usize = 64;
 const PARSE_BYTES: usize = 512;
+/// The parser backtracks, so each level of functions is charged so many times the work.
+const CALL_FACTOR: usize = 4;
 
-/// A parsed path.
+/// A parsed path. Its clones share their memory.
 #[derive(Clone, Debug)]
 pub struct Path {
-    text: String,
+    text: Arc<str>,
     is_legacy: bool,
-    segments: Vec<Segment>,
+    segments: Arc<[Segment]>,
 }
 
 impl Path {
-    /// Parses JSONPath or a legacy path. The error quotes it.
+    /// Parses JSONPath or a legacy path. The error quotes it. The thread's [meter](rangekv_model::meter) is charged first.
     pub fn parse(text: &str) -> Result<Path, String> {
+        Path::read(&Work::default(), text.as_bytes()).map_err(reason)
+    }
+
+    fn of(text: &str) -> Result<Path, String> {
         let is_legacy = !matches!(text.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..]);
         let parsed = match text {
             "$" | "." => Ok(Vec::new()),
@@ -43,24 +50,27 @@ impl Path {
         };
         let quoted = |why| format!("invalid JSON path '{}': {why}", printable(text.as_bytes()));
         Ok(Path {
-            segments: parsed.map_err(quoted)?,
-            text: text.to_owned(),
+            segments: parsed.map_err(quoted)?.into(),
+            text: text.into(),
             is_legacy,
         })
     }
 
-    /// The values that it selects, in the order of RFC 9535. None, if that is too much work.
-    pub fn find<'a>(&self, document: &'a Json) -> Vec<&'a Json> {
-        self.select(&Work::default(), document).unwrap_or_default()
+    /// The values that it selects, in the order of RFC 9535. Fails if that is too much work.
+    pub fn find<'a>(&self, document: &'a Json) -> Result<Vec<&'a Json>, String> {
+        self.select(&Work::default(), document).map_err(reason)
     }
 
     /// Parses an argument of a command.
     pub(super) fn read(work: &Work<'_>, typed: &[u8]) -> Checked<Path> {
         let bytes = typed.len().min(BYTES_MAX);
-        work.charge(bytes * PARSE_UNITS)?;
+        let pairs = typed[..bytes].windows(2);
+        let calls = pairs.filter(|it| matches!(it, [b'a'..=b'z' | 0..=b' ', b'('] | [b'=', b'~']));
+        let levels = calls.take(translate::CALLS_MAX).count();
+        work.charge(bytes * PARSE_UNITS * CALL_FACTOR.pow(levels as u32))?;
         make(bytes * PARSE_BYTES);
         let parsed = match std::str::from_utf8(typed) {
-            Ok(text) => Path::parse(text),
+            Ok(text) => Path::of(text),
             Err(_) => Err(format!(
                 "invalid JSON path '{}': it is not UTF-8",
                 printable(typed)
@@ -83,7 +93,7 @@ impl Path {
         self.segments.is_empty()
     }
 
-    /// As [`find`](Self::find), but too much work is an error.
+    /// As [`find`](Self::find), as a part of a command.
     pub(super) fn select<'a>(&self, work: &Work<'_>, root: &'a Json) -> Checked<Vec<&'a Json>> {
         self.select_by(&self.segments, work, root)
     }
@@ -136,6 +146,11 @@ impl Path {
             CommandError::Json(format!("{error}, by the path '{shown}'"))
         })
     }
+}
+
+/// The text of an error, without its code.
+fn reason(error: CommandError) -> String {
+    error.to_string().trim_start_matches("ERR ").to_owned()
 }
 
 fn segments(path: &str) -> Result<Vec<Segment>, &'static str> {

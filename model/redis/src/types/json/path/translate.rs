@@ -15,7 +15,7 @@ use std::str::Chars;
 /// Brackets and parentheses within each other.
 const NESTING_MAX: usize = 16;
 /// Functions within each other.
-const CALLS_MAX: usize = 3;
+pub(super) const CALLS_MAX: usize = 3;
 const FUNCTIONS: [&str; 5] = ["count", "length", "match", "search", "value"];
 
 type Translated<T> = Result<T, &'static str>;

@@ -13,8 +13,8 @@ use rangekv_pd::state::encode;
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::{admin_command, AdminCommand, PlacementReply};
 use rangekv_proto::{
-    Body, EvaluatorId, LaneTag, Mark, PeerCall, RangeId, ReplySink, Request, RequestError,
-    Response, Route, StoreId, PLACEMENT_RANGE,
+    Body, ClusterVersion, EvaluatorId, LaneTag, Mark, PeerCall, RangeId, ReplySink, Request,
+    RequestError, Response, Route, StoreId, UserTag, PLACEMENT_RANGE,
 };
 use rangekv_router::cache::{SentTo, SharedCache};
 use rangekv_router::client::ClusterClient;
@@ -43,6 +43,16 @@ pub struct Client {
     pub(crate) book: Arc<AddressBook>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) time_budget: Duration,
+    pub(crate) user: Option<UserTag>,
+}
+
+/// Abandons a call if its future is dropped before its end.
+struct AbandonOnDrop<'a>(&'a mut SingleCall, &'a dyn Stores);
+
+impl Drop for AbandonOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.abandon(self.1);
+    }
 }
 
 /// A range whose route is looked up.
@@ -63,6 +73,9 @@ impl ClusterClient for Client {
         let call = SingleCall::new(self.cache.clone(), names, responses.clone());
         // Callers copy this future several times, also for local reads. So its large parts are boxed.
         let mut call = Box::new(call);
+        if let Some(user) = self.user {
+            call.name(user.lane_name(self.transactions.next_id()));
+        }
         let mark = trace::mark();
         if mark != Mark::NONE {
             call.trace(mark);
@@ -122,6 +135,14 @@ impl Client {
         }
     }
 
+    /// The same client, whose slow commands count towards the share of `user`. Dropping a read cancels it at its leader.
+    pub fn for_user(&self, user: UserTag) -> Client {
+        Client {
+            user: (self.stores.cluster_version() >= ClusterVersion::LANES).then_some(user),
+            ..self.clone()
+        }
+    }
+
     /// A placement command, which may be carried out twice. A refusal is in the reply's `error`.
     pub async fn placement(
         &self,
@@ -169,6 +190,8 @@ impl Client {
         call: &mut SingleCall,
         responses: &Responses,
     ) -> Result<Bytes, DoorError> {
+        let under_way = AbandonOnDrop(call, &*self.stores);
+        let call = &mut *under_way.0;
         loop {
             let wait = Duration::from_millis(call.next_timer().saturating_sub(self.world.now_ms()));
             let arrived = responses.next(&*self.world, wait).await;

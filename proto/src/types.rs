@@ -172,6 +172,8 @@ impl EvaluatorId {
     pub const LOAD: EvaluatorId = EvaluatorId(3);
     /// Searches in Redis's hashes and JSON documents.
     pub const SEARCH: EvaluatorId = EvaluatorId(4);
+    /// No model. Such a request is refused: only its [`LaneTag`] has an effect.
+    pub const NONE: EvaluatorId = EvaluatorId(u8::MAX);
 }
 
 /// Identifies a traced request. The mark is drawn at random where the trace begins, and all ids of the trace are
@@ -199,7 +201,7 @@ impl LaneTag {
     pub const NONE: LaneTag = LaneTag(0);
 
     /// The tag of a request of `connection`, whose highest bit is ignored. `is_first`: all its earlier requests to the range are
-    /// answered.
+    /// answered or given up.
     pub fn new(connection: NonZeroU64, is_first: bool) -> Self {
         LaneTag(connection.get() << 1 | u64::from(is_first))
     }
@@ -212,6 +214,32 @@ impl LaneTag {
     /// See [`new`](Self::new).
     pub fn is_first(self) -> bool {
         self.0 & 1 == 1
+    }
+
+    /// The user who has [named](UserTag::lane_name) the lane.
+    pub fn user(self) -> UserTag {
+        UserTag(self.0 as u16 >> 1)
+    }
+}
+
+/// A hash of a user's name, of 15 bits, by which nodes share their resources. It grants no rights. The default stands for all work
+/// whose user is not known.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct UserTag(u16);
+
+impl UserTag {
+    /// The tag of the user with this name, by FNV-1a.
+    pub fn of(name: &[u8]) -> Self {
+        let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
+        UserTag(1 + (name.iter().fold(0x811C_9DC5, step) % 0x7FFF) as u16)
+    }
+
+    /// A name for [`LaneTag::new`] that no other caller in the cluster has, made from an unused id. Its lowest bits are this tag.
+    pub fn lane_name(self, id: AttemptId) -> NonZeroU64 {
+        // Boot ids are random, so the numbers that follow them don't meet.
+        let first = (id.boot ^ id.store.0 << 48).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16;
+        let name = first.wrapping_add(id.number) << 15 | u64::from(self.0);
+        NonZeroU64::new(name & u64::MAX >> 1).unwrap_or(NonZeroU64::MIN)
     }
 }
 

@@ -22,6 +22,7 @@
 //!
 //! Sans-IO: time is an argument in milliseconds, effects go through `&dyn Stores`.
 
+mod abandon;
 mod ambiguous_results;
 mod call;
 mod lane;
@@ -41,7 +42,7 @@ use bytes::Bytes;
 use lane::{target, Lane};
 use rangekv_proto::{
     Body, LaneTag, Mark, RangeDescriptor, RangeId, ReplySink, Request, RequestError, Response,
-    Route, StoreId,
+    Route, StoreId, UserTag,
 };
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
@@ -117,6 +118,12 @@ impl Dispatcher {
     /// Whether leaders [keep the order](Self::keep_order) of the calls.
     pub fn keeps_order(&self) -> bool {
         self.connection.is_some()
+    }
+
+    /// The user in the caller's [name](Self::keep_order), if it has one.
+    #[inline]
+    pub fn user(&self) -> Option<UserTag> {
+        self.connection.map(|name| LaneTag::new(name, false).user())
     }
 
     /// Traces the calls of this command until [`end_trace`](Self::end_trace).
@@ -391,6 +398,7 @@ impl Dispatcher {
             return;
         };
         (call.attempts.is_at_work, call.attempts.is_extended) = (true, true);
+        call.attempts.times_at_work = call.attempts.times_at_work.saturating_add(1);
         let (asked, until_ms) = (call.attempts.last, now_ms + self.policy.at_work_ms);
         let count = self.connection.map_or(1, |_| usize::MAX);
         let lane = self.in_flight.range_mut(at..).take(count).flatten();

@@ -119,6 +119,19 @@ fn a_call_under_which_two_stores_are_lost_goes_to_no_third() {
     assert!(calls.is_idle());
 }
 
+#[test]
+fn neither_a_write_nor_a_read_that_waits_briefly_is_abandoned_as_slow() {
+    for (read_only, times, ended) in [(true, 1, 0), (true, 3, 1), (false, 3, 0)] {
+        let mut calls = sent(read_only);
+        calls.connection = Some(NonZeroU64::MIN);
+        for _ in 0..times {
+            calls.on_response(1, Err(RequestError::AtWork), 0, &Silent);
+        }
+        assert_eq!(calls.abandon_slow_reads(&Silent).len(), ended);
+        calls.check_invariants();
+    }
+}
+
 /// As [`Silent`], and says so.
 struct Stuck;
 

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rangekv_model::memory::Guard;
 use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{
-    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId,
+    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId, UserTag,
 };
 use std::sync::Arc;
 
@@ -82,8 +82,8 @@ impl Stores for Outgoing {
         self.keep(store, batch.drain(..).map(call));
     }
 
-    fn offload(&self, job: Box<dyn FnOnce() + Send>) {
-        self.stores.offload(job);
+    fn offload(&self, user: UserTag, job: Box<dyn FnOnce() + Send>) {
+        self.stores.offload(user, job);
     }
 
     fn reserve_memory(&self, bytes: usize) -> Option<Reservation> {

@@ -6,7 +6,7 @@ use rangekv_model::memory::Guard;
 use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route,
-    StoreId,
+    StoreId, UserTag,
 };
 use std::sync::Arc;
 
@@ -70,8 +70,8 @@ pub trait Stores: Send + Sync {
         }
     }
 
-    /// Does slow work on another thread. An implementation that has no other threads does it at once.
-    fn offload(&self, job: Box<dyn FnOnce() + Send>) {
+    /// Does a user's slow work on another thread. An implementation that has no other threads does it at once.
+    fn offload(&self, _user: UserTag, job: Box<dyn FnOnce() + Send>) {
         job();
     }
 

@@ -13,6 +13,7 @@
 //! free bytes: a slow evaluation, a large reply on a link, a transaction across ranges, a [request](rangekv_node::request_memory) over HTTP.
 
 use super::options::CACHE_BYTES_MIN;
+use super::shares;
 use crate::clock;
 use crate::procfs;
 use rangekv_model::memory::{Guard, Usage};
@@ -339,14 +340,16 @@ impl MemoryWatch {
 
 impl Pool for MemoryWatch {
     fn take(&self, bytes: usize) -> bool {
-        // Added first: of two threads that ask at once, at least one sees the other's bytes.
-        self.reserved_bytes
-            .fetch_add(bytes as u64, Ordering::Relaxed);
-        let fits = self.stays_below(RESERVATIONS_PERCENT, 0);
-        if !fits {
-            self.give_back(bytes);
-        }
-        fits
+        shares::reserve(bytes, || {
+            // Added first: of two threads that ask at once, at least one sees the other's bytes.
+            self.reserved_bytes
+                .fetch_add(bytes as u64, Ordering::Relaxed);
+            let fits = self.stays_below(RESERVATIONS_PERCENT, 0);
+            if !fits {
+                self.give_back(bytes);
+            }
+            fits
+        })
     }
 
     fn give_back(&self, bytes: usize) {

@@ -24,6 +24,7 @@ pub mod pubsub;
 pub mod quarantine;
 pub mod rate_limiter;
 pub mod search;
+pub mod shares;
 
 /// Starts a thread that nobody joins. docs/design/threads.md lists the names.
 pub fn spawn_thread(name: &str, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {

@@ -8,6 +8,7 @@ use super::options::NodeOptions;
 use super::pubsub::Inbound;
 use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
 use super::running::Running;
+use super::shares::{self, Owner};
 use super::snapshots::receive::SnapshotReceiver;
 use super::snapshots::SnapshotSender;
 use super::stores::NodeStores;
@@ -262,7 +263,15 @@ fn open(membership: &Membership, memory: Budget, reserve: u64) -> anyhow::Result
     if let Err(error) = balanced {
         tracing::warn!(%error, "no room can be kept for deletions");
     }
-    storage::open(membership, memory)
+    let (opened, path) = (
+        storage::open(membership, memory)?,
+        membership.path().to_path_buf(),
+    );
+    // Indexes stop growing well before the disk counts as full.
+    opened.search.indexes.limit_disk(move |bytes| {
+        disk::free_bytes(&path).is_ok_and(|free| free.saturating_sub(bytes) / 2 >= reserve)
+    });
+    Ok(opened)
 }
 
 /// The worker's epoll, and both ends of its mailbox.
@@ -335,6 +344,9 @@ fn transports(
     let memory = MemoryWatch::new();
     let safety = memory.clone();
     rangekv_model::memory::set_safety(move |bytes| safety.is_safe(bytes as u64));
+    let budget = memory.clone();
+    rangekv_model::memory::set_guards(move || budget.guard());
+    rangekv_model::memory::set_scheduler(shares::checkpoint);
     // A script holds its variables, and as much again in what it builds.
     let job_bytes = 2 * options.memory().script;
     let evaluations = Evaluations::start(memory.clone(), job_bytes);
@@ -437,14 +449,17 @@ impl Post for StorePost {
     }
 
     fn offload(&self, work: Offloaded) {
-        let work = match work {
+        let evaluation = match work {
             Offloaded::Read(read) => return self.for_replicas.read(read),
             Offloaded::Install(installation) => return self.for_replicas.install(installation),
-            Offloaded::Evaluate(_) => work,
+            Offloaded::Evaluate(evaluation) => evaluation,
         };
+        let (user, wanted) = (evaluation.user, evaluation.wanted.clone());
+        let is_waiting = Arc::new(move || wanted.strong_count() > 0);
+        let (owner, work) = (Owner { user, is_waiting }, Offloaded::Evaluate(evaluation));
         let (mailbox, memory) = (self.node.mailbox.clone(), self.node.stores.memory.clone());
         let job = move || mailbox.push(work.run_while(&memory.guard()));
-        self.node.stores.evaluations.submit(Box::new(job));
+        self.node.stores.evaluations.submit(owner, Box::new(job));
     }
 
     fn orphan(&self, orphan: Orphan) {

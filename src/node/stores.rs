@@ -1,6 +1,7 @@
 //! The way from this process's callers to any store: the local worker's mailbox, or a link.
 
 use super::memory::MemoryWatch;
+use super::shares::Owner;
 use super::transport::{Transport, Way};
 use super::worker::evaluations::Evaluations;
 use super::worker::mailbox::Mailbox;
@@ -15,7 +16,7 @@ use rangekv_proto::internal::{reads::Read, Reads, ReadsReply};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route,
-    StoreId,
+    StoreId, UserTag,
 };
 use rangekv_router::stores::{SentCall, Stores};
 use rangekv_router::txn::snapshot_read;
@@ -144,8 +145,8 @@ impl Stores for NodeStores {
         reply
     }
 
-    fn offload(&self, job: Box<dyn FnOnce() + Send>) {
-        self.evaluations.submit(job);
+    fn offload(&self, user: UserTag, job: Box<dyn FnOnce() + Send>) {
+        self.evaluations.submit(Owner::patient(user), job);
     }
 
     fn reserve_memory(&self, bytes: usize) -> Option<Reservation> {

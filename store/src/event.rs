@@ -214,11 +214,11 @@ pub struct Outbox {
 }
 
 /// Whether a request is refused while memory is short. Clients' commands are, alone and in transactions across ranges; the
-/// cluster needs the others. Messages that end a transaction free memory.
+/// cluster needs the others. Messages that end a transaction or cancel a read free memory.
 pub fn is_refusable(request: &Request) -> bool {
     match &request.body {
         Body::Command { evaluator, .. } | Body::Write { evaluator, .. } => {
-            *evaluator != EvaluatorId::PLACEMENT
+            ![EvaluatorId::PLACEMENT, EvaluatorId::NONE].contains(evaluator)
         }
         Body::Txn(message) => {
             let decoded = TxnRequest::decode(message.clone()).ok();

@@ -799,3 +799,21 @@ fn commands_that_wait_for_a_script_get_busy_after_the_threshold() {
         assert_eq!(store.ask("INCR k").unwrap(), ":2\r\n");
     });
 }
+
+#[test]
+fn the_first_request_of_a_lane_cancels_its_slow_read_but_no_write() {
+    let mut store = Store::new(|config| config.evaluation_steps_max = 5);
+    let keys = String::from_iter((0..40).map(|n| format!(" {{t}}{n}")));
+    for (name, is_cancelled) in [("MSET", false), ("MGET", true)] {
+        let line = format!("{name}{keys}");
+        let earlier = store.pipeline(&[&line, &line]);
+        store.pass(10);
+        assert_eq!(store.evaluations.len(), 1);
+        let retry = store.pipeline(&[&line])[0];
+        store.settle();
+        for token in earlier {
+            assert_eq!(store.take_reply(token).unwrap().is_err(), is_cancelled);
+        }
+        assert!(store.take_reply(retry).unwrap().is_ok());
+    }
+}

@@ -55,6 +55,8 @@ pub(super) struct Attempts {
     pub is_at_work: bool,
     /// The same, or on an earlier call of its lane.
     pub is_extended: bool,
+    /// How often leaders have said that they are at work, in all tries.
+    pub times_at_work: u8,
     /// See [`Policy::losses_max`](crate::retry::Policy::losses_max).
     pub losses: u32,
     pub backpressure: Backpressure,

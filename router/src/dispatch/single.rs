@@ -12,6 +12,7 @@ use crate::stores::Stores;
 use crate::trace::{Asked, Open};
 use bytes::Bytes;
 use rangekv_proto::{EvaluatorId, Mark, ReplySink, RequestError, Response};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 const ID: CallId = CallId {
@@ -65,6 +66,16 @@ impl SingleCall {
         let mut dispatcher = Dispatcher::new(cache, sink, Policy::without_pipeline());
         dispatcher.name_writes(names);
         SingleCall { dispatcher }
+    }
+
+    /// Gives the call a [name](rangekv_proto::UserTag::lane_name) before it begins. Each try of a read then cancels the one before.
+    pub fn name(&mut self, name: NonZeroU64) {
+        self.dispatcher.keep_order(name);
+    }
+
+    /// Cancels the call at its leader, if it is a read with a name that is under way.
+    pub fn abandon(&mut self, stores: &dyn Stores) {
+        self.dispatcher.abandon_reads(stores);
     }
 
     /// The requests carry this mark from now on.
@@ -209,6 +220,31 @@ mod tests {
         };
         assert_eq!(call.begin(command, 5_000, 0, &*sent), None);
         (call, cache, sent)
+    }
+
+    #[test]
+    fn a_call_names_its_user_and_only_a_read_is_cancelled() {
+        let (user, store) = (rangekv_proto::UserTag::of(b"ann"), StoreId(1));
+        let (boot, number) = (u64::MAX, 7);
+        for read_only in [true, false] {
+            let (cache, sent) = (Arc::new(SharedCache::new()), Arc::new(Sent::default()));
+            cache.apply_routes([route(3, "m", "z", 1)]);
+            let mut call = SingleCall::new(cache, Arc::new(WriteNames::new(1)), sent.clone());
+            call.name(user.lane_name(rangekv_proto::AttemptId {
+                store,
+                boot,
+                number,
+            }));
+            let key = Bytes::from("m");
+            let command = RangeCommand::at(key, EvaluatorId::SEARCH, read_only, Bytes::new());
+            assert_eq!(call.begin(command, 5_000, 0, &*sent), None);
+            let lane = sent.only().1.lane;
+            assert_eq!((lane.user(), lane.is_first()), (user, true));
+            call.abandon(&*sent);
+            call.dispatcher.check_invariants();
+            let cancelled = sent.0.lock().pop().map(|it| it.1.lane);
+            assert_eq!(cancelled, read_only.then_some(lane));
+        }
     }
 
     #[test]

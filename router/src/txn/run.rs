@@ -45,7 +45,7 @@ use crate::trace;
 use bytes::Bytes;
 use rangekv_proto::internal::txn_request::{Prepare, Reserve, Step};
 use rangekv_proto::internal::SequencerHint;
-use rangekv_proto::{Body, Mark, ReplySink, RequestError, Response, Route, StoreId};
+use rangekv_proto::{Body, Mark, ReplySink, RequestError, Response, Route, StoreId, UserTag};
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -97,6 +97,7 @@ pub struct Io<'a> {
 pub struct TxnRun {
     shared: Arc<Transactions>,
     work: Held,
+    user: UserTag,
     routes: Snapshot,
     role: Role,
     retries: Retries,
@@ -182,6 +183,7 @@ impl TxnRun {
             retries: Retries::new(shared.policy, deadline_ms),
             shared,
             work: Held(Some(work)),
+            user: UserTag::default(),
             role: Role::Own { may_forward: true },
             units: BTreeMap::new(),
             keys_reservation: None,

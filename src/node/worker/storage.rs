@@ -84,12 +84,12 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     let (closed, placement_writes) = (Arc::<Closed>::default(), Arc::<Notify>::default());
     let shared = Arc::new(StoreShared::default());
     let journals = StoreJournals {
-        store: me.store_id(),
         shared: shared.clone(),
         engine: engine.clone(),
         clock: Arc::new(clock::mono_ns),
     };
-    let search = Search::new(journals, usize::try_from(memory.search)?);
+    let directory = membership.with_data(|data| data.search());
+    let search = Search::new(journals, directory, usize::try_from(memory.search)?);
     let eviction = Eviction::new(memory.cache / 6);
     let evaluators = Evaluators::new([
         (

@@ -98,6 +98,9 @@ impl Replica {
         if let Body::Outcome { id, term } = waiter.request.body {
             return self.tell_outcome(ctx, waiter, id, term);
         }
+        if let Some(lead) = &mut self.lead {
+            lead.slow.cancel_before(waiter.request.lane);
+        }
         match self.overflowed.refusal(waiter.request.lane) {
             Some(error) => self.refuse(waiter, Refusal::Blocked, error),
             None => self.take_up(ctx, waiter),
@@ -187,7 +190,7 @@ impl Replica {
     }
 
     /// Refuses a request that has its turn. After backpressure it is sent again, so later ones of its lane must not pass it.
-    fn refuse_in_turn(&mut self, waiter: Waiter, reason: Refusal, error: RequestError) {
+    pub(super) fn refuse_in_turn(&mut self, waiter: Waiter, reason: Refusal, error: RequestError) {
         if let Some(lead) = self.lead.as_mut().filter(|_| error.is_backpressure()) {
             lead.lanes.break_off(waiter.request.lane);
         }

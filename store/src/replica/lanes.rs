@@ -78,6 +78,12 @@ impl Lanes {
         queue
     }
 
+    /// Whether the door has given up the request that stalls this lane: a first request is queued behind it.
+    pub fn is_given_up(&self, tag: LaneTag) -> bool {
+        let stalled = tag.connection().and_then(|it| self.stalled.get(&it));
+        stalled.is_some_and(|it| it.queue.iter().any(|next| next.request.lane.is_first()))
+    }
+
     /// All queued requests.
     pub fn waiters(&self) -> impl Iterator<Item = &Waiter> {
         self.stalled.values().flat_map(|stalled| &stalled.queue)

@@ -9,6 +9,9 @@
 //! that this replica led then. It delays no other request, unless it has no [lane](super::lanes). A read that
 //! finds expired records removes them, so its result is that of a command that writes.
 //!
+//! A read is cancelled when its door has given it up, which the next [first](LaneTag::is_first) request of its lane says.
+//! Any evaluation is cancelled when the leadership is lost.
+//!
 //! Commands that write *hold* the units that they name, from the moment at which the worker gives them up. Requests that
 //! touch a held unit wait in its queue ([`lock_table`](super::lock_table)).
 //!
@@ -51,9 +54,9 @@ use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, SEED_STEP}
 use rangekv_model::footprint::Footprint;
 use rangekv_model::memory::{guarded, is_safe, Counted, Guard};
 use rangekv_model::time_budget::now_ns;
-use rangekv_proto::{Body, ClusterVersion, RangeId, RequestError, WriteId};
+use rangekv_proto::{Body, ClusterVersion, LaneTag, RangeId, RequestError, UserTag, WriteId};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// Seeds reserved for a slow evaluation. A transaction may take one per command.
 const SEEDS: u64 = 1 << 17;
@@ -74,6 +77,10 @@ pub(super) enum Work {
 
 /// An evaluation for another thread.
 pub struct SlowEvaluation {
+    /// Whose share of the node it takes.
+    pub user: UserTag,
+    /// Alive until the evaluation is cancelled. From then on, [`run`](Self::run) evaluates nothing.
+    pub wanted: Weak<()>,
     of: (RangeId, u64, u64),
     bounds_version: u64,
     model: Arc<dyn Evaluator>,
@@ -110,7 +117,7 @@ pub struct Evaluated {
 enum Done {
     Command(Box<CommandDone>),
     Participant(Box<Task>, Box<Outcome>),
-    /// The process has no memory for the result. A participant of a transaction names its attempt.
+    /// The process has no memory for the result, or the evaluation was cancelled. A participant of a transaction names its attempt.
     NoMemory(Option<Attempt>),
 }
 
@@ -136,11 +143,13 @@ impl SlowEvaluation {
             Work::Participant(task) => Some(task.attempt),
             Work::Command(_) => None,
         };
+        let is_wanted = self.wanted.strong_count() > 0;
+        let done = is_wanted.then(|| guarded(guard, || self.evaluate()));
         Evaluated {
             range,
             term,
             number,
-            result: guarded(guard, || self.evaluate()).unwrap_or(Done::NoMemory(of)),
+            result: done.flatten().unwrap_or(Done::NoMemory(of)),
         }
     }
 
@@ -246,6 +255,8 @@ struct Change {
 struct Running {
     number: u64,
     waiter: Waiter,
+    /// See [`SlowEvaluation::wanted`].
+    wanted: Option<Arc<()>>,
     /// The command is expected to write nothing.
     reads: bool,
     /// The held units, in order.
@@ -266,6 +277,25 @@ impl SlowWork {
     /// Whether no evaluation runs, no request waits, and no write travels in chunks.
     pub fn is_idle(&self) -> bool {
         self.running.is_empty() && self.changes.is_empty() && self.large.is_empty()
+    }
+
+    /// Cancels the read of this lane, if a request with this tag says that nobody waits for it.
+    #[inline]
+    pub fn cancel_before(&mut self, tag: LaneTag) {
+        if self.running.is_empty() || !tag.is_first() {
+            return;
+        }
+        for running in &mut self.running {
+            if running.reads && running.waiter.request.lane.connection() == tag.connection() {
+                running.wanted = None;
+            }
+        }
+    }
+
+    /// Whether a request finds no room among `count_max` evaluations. Each user has room for one.
+    fn is_full_for(&self, waiter: &Waiter, count_max: usize) -> bool {
+        let is_own = |it: &Running| it.waiter.request.lane.user() == waiter.request.lane.user();
+        self.running.len() >= count_max && self.running.iter().any(is_own)
     }
 
     /// Whether a command that writes is evaluated, or travels in chunks.
@@ -368,7 +398,7 @@ impl Replica {
     ) -> Option<(Waiter, Vec<Bytes>)> {
         let yields = self.yields(ctx.now);
         let lead = self.lead.as_mut().expect("only a leader evaluates");
-        if yields || lead.slow.running.len() >= ctx.config.waiting_max {
+        if yields || lead.slow.is_full_for(&waiter, ctx.config.waiting_max) {
             self.turn_away(waiter, task.attempt);
             return None;
         }
@@ -413,7 +443,7 @@ impl Replica {
             self.wait_behind(ctx, waiter, wanted, !reads);
             return None;
         }
-        if lead.slow.running.len() >= ctx.config.waiting_max {
+        if lead.slow.is_full_for(&waiter, ctx.config.waiting_max) {
             self.refuse_crowded(waiter, ctx.config.waiting_max);
             return None;
         }
@@ -455,8 +485,12 @@ impl Replica {
         *ctx.counter += SEEDS;
         let locks: Arc<[_]> = lead.table.locks().into();
         let latest_ms = ctx.time_ms.max(self.clock_ms);
+        let is_given_up = reads && lead.lanes.is_given_up(waiter.request.lane);
+        let wanted = (!is_given_up).then(Arc::<()>::default);
         ctx.offloaded
             .push(Offloaded::Evaluate(Box::new(SlowEvaluation {
+                user: waiter.request.lane.user(),
+                wanted: wanted.as_ref().map(Arc::downgrade).unwrap_or_default(),
                 of: (self.range, lead.term, number),
                 bounds_version: descriptor.epoch.version,
                 model,
@@ -482,6 +516,7 @@ impl Replica {
         lead.slow.running.push(Running {
             number,
             reads,
+            wanted,
             units,
             locks,
             waiter,
@@ -550,6 +585,11 @@ impl Replica {
             _ if !reads && version != running.waiter.request.version => {
                 // Admitted again, and refused like a new request.
                 self.admit(ctx, running.waiter, false);
+            }
+            Done::NoMemory(_) if running.wanted.is_none() => {
+                // This also refuses what was sent behind it. A door that does wait sends it all again.
+                let error = RequestError::backpressure("the read was cancelled", 0);
+                self.refuse_in_turn(running.waiter, Refusal::Blocked, error);
             }
             Done::NoMemory(of) => self.refuse_for_memory(running.waiter, of),
             Done::Participant(task, outcome) => {

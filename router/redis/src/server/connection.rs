@@ -36,6 +36,8 @@ const CLIENTS_MIN: usize = 64;
 /// A connection that has moved more bytes than this in a turn frees its buffers when it has been quiet for [`TIDY_MS`].
 const TIDY_BYTES: usize = 16 << 10;
 const TIDY_MS: u64 = 1_000;
+/// A client that has closed its side may still wait for replies, and TCP does not tell. Its slow reads go on for so long.
+const HALF_CLOSED_MS: u64 = 2_000;
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// See the module's documentation.
@@ -63,6 +65,8 @@ pub(super) struct Connection {
     replies_bytes: usize,
     /// See [`TIDY_BYTES`].
     tidy_at_ms: Option<u64>,
+    /// See [`HALF_CLOSED_MS`].
+    reads_end_ms: Option<u64>,
     /// While the client must log in.
     unauthenticated: Option<Unauthenticated>,
     /// Until when the client may read the error that ends the connection; `None` = the connection
@@ -142,6 +146,7 @@ impl Connection {
             unasked_bytes: (0, 0),
             replies_bytes: 0,
             tidy_at_ms: None,
+            reads_end_ms: None,
             farewell_until_ms: None,
             queued: false,
             timer_at_ms: None,
@@ -177,6 +182,11 @@ impl Connection {
         self.session.close(None);
     }
 
+    /// Cancels the reads of a connection that is about to be dropped.
+    pub(super) fn abandon(&mut self, stores: &dyn Stores) {
+        self.session.abandon(stores);
+    }
+
     /// Executes the buffered commands and those that one read brings, starts what can be started,
     /// and writes the replies that are ready. The read uses `scratch`; times count from `epoch`.
     pub(super) fn turn(
@@ -208,6 +218,9 @@ impl Connection {
         }
         if self.is_due(now_ms) {
             self.session.on_timer(now_ms, stores);
+        }
+        if self.ready.ended || self.is_broken {
+            self.limit_slow_reads(now_ms, stores);
         }
         self.session.pump(now_ms, stores);
         self.session.end_turn(|| epoch.elapsed().as_micros() as u64);
@@ -274,11 +287,25 @@ impl Connection {
             self.backlog_ends_ms(),
             self.farewell_until_ms,
             self.tidy_at_ms,
+            self.reads_end_ms,
             self.unauthenticated
                 .as_ref()
                 .map(|unauthenticated| unauthenticated.until_ms),
         ];
         timers.into_iter().flatten().min()
+    }
+
+    /// Ends the slow reads once in every [`HALF_CLOSED_MS`], since a pipeline may start further ones.
+    #[cold]
+    fn limit_slow_reads(&mut self, now_ms: u64, stores: &dyn Stores) {
+        if self
+            .reads_end_ms
+            .take_if(|at_ms| *at_ms <= now_ms)
+            .is_some()
+        {
+            self.session.end_slow_reads(now_ms, stores);
+        }
+        self.reads_end_ms.get_or_insert(now_ms + HALF_CLOSED_MS);
     }
 
     /// Counts the bytes of a turn if the client must log in. Returns whether it is within its limits.

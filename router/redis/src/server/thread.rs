@@ -148,7 +148,7 @@ impl Thread {
                     return self.broke(id);
                 }
             }
-            Mail::HangUp(_) => return drop(self.connections.remove(&id)),
+            Mail::HangUp(_) => return self.close(id),
             Mail::Finish(_) => connection.finish(),
             Mail::Messages(_) | Mail::Open(_) | Mail::Stop | Mail::CutOff => {}
         }
@@ -174,10 +174,10 @@ impl Thread {
         match turn {
             Ok(Ok(Next::Wait)) => {}
             Ok(Ok(Next::Turn)) => return enqueue(connection, &mut self.queue),
-            Ok(Ok(Next::Close)) => return drop(self.connections.remove(&id)),
+            Ok(Ok(Next::Close)) => return self.close(id),
             Ok(Err(error)) => {
                 tracing::debug!(%error, client = id, "a Redis connection broke");
-                return drop(self.connections.remove(&id));
+                return self.close(id);
             }
             Err(_) => return self.broke(id),
         }
@@ -188,6 +188,12 @@ impl Thread {
                 connection.timer_at_ms = Some(at_ms);
                 self.timers.push(Reverse((at_ms, id)));
             }
+        }
+    }
+
+    fn close(&mut self, id: u64) {
+        if let Some(mut connection) = self.connections.remove(&id) {
+            connection.abandon(&self.outgoing);
         }
     }
 

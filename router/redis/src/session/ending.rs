@@ -3,6 +3,7 @@
 use super::pipeline::Context;
 use super::Session;
 use rangekv_model_redis::reply;
+use rangekv_router::stores::Stores;
 use std::sync::{Arc, Weak};
 
 /// How far a connection is on its way to its end.
@@ -15,6 +16,8 @@ pub(crate) struct Ending {
     is_refused: bool,
     /// The process counts replicas for a `WAIT` as long as this exists. `None` = the client may have gone.
     waiter: Option<Arc<()>>,
+    /// Slow searches go on as long as this exists.
+    reader: Option<Arc<()>>,
 }
 
 impl Ending {
@@ -24,6 +27,7 @@ impl Ending {
             is_cut: false,
             is_refused: false,
             waiter: Some(Arc::default()),
+            reader: Some(Arc::default()),
         }
     }
 
@@ -36,6 +40,11 @@ impl Ending {
     /// Is dropped when the client no longer waits for its `WAIT`.
     pub fn waiter(&self) -> Weak<()> {
         self.waiter.as_ref().map(Arc::downgrade).unwrap_or_default()
+    }
+
+    /// Is dropped when the client no longer waits for slow searches.
+    pub fn reader(&self) -> Weak<()> {
+        self.reader.as_ref().map(Arc::downgrade).unwrap_or_default()
     }
 
     /// Ends the running `WAIT`. Later ones may wait again.
@@ -64,6 +73,19 @@ impl Session {
     /// Takes in that the client may have gone. `BLPOP`, `WAIT` and their kin stop waiting, and later ones don't begin to.
     pub fn end_waits(&mut self) {
         self.ending.waiter = None;
+    }
+
+    /// Takes in that the client has most likely gone. Slow reads end with an error. Other commands are still carried out.
+    pub(crate) fn end_slow_reads(&mut self, now_ms: u64, stores: &dyn Stores) {
+        self.ending.reader = None;
+        for outcome in self.calls.abandon_slow_reads(stores) {
+            self.settle(outcome, now_ms, stores);
+        }
+    }
+
+    /// Cancels the reads of a session that is about to be dropped.
+    pub(crate) fn abandon(&mut self, stores: &dyn Stores) {
+        self.calls.abandon_reads(stores);
     }
 
     /// Whether the connection is to be closed once [`replies`](Self::replies) are written.

@@ -22,7 +22,6 @@ use rangekv_proto::Route;
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::{Call, Dispatcher, Outcome};
 use rangekv_router::stores::Stores;
-use std::num::NonZeroU64;
 use std::sync::Arc;
 
 impl Session {
@@ -135,7 +134,7 @@ impl Session {
     #[inline]
     fn keeps_order(&mut self, command: &Pending, placed: &Placed) -> bool {
         if self.calls.is_idle() {
-            if !self.calls.keeps_order() {
+            if self.calls.user() != Some(self.login.tag) {
                 self.name_lanes();
             }
             return true;
@@ -152,12 +151,7 @@ impl Session {
     fn name_lanes(&mut self) {
         if self.door.node.cluster_version() >= ClusterVersion::LANES {
             let id = self.door.transactions.next_id();
-            // Boot ids are random, so the numbers that follow them don't meet.
-            let name = (id.boot ^ id.store.0 << 48)
-                .wrapping_mul(0x9E37_79B9_7F4A_7C15)
-                .wrapping_add(id.number);
-            self.calls
-                .keep_order(NonZeroU64::new(name & u64::MAX >> 1).unwrap_or(NonZeroU64::MIN));
+            self.calls.keep_order(self.login.tag.lane_name(id));
         }
     }
 

@@ -7,6 +7,7 @@ use crate::txn::work::{Next, Work};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::memory::guarded;
+use rangekv_proto::UserTag;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -36,6 +37,11 @@ impl DerefMut for Held {
 }
 
 impl TxnRun {
+    /// Slow computations count towards the share of this user.
+    pub fn charge_to(&mut self, user: UserTag) {
+        self.user = user;
+    }
+
     /// Lets the work go on with these replies.
     pub(super) fn compute(&mut self, replies: Vec<Bytes>, io: Io<'_>) -> Flow {
         if replies.iter().map(Bytes::len).sum::<usize>() > LARGE_BYTES {
@@ -70,11 +76,14 @@ impl TxnRun {
         self.stage = Stage::Computing(computed.clone());
         self.timer_ms = u64::MAX;
         let guard = self.reply_memory.guard(io.stores).clone();
-        io.stores.offload(Box::new(move || {
-            let next = guarded(&guard, || work.next(replies, &routes));
-            *computed.lock() = Some((work, next));
-            sink.complete(token, Ok(Bytes::new()));
-        }));
+        io.stores.offload(
+            self.user,
+            Box::new(move || {
+                let next = guarded(&guard, || work.next(replies, &routes));
+                *computed.lock() = Some((work, next));
+                sink.complete(token, Ok(Bytes::new()));
+            }),
+        );
         Flow::Wait
     }
 

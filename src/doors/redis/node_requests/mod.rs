@@ -85,7 +85,9 @@ pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
             let edit = |records: &mut _| change.apply(records).map_err(Failure::Invalid);
             Cluster::of(&node).change_metadata(edit).await
         }
-        NodeRequest::Search(command) => return crate::node::search::answer(&node, &command).await,
+        NodeRequest::Search(command, user, reader) => {
+            return crate::node::search::answer(&node, &command, user, reader).await
+        }
         NodeRequest::Migrate(job) => return migrate::run(&node, &job).await,
         NodeRequest::Save => match rangekv_node::backups::restore_point(&node).await {
             Ok(_) => Ok(reply::ok()),

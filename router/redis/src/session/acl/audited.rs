@@ -6,7 +6,7 @@ use super::secrets;
 use crate::reply as parse;
 use crate::session::Session;
 use bytes::Bytes;
-use rangekv_model_redis::table::action::{Action, NodeCommand};
+use rangekv_model_redis::table::action::{Action, NodeCommand, Search};
 use rangekv_model_redis::table::spec::{Flags, Group, Spec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_net::audit::{self, Entry, Outcome};
@@ -47,8 +47,11 @@ impl Session {
     /// Notes the command that is being taken in, if it is audited.
     #[inline]
     pub(crate) fn audit(&mut self, spec: &Spec, args: &[Bytes], place: Option<usize>) {
-        let migrates = matches!(spec.action, Action::Node(NodeCommand::Migrate));
-        if spec.group != Group::Server && !spec.flags.contains(Flags::CONTAINER) && !migrates {
+        let removes_keys = matches!(
+            spec.action,
+            Action::Node(NodeCommand::Migrate | NodeCommand::Search(Search::DropIndex))
+        );
+        if spec.group != Group::Server && !spec.flags.contains(Flags::CONTAINER) && !removes_keys {
             return;
         }
         if let Some((action, words)) = action(spec, args) {
@@ -130,6 +133,8 @@ fn action(spec: &Spec, args: &[Bytes]) -> Option<(&'static str, Vec<Bytes>)> {
             let target = [Bytes::from(args[1..3].join(&b':'))];
             [&target[..], &secrets::without(args)[3..]].concat()
         }
+        // One word, so that `DD` stays after an error: some keys may have been deleted.
+        "ft.dropindex" => vec![args[1..].join(&b' ').into()],
         "flushall" | "flushdb" | "function|flush" | "function|load" | "function|restore"
         | "function|dump" | "monitor" | "psync" | "shutdown" => Vec::new(),
         _ => return None,

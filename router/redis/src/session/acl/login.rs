@@ -12,6 +12,7 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::table::spec::Spec;
 use rangekv_model_redis::table::subcommands;
+use rangekv_proto::UserTag;
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use std::sync::atomic::Ordering;
@@ -30,6 +31,8 @@ pub(crate) struct Login {
     generation: u64,
     pub users: Arc<Users>,
     pub user: Arc<User>,
+    /// Of `user`.
+    pub tag: UserTag,
     /// The client has given a password, or none was needed when it connected.
     pub is_logged_in: bool,
     /// The client must log in first.
@@ -56,6 +59,7 @@ impl Login {
         let mut login = Login {
             generation,
             user: users.default_user().clone(),
+            tag: UserTag::default(),
             users,
             is_logged_in: false,
             is_unauthenticated: true,
@@ -76,6 +80,7 @@ impl Login {
         self.is_unauthenticated = !is_logged_in && !self.users.are_open();
         self.is_free =
             self.users.are_confirmed && !self.is_unauthenticated && user.rights.allow_everything();
+        self.tag = UserTag::of(&user.name);
         (self.user, self.is_logged_in) = (user, is_logged_in);
     }
 }

@@ -26,7 +26,7 @@ use rangekv_model_redis::search;
 use rangekv_model_redis::table::action::{NodeCommand, Search};
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::wait::Wanted;
-use rangekv_proto::StoreId;
+use rangekv_proto::{StoreId, UserTag};
 use rangekv_router::stores::Stores;
 use std::sync::Weak;
 
@@ -72,8 +72,8 @@ pub enum NodeRequest {
         /// Whether it may change them.
         changes: bool,
     },
-    /// One of the commands `FT.*`.
-    Search(search::Command),
+    /// One of the commands `FT.*`, and its user. If it only reads, it ends when the third value has been dropped.
+    Search(search::Command, UserTag, Option<Weak<()>>),
     /// Changes the users, on all nodes.
     Users(Change),
     /// Changes the settings, on all nodes.
@@ -224,13 +224,15 @@ impl Session {
         let rights = Some(&self.login.user.rights)
             .filter(|it| !it.allow_everything())
             .map(|it| it.narrowed(spec, db.number, args));
-        NodeRequest::Search(search::Command {
+        let command = search::Command {
             name,
             args: args.to_vec(),
             db,
             protocol,
             rights,
-        })
+        };
+        let reader = spec.is_readonly().then(|| self.ending.reader());
+        NodeRequest::Search(command, self.login.tag, reader)
     }
 
     /// Answers `WAIT` or `WAITAOF` in an executed transaction with the number of replicas that hold

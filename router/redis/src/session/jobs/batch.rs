@@ -121,6 +121,7 @@ impl PipelineBatch {
         let deadline_ms = now_ms + door.config.deadline_ms / 2;
         let mut run = TxnRun::new(door.transactions.clone(), work, deadline_ms);
         run.trace(session.calls.mark(first));
+        run.charge_to(session.login.tag);
         Some(Stage::running(PipelineBatch {
             run,
             members,

@@ -66,6 +66,7 @@ impl CrossRange {
             return Stage::Done(reply_of(Err(failure)));
         }
         run.trace(session.calls.mark(command.number));
+        run.charge_to(session.login.tag);
         let io = Io {
             now_ms,
             stores,

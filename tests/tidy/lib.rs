@@ -139,7 +139,7 @@ const PURE: &[(&str, &[&str])] = &[
     ("model/src", &[]),
     ("model/redis/src", &[]),
     ("model/dynamo/src", &[]),
-    ("model/search/src", &[]),
+    ("model/search/src", &["index/storage"]),
     ("pd/src", &[]),
     ("store/src", &["engine/rocks", "log/disk"]),
     ("router/src", &[]),

@@ -1,6 +1,9 @@
 //! The HNSW graph of one field in one segment. It only proposes neighbours: the caller computes their distances again.
 
-use crate::document::{Document, Values};
+use super::bitset::Bitset;
+use super::storage::{Reservation, Storage};
+use crate::args::Result;
+use crate::guard;
 use crate::vector::{Metric, VectorField};
 use std::sync::Arc;
 use usearch::{IndexOptions, MetricKind, ScalarKind};
@@ -8,22 +11,29 @@ use usearch::{IndexOptions, MetricKind, ScalarKind};
 /// Searches at the same time. A further one is exact.
 const SEARCHES_MAX: usize = 16;
 
-pub(crate) struct Graph {
-    /// Its keys are the places of the documents.
+/// About the steps to add a vector.
+const ADD_STEPS: u64 = 2_000;
+
+pub(super) struct Graph {
+    /// Its keys are the ids of the documents.
     index: usearch::Index,
-    /// Its memory.
-    pub bytes: usize,
+    reservation: Reservation,
+}
+
+fn failure(why: impl std::fmt::Display) -> String {
+    format!("ERR a graph can't be built: {why}")
 }
 
 impl Graph {
-    /// `None` if `goes_on` has said no, or there is no memory. A vector takes about a millisecond.
-    pub fn build(
-        documents: &[Arc<Document>],
-        number: usize,
-        field: &VectorField,
-        goes_on: &dyn Fn() -> bool,
-    ) -> Option<Graph> {
-        let hnsw = field.hnsw?;
+    /// An empty graph, with the memory for so many bytes of vectors.
+    pub fn new(field: &VectorField, vector_bytes: usize, storage: &Arc<Storage>) -> Result<Graph> {
+        let hnsw = field.hnsw.ok_or_else(|| failure("the field is FLAT"))?;
+        let (count, mut reservation) = (
+            vector_bytes / 4 / field.dimensions,
+            Reservation::new(storage),
+        );
+        // The library keeps a copy of each vector.
+        reservation.add_memory(vector_bytes + count * (8 * hnsw.m + 64))?;
         let options = IndexOptions {
             dimensions: field.dimensions,
             // The vectors of `COSINE` have length 1.
@@ -39,41 +49,39 @@ impl Graph {
             expansion_search: 1,
             multi: true,
         };
-        let vectors = (0..).zip(documents).flat_map(|(place, document)| {
-            let all = match document.field(number) {
-                Values::Vectors(all) => &all[..],
-                _ => &[],
-            };
-            all.chunks_exact(field.dimensions)
-                .map(move |vector| (place, vector))
-        });
-        let index = usearch::Index::new(&options).ok()?;
+        let index = usearch::Index::new(&options).map_err(failure)?;
         index
-            .reserve_capacity_and_threads(vectors.clone().count().max(1), SEARCHES_MAX)
-            .ok()?;
-        for (place, vector) in vectors {
-            index.add(place, vector).ok().filter(|()| goes_on())?;
-        }
-        Some(Graph {
-            bytes: index.memory_usage(),
-            index,
-        })
+            .reserve_capacity_and_threads(count.max(1), SEARCHES_MAX)
+            .map_err(failure)?;
+        Ok(Graph { index, reservation })
     }
 
-    /// The places of up to `count` documents near `vector` that `accepts` takes, each once. `accepts` must not unwind.
-    pub fn search(
-        &self,
-        vector: &[f32],
-        count: usize,
-        accepts: impl Fn(usize) -> bool,
-    ) -> Option<Vec<u32>> {
+    /// About its memory.
+    pub fn bytes(&self) -> usize {
+        self.reservation.memory_bytes
+    }
+
+    /// Adds the vectors of a document.
+    pub fn add(&self, id: u32, column: &[u8]) -> Result<()> {
+        for vector in column
+            .as_chunks::<4>()
+            .0
+            .chunks_exact(self.index.dimensions())
+        {
+            guard::spend(ADD_STEPS);
+            let vector = Vec::from_iter(vector.iter().copied().map(f32::from_le_bytes));
+            self.index
+                .add(u64::from(id), &vector[..])
+                .map_err(failure)?;
+        }
+        Ok(())
+    }
+
+    /// The ids of up to `count` documents of `within` that are near `vector`. They may repeat.
+    pub fn search(&self, vector: &[f32], count: usize, within: &Bitset) -> Option<Vec<u64>> {
         let found = self
             .index
-            .filtered_search(vector, count, |place| accepts(place as usize))
-            .ok()?;
-        let mut places = Vec::from_iter(found.keys.into_iter().map(|place| place as u32));
-        places.sort_unstable();
-        places.dedup();
-        Some(places)
+            .filtered_search(vector, count, |id| within.contains(id as u32));
+        Some(found.ok()?.keys)
     }
 }

@@ -1,15 +1,18 @@
-//! A document: the indexed fields of one key, in the form that queries compare.
+//! A document: the indexed fields of one key, on their way into a segment.
 
 use crate::aggregate::expression::KEY;
 use crate::args::{float, quoted, Result};
+use crate::guard;
 use crate::schema::{Field, FieldKind, Schema};
 use crate::source::{Form, Source, SourceValue};
 use crate::text::{self, Words, GAP};
 use crate::value::{Row, Value};
 use bytes::Bytes;
+use rangekv_model::memory;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::types::json::Json;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 /// A value of up to so many bytes is kept for sorting and grouping, even if its field is not `SORTABLE`.
 const KEPT_BYTES_MAX: usize = 128;
@@ -17,43 +20,41 @@ const KEPT_BYTES_MAX: usize = 128;
 /// What the allocator adds to a block, on average.
 const BLOCK_BYTES: usize = 16;
 
+/// See [`Values::column`].
+const KEPT: u8 = 1;
+const NOT_KEPT: u8 = 0;
+
 #[derive(Debug)]
 pub(crate) struct Document {
     /// The record key.
     pub key: Bytes,
+    pub header: Header,
+    /// In the schema's order. The error, which is never empty, says why it can't be indexed. As in Redis, no query finds the key then.
+    pub fields: Result<Vec<Values>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Header {
     /// `u64::MAX` = never.
     pub expires_at_ms: u64,
-    /// From this time on it may lack fields, and must be read again. `u64::MAX` = never.
+    /// From this time on it may lack fields, or have expired. `u64::MAX` = never.
     pub next_expiry_ms: u64,
-    /// The first generation of its shard without it; `u64::MAX` while it is current.
-    replaced_in: AtomicU64,
     pub score: f32,
     /// The words of all texts, each with the weight of its field.
     pub length: f32,
-    /// In the schema's order. The error says which value its field can't take. As in Redis, no query finds the key then.
-    pub fields: Result<Box<[Values]>, Box<str>>,
 }
 
-/// The values of one field. A text or tag has its `first` value as it is stored, if that is kept.
-#[derive(Debug)]
-pub(crate) enum Values {
-    Missing,
-    Tags {
-        tags: Words,
-        first: Option<Box<[u8]>>,
-    },
-    Text(Box<Text>),
-    /// Of a `GEO` field: longitudes, each followed by its latitude.
-    Numbers(Box<[f64]>),
-    Vectors(Box<[f32]>),
-}
-
-#[derive(Debug)]
-pub(crate) struct Text {
+/// The values of one field. The default is a missing field.
+#[derive(Debug, Default)]
+pub(crate) struct Values {
+    /// For the dictionary: the words of a text in their order, tags, or numbers as bytes that sort like them.
     pub words: Words,
-    /// One for each word, or none.
-    pub stems: Words,
-    pub first: Option<Box<[u8]>>,
+    /// Empty only if the field is missing. Numbers are little-endian.
+    ///
+    /// - A text or tag: [`KEPT`] and its first value as it is stored, or [`NOT_KEPT`].
+    /// - Numbers: each as an `f64`. A place has two, its longitude and its latitude.
+    /// - Vectors: each element as an `f32`.
+    pub column: Vec<u8>,
 }
 
 pub(crate) fn user_key(record_key: &[u8]) -> Bytes {
@@ -63,13 +64,37 @@ pub(crate) fn user_key(record_key: &[u8]) -> Bytes {
 impl Document {
     /// `None` if the index's `FILTER` does not take it.
     pub fn new(schema: &Schema, source: &Source<'_>) -> Option<Document> {
+        let expires_at_ms = source.expires_at_ms.unwrap_or(u64::MAX);
+        let mut header = Header {
+            expires_at_ms,
+            next_expiry_ms: source.next_expiry_ms.unwrap_or(u64::MAX).min(expires_at_ms),
+            score: schema.score as f32,
+            length: 0.0,
+        };
+        let fields = guard::document(source, || Document::derive(schema, source, &mut header))
+            .unwrap_or_else(|why| Some(Err(why)))?;
+        Some(Document {
+            key: Bytes::copy_from_slice(&source.key),
+            header,
+            fields,
+        })
+    }
+
+    /// The fields. If they are valid, it sets the score and the length.
+    fn derive(
+        schema: &Schema,
+        source: &Source<'_>,
+        header: &mut Header,
+    ) -> Option<Result<Vec<Values>>> {
+        guard::allocate(
+            size_of::<Document>() + source.key.len() + schema.fields.len() * size_of::<Values>(),
+        );
         if let Some((_, filter)) = &schema.filter {
             let value = |name: &Bytes| match &name[..] {
                 KEY => Some(Value::Text(user_key(&source.key))),
                 _ => source.value(&schema.locate(name).ok()?, Form::Typed),
             };
-            let row = Row(filter
-                .names()
+            let row = Row(BTreeSet::from_iter(filter.names())
                 .into_iter()
                 .filter_map(|name| Some((name.clone(), value(name)?)))
                 .collect());
@@ -77,56 +102,40 @@ impl Document {
         }
         let values = |field: &Field| {
             Values::new(schema, field, source.find(&field.location))
-                .map_err(|why| format!("field {}: {why}", quoted(&field.name)).into())
+                .map_err(|why| format!("field {}: {why}", quoted(&field.name)))
         };
-        let fields: Result<Box<[Values]>, Box<str>> = schema.fields.iter().map(values).collect();
-        let fields = source.check().map_err(Box::from).and(fields);
-        let length = |(field, values): (&Field, &Values)| match (&field.kind, values) {
-            (FieldKind::Text { weight }, Values::Text(text)) => {
-                weight * text.words.iter().count() as f64
-            }
+        let fields: Result<Vec<Values>> = schema.fields.iter().map(values).collect();
+        let length = |(field, values): (&Field, &Values)| match field.kind {
+            FieldKind::Text { weight } => weight * values.words.iter().count() as f64,
             _ => 0.0,
         };
-        let score = schema
-            .score_field
-            .as_ref()
-            .and_then(|it| source.value(it, Form::Typed)?.number());
-        Some(Document {
-            key: Bytes::copy_from_slice(&source.key),
-            expires_at_ms: source.expires_at_ms.unwrap_or(u64::MAX),
-            next_expiry_ms: source.next_expiry_ms.unwrap_or(u64::MAX),
-            replaced_in: AtomicU64::new(u64::MAX),
-            score: score.unwrap_or(schema.score) as f32,
-            length: fields.as_ref().map_or(0.0, |all| {
-                schema.fields.iter().zip(all).map(length).sum::<f64>()
-            }) as f32,
-            fields,
-        })
+        if let Ok(all) = &fields {
+            let score = schema
+                .score_field
+                .as_ref()
+                .and_then(|it| source.value(it, Form::Typed)?.number());
+            header.score = score.unwrap_or(schema.score) as f32;
+            header.length =
+                f32::MAX.min(schema.fields.iter().zip(all).map(length).sum::<f64>() as f32);
+        }
+        Some(fields)
     }
 
-    pub fn field(&self, number: usize) -> &Values {
-        self.fields
-            .as_ref()
-            .map_or(&Values::Missing, |all| &all[number])
-    }
-
-    /// Whether this generation of its shard has it, given that it is in one of that generation's segments.
-    pub fn is_in(&self, generation: u64) -> bool {
-        // The shard's lock orders a replacement before all readers of its generation.
-        self.replaced_in.load(Relaxed) > generation
-    }
-
-    pub fn replace_in(&self, generation: u64) {
-        self.replaced_in.store(generation, Relaxed);
+    /// `None` if the document has failed.
+    pub fn field(&self, number: usize) -> Option<&Values> {
+        self.fields.as_ref().ok()?.get(number)
     }
 
     /// About its memory.
     pub fn bytes(&self) -> usize {
+        let of = |it: &Values| {
+            size_of::<Values>() + 2 * BLOCK_BYTES + it.words.bytes() + it.column.len()
+        };
         let fields = self
             .fields
             .as_ref()
-            .map_or_else(|why| why.len(), |all| all.iter().map(Values::bytes).sum());
-        size_of::<Document>() + self.key.len() + 6 * BLOCK_BYTES + fields
+            .map_or_else(String::len, |all| all.iter().map(of).sum());
+        size_of::<Document>() + self.key.len() + 2 * BLOCK_BYTES + fields
     }
 }
 
@@ -137,6 +146,9 @@ fn flatten<'a>(matches: &[&'a Json]) -> Vec<&'a Json> {
             .as_array()
             .map_or(std::slice::from_ref(*value), Vec::as_slice)
     };
+    // This list, and the texts or numbers that are taken from it. Both grow by doubling.
+    let count: usize = matches.iter().map(|it| elements(it).len()).sum();
+    guard::allocate(2 * count * size_of::<(&Json, &[u8])>());
     matches
         .iter()
         .flat_map(elements)
@@ -151,9 +163,9 @@ fn wrong_type(value: &Json) -> String {
 impl Values {
     fn new(schema: &Schema, field: &Field, found: SourceValue<'_>) -> Result<Values> {
         let matches = match (found, &field.kind) {
-            (SourceValue::Field(None), _) => return Ok(Values::Missing),
+            (SourceValue::Field(None), _) => return Ok(Values::default()),
             (SourceValue::Field(Some(blob)), FieldKind::Vector(vector)) => {
-                return Ok(Values::Vectors(vector.read(&blob)?.into()))
+                return Ok(Values::of_vectors(&vector.read(&blob)?))
             }
             (SourceValue::Field(Some(text)), _) => {
                 return Values::of_texts(schema, field, &[&text])
@@ -163,12 +175,12 @@ impl Values {
         let values = flatten(&matches);
         let number = |value: &Json| value.as_f64().ok_or_else(|| wrong_type(value));
         match &field.kind {
-            _ if values.is_empty() => Ok(Values::Missing),
+            _ if values.is_empty() => Ok(Values::default()),
             FieldKind::Numeric => values
                 .into_iter()
                 .map(number)
-                .collect::<Result<_>>()
-                .map(Values::Numbers),
+                .collect::<Result<Vec<_>>>()
+                .map(|all| Values::of_numbers(field, &all)),
             FieldKind::Vector(vector) => {
                 let one = |value: &&Json| {
                     let elements = value.as_array().ok_or_else(|| wrong_type(value))?;
@@ -180,8 +192,8 @@ impl Values {
                     )
                 };
                 let vectors = matches.iter().filter(|it| !it.is_null()).map(one);
-                Ok(Values::Vectors(
-                    vectors.collect::<Result<Vec<_>>>()?.concat().into(),
+                Ok(Values::of_vectors(
+                    &vectors.collect::<Result<Vec<_>>>()?.concat(),
                 ))
             }
             kind => {
@@ -198,8 +210,17 @@ impl Values {
 
     /// `texts` is not empty.
     fn of_texts(schema: &Schema, field: &Field, texts: &[&[u8]]) -> Result<Values> {
-        let first =
-            || (texts[0].len() <= KEPT_BYTES_MAX || field.has("SORTABLE")).then(|| texts[0].into());
+        let bytes: usize = texts.iter().map(|it| 2 + it.len()).sum();
+        guard::read(bytes);
+        // The words in a buffer that doubles, and the first value.
+        memory::make(3 * bytes);
+        let column = || {
+            if texts[0].len() <= KEPT_BYTES_MAX || field.has("SORTABLE") {
+                [&[KEPT][..], texts[0]].concat()
+            } else {
+                vec![NOT_KEPT]
+            }
+        };
         let invalid = |text: &[u8]| format!("it can't take {}", quoted(text));
         let takes_empty = field.has("INDEXEMPTY");
         Ok(match &field.kind {
@@ -210,82 +231,82 @@ impl Values {
                 let tags = parts
                     .map(<[u8]>::trim_ascii)
                     .filter(|tag| takes_empty || !tag.is_empty());
-                let tags = if field.has("CASESENSITIVE") {
+                let words = if field.has("CASESENSITIVE") {
                     tags.collect()
                 } else {
                     tags.map(text::lower).collect()
                 };
-                Values::Tags {
-                    tags,
-                    first: first(),
+                Values {
+                    words,
+                    column: column(),
                 }
             }
             FieldKind::Text { .. } => {
-                let mut words = Vec::new();
-                for text in texts {
-                    words.extend((!words.is_empty()).then(|| GAP.to_vec()));
-                    words.extend((takes_empty && text.is_empty()).then(Vec::new));
-                    words
-                        .extend(text::words(text).filter(|word| !schema.stop_words.contains(word)));
+                let words = texts.iter().flat_map(|text| {
+                    let empty = (takes_empty && text.is_empty()).then(Cow::default);
+                    let words =
+                        text::words(text).filter(|word| !schema.stop_words.contains(&word[..]));
+                    std::iter::once(Cow::Borrowed(GAP))
+                        .chain(empty)
+                        .chain(words)
+                });
+                Values {
+                    words: words.skip_while(|word| &word[..] == GAP).collect(),
+                    column: column(),
                 }
-                let stemmed = if field.has("NOSTEM") { &[] } else { &words[..] };
-                let stems = stemmed
-                    .iter()
-                    .map(|word| schema.language.stem(word))
-                    .collect();
-                Values::Text(Box::new(Text {
-                    words: words.iter().collect(),
-                    stems,
-                    first: first(),
-                }))
             }
             FieldKind::Geo => {
                 let places = texts
                     .iter()
                     .map(|text| place(text).ok_or_else(|| invalid(text)));
-                Values::Numbers(places.collect::<Result<Vec<_>>>()?.concat().into())
+                Values::of_numbers(field, places.collect::<Result<Vec<_>>>()?.as_flattened())
             }
             FieldKind::Numeric | FieldKind::Vector(_) => {
-                Values::Numbers([float(texts[0]).ok_or_else(|| invalid(texts[0]))?].into())
+                Values::of_numbers(field, &[float(texts[0]).ok_or_else(|| invalid(texts[0]))?])
             }
         })
     }
 
-    /// Its first value; `None` if only the record has it.
-    pub fn first(&self, field: &Field) -> Option<Value> {
-        let text = |first: &Option<Box<[u8]>>| {
-            first
-                .as_deref()
-                .map(|it| Value::Text(Bytes::copy_from_slice(it)))
-        };
-        match (self, &field.kind) {
-            (Values::Missing, _) => Some(Value::Null),
-            (Values::Numbers(numbers), FieldKind::Numeric) => Some(Value::Number(numbers[0])),
-            (Values::Tags { first, .. }, _) => text(first),
-            (Values::Text(it), _) => text(&it.first),
-            (Values::Numbers(_) | Values::Vectors(_), _) => None,
+    fn of_numbers(field: &Field, numbers: &[f64]) -> Values {
+        guard::allocate(3 * size_of_val(numbers));
+        let sorted = numbers
+            .iter()
+            .filter(|_| matches!(field.kind, FieldKind::Numeric));
+        Values {
+            words: sorted.copied().map(keys::score_bytes).collect(),
+            column: numbers.iter().flat_map(|it| it.to_le_bytes()).collect(),
         }
     }
 
-    /// About its memory.
-    pub fn bytes(&self) -> usize {
-        let kept =
-            |first: &Option<Box<[u8]>>| first.as_ref().map_or(0, |it| it.len() + BLOCK_BYTES);
-        size_of::<Values>()
-            + BLOCK_BYTES
-            + match self {
-                Values::Missing => 0,
-                Values::Tags { tags, first } => tags.bytes() + kept(first),
-                Values::Text(text) => {
-                    size_of::<Text>()
-                        + 2 * BLOCK_BYTES
-                        + text.words.bytes()
-                        + text.stems.bytes()
-                        + kept(&text.first)
-                }
-                Values::Numbers(numbers) => size_of_val(&**numbers),
-                Values::Vectors(vectors) => size_of_val(&**vectors),
-            }
+    fn of_vectors(elements: &[f32]) -> Values {
+        guard::allocate(size_of_val(elements));
+        Values {
+            words: Words::default(),
+            column: elements.iter().flat_map(|it| it.to_le_bytes()).collect(),
+        }
+    }
+}
+
+/// The numbers of a [column](Values::column).
+pub(crate) fn numbers(column: &[u8]) -> impl Iterator<Item = f64> + '_ {
+    column
+        .as_chunks::<8>()
+        .0
+        .iter()
+        .copied()
+        .map(f64::from_le_bytes)
+}
+
+/// The first value of a [column](Values::column); `None` if only the record has it.
+pub(crate) fn first_value(field: &Field, column: &[u8]) -> Option<Value> {
+    match (column, &field.kind) {
+        ([], _) => Some(Value::Null),
+        (_, FieldKind::Numeric) => numbers(column).next().map(Value::Number),
+        ([KEPT, text @ ..], FieldKind::Tag { .. } | FieldKind::Text { .. }) => {
+            guard::allocate(text.len());
+            Some(Value::Text(Bytes::copy_from_slice(text)))
+        }
+        _ => None,
     }
 }
 

@@ -59,14 +59,23 @@ impl<T> Top<T> {
         }
     }
 
+    /// Whether an item may be among the first.
+    pub fn admits(&self, rank: &Value, key: &[u8]) -> bool {
+        let is_before = |worst: &Ranked<T>| {
+            self.direction
+                .compare((rank, key), (&worst.rank, &worst.key))
+                .is_le()
+        };
+        self.count > 0 && self.worst().is_none_or(is_before)
+    }
+
+    fn worst(&self) -> Option<&Ranked<T>> {
+        self.is_trimmed.then(|| &self.items[self.count - 1])
+    }
+
     /// `item` is called only if it may be among the first.
     pub fn offer(&mut self, rank: Value, key: &Bytes, item: impl FnOnce() -> T) {
-        let is_behind = |worst: &Ranked<T>| {
-            self.direction
-                .compare((&rank, key), (&worst.rank, &worst.key))
-                .is_gt()
-        };
-        if self.count == 0 || self.is_trimmed && is_behind(&self.items[self.count - 1]) {
+        if !self.admits(&rank, key) {
             return;
         }
         self.items.push(Ranked {
@@ -84,9 +93,13 @@ impl<T> Top<T> {
         }
     }
 
-    /// The rank behind which no item can be among the first, once that is known.
-    pub fn bound(&self) -> Option<&Value> {
-        self.is_trimmed.then(|| &self.items[self.count - 1].rank)
+    /// It admits no rank below the first of these numbers, or above the second.
+    pub fn numbers(&self) -> (f64, f64) {
+        match (self.worst().map(|it| &it.rank), self.direction) {
+            (Some(Value::Number(worst)), Direction::Ascending) => (f64::NEG_INFINITY, *worst),
+            (Some(Value::Number(worst)), Direction::Descending) => (*worst, f64::INFINITY),
+            _ => (f64::NEG_INFINITY, f64::INFINITY),
+        }
     }
 
     /// All that it keeps, which is up to twice its count.

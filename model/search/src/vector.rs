@@ -163,8 +163,8 @@ impl VectorField {
         Ok(vector)
     }
 
-    /// The distance from `query` to the nearest of `vectors`, which follow each other.
-    pub fn distance(&self, query: &[f32], vectors: &[f32]) -> f64 {
+    /// The distance from `query` to the nearest of `vectors`, which follow each other as little-endian floats.
+    pub fn distance(&self, query: &[f32], vectors: &[[u8; 4]]) -> f64 {
         let distances = vectors
             .chunks_exact(self.dimensions)
             .map(|vector| match self.metric {
@@ -179,7 +179,7 @@ impl VectorField {
 
 /// The sum of `term` over all pairs of elements. `term` is 0 for two zeros.
 #[inline]
-fn sum(a: &[f32], b: &[f32], term: impl Fn(f32x8, f32x8) -> f32x8) -> f32 {
+fn sum(a: &[f32], b: &[[u8; 4]], term: impl Fn(f32x8, f32x8) -> f32x8) -> f32 {
     // Four sums, so that an addition need not wait for the one before.
     let ((blocks, rest), (other_blocks, other_rest)) = (a.as_chunks::<32>(), b.as_chunks::<32>());
     let mut sums = [f32x8::ZERO; 4];
@@ -189,16 +189,14 @@ fn sum(a: &[f32], b: &[f32], term: impl Fn(f32x8, f32x8) -> f32x8) -> f32 {
             .zip(a.as_chunks::<8>().0)
             .zip(b.as_chunks::<8>().0)
         {
-            *sum += term((*a).into(), (*b).into());
+            *sum += term((*a).into(), b.map(f32::from_le_bytes).into());
         }
     }
-    let padded = |short: &[f32]| {
-        f32x8::from(std::array::from_fn::<f32, 8, _>(|at| {
-            short.get(at).copied().unwrap_or(0.0)
-        }))
-    };
     for (a, b) in rest.chunks(8).zip(other_rest.chunks(8)) {
-        sums[0] += term(padded(a), padded(b));
+        let a: [f32; 8] = std::array::from_fn(|at| a.get(at).copied().unwrap_or(0.0));
+        let b: [f32; 8] =
+            std::array::from_fn(|at| b.get(at).copied().map_or(0.0, f32::from_le_bytes));
+        sums[0] += term(a.into(), b.into());
     }
     (sums[0] + sums[1] + sums[2] + sums[3]).reduce_add()
 }

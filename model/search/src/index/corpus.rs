@@ -2,21 +2,25 @@
 //!
 //! Most come from a version of the range's shard. Those that the version may be wrong about are read from the evaluation's own view, as any
 //! command would read them: keys that the leader has written and not applied, and keys that are being written (search-sees-acknowledged).
+//! They become segments that last for one visit, as do all documents of a range without a shard (one-evaluator).
 
+use super::bitset::Bitset;
+use super::contents::{LiveSegment, BATCH_BYTES};
 use super::segment::Segment;
 use super::shard::{be_slow, Version};
+use super::storage::Storage;
 use super::{Index, Indexes};
 use crate::args::Result;
-use crate::document::{user_key, Document};
-use crate::query::matching::Matcher;
-use crate::query::{Nearest, Node};
-use crate::source::Reader;
+use crate::document::Document;
+use crate::guard;
+use crate::query::Query;
+use crate::schema::Schema;
+use crate::source::{Reader, Source};
 use crate::wire::{Span, Statistics};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn, View};
 use rangekv_model::journal::Bounds;
-use rangekv_model::time_budget;
-use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::layout::keys;
 use rangekv_proto::RangeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,16 +34,9 @@ const FILTERED_SHARE_MIN: usize = 10;
 /// About the steps for each neighbour that a graph proposes.
 const NEIGHBOUR_STEPS: usize = 8;
 
-/// About the bytes that a word takes in a document, with its stem.
-const WORD_BYTES: f64 = 12.0;
-
-/// Takes a document. An error ends the visit.
-pub(crate) type Visit<'a> = &'a mut dyn FnMut(&Arc<Document>) -> Result<()>;
-
 pub(crate) struct Corpus<'a> {
     index: Arc<Index>,
     txn: &'a Txn<'a>,
-    spend: &'a dyn Fn(u64),
     now_ms: u64,
     /// The keys that are asked for.
     bounds: Bounds,
@@ -47,7 +44,6 @@ pub(crate) struct Corpus<'a> {
     is_whole: bool,
     /// They include its first key.
     is_first: bool,
-    rights: Option<&'a Rights>,
     /// `None` = the range is scanned.
     version: Option<Arc<Version>>,
     /// The keys that are read from the evaluation's view.
@@ -55,13 +51,12 @@ pub(crate) struct Corpus<'a> {
 }
 
 impl<'a> Corpus<'a> {
-    /// The documents within `asked` that `rights` may read.
+    /// The documents within `asked`.
     pub fn new(
         indexes: &Indexes,
         index: Arc<Index>,
-        (context, txn, spend): (&Context<'_>, &'a Txn<'a>, &'a dyn Fn(u64)),
+        (context, txn): (&Context<'_>, &'a Txn<'a>),
         asked: Bounds,
-        rights: Option<&'a Rights>,
     ) -> Corpus<'a> {
         let range = (
             Bytes::copy_from_slice(context.start),
@@ -77,12 +72,10 @@ impl<'a> Corpus<'a> {
         Corpus {
             index,
             txn,
-            spend,
             now_ms: context.now_ms,
             is_whole: bounds == whole,
             is_first: bounds.0 == whole.0,
             bounds,
-            rights,
             version,
             ahead,
         }
@@ -114,7 +107,7 @@ impl<'a> Corpus<'a> {
     }
 
     /// Reads the state from which a key's document comes.
-    pub fn reader(&self, key: &[u8]) -> Reader<'_> {
+    fn reader(&self, key: &[u8]) -> Reader<'_> {
         let view: &dyn View = match &self.version {
             Some(version) if !self.ahead.contains(key) => &*version.state,
             _ => self.txn,
@@ -123,34 +116,20 @@ impl<'a> Corpus<'a> {
             view,
             schema: &self.index.schema,
             now_ms: self.now_ms,
-            spend: self.spend,
         }
     }
 
-    fn read(&self, key: &Bytes) -> Option<Arc<Document>> {
-        Document::new(&self.index.schema, &self.reader(key).read(key)?).map(Arc::new)
+    /// The value at a record key.
+    pub fn source(&self, key: &Bytes) -> Option<Source<'_>> {
+        self.reader(key).read(key)
     }
 
-    fn is_asked(&self, key: &Bytes) -> bool {
-        (self.is_whole || (&self.bounds.0..&self.bounds.1).contains(&key))
-            && self.rights.is_none_or(|it| it.may_read(&user_key(key)))
+    pub fn record_key(&self, name: &[u8]) -> Bytes {
+        keys::record_key(self.index.db, name)
     }
 
-    /// Whether a document of a segment counts.
-    fn has(&self, version: &Version, document: &Document) -> bool {
-        document.is_in(version.contents.generation)
-            && document.expires_at_ms > self.now_ms
-            && !self.ahead.contains(&document.key)
-            && self.is_asked(&document.key)
-    }
-
-    /// The number of documents and the sum of their lengths, if that is known without a visit. They may lack the latest changes.
-    pub fn totals(&self) -> Option<(u64, f64)> {
-        let version = self
-            .version
-            .as_ref()
-            .filter(|_| self.is_whole && self.rights.is_none())?;
-        Some((version.contents.totals.0 as u64, version.contents.totals.1))
+    fn read(&self, key: &Bytes) -> Option<Document> {
+        Document::new(&self.index.schema, &self.source(key)?)
     }
 
     /// The range's metrics about memory. A door with old routes asks a range several times, and gets them once.
@@ -164,124 +143,142 @@ impl<'a> Corpus<'a> {
                 ..Statistics::default()
             };
         };
-        let with_graphs = contents.segments.iter().filter(|it| !it.graphs.is_empty());
+        let with_graphs = contents
+            .segments
+            .iter()
+            .filter(|it| !it.segment.graphs.is_empty());
         Statistics {
             memory_bytes: contents.bytes() as u64,
-            documents_in_graphs: with_graphs.map(|it| it.documents.len() as u64).sum(),
+            documents_in_graphs: with_graphs.map(|it| it.count as u64).sum(),
             ..Statistics::default()
         }
     }
 
-    /// Visits at least the documents that match `node`, and those with failures if that matches all. With `nearest`, it may leave out those
-    /// that seem far away. Fails after `time_max_ms`.
-    pub fn visit(
-        &self,
-        (matcher, node): (Matcher<'_>, &Node),
-        nearest: Option<&Nearest>,
-        time_max_ms: u64,
-        visit: Visit<'_>,
-    ) -> Result<()> {
-        let mean_words = self.version.as_ref().map_or(0.0, |it| {
-            it.contents.totals.1 / it.contents.totals.0.max(1) as f64
-        });
-        let (steps, began_ns, mut unseen_steps) = (
-            matcher.steps((mean_words * WORD_BYTES) as u64),
-            time_budget::now_ns(),
-            0,
-        );
-        let mut visit = |document: &Arc<Document>| {
-            unseen_steps += steps;
-            if unseen_steps >= 256 {
-                self.txn.spend(std::mem::take(&mut unseen_steps));
-                if time_budget::now_ns().saturating_sub(began_ns) / 1_000_000 >= time_max_ms {
-                    return Err(format!(
-                        "Timeout limit was reached: a range has searched for {time_max_ms} ms"
-                    ));
-                }
-            }
-            visit(document)
+    /// Visits segments in which each document is live once.
+    pub fn visit(&self, visit: &mut dyn FnMut(&LiveSegment)) -> Result<()> {
+        let mut batch = Batch {
+            schema: &self.index.schema,
+            documents: Vec::new(),
+            bytes: 0,
+            visit,
         };
         let Some(version) = self.version.as_deref() else {
             let mut result = Ok(());
             self.index
-                .scan(self.reader(&[]), &self.bounds, &mut |key, document| {
-                    result = document
-                        .filter(|_| self.is_asked(key))
-                        .map_or(Ok(()), |it| visit(&Arc::new(it)));
+                .scan(self.reader(&[]), &self.bounds, &mut |_, document| {
+                    result = batch.add(document);
                     result.is_ok().then_some(())
                 });
-            return result;
+            return result.and_then(|()| batch.flush());
         };
-        self.ahead
-            .iter()
-            .filter(|key| self.is_asked(key))
-            .filter_map(|key| self.read(key))
-            .try_for_each(|it| visit(&it))?;
-        for segment in &version.contents.segments {
-            self.txn.spend(matcher.query.size);
-            let candidates = segment.candidates(matcher.query, node);
-            let count = candidates
-                .as_ref()
-                .map_or(segment.documents.len(), |it| it.count);
-            let nearest = nearest.filter(|_| count * FILTERED_SHARE_MIN >= segment.documents.len());
-            let places = nearest
-                .and_then(|nearest| self.neighbours((version, segment), (matcher, node), nearest))
-                .or_else(|| {
-                    self.txn.foresee(count * steps as usize);
-                    candidates.map(|it| it.places())
-                });
-            let mut take = |document: &Arc<Document>| match self.has(version, document) {
-                true if document.next_expiry_ms <= self.now_ms => {
-                    self.read(&document.key).map_or(Ok(()), |it| visit(&it))
-                }
-                true => visit(document),
-                false => Ok(()),
+        for stored in &version.contents.segments {
+            guard::spend(1);
+            let segment = &stored.segment;
+            let mut current = if self.is_whole {
+                stored.clone()
+            } else {
+                stored.clipped(&self.bounds)
             };
-            match places {
-                Some(places) => places
-                    .into_iter()
-                    .try_for_each(|place| take(&segment.documents[place as usize]))?,
-                None => segment.documents.iter().try_for_each(take)?,
+            self.ahead.iter().for_each(|key| current.delete_key(key));
+            for id in segment.outdated(self.now_ms) {
+                guard::spend(u64::from(id & 7 == 0));
+                if current.delete(id) && segment.header(id).expires_at_ms > self.now_ms {
+                    batch.add(self.read(&Bytes::copy_from_slice(segment.key(id))))?;
+                }
             }
+            (batch.visit)(&current);
         }
-        Ok(())
+        for key in self
+            .ahead
+            .iter()
+            .filter(|key| (&self.bounds.0..&self.bounds.1).contains(key))
+        {
+            batch.add(self.read(key))?;
+        }
+        batch.flush()
     }
 
-    /// The places that the segment's graph proposes. `None` if it has no graph, or that has found too few.
-    fn neighbours(
-        &self,
-        (version, segment): (&Version, &Segment),
-        (matcher, node): (Matcher<'_>, &Node),
-        nearest: &Nearest,
-    ) -> Option<Vec<u32>> {
-        let probe = &matcher.query.probes[nearest.probe];
-        let (_, graph) = segment
-            .graphs
-            .iter()
-            .find(|(field, _)| *field == probe.field)?;
-        let (_, field) = matcher
+    /// Visits the tags of its documents. They may repeat.
+    pub fn tag_values(&self, field: usize, visit: &mut dyn FnMut(&[u8])) -> Result<()> {
+        self.visit(&mut |LiveSegment { segment, live, .. }| {
+            for ordinal in segment.ordinals(field) {
+                guard::spend(1);
+                let (postings, mut is_live) = (segment.postings(field, ordinal), false);
+                postings.visit(|id, _| is_live |= live.contains(id));
+                if is_live {
+                    visit(postings.word);
+                }
+            }
+        })
+    }
+
+    /// The documents among `matches` that the segment's graph proposes for `KNN`. `None` if all must be compared.
+    pub fn neighbours(&self, segment: &Segment, query: &Query, matches: &Bitset) -> Option<Bitset> {
+        let nearest = query.nearest.as_ref()?;
+        let probe = &query.probes[nearest.probe];
+        let (_, graph) = segment.graphs.iter().find(|it| it.0 == probe.field)?;
+        let (_, field) = self
+            .index
             .schema
             .graph_fields()
-            .find(|(field, _)| *field == probe.field)?;
+            .find(|it| it.0 == probe.field)?;
         let count = nearest
             .ef_runtime
             .unwrap_or(field.hnsw?.ef_runtime)
             .max(nearest.count)
             .max(NEIGHBOURS_MIN);
-        if count * NEIGHBOUR_STEPS >= segment.documents.len() {
+        let (steps, matching, all) = (
+            count.saturating_mul(NEIGHBOUR_STEPS),
+            matches.count(),
+            segment.count() as usize,
+        );
+        if steps >= matching || matching * FILTERED_SHARE_MIN < all {
             return None;
         }
-        // The library can't be interrupted, and a filter may lead it through the whole graph.
-        if !node.is_all() || !self.is_whole || self.rights.is_some() {
+        // The library can't be interrupted, and a filter may lead it through all that it hides.
+        if !query.root.is_all() || 2 * matching < all {
             be_slow(self.txn);
         }
-        self.txn.spend((count * NEIGHBOUR_STEPS) as u64);
-        let accepts = |place: usize| {
-            self.has(version, &segment.documents[place])
-                && matcher.matches(node, &segment.documents[place])
-        };
-        graph
-            .search(&probe.vector, count, accepts)
-            .filter(|places| places.len() >= nearest.count)
+        guard::spend(steps as u64);
+        let mut proposed = Bitset::new(segment.count());
+        for id in graph.search(&probe.vector, count, matches)? {
+            proposed.insert(id as u32);
+        }
+        (proposed.count() >= nearest.count).then_some(proposed)
+    }
+}
+
+/// Documents that were read for one visit.
+struct Batch<'a> {
+    schema: &'a Schema,
+    documents: Vec<Document>,
+    bytes: usize,
+    visit: &'a mut dyn FnMut(&LiveSegment),
+}
+
+impl Batch<'_> {
+    fn add(&mut self, document: Option<Document>) -> Result<()> {
+        self.bytes += document.as_ref().map_or(0, Document::bytes);
+        self.documents.extend(document);
+        if self.bytes < BATCH_BYTES {
+            return Ok(());
+        }
+        self.flush()
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        if std::mem::take(&mut self.bytes) > 0 {
+            // The memory counts as the evaluation's own.
+            let (storage, documents) = (
+                Storage::new(None, usize::MAX),
+                std::mem::take(&mut self.documents),
+            );
+            (self.visit)(&LiveSegment::whole(Segment::new(
+                self.schema,
+                &storage,
+                documents,
+            )?));
+        }
+        Ok(())
     }
 }

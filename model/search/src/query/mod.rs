@@ -1,7 +1,8 @@
-//! Queries: their tree, which `parse.rs` makes, `matching.rs` tests against a document, and `score.rs` weighs.
+//! Queries: their tree, which `parse.rs` makes, `evaluate.rs` runs over a segment, and `score.rs` weighs.
 
 mod brackets;
-pub(crate) mod matching;
+pub(crate) mod evaluate;
+mod explain;
 mod parse;
 pub(crate) mod score;
 
@@ -9,8 +10,10 @@ use crate::text::{Language, Pattern};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::Bound;
+use std::sync::Arc;
 
 pub(crate) use brackets::{circle, range};
+pub(crate) use explain::explain;
 pub(crate) use parse::parse;
 
 /// The options of a command that change how its query is read.
@@ -33,12 +36,12 @@ pub(crate) struct Options<'a> {
 #[derive(Debug)]
 pub(crate) struct Query {
     pub root: Node,
+    /// The text fields that are searched. Terms without an `@field:` share this allocation.
+    pub fields: Arc<[usize]>,
     pub terms: Vec<Term>,
     /// The vectors that documents are compared with.
     pub probes: Vec<Probe>,
     pub nearest: Option<Nearest>,
-    /// About how many comparisons a document takes.
-    pub size: u64,
 }
 
 /// Fields are named by their numbers in the schema, terms and probes by theirs in the [`Query`].
@@ -83,7 +86,7 @@ pub(crate) enum Node {
 /// A word to look for in texts.
 #[derive(Debug)]
 pub(crate) struct Term {
-    pub fields: std::sync::Arc<[usize]>,
+    pub fields: Arc<[usize]>,
     pub pattern: Pattern,
     /// Words with this stem match, too.
     pub stem: Option<Vec<u8>>,
@@ -93,6 +96,8 @@ pub(crate) struct Term {
 pub(crate) struct Probe {
     pub field: usize,
     pub vector: Vec<f32>,
+    /// The `$name` of the vector.
+    pub parameter: Bytes,
     /// Results show their distance under this name.
     pub name: Option<Bytes>,
 }

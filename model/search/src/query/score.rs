@@ -1,10 +1,6 @@
-//! How well a document matches the words of a query. Tags, numbers and vectors add nothing.
+//! How well a document matches one word of a query.
 
-use super::matching::Matcher;
-use super::Node;
 use crate::args::{quoted, unsupported, upper, Result};
-use crate::document::Document;
-use crate::schema::FieldKind;
 use crate::wire::Statistics;
 
 /// The constants of BM25 (Robertson and Zaragoza, 2009), as Redis has them.
@@ -33,80 +29,46 @@ impl Scorer {
             _ => Err(unsupported(&format!("SCORER {}", quoted(name)))),
         }
     }
+}
 
-    /// `statistics` are those of all ranges, so that scores of different ranges can be compared.
-    pub fn score(self, matcher: Matcher<'_>, statistics: &Statistics, document: &Document) -> f64 {
-        let words = || self.of_node(matcher, statistics, &matcher.query.root, document);
-        match self {
-            _ if matcher.query.terms.is_empty() => document.score.into(),
-            Scorer::Document => document.score.into(),
-            Scorer::DisMax => words(),
-            Scorer::Bm25 | Scorer::TfIdf => words() * f64::from(document.score),
-        }
-    }
+/// The formula for one term.
+#[derive(Clone, Copy)]
+pub(super) enum TermScorer {
+    Bm25 { factor: f64, per_length: f64 },
+    TfIdf { rarity: f64 },
+    Frequency,
+}
 
-    /// Of a node that matches.
-    fn of_node(
-        self,
-        matcher: Matcher<'_>,
-        statistics: &Statistics,
-        node: &Node,
-        document: &Document,
-    ) -> f64 {
-        let of = |child: &Node| self.of_node(matcher, statistics, child, document);
-        let if_matching = |child: &Node| {
-            if matcher.matches(child, document) {
-                of(child)
-            } else {
-                0.0
-            }
-        };
-        let of_term = |term: &usize| self.of_term(matcher, statistics, *term, document);
-        match node {
-            Node::And(children) => children.iter().map(of).fold(0.0, |a, b| a + b),
-            Node::Or(children) if self == Scorer::DisMax => {
-                children.iter().map(if_matching).fold(0.0, f64::max)
-            }
-            Node::Or(children) => children.iter().map(if_matching).sum(),
-            Node::Optional(child) => if_matching(child),
-            Node::Weighted(weight, child) => weight * of(child),
-            Node::Term(term) => of_term(term),
-            Node::Near { terms, .. } => terms.iter().map(of_term).sum(),
-            _ => 0.0,
-        }
-    }
-
-    fn of_term(
-        self,
-        matcher: Matcher<'_>,
-        statistics: &Statistics,
-        number: usize,
-        document: &Document,
-    ) -> f64 {
-        let term = &matcher.query.terms[number];
-        let weighted = |(field, text): (usize, _)| match matcher.schema.fields[field].kind {
-            FieldKind::Text { weight } => weight * term.positions(text).count() as f64,
-            _ => 0.0,
-        };
-        let frequency: f64 = term.texts(document).map(weighted).sum();
-        // The document may be newer than the statistics.
+impl TermScorer {
+    pub fn new(scorer: Scorer, statistics: &Statistics, term: usize) -> TermScorer {
+        // A document may be newer than the statistics.
         let with_term = statistics
             .with_term
-            .get(number)
+            .get(term)
             .map_or(1, |count| *count.max(&1)) as f64;
-        let (documents, length) = (
-            (statistics.documents as f64).max(with_term),
-            f64::from(document.length).max(1.0),
-        );
+        let documents = (statistics.documents as f64).max(with_term);
+        match scorer {
+            Scorer::Bm25 => TermScorer::Bm25 {
+                factor: (K1 + 1.0) * (1.0 + (documents - with_term + 0.5) / (with_term + 0.5)).ln(),
+                per_length: K1 * B / (statistics.length / documents).max(1.0),
+            },
+            Scorer::TfIdf => TermScorer::TfIdf {
+                rarity: (1.0 + documents / with_term).log2(),
+            },
+            Scorer::DisMax | Scorer::Document => TermScorer::Frequency,
+        }
+    }
+
+    /// In both arguments, a word counts with the weight of its field.
+    #[inline]
+    pub fn score(self, frequency: f64, length: f64) -> f64 {
+        let length = length.max(1.0);
         match self {
-            Scorer::Bm25 => {
-                let rarity = (1.0 + (documents - with_term + 0.5) / (with_term + 0.5)).ln();
-                let mean_length = (statistics.length / documents).max(1.0);
-                rarity * frequency * (K1 + 1.0)
-                    / (frequency + K1 * (1.0 - B + B * length / mean_length))
+            TermScorer::Bm25 { factor, per_length } => {
+                factor * frequency / (frequency + K1 * (1.0 - B) + per_length * length)
             }
-            Scorer::TfIdf => frequency / length * (1.0 + documents / with_term).log2(),
-            Scorer::DisMax | Scorer::Document => frequency,
+            TermScorer::TfIdf { rarity } => frequency / length * rarity,
+            TermScorer::Frequency => frequency,
         }
     }
 }

@@ -1,0 +1,302 @@
+//! Counts and selects the matches of a plan in the ranges of one store, and reads the content of the first ones.
+
+use crate::args::Result;
+use crate::document::{first_value, user_key};
+use crate::guard;
+use crate::index::bitset::Bitset;
+use crate::index::contents::LiveSegment;
+use crate::index::corpus::Corpus;
+use crate::plan::{Column, Plan};
+use crate::query::evaluate::{Evaluator, Prepared};
+use crate::schema::Schema;
+use crate::source::{Form, Source};
+use crate::text::lower;
+use crate::top::{Direction, Ranked, Top};
+use crate::value::{Row, Value};
+use crate::wire::{Cell, Hit, Response, Statistics};
+use bytes::Bytes;
+use prost::Message;
+use rangekv_model::eval::REPLY_BYTES_MAX;
+use rangekv_model_redis::layout::keys;
+use std::cell::LazyCell;
+
+/// A page of an aggregation's rows ends after so many bytes.
+const PAGE_BYTES: usize = 4 << 20;
+
+pub(crate) struct RangeSearch<'a> {
+    plan: &'a Plan,
+    schema: &'a Schema,
+    prepared: Prepared<'a>,
+    /// That of the plan.
+    selection: (Option<Column>, Direction, usize),
+    is_scored: bool,
+}
+
+/// All that a hit needs from its segment, which may be gone by then.
+struct Match {
+    /// 0 is the evaluation's own range.
+    corpus: usize,
+    score: f64,
+    /// The [`indexed`](RangeSearch::indexed) values of [`columns`](RangeSearch::columns).
+    values: Vec<Option<Value>>,
+}
+
+impl<'a> RangeSearch<'a> {
+    pub fn new(plan: &'a Plan, schema: &'a Schema, statistics: &Statistics) -> Self {
+        RangeSearch {
+            plan,
+            schema,
+            prepared: Prepared::new(&plan.query, schema, plan.scorer, statistics),
+            selection: plan.selection(),
+            is_scored: plan.needs_scores(),
+        }
+    }
+
+    /// The statistics for scores and for `FT.INFO`.
+    pub fn count(&self, corpus: &Corpus<'_>) -> Result<Statistics> {
+        let mut counts = Statistics {
+            with_term: vec![0; self.plan.query.terms.len()],
+            ..corpus.usage()
+        };
+        corpus.visit(&mut |LiveSegment {
+                                segment,
+                                live,
+                                count,
+                                length,
+                            }| {
+            let failed = segment.failed.clone().and(live);
+            let failures = failed.count();
+            if let Some(id) = failed.iter().next() {
+                counts.failed_key = user_key(segment.key(id));
+                counts.failure = String::from_utf8_lossy(segment.failure(id)).into();
+            }
+            counts.failures += failures as u64;
+            counts.documents += (count - failures) as u64;
+            counts.length += length;
+            let evaluator = Evaluator {
+                prepared: &self.prepared,
+                segment,
+            };
+            let within = (*count < segment.count() as usize).then_some(&**live);
+            for (term, sum) in counts.with_term.iter_mut().enumerate() {
+                *sum += evaluator.document_frequency(term, within) as u64;
+            }
+        })?;
+        Ok(counts)
+    }
+
+    /// The first hits of its `own` range and the `others` together. It reads the content of these hits only.
+    pub fn hits<'c>(
+        &self,
+        own: &Corpus<'c>,
+        others: impl Iterator<Item = (u32, Corpus<'c>)>,
+    ) -> Result<Response> {
+        let (_, direction, count) = self.selection;
+        let (mut top, is_paged) = (Top::new(count, direction), self.plan.is_paged());
+        let (mut total, mut covered, mut corpora) = (0, Vec::new(), Vec::new());
+        own.visit(&mut |it| total += self.select((0, own), it, &mut top))?;
+        for (at, other) in others {
+            other
+                .visit(&mut |it| total += self.select((corpora.len() + 1, &other), it, &mut top))?;
+            covered.push(at);
+            corpora.push(other);
+        }
+        let (mut hits, mut bytes) = (Vec::new(), 0);
+        for selected in top.into_sorted() {
+            let corpus = selected
+                .item
+                .corpus
+                .checked_sub(1)
+                .map_or(own, |at| &corpora[at]);
+            let hit = self.hit(corpus, selected);
+            bytes += hit.encoded_len();
+            guard::allocate(size_of::<Hit>() + hit.encoded_len());
+            hits.push(hit);
+            if bytes > REPLY_BYTES_MAX && !corpora.is_empty() {
+                drop(hits);
+                return self.hits(own, std::iter::empty());
+            }
+            if bytes > REPLY_BYTES_MAX {
+                return Err("ERR the documents of one range have more than 200 MiB; take a smaller LIMIT, or RETURN fewer fields".into());
+            }
+            if is_paged && bytes > PAGE_BYTES {
+                break;
+            }
+        }
+        let end = match hits.last() {
+            Some(last) if is_paged && hits.len() < total => keys::after_user_key(&last.key),
+            _ => own.end().clone(),
+        };
+        Ok(Response {
+            end,
+            total: total as u64,
+            hits,
+            covered,
+            ..Response::default()
+        })
+    }
+
+    /// Offers the matches in one segment to `top`. Returns their count.
+    fn select(
+        &self,
+        (number, corpus): (usize, &Corpus<'_>),
+        documents: &LiveSegment,
+        top: &mut Top<Match>,
+    ) -> usize {
+        let (query, (ranked, _, count)) = (&self.plan.query, &self.selection);
+        let (segment, mut within) = (&*documents.segment, documents.searchable());
+        if let Some(names) = &self.plan.keys {
+            let mut named = Bitset::new(segment.count());
+            for name in names {
+                guard::read(name.len());
+                if let Some(id) = segment.find(&corpus.record_key(name)) {
+                    named.insert(id);
+                }
+            }
+            within = within.and(&named);
+        }
+        let evaluator = Evaluator {
+            prepared: &self.prepared,
+            segment,
+        };
+        let (found, score_of) = evaluator.run(&within, self.is_scored);
+        let found = corpus.neighbours(segment, query, &found).unwrap_or(found);
+        let total = found.count();
+        // Ids are in the order of records.
+        let offered = if ranked.is_none() || *count == 0 {
+            total.min(*count)
+        } else {
+            total
+        };
+        guard::spend(offered as u64 / 64);
+        let mut numbers = top.numbers();
+        for id in found.iter().take(offered) {
+            let score = score_of(id);
+            let rank = match ranked {
+                // Nearly all documents are left out here, so they take no step more than needed.
+                Some(Column::Score) if score < numbers.0 || score > numbers.1 => continue,
+                Some(Column::Score) => Value::Number(score),
+                Some(column) => self
+                    .indexed(column, (evaluator, id), score)
+                    .or_else(|| {
+                        let key = Bytes::copy_from_slice(segment.key(id));
+                        self.stored(column, &corpus.source(&key)?)
+                    })
+                    .unwrap_or_default(),
+                None => Value::Null,
+            };
+            let key = segment.key(id);
+            if query.nearest.is_some() && rank == Value::Null || !top.admits(&rank, key) {
+                continue;
+            }
+            let values = Vec::from_iter(
+                self.columns()
+                    .map(|it| self.indexed(it, (evaluator, id), score)),
+            );
+            guard::allocate(2 * size_of::<Ranked<Match>>() + key.len() + size_of_val(&values[..]));
+            top.offer(rank, &Bytes::copy_from_slice(key), || Match {
+                corpus: number,
+                score,
+                values,
+            });
+            numbers = top.numbers();
+        }
+        total
+    }
+
+    /// That of `SORTBY`, and then those that a hit shows.
+    fn columns(&self) -> impl Iterator<Item = &Column> {
+        let shown = self.plan.columns.iter().map(|it| &it.1);
+        self.plan.sort.iter().map(|it| &it.0).chain(shown)
+    }
+
+    fn hit(&self, corpus: &Corpus<'_>, Ranked { rank, key, item }: Ranked<Match>) -> Hit {
+        let (plan, source) = (self.plan, LazyCell::new(|| corpus.source(&key)));
+        let mut values = self
+            .columns()
+            .zip(item.values)
+            .map(|(column, indexed)| match indexed {
+                Some(Value::Null) => None,
+                Some(value) => Some(value),
+                None => self.stored(column, source.as_ref()?),
+            });
+        let sort = plan
+            .sort
+            .as_ref()
+            .and_then(|_| values.next()?)
+            .unwrap_or_default();
+        let cells = plan
+            .columns
+            .iter()
+            .zip(values)
+            .filter_map(|((name, _), value)| Some((name.clone(), value?)));
+        let mut row = Row(cells.collect());
+        if let Some(source) = plan.loads_all.then(|| source.as_ref()).flatten() {
+            source.add_all(&mut row, plan.form);
+        }
+        Hit {
+            key: key.clone(),
+            rank: Cell::new(Bytes::new(), rank),
+            sort: Cell::new(Bytes::new(), sort),
+            score: if plan.shows_scores() { item.score } else { 0.0 },
+            cells: row
+                .0
+                .into_iter()
+                .map(|(name, value)| Cell::new(name, value))
+                .collect(),
+        }
+    }
+
+    /// A value from the segment: null if the document lacks it, and `None` if only the record has it.
+    fn indexed(
+        &self,
+        column: &Column,
+        (evaluator, id): (Evaluator<'_>, u32),
+        score: f64,
+    ) -> Option<Value> {
+        let first = |field: usize| {
+            first_value(
+                &self.schema.fields[field],
+                evaluator.segment.column(field, id),
+            )
+        };
+        match column {
+            Column::Key => {
+                let key = evaluator.segment.key(id);
+                guard::allocate(key.len());
+                Some(Value::Text(user_key(key)))
+            }
+            Column::Score => Some(Value::Number(score)),
+            Column::Distance(probe) => Some(
+                evaluator
+                    .distance(*probe, id)
+                    .map_or(Value::Null, Value::Number),
+            ),
+            Column::Field(field) => first(*field),
+            Column::Folded(field) => first(*field).map(folded),
+            Column::Stored(_) => None,
+        }
+    }
+
+    /// A value from the record; `None` if that lacks it.
+    fn stored(&self, column: &Column, source: &Source<'_>) -> Option<Value> {
+        let first = |field: usize| {
+            source
+                .value(&self.schema.fields[field].location, Form::Text)
+                .filter(|it| *it != Value::Null)
+        };
+        match column {
+            Column::Stored(location) => source.value(location, self.plan.form),
+            Column::Field(field) => first(*field),
+            Column::Folded(field) => first(*field).map(folded),
+            Column::Key | Column::Score | Column::Distance(_) => None,
+        }
+    }
+}
+
+fn folded(value: Value) -> Value {
+    match value {
+        Value::Text(text) => Value::Text(lower(&text).into()),
+        other => other,
+    }
+}

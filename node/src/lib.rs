@@ -9,6 +9,7 @@
 //!   [`redis`] has `WAIT`, `CLUSTER METARAFT` and the strings of the HTTP door.
 //! - [`placement`] has both ends of heartbeats. [`gateway`] and [`sentinel`] choose the store to which clients are sent.
 //! - [`metadata`] is the node's copy of users, settings and closed databases. [`backups`] has the node's part in backups.
+//!   [`search`] notes in the metadata which databases have indexes.
 //! - [`sweep`] and [`eviction`] remove keys in the background. [`activity`] records the load.
 //! - [`consistency`] compares replicas, and replaces those that differ.
 //! - [`jobs`] is the registry of background jobs, such as backfills and imports.
@@ -39,6 +40,7 @@ pub mod sentinel;
 
 pub mod backups;
 pub mod metadata;
+pub mod search;
 
 pub mod activity;
 pub mod consistency;

@@ -135,6 +135,7 @@ impl Node {
             book: membership.book.clone(),
             transactions: transactions.clone(),
             time_budget: REQUEST_TIME_MAX,
+            user: None,
         };
         let reports = Client {
             stores: parts.heartbeat_stores,

@@ -50,6 +50,8 @@ pub struct Vitals {
     pub troubles: Vec<String>,
     /// The names of the stores through which this one reaches others.
     pub relays: Vec<String>,
+    /// The store builds search indexes.
+    pub is_indexing: bool,
     /// The versions that the store supports, and for which it is sealed.
     pub versions: StoreVersions,
     /// The process is about to stop.
@@ -224,6 +226,7 @@ impl HeartbeatState {
             clock_ahead_ms: vitals.clock_ahead_ms,
             troubles: vitals.troubles,
             relays: vitals.relays,
+            is_indexing: vitals.is_indexing,
             full,
             replicas: if full { vitals.followed } else { Vec::new() },
             // If these outcomes are lost, the placement driver repeats its orders after a while.

@@ -96,6 +96,8 @@ pub struct StoreStatus {
     pub troubles: Vec<String>,
     /// The names of the stores through which this one reaches others.
     pub relays: Vec<String>,
+    /// The store builds search indexes.
+    pub is_indexing: bool,
     /// The versions that the store supports, and for which it is sealed.
     pub versions: StoreVersions,
     /// The store's process is about to stop, or its worker is stuck.
@@ -441,6 +443,10 @@ impl Leader {
         BTreeSet::from_iter(unknown.map(|r| r.store)).into_iter()
     }
 
+    fn is_indexing(&self, store: StoreId) -> bool {
+        self.store(store).is_some_and(|it| it.is_indexing)
+    }
+
     fn range_view(&self, now_ms: u64, route: &Route, config: &Config) -> RangeView {
         let id = route.range.id;
         let status = self.ranges.get(&id).cloned().unwrap_or_default();
@@ -453,7 +459,9 @@ impl Leader {
             .leader
             .is_some_and(|l| self.is_loaded(l.store, reads + writes, config));
         let hot_ms = if self.undo.is_trying() { 0 } else { HOT_MS };
+        let stores = route.range.replicas.iter().map(|r| r.store);
         RangeView {
+            indexing: stores.filter(|it| self.is_indexing(*it)).collect(),
             range: route.range.clone(),
             leader: route.leader.filter(|_| status.led).map(|l| l.store),
             goal: operator.map(|o| o.goal.clone()),
@@ -512,6 +520,7 @@ impl Leader {
             clock_ahead_ms: heartbeat.clock_ahead_ms,
             troubles: heartbeat.troubles.clone(),
             relays: heartbeat.relays.clone(),
+            is_indexing: heartbeat.is_indexing,
             versions: StoreVersions {
                 supports: ClusterVersion(heartbeat.supports),
                 sealed: ClusterVersion(heartbeat.sealed),

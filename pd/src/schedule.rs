@@ -165,6 +165,8 @@ pub enum Obstacle {
     NoVoter,
     /// The voter on the store lags or is down.
     Lagging,
+    /// Searches would wait for the indexes that the store builds.
+    Indexing,
     /// A new leader would restart a large snapshot.
     Copying,
     /// The leader stays with those of the other ranges that its transactions use.
@@ -183,6 +185,7 @@ impl fmt::Display for Obstacle {
             Self::Cooling => "cooling down",
             Self::NoVoter => "without a voter there",
             Self::Lagging => "lagging there",
+            Self::Indexing => "being indexed there",
             Self::Copying => "with a replica that catches up",
             Self::Colocated => "co-located for transactions",
             Self::Load => "with too much load",
@@ -199,10 +202,16 @@ impl RangeView {
         let cooling = (self.cooling || self.held).then_some(Obstacle::Cooling);
         let copying = self.is_copying.then_some(Obstacle::Copying);
         let colocated = self.is_colocated.then_some(Obstacle::Colocated);
-        [self.obstacle(store), cooling, copying, colocated]
+        [self.planned_obstacle(store), cooling, copying, colocated]
             .into_iter()
             .flatten()
             .min()
+    }
+
+    /// What prevents a move to `store` that can wait.
+    pub fn planned_obstacle(&self, store: StoreId) -> Option<Obstacle> {
+        let indexing = self.indexing.contains(&store).then_some(Obstacle::Indexing);
+        self.obstacle(store).or(indexing)
     }
 
     /// What prevents the leader from moving to `store`, however urgent the move is. The store must

@@ -121,6 +121,8 @@ pub struct RangeView {
     pub lagging: BTreeSet<ReplicaId>,
     /// For how long one of them has lagged.
     pub lag_ms: u64,
+    /// Its stores that build search indexes. They get its leader only if the move is necessary.
+    pub indexing: BTreeSet<StoreId>,
     /// Approximate size.
     pub size_bytes: u64,
     /// Reads per second, averaged.

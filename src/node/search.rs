@@ -1,58 +1,72 @@
 //! This node's part in search: the threads that keep its shards, and the way of `FT.*` to the ranges. docs/design/search.md has the rest.
 
 use super::running::Running;
+use super::shares::Owner;
 use crate::clock;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rangekv_backup::closed::Closed;
+use rangekv_model_redis::reply;
 use rangekv_model_redis::search::Command;
-use rangekv_model_search::door::{self, Door, SearchNode};
+use rangekv_model_search::door::{Door, SearchNode};
 use rangekv_model_search::{Indexes, SearchModel};
-use rangekv_node::client::Target;
+use rangekv_node::client::{Client, Target};
+use rangekv_node::search::{announce, indexed_databases};
 use rangekv_proto::reservation::Reservation;
-use rangekv_proto::{RangeId, StoreId};
+use rangekv_proto::{RangeId, StoreId, UserTag};
 use rangekv_router::client::ClusterClient;
 use rangekv_router_redis::session::door_error;
 use rangekv_store::engine::rocks::threads::lower_priority;
 use rangekv_store::journal::StoreJournals;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::Semaphore;
+
+/// Searches of one user at this door at the same time. Each may take one of the 512 threads of tokio's blocking pool.
+const SEARCHES_PER_USER: usize = 128;
+
+/// How often a search looks whether its client has left, ms. A shorter search always has its reply.
+const LOOK_MS: u64 = 100;
 
 /// The pause between two rounds of each thread.
 const TICK: Duration = Duration::from_millis(100);
 
-/// How often dropped indexes and idle cursors are freed.
-const TIDY_EVERY: Duration = Duration::from_secs(2);
+/// How often definitions are read, and idle cursors are freed.
+const FOLLOW_EVERY: Duration = Duration::from_secs(1);
+
+/// A store that has had large indexes counts as indexing for so many rounds after its start, in which it learns of them again.
+const FIRST_ROUNDS: u32 = 5;
 
 /// A thread's name, its niceness as nice(1) takes it, and its work.
 type Keeper = (&'static str, i32, fn(&Indexes));
 
-/// Searches wait for what the first thread leaves undone. Nobody waits for a graph.
-const KEEPERS: [Keeper; 2] = [
-    ("indexes", 5, Indexes::tick),
+/// Searches wait for what the first thread leaves undone. Nobody waits for a merge or a graph.
+const KEEPERS: [Keeper; 3] = [
+    ("indexes", 5, |indexes| while indexes.refresh() {}),
+    ("segments", 10, Indexes::merge),
     ("graphs", 15, Indexes::build_graphs),
 ];
 
 /// See the module's documentation.
 pub struct Search {
-    /// The shards of the ranges that this store leads.
+    /// The shards of this store's replicas.
     pub indexes: Arc<Indexes>,
     door: Door,
-    /// A client or a range has used an index.
-    used: Arc<Notify>,
+    /// See [`SEARCHES_PER_USER`].
+    permits: Mutex<BTreeMap<UserTag, Arc<Semaphore>>>,
 }
 
 impl Search {
-    /// Shards may take `memory_bytes`.
-    pub fn new(journals: StoreJournals, memory_bytes: usize) -> Search {
-        let used = Arc::<Notify>::default();
-        let on_use = used.clone();
-        let on_use = Box::new(move || on_use.notify_one());
-        let indexes = Indexes::new(Box::new(journals), memory_bytes, on_use);
+    /// Shards may take `memory_bytes`, and have their files in `directory`.
+    pub fn new(journals: StoreJournals, directory: PathBuf, memory_bytes: usize) -> Search {
+        let indexes = Indexes::new(Box::new(journals), Some(directory), memory_bytes);
         Search {
             indexes: Arc::new(indexes),
             door: Door::new(rand::random()),
-            used,
+            permits: Mutex::default(),
         }
     }
 
@@ -65,18 +79,77 @@ impl Search {
     }
 }
 
-/// The reply to a client's command.
-pub async fn answer(node: &Running, command: &Command) -> Bytes {
-    node.search.used.notify_one();
-    let reply = node.search.door.run(node, command).await;
-    reply.unwrap_or_else(|error| door_error(&error))
+/// The reply to a client's command. With a `reader`, the command ends when that has been dropped.
+pub async fn answer(
+    node: &Running,
+    command: &Command,
+    user: UserTag,
+    reader: Option<Weak<()>>,
+) -> Bytes {
+    let slow_at_ms = clock::now_ms() + LOOK_MS;
+    let is_waiting = Arc::new(move || {
+        reader.as_ref().is_none_or(|it| it.strong_count() > 0) || clock::now_ms() < slow_at_ms
+    });
+    let searcher = Searcher::new(node, Owner { user, is_waiting });
+    let is_waiting = &searcher.owner.is_waiting;
+    let new = || Arc::new(Semaphore::new(SEARCHES_PER_USER));
+    let permits = node
+        .search
+        .permits
+        .lock()
+        .entry(user)
+        .or_insert_with(new)
+        .clone();
+    let answered = async {
+        let _permit = permits.acquire().await.expect("it is never closed");
+        node.search.door.run(&searcher, command).await
+    };
+    let left = async {
+        while is_waiting() {
+            tokio::time::sleep(Duration::from_millis(LOOK_MS)).await;
+        }
+    };
+    // Dropping the search cancels its reads in all ranges.
+    let ended = tokio::select! {
+        biased;
+        ended = answered => is_waiting().then_some(ended),
+        () = left => None,
+    };
+    match ended {
+        Some(ended) => ended.unwrap_or_else(|error| door_error(&error)),
+        None => reply::error("ERR the client has closed its connection"),
+    }
 }
 
-/// Does nothing until an index is used. Then it keeps shards and cursors for as long as the process lives.
+/// Keeps shards and cursors for as long as the process lives. Its threads start with the first index.
 pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
-    node.search.used.notified().await;
+    let (indexes, mut has_threads) = (&node.search.indexes, false);
+    let has_had_files = node.membership.with_data(|data| data.search().exists());
+    let mut first_rounds = 0..FIRST_ROUNDS;
+    loop {
+        let is_indexing = has_had_files && first_rounds.next().is_some() || indexes.building() > 0;
+        let standing = &node.heartbeats.standing;
+        standing.is_indexing.store(is_indexing, Relaxed);
+        let searcher = Searcher::new(&node, Owner::patient(UserTag::default()));
+        let indexed = indexed_databases(&node);
+        indexes
+            .follow_catalogs(&searcher, node.layout(), &indexed)
+            .await;
+        if !has_threads && indexes.is_used() {
+            start_threads(indexes)?;
+            has_threads = true;
+        }
+        if let Err(error) = announce(&node.node).await {
+            tracing::warn!(%error, "the other stores can't be told yet which databases have indexes");
+        }
+        node.search.door.expire(clock::now_ms());
+        tokio::time::sleep(FOLLOW_EVERY).await;
+    }
+}
+
+fn start_threads(indexes: &Arc<Indexes>) -> anyhow::Result<()> {
     for (name, niceness, work) in KEEPERS {
-        let indexes = Arc::downgrade(&node.search.indexes);
+        let indexes = Arc::downgrade(indexes);
         super::spawn_thread(name, move || {
             lower_priority(niceness);
             while indexes.upgrade().map(|indexes| work(&indexes)).is_some() {
@@ -84,14 +157,28 @@ pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
             }
         })?;
     }
-    loop {
-        tokio::time::sleep(TIDY_EVERY).await;
-        node.search.door.expire(clock::now_ms());
-        door::forget_dropped(&*node, &node.search.indexes, node.layout()).await;
+    Ok(())
+}
+
+/// The node, at work for one command.
+struct Searcher<'a> {
+    node: &'a Running,
+    client: Client,
+    owner: Owner,
+}
+
+impl<'a> Searcher<'a> {
+    fn new(node: &'a Running, owner: Owner) -> Self {
+        let client = node.client.for_user(owner.user);
+        Searcher {
+            node,
+            client,
+            owner,
+        }
     }
 }
 
-impl SearchNode for Running {
+impl SearchNode for Searcher<'_> {
     fn client(&self) -> &impl ClusterClient {
         &self.client
     }
@@ -102,11 +189,17 @@ impl SearchNode for Running {
     }
 
     fn reservation(&self) -> Reservation {
-        Reservation::new(self.stores.memory.clone())
+        Reservation::new(self.node.stores.memory.clone())
     }
 
     fn compute<T>(&self, work: impl FnOnce() -> T) -> T {
-        tokio::task::block_in_place(work)
+        let shares = &self.node.stores.evaluations.shares;
+        tokio::task::block_in_place(|| shares.register(self.owner.clone()).run(work))
+    }
+
+    async fn sleep_until(&self, deadline_ns: u64) {
+        let left_ns = deadline_ns.saturating_sub(clock::mono_ns());
+        tokio::time::sleep(Duration::from_nanos(left_ns)).await;
     }
 
     fn now_ms(&self) -> u64 {

@@ -7,13 +7,14 @@ use crate::meta;
 use crate::shared::StoreShared;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model::journal::{Bounds, Changes, Filter, Journal, Journals};
-use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
+use rangekv_model::journal::{unit_bytes, Bounds, Changes, Filter, Journal, Journals};
+use rangekv_proto::{RangeDescriptor, RangeId};
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
-/// A journal with more units is lost. To read the whole range then costs little more than to catch up.
-const UNITS_MAX: usize = 500_000;
+/// The memory of all journals of a store. Beyond it the largest is lost, and its range must be read again.
+const BYTES_MAX: usize = 64 << 20;
 
 /// The journals of a store.
 #[derive(Default)]
@@ -21,18 +22,19 @@ pub struct OpenJournals(Mutex<Open>);
 
 #[derive(Default)]
 struct Open {
-    /// In key order. Any two have the same span, or no key in common.
-    journals: Vec<Entry>,
+    /// By their numbers. After a split or a merge, their spans overlap.
+    journals: BTreeMap<u64, Entry>,
     /// The last number that a batch or a journal has got.
     number: u64,
 }
 
 struct Entry {
-    id: u64,
     span: Bounds,
     filter: Filter,
     /// Each with the number of its last batch.
     units: BTreeMap<Bytes, u64>,
+    /// The sum of their [`unit_bytes`].
+    bytes: usize,
 }
 
 fn overlap((start, end): &Bounds, (other_start, other_end): &Bounds) -> bool {
@@ -57,39 +59,59 @@ impl OpenJournals {
 
     /// The records of `span` were replaced by other means than a batch.
     pub(crate) fn lose(&self, span: &Bounds) {
-        self.0.lock().journals.retain(|it| !overlap(&it.span, span));
+        self.0.lock().lose(span);
     }
 }
 
 impl Open {
     fn note(&mut self, batch: &WriteBatch) {
         self.number += 1;
-        for (key, _) in &batch.puts {
-            let first = self.journals.partition_point(|it| it.span.1 <= *key);
-            for journal in self.journals[first..]
-                .iter_mut()
-                .take_while(|it| it.span.0 <= *key)
-            {
+        batch.delete_ranges.iter().for_each(|span| self.lose(span));
+        let mut keys = Vec::from_iter(batch.puts.iter().map(|(key, _)| key));
+        keys.sort_unstable();
+        let mut bytes = self.bytes();
+        self.journals.retain(|_, journal| {
+            let own = &keys[keys.partition_point(|key| **key < journal.span.0)..];
+            let count = own.partition_point(|key| **key < journal.span.1);
+            bytes -= journal.bytes;
+            for key in &own[..count] {
                 if let Some(unit) = (journal.filter)(key) {
                     journal.note(unit, self.number);
                 }
             }
-        }
-        self.journals.retain(|it| {
-            it.units.len() <= UNITS_MAX
-                && !batch
-                    .delete_ranges
-                    .iter()
-                    .any(|span| overlap(&it.span, span))
+            // Each of many journals may copy the batch's keys, so the bound can't wait for the last one.
+            let stays = count == 0 || bytes + journal.bytes <= BYTES_MAX + BYTES_MAX / 4;
+            bytes += if stays { journal.bytes } else { 0 };
+            stays
         });
+        self.shrink();
+    }
+
+    fn lose(&mut self, span: &Bounds) {
+        self.journals.retain(|_, it| !overlap(&it.span, span));
+    }
+
+    fn bytes(&self) -> usize {
+        self.journals.values().map(|it| it.bytes).sum()
+    }
+
+    /// Loses the largest journals until the rest fit.
+    fn shrink(&mut self) {
+        while self.bytes() > BYTES_MAX {
+            let largest = self.journals.iter().map(|(id, it)| (it.bytes, *id)).max();
+            let (_, id) = largest.expect("some journal has the bytes");
+            self.journals.remove(&id);
+        }
     }
 }
 
 impl Entry {
     fn note(&mut self, unit: &[u8], number: u64) {
-        match self.units.get_mut(unit) {
-            Some(last) => *last = number,
-            None => drop(self.units.insert(Bytes::copy_from_slice(unit), number)),
+        if let Some(last) = self.units.get_mut(unit) {
+            *last = number;
+        } else {
+            self.units.insert(Bytes::copy_from_slice(unit), number);
+            self.bytes += unit_bytes(unit);
         }
     }
 }
@@ -97,8 +119,6 @@ impl Entry {
 /// The applied state of one store.
 #[derive(Clone)]
 pub struct StoreJournals {
-    /// The store itself.
-    pub store: StoreId,
     /// What its worker publishes.
     pub shared: Arc<StoreShared>,
     /// What its replicas have applied.
@@ -114,11 +134,17 @@ fn bounds_of(range: &RangeDescriptor) -> Bounds {
     )
 }
 
+impl StoreJournals {
+    fn range_with(&self, bounds: &Bounds) -> Option<RangeDescriptor> {
+        let mut ranges = self.shared.routes().into_iter().map(|it| it.range);
+        ranges.find(|range| bounds_of(range) == *bounds)
+    }
+}
+
 impl Journals for StoreJournals {
-    fn led(&self) -> Vec<Bounds> {
+    fn replicas(&self) -> Vec<Bounds> {
         let routes = self.shared.routes().into_iter();
-        let led = routes.filter(|route| route.leader.is_some_and(|hint| hint.store == self.store));
-        led.map(|route| bounds_of(&route.range)).collect()
+        routes.map(|route| bounds_of(&route.range)).collect()
     }
 
     // read-then-validate, as in `crate::reader`.
@@ -137,29 +163,17 @@ impl Journals for StoreJournals {
     }
 
     fn open(&self, bounds: &Bounds, filter: Filter) -> Option<Box<dyn Journal>> {
-        let range = self
-            .shared
-            .routes()
-            .into_iter()
-            .find(|route| bounds_of(&route.range) == *bounds)?
-            .range;
-        let (span, mut open) = (meta::spans(&range).data, self.shared.journals.0.lock());
+        let range = self.range_with(bounds)?;
+        let entry = Entry {
+            span: meta::spans(&range).data,
+            filter,
+            units: BTreeMap::new(),
+            bytes: 0,
+        };
+        let mut open = self.shared.journals.0.lock();
         open.number += 1;
-        open.journals
-            .retain(|it| it.span == span || !overlap(&it.span, &span));
-        let (id, at) = (
-            open.number,
-            open.journals.partition_point(|it| it.span < span),
-        );
-        open.journals.insert(
-            at,
-            Entry {
-                id,
-                span,
-                filter,
-                units: BTreeMap::new(),
-            },
-        );
+        let id = open.number;
+        open.journals.insert(id, entry);
         Some(Box::new(Handle {
             store: self.clone(),
             id,
@@ -180,73 +194,122 @@ impl Handle {
     /// Calls `work` with the journal and the last number; `None` = the journal is lost.
     fn with<T>(&self, work: impl FnOnce(&mut Entry, &mut u64) -> T) -> Option<T> {
         let Open { journals, number } = &mut *self.store.shared.journals.0.lock();
-        journals
-            .iter_mut()
-            .find(|it| it.id == self.id)
-            .map(|journal| work(journal, number))
+        journals.get_mut(&self.id).map(|it| work(it, number))
     }
 }
 
 impl Journal for Handle {
     fn backlog(&self) -> Option<usize> {
-        self.with(|journal, _| journal.units.len())
+        self.with(|journal, _| journal.bytes)
     }
 
-    fn changes(&self) -> Option<Changes> {
-        let (earlier, number) =
-            self.with(|journal, number| (Vec::from_iter(journal.units.keys().cloned()), *number))?;
+    fn units(&self) -> Option<Vec<Bytes>> {
+        self.with(|journal, _| journal.units.keys().cloned().collect())
+    }
+
+    fn changes(&self, settled_max: usize) -> Option<Changes> {
+        let is_held = |unit: &Bytes| self.store.shared.marks.is_held(unit);
+        let (earlier, end, number) = self.with(|journal, number| {
+            // Held units don't count, or they could keep all others waiting.
+            let mut free = journal.units.keys().filter(|unit| !is_held(unit));
+            let end = free.nth(settled_max).cloned();
+            let end = end.map_or(Bound::Unbounded, Bound::Excluded);
+            let first = journal
+                .units
+                .range::<Bytes, _>((Bound::Unbounded, end.as_ref()));
+            (Vec::from_iter(first.map(|it| it.0.clone())), end, *number)
+        })?;
         let state = self.store.engine.snapshot();
         // A write in chunks holds its units until its last chunk is written. If that was after the snapshot, it has a later number.
-        let (mut unsettled, mut settled): (Vec<_>, Vec<_>) = earlier
-            .into_iter()
-            .partition(|unit| self.store.shared.marks.is_held(unit));
+        let (mut unsettled, mut settled): (Vec<_>, Vec<_>) = earlier.into_iter().partition(is_held);
         self.with(|journal, _| {
-            unsettled.extend(
-                journal
-                    .units
-                    .iter()
-                    .filter(|(_, last)| **last > number)
-                    .map(|(unit, _)| unit.clone()),
-            )
+            let first = journal
+                .units
+                .range::<Bytes, _>((Bound::Unbounded, end.as_ref()));
+            unsettled.extend(first.filter(|it| *it.1 > number).map(|it| it.0.clone()));
         })?;
         unsettled.sort_unstable();
         settled.retain(|unit| unsettled.binary_search(unit).is_err());
         // After a split, a part of the records may have left this store.
-        let (_, range) = meta::decode_descriptor(&state.get(&meta::descriptor_key(self.range))?)?;
-        (bounds_of(&range) == self.bounds).then_some(Changes {
+        let has_bounds = |range: RangeId| {
+            let record = state.get(&meta::descriptor_key(range));
+            let stored = record.and_then(|it| meta::decode_descriptor(&it));
+            stored.is_some_and(|(_, range)| bounds_of(&range) == self.bounds)
+        };
+        // After a merge and a split, another range may have the same bounds.
+        let is_whole =
+            has_bounds(self.range) || has_bounds(self.store.range_with(&self.bounds)?.id);
+        is_whole.then_some(Changes {
             state,
             settled,
             unsettled,
+            is_all: end == Bound::Unbounded,
             number,
         })
     }
 
     fn forget(&self, changes: &Changes) {
         self.with(|journal, _| {
-            journal.units.retain(|unit, last| {
-                *last > changes.number || changes.settled.binary_search(unit).is_err()
-            })
+            for unit in &changes.settled {
+                let last = journal.units.get(unit);
+                if last.is_some_and(|last| *last <= changes.number) {
+                    journal.units.remove(unit);
+                    journal.bytes -= unit_bytes(unit);
+                }
+            }
         });
     }
 
-    fn recheck(&self, unit: &[u8]) {
-        if self.store.shared.marks.is_held(unit) {
+    fn add(&self, units: Vec<Bytes>) {
+        // The worker waits for the lock, so it is released in between.
+        for some in units.chunks(1_000) {
             self.with(|journal, number| {
                 *number += 1;
-                journal.note(unit, *number);
+                some.iter().for_each(|unit| journal.note(unit, *number));
             });
+            self.store.shared.journals.0.lock().shrink();
         }
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.store
+        // Its units are freed outside of the lock.
+        let entry = self
+            .store
             .shared
             .journals
             .0
             .lock()
             .journals
-            .retain(|it| it.id != self.id);
+            .remove(&self.id);
+        drop(entry);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn journals_may_overlap_and_the_largest_gives_way() {
+        let mut open = Open::default();
+        for (id, start, end) in [(1, "a", "z"), (2, "a", "m"), (3, "b", "c")] {
+            let entry = Entry {
+                span: (start.into(), end.into()),
+                filter: Box::new(|record| Some(record)),
+                units: BTreeMap::new(),
+                bytes: 0,
+            };
+            open.journals.insert(id, entry);
+        }
+        let mut write = |key: Vec<u8>| {
+            let mut batch = WriteBatch::default();
+            batch.puts.push((key.into(), None));
+            open.note(&batch);
+            Vec::from_iter(open.journals.iter().map(|(id, it)| (*id, it.units.len())))
+        };
+        assert_eq!(write(vec![b'c']), [(1, 1), (2, 1), (3, 0)]);
+        assert_eq!(write(vec![b'm'; BYTES_MAX]), [(2, 1), (3, 0)]);
     }
 }

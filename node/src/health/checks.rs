@@ -201,6 +201,10 @@ checks! {
         "a hundredth of a node's requests take more than half a second. Blocking commands don't count",
         "requests are slow",
         "mend the other checks. `rangekv ctl hot-keys` and `redis-cli SLOWLOG GET` show the load";
+    SEARCH_DEGRADED = "search-degraded", Warning,
+        "a store can't keep its part of a search index, for lack of memory or disk or after an internal error",
+        "searches are right, but slow, and may time out",
+        "give the store more memory or disk, or drop an index. It tries again by itself";
     SWEEP_BEHIND = "sweep-behind", Warning,
         "for an hour, a store has removed expired keys more than five minutes late, or has been counting its keys anew",
         "`DBSIZE` is slow, and expired keys take disk space",

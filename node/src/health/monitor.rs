@@ -5,7 +5,8 @@
 use super::checks::{
     CheckKind, CERTIFICATE_ENDED, CERTIFICATE_ENDING, CLIENTS_WAIT, CLIENT_ERRORS, CLIENT_LATENCY,
     DEAD_LINK, DISK_FILLING, DISK_FULL, DISK_FULL_SOON, ELECTIONS, HOT_KEYS, MEMORY_SHORT, NO_LINK,
-    OLD_LOCKS, SLOW_DISK, SWEEP_BEHIND, TOO_MANY_CLIENTS, WORKER_STUCK, WRITES_STOPPED,
+    OLD_LOCKS, SEARCH_DEGRADED, SLOW_DISK, SWEEP_BEHIND, TOO_MANY_CLIENTS, WORKER_STUCK,
+    WRITES_STOPPED,
 };
 use super::forecast::Forecast;
 use super::{Finding, UNHEARD};
@@ -48,6 +49,8 @@ pub struct Readings {
     pub disk_used_percent: u64,
     /// Why the store refuses requests; `None` = it has enough memory.
     pub memory_short: Option<String>,
+    /// The reason for each shard of a search index that the store can't keep.
+    pub search_failures: Vec<String>,
     /// Why the state engine takes no writes; `None` = it does.
     pub write_stop: Option<&'static str>,
     /// A sentence for each store that this one reaches through a relay.
@@ -333,6 +336,13 @@ impl Monitor {
         let refused = has_refused.then(|| "it refuses requests for lack of memory".into());
         let short = readings.memory_short.clone().or(refused);
         self.note(&MEMORY_SHORT, lasting(0, 5), short);
+        let failures = &readings.search_failures;
+        let degraded = |why| format!("{} of its search shards fail; in {why}", failures.len());
+        self.note(
+            &SEARCH_DEGRADED,
+            lasting(0, 5),
+            failures.first().map(degraded),
+        );
         let slow =
             (now.held_up > before.held_up).then_some("it runs a command that holds up others");
         let paused = readings

@@ -282,7 +282,10 @@ fn errors_count_if_they_last_and_are_the_fault_of_the_cluster() {
 #[test]
 fn each_lasting_sign_fails_its_check() {
     type Sign = fn(&mut Sample);
-    let signs: [(&str, Sign); 16] = [
+    let signs: [(&str, Sign); 17] = [
+        ("search-degraded", |it| {
+            it.readings.search_failures = vec!["why".into()]
+        }),
         ("clients-wait", |it| it.counters.held_up += 1),
         ("clients-wait", |it| it.readings.pauses_clients = true),
         ("worker-stuck", |it| it.is_stuck = true),

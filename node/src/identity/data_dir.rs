@@ -162,6 +162,11 @@ impl DataDir {
         self.path().join("state")
     }
 
+    /// The directory for the files of search indexes. Nothing in it is needed after a restart.
+    pub fn search(&self) -> PathBuf {
+        self.path().join("search")
+    }
+
     /// Who it belongs to; `None` = nobody yet.
     pub fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()

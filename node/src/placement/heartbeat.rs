@@ -95,6 +95,8 @@ pub struct Standing {
     pub behind: Mutex<Behind>,
     /// All replicas have caught up since the process started.
     pub caught_up: AtomicBool,
+    /// The store builds search indexes.
+    pub is_indexing: AtomicBool,
     /// The process is about to stop.
     pub stopping: AtomicBool,
     /// The placement driver knows that it is about to stop.
@@ -484,6 +486,7 @@ impl Node {
             stopping: standing.stopping.load(Relaxed)
                 || self.engine.damage().is_some_and(|it| it.is_permanent),
             stuck,
+            is_indexing: standing.is_indexing.load(Relaxed),
             has_sentinel_clients: standing.has_sentinel_clients.load(Relaxed),
             announced_gateways: self.announced_gateways(),
             ..of_machine

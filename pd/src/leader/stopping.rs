@@ -65,7 +65,8 @@ impl Leader {
             .find(|it| it.store == store.store)
             .is_some_and(|lease| {
                 let is_back = is_live && store.starts > lease.starts;
-                !is_back || self.voters_behind().contains_key(&StoreId(store.store))
+                let id = StoreId(store.store);
+                !is_back || self.is_indexing(id) || self.voters_behind().contains_key(&id)
             })
     }
 
@@ -144,7 +145,7 @@ impl Leader {
 
     /// What the other stores are busy with.
     fn others_behind<'a>(
-        &self,
+        &'a self,
         view: &'a ClusterView,
         store: StoreId,
     ) -> impl Iterator<Item = String> + 'a {
@@ -154,6 +155,7 @@ impl Leader {
             _ if !s.live => Some(format!("{} is down", s.name)),
             Some(1) => Some(format!("{} is catching up: a replica lags", s.name)),
             Some(count) => Some(format!("{} is catching up: {count} replicas lag", s.name)),
+            None if self.is_indexing(s.id) => Some(format!("{} builds search indexes", s.name)),
             None if s.has_stop_lease => Some(format!("{} has been allowed to stop", s.name)),
             None => None,
         })

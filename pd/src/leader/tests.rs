@@ -802,7 +802,23 @@ fn a_lease_ends_in_time_or_when_its_store_has_restarted_and_caught_up() {
         ..record
     });
     assert!(holds(&mut range_1, &all_heard(3, 7, &[3]).1), "it lags");
+    assert!(holds(&mut range_1, &with_n3_indexing()), "it is indexing");
     assert!(ask_to_stop(&mut range_1, &leader, lease_ms, 1));
+}
+
+fn with_n3_indexing() -> Leader {
+    let (mut leader, mut heartbeat) = (all_heard(3, 7, &[]).1, full(3, 6, &[]));
+    heartbeat.is_indexing = true;
+    leader.heartbeat(0, 7, &heartbeat, &state(3));
+    leader
+}
+
+#[test]
+fn a_store_that_builds_search_indexes_gets_only_leaders_that_must_move() {
+    let view = with_n3_indexing().view(0, &state(3));
+    let range = view.range(RangeId(2)).unwrap();
+    let waits = [2, 3].map(|store| range.balance_obstacle(StoreId(store)).is_some());
+    assert_eq!((waits, range.obstacle(StoreId(3))), ([false, true], None));
 }
 
 #[test]

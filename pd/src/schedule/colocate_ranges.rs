@@ -36,7 +36,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     );
     let may_move = |r: &&RangeView| {
         r.leader.is_some_and(|it| it != to)
-            && r.obstacle(to).is_none()
+            && r.planned_obstacle(to).is_none()
             && !(r.held || r.led_by_hand || r.is_copying)
     };
     let mut verdict = Verdict::quiet(ME, &reason);

@@ -45,7 +45,7 @@ pub(super) fn move_off(
         }
         let free = view.can_lead().filter(|s| range.obstacle(*s).is_none());
         let is_outside = |store: &StoreId| view.can_lead_in_zone().all(|it| it != *store);
-        match free.min_by_key(|s| (is_outside(s), leaders[s], *s)) {
+        match free.min_by_key(|s| (range.indexing.contains(s), is_outside(s), leaders[s], *s)) {
             Some(to) => {
                 *leaders.get_mut(&to).expect("a target") += 1;
                 verdict.propose(scheduler, range.range.id, Goal::Lead(to), reason.clone());

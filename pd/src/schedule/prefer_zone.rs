@@ -33,7 +33,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             continue;
         }
         outside += 1;
-        let (id, obstacle) = (range.range.id, |store| range.obstacle(store));
+        let (id, obstacle) = (range.range.id, |store| range.planned_obstacle(store));
         let best = stores.iter().min_by_key(|it| {
             (
                 obstacle(**it).map(|it| (it == Obstacle::NoVoter, it)),

@@ -541,7 +541,8 @@ impl Worker {
         batch.delete(meta::descriptor_key(d.id));
         batch.delete(meta::applied_key(d.id));
         batch.delete(meta::merging_key(d.id));
-        self.engine.write(&batch);
+        let write = || self.engine.write(&batch);
+        self.shared.journals.during(&batch, write);
     }
 
     /// Writes and syncs the log outside of rounds, when the next step needs it durable.

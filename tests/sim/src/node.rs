@@ -456,7 +456,6 @@ impl Node {
         let world = program.runtime.world.clone();
         let journals = StoreJournals {
             clock: Arc::new(move || world.now().mono_ns),
-            store: self.store,
             shared,
             engine,
         };
@@ -465,11 +464,7 @@ impl Node {
         } else {
             1 << 30
         };
-        Arc::new(Indexes::new(
-            Box::new(journals),
-            memory_bytes,
-            Box::new(|| ()),
-        ))
+        Arc::new(Indexes::new(Box::new(journals), None, memory_bytes))
     }
 
     /// Checks that the log still has everything that was durable.

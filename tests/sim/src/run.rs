@@ -210,6 +210,7 @@ fn message(payload: &dyn Any) -> String {
 pub fn run(run: &RunParameters) -> Report {
     keep_panics();
     QUIET.with(|q| *q.borrow_mut() = true);
+    let panics = rangekv_model::meter::panics();
     let mut cluster = None;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let workload = match run.clients {
@@ -233,6 +234,8 @@ pub fn run(run: &RunParameters) -> Report {
     }));
     QUIET.with(|q| *q.borrow_mut() = false);
     let failure = match outcome {
+        // A store survives a panic in search, but it is a bug all the same.
+        _ if rangekv_model::meter::panics() > panics => PANIC.take(),
         Ok(Ok(())) => None,
         Ok(Err(finding)) => Some(finding),
         Err(_) => PANIC.with(|p| p.borrow_mut().take()),

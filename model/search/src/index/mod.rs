@@ -1,38 +1,55 @@
-//! The shards that a store keeps in memory: one for each index that it has heard of, in each range of its database that it leads.
+//! The shards of a store: one for each index, in each range of its database of which the store has a replica.
 //!
 //! Nothing here is durable or replicated. An index is known by its database and its definition, so a changed definition has new shards.
 
+pub(crate) mod bitset;
+pub(crate) mod contents;
 pub(crate) mod corpus;
 mod graph;
-mod segment;
+pub(crate) mod segment;
 mod shard;
+mod storage;
 
 use crate::args::Result;
 use crate::document::Document;
+use crate::guard;
 use crate::schema::Schema;
 use crate::source::Reader;
 use bytes::Bytes;
+use contents::MergeKind;
 use parking_lot::Mutex;
 use rangekv_model::eval::Txn;
 use rangekv_model::journal::{Bounds, Journals};
-use rangekv_model_redis::documents;
+use rangekv_model_redis::documents::Prefixes;
 use rangekv_model_redis::layout::keys::{self, Database};
-use shard::{Shard, Version};
+use shard::{be_slow, Shard, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use storage::Storage;
 
-/// An index's database and definition.
-type Name = (Database, Vec<Bytes>);
+/// So many builds go on at a time in the background. Each keeps listed keys in its journal, and journals that overflow are lost.
+const BUILDS_MAX: usize = 32;
 
-/// See the module's documentation. Its driver calls [`tick`](Self::tick) and [`build_graphs`](Self::build_graphs) on two threads, and
-/// [`forget_dropped`](crate::door::forget_dropped) now and then. Answers are right without these calls.
+/// The arguments of `FT.CREATE` behind the index's name.
+type Definition = Vec<Bytes>;
+
+/// See the module's documentation. Its driver calls [`refresh`](Self::refresh), [`merge`](Self::merge) and
+/// [`build_graphs`](Self::build_graphs) on a thread each, and [`follow_catalogs`](Self::follow_catalogs) now and then. Answers are right
+/// without these calls.
 pub struct Indexes {
     journals: Box<dyn Journals>,
-    memory: Arc<Memory>,
-    on_use: Box<dyn Fn() + Send + Sync>,
-    known: Mutex<BTreeMap<Name, Known>>,
+    storage: Arc<Storage>,
+    /// Each query takes this lock, so no shard is made, locked or freed under it.
+    known: Mutex<BTreeMap<(Database, Definition), Known>>,
+    /// Catalogs that were read since the last round.
+    catalogs: Mutex<BTreeMap<Database, BTreeSet<Definition>>>,
+    /// Why a definition of a database's catalog could not be read.
+    unreadable: Mutex<BTreeMap<Database, String>>,
+    /// The store's ranges in the last round.
+    replicas: Mutex<BTreeSet<Bounds>>,
 }
 
 struct Known {
@@ -46,22 +63,13 @@ pub(crate) struct Index {
     db: Database,
     /// That of `db`.
     span: Range<Bytes>,
-    /// Its prefixes, as record keys have them behind their header.
-    prefixes: Vec<Bytes>,
+    prefixes: Prefixes,
 }
-
-/// The bytes of a record key before the user key, and behind it.
-const AROUND_KEY: (usize, usize) = (4, 2);
 
 impl Index {
     /// The key's own record, if `record` belongs to a key with one of the prefixes.
     pub fn unit<'k>(&self, record: &'k [u8]) -> Option<&'k [u8]> {
-        let (_, db) = keys::slot_and_database(record)?;
-        let is_wanted = db == self.db
-            && self
-                .prefixes
-                .iter()
-                .any(|prefix| record[AROUND_KEY.0..].starts_with(prefix));
+        let is_wanted = self.prefixes.has(record);
         is_wanted.then(|| keys::user_key_prefix(record))?
     }
 
@@ -72,20 +80,14 @@ impl Index {
         bounds: &Bounds,
         visit: &mut dyn FnMut(&Bytes, Option<Document>) -> Option<()>,
     ) -> Option<()> {
-        let (mut at, end) = self.clip(bounds);
-        while at < end {
-            let records;
-            (records, at) = documents::page(reader.view, self.db, (&at, &end), &|key| {
-                self.unit(key).is_some()
-            });
-            for (key, record) in records {
-                visit(
-                    &key,
-                    reader
-                        .parse(&key, record)
-                        .and_then(|source| Document::new(&self.schema, &source)),
-                )?;
+        let mut rest = self.clip(bounds);
+        while rest.0 < rest.1 {
+            let (keys, next) = self.prefixes.page(reader.view, &rest, &guard::spend);
+            for key in keys {
+                let source = reader.read(&key);
+                visit(&key, source.and_then(|it| Document::new(&self.schema, &it)))?;
             }
+            rest.0 = next;
         }
         Some(())
     }
@@ -99,56 +101,113 @@ impl Index {
 }
 
 impl Indexes {
-    /// Shards may take `memory_bytes` in all. `on_use` is called whenever the store hears of a further index.
+    /// Shards may take `memory_bytes` in all, and have their files in `directory`. Without one, they lie in memory only.
     pub fn new(
         journals: Box<dyn Journals>,
+        directory: Option<PathBuf>,
         memory_bytes: usize,
-        on_use: Box<dyn Fn() + Send + Sync>,
     ) -> Indexes {
         Indexes {
             journals,
-            memory: Arc::new(Memory {
-                used: AtomicUsize::new(0),
-                most: memory_bytes,
-            }),
-            on_use,
+            storage: Storage::new(directory, memory_bytes),
             known: Mutex::default(),
+            catalogs: Mutex::default(),
+            unreadable: Mutex::default(),
+            replicas: Mutex::default(),
         }
+    }
+
+    /// Whether the store knows of any index.
+    pub fn is_used(&self) -> bool {
+        !self.databases().is_empty()
     }
 
     /// About the memory of all shards.
     pub fn memory_bytes(&self) -> usize {
-        self.memory.used.load(Relaxed)
+        self.storage.memory_bytes()
     }
 
-    /// Builds the shards that are missing, drops those of ranges that others lead, and brings the rest up to date. To be called every
-    /// 100 ms. Blocks, for seconds if it builds.
-    pub fn tick(&self) {
-        if self.known.lock().is_empty() {
-            return;
+    /// The size of their files.
+    pub fn disk_bytes(&self) -> usize {
+        self.storage.disk_bytes()
+    }
+
+    /// Before bytes are written to a file, `has_space` is asked with their number. Only the first call counts.
+    pub fn limit_disk(&self, has_space: impl Fn(u64) -> bool + Send + Sync + 'static) {
+        self.storage.limit_disk(Box::new(has_space));
+    }
+
+    /// How many shards are being built. A query would wait for them.
+    pub fn building(&self) -> usize {
+        let is_building = |it: &&Arc<Shard>| !it.is_built.load(Relaxed) && it.failure().is_none();
+        self.shards().iter().filter(is_building).count()
+    }
+
+    /// The reason for each shard that can't be kept, and for definitions that can't be read. It does not block.
+    pub fn failures(&self) -> Vec<String> {
+        let mut all = Vec::from_iter(self.unreadable.lock().clone());
+        let failure = |it: &Arc<Shard>| Some((it.index.db, it.failure()?));
+        all.extend(self.shards().iter().filter_map(failure));
+        let show = |(db, why): (Database, String)| format!("database {}: {why}", db.number);
+        all.into_iter().map(show).collect()
+    }
+
+    /// One round: follows the changes of indexes and ranges, and gives each shard one batch. Returns whether a shard is still behind.
+    /// Otherwise the next round is due in 100 ms.
+    pub fn refresh(&self) -> bool {
+        self.adopt_catalogs();
+        if !self.is_used() {
+            return false;
         }
-        let led = BTreeSet::from_iter(self.journals.led());
-        // Shards are dropped outside of the lock.
-        let earlier = self.shards();
-        for known in self.known.lock().values_mut() {
-            known.shards.retain(|bounds, _| led.contains(bounds));
-            for bounds in &led {
-                let (start, end) = known.index.clip(bounds);
+        let replicas = BTreeSet::from_iter(self.journals.replicas());
+        let indexes = Vec::from_iter(self.known.lock().values().map(|it| it.index.clone()));
+        let mut shards = Vec::new();
+        for bounds in &replicas {
+            for index in &indexes {
+                let (start, end) = index.clip(bounds);
                 if start < end {
-                    known.shard(bounds, &self.memory);
+                    // If the earlier shards can't be taken over, the range is read again.
+                    let shard = guard::background(|| self.shard(index, bounds, &|| ()));
+                    shards.extend(shard.unwrap_or_else(|_| self.add_shard(index, bounds, &[])));
                 }
             }
         }
-        drop(earlier);
-        self.shards()
-            .into_iter()
-            .for_each(|shard| shard.tick(&*self.journals));
+        // A shard outlives its range by a round, since the two halves of a split don't appear at the same moment.
+        let earlier = std::mem::replace(&mut *self.replicas.lock(), replicas.clone());
+        self.drop_shards(|it| !replicas.contains(&it.bounds) && !earlier.contains(&it.bounds));
+        let (built, new): (Vec<&Arc<Shard>>, Vec<_>) =
+            shards.iter().partition(|it| it.is_built.load(Relaxed));
+        let builds = new.iter().filter(|it| it.refresh(self)).take(BUILDS_MAX);
+        let behind = built.iter().filter(|it| it.refresh(self)).count() + builds.count();
+        shards.iter().for_each(|it| it.tick());
+        behind > 0
+    }
+
+    /// Carries out the merges of segments that are due. Blocks, for seconds if they are large.
+    pub fn merge(&self) {
+        self.in_turns(|shard| shard.merge(self, MergeKind::Postings));
     }
 
     /// Builds the HNSW graphs that are due. Blocks, for minutes if there are many new vectors.
     pub fn build_graphs(&self) {
-        for shard in self.shards() {
-            shard.build_graphs(&|| Arc::strong_count(&shard) > 1);
+        self.in_turns(|shard| shard.merge(self, MergeKind::Graphs));
+    }
+
+    /// For a driver with one thread: brings all shards up to date, and merges their segments.
+    pub fn tick(&self) {
+        while self.refresh() {}
+        self.merge();
+    }
+
+    /// Calls `work` with one shard after the other, until it returns false for all.
+    fn in_turns(&self, work: impl Fn(&Shard) -> bool) {
+        loop {
+            // A shard that is dropped meanwhile is freed at once.
+            let shards = Vec::from_iter(self.shards().iter().map(Arc::downgrade));
+            let kept = shards.iter().filter_map(std::sync::Weak::upgrade);
+            if kept.filter(|it| work(it)).count() == 0 {
+                return;
+            }
         }
     }
 
@@ -160,20 +219,55 @@ impl Indexes {
             .collect()
     }
 
-    /// The databases of the known indexes.
-    pub(crate) fn databases(&self) -> BTreeSet<Database> {
-        self.known.lock().keys().map(|name| name.0).collect()
+    /// The shards of a database in one range.
+    fn of_range(&self, db: Database, bounds: &Bounds) -> Vec<Arc<Shard>> {
+        let known = self.known.lock();
+        let shards = known.values().filter_map(|it| it.shards.get(bounds));
+        shards.filter(|it| it.index.db == db).cloned().collect()
     }
 
-    /// Drops the indexes of `db` whose definitions are not `kept`.
-    pub(crate) fn retain(&self, db: Database, kept: &[Vec<Bytes>]) {
-        let mut known = self.known.lock();
-        let (stay, dropped) = std::mem::take(&mut *known)
-            .into_iter()
-            .partition::<BTreeMap<_, _>, _>(|(name, _)| name.0 != db || kept.contains(&name.1));
-        *known = stay;
-        drop(known);
-        drop(dropped);
+    /// Stops their background work, and frees them outside of the lock.
+    fn drop_shards(&self, is_gone: impl Fn(&Shard) -> bool) {
+        for shard in self.shards().into_iter().filter(|it| is_gone(it)) {
+            shard.is_dropped.store(true, Relaxed);
+            self.with(&shard.index, |known| known.shards.remove(&shard.bounds));
+        }
+    }
+
+    /// The databases of which the store has heard of an index.
+    pub(crate) fn databases(&self) -> BTreeSet<Database> {
+        let mut all = BTreeSet::from_iter(self.known.lock().keys().map(|name| name.0));
+        all.extend(self.catalogs.lock().keys());
+        all.extend(self.unreadable.lock().keys());
+        all
+    }
+
+    /// From the next round on, the store keeps exactly these indexes of `db`.
+    pub(crate) fn define(&self, db: Database, definitions: BTreeSet<Definition>) {
+        self.catalogs.lock().insert(db, definitions);
+    }
+
+    fn adopt_catalogs(&self) {
+        let catalogs = std::mem::take(&mut *self.catalogs.lock());
+        for (db, definitions) in catalogs {
+            let mut dropped = Vec::new();
+            self.known.lock().retain(|name, known| {
+                let stays = name.0 != db || definitions.contains(&name.1);
+                if !stays {
+                    dropped.extend(std::mem::take(&mut known.shards).into_values());
+                }
+                stays
+            });
+            for shard in dropped {
+                shard.is_dropped.store(true, Relaxed);
+            }
+            self.unreadable.lock().remove(&db);
+            for definition in definitions {
+                if let Ok(Err(why)) | Err(why) = guard::background(|| self.index(db, &definition)) {
+                    self.unreadable.lock().insert(db, why);
+                }
+            }
+        }
     }
 
     /// The index with this definition. It is known from now on.
@@ -184,102 +278,59 @@ impl Indexes {
         // The arguments share the memory of their request.
         let definition = Vec::from_iter(definition.iter().map(|it| Bytes::copy_from_slice(it)));
         let schema = Schema::parse(&definition)?;
-        let escaped = schema
-            .prefixes
-            .iter()
-            .map(|prefix| keys::record_key(db, prefix));
-        let prefixes = escaped
-            .map(|key| key.slice(AROUND_KEY.0..key.len() - AROUND_KEY.1))
-            .collect();
         let index = Arc::new(Index {
+            prefixes: Prefixes::new(db, &schema.prefixes),
             schema,
             db,
             span: db.span(),
-            prefixes,
         });
-        let index = self
-            .known
-            .lock()
-            .entry((db, definition))
-            .or_insert(Known {
-                index,
-                shards: BTreeMap::new(),
-            })
-            .index
-            .clone();
-        (self.on_use)();
-        Ok(index)
+        // A catalog that was read before the index was created must not drop it.
+        if let Some(catalog) = self.catalogs.lock().get_mut(&db) {
+            catalog.insert(definition.clone());
+        }
+        let (mut known, shards) = (self.known.lock(), BTreeMap::new());
+        let entry = known.entry((db, definition));
+        Ok(entry.or_insert(Known { index, shards }).index.clone())
     }
 
     /// See [`Shard::version`].
     fn version(&self, index: &Arc<Index>, bounds: &Bounds, txn: &Txn<'_>) -> Option<Arc<Version>> {
-        let shard = self
-            .known
-            .lock()
-            .values_mut()
-            .find(|known| Arc::ptr_eq(&known.index, index))?
-            .shard(bounds, &self.memory);
-        shard.version(&*self.journals, txn)
-    }
-}
-
-impl Known {
-    fn shard(&mut self, bounds: &Bounds, memory: &Arc<Memory>) -> Arc<Shard> {
-        self.shards
-            .entry(bounds.clone())
-            .or_insert_with(|| {
-                Arc::new(Shard::new(
-                    self.index.clone(),
-                    bounds.clone(),
-                    memory.clone(),
-                ))
-            })
-            .clone()
-    }
-}
-
-/// The memory budget of a store's shards, bytes.
-pub(crate) struct Memory {
-    used: AtomicUsize,
-    most: usize,
-}
-
-/// A part of the budget, until it is dropped.
-struct Reservation {
-    memory: Arc<Memory>,
-    bytes: usize,
-}
-
-impl Reservation {
-    fn new(memory: &Arc<Memory>) -> Reservation {
-        Reservation {
-            memory: memory.clone(),
-            bytes: 0,
-        }
+        let shard = self.shard(index, bounds, &|| be_slow(txn))?;
+        shard.version(self, txn)
     }
 
-    /// Returns false, and changes nothing, if it would grow beyond the budget or beyond what the process has left.
-    fn set(&mut self, bytes: usize) -> bool {
-        let more = bytes.saturating_sub(self.bytes);
-        let fits = more == 0
-            || self.memory.used.load(Relaxed) + more <= self.memory.most
-                && rangekv_model::memory::is_safe(more);
-        if fits {
-            self.force(bytes);
-        }
-        fits
+    /// `None` if the index was dropped. If the shard is missing, it calls `before_new` and makes it.
+    fn shard(
+        &self,
+        index: &Arc<Index>,
+        bounds: &Bounds,
+        before_new: &dyn Fn(),
+    ) -> Option<Arc<Shard>> {
+        let found = self.with(index, |known| known.shards.get(bounds).cloned())?;
+        found.or_else(|| {
+            before_new();
+            let earlier = self.with(index, |it| Vec::from_iter(it.shards.values().cloned()))?;
+            self.add_shard(index, bounds, &earlier)
+        })
     }
 
-    fn force(&mut self, bytes: usize) {
-        self.memory.used.fetch_add(
-            bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes)),
-            Relaxed,
-        );
+    fn add_shard(
+        &self,
+        index: &Arc<Index>,
+        bounds: &Bounds,
+        earlier: &[Arc<Shard>],
+    ) -> Option<Arc<Shard>> {
+        let new = Arc::new(Shard::new(self, index.clone(), bounds.clone(), earlier));
+        self.with(index, |known| {
+            let entry = known.shards.entry(bounds.clone());
+            entry.or_insert_with(|| new.clone()).clone()
+        })
     }
-}
 
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.force(0);
+    /// `None` if the index was dropped.
+    fn with<T>(&self, index: &Arc<Index>, work: impl FnOnce(&mut Known) -> T) -> Option<T> {
+        let mut known = self.known.lock();
+        let found = known.values_mut().find(|it| Arc::ptr_eq(&it.index, index));
+        found.map(work)
     }
 }

@@ -1,62 +1,81 @@
-//! A shard: one range's part of one index, in memory.
+//! A shard: one replica's part of one index.
 //!
-//! A write does nothing for it but to leave its key in the range's journal. Whoever needs the shard next *refreshes* it: reads those keys
-//! into a new segment, and marks their earlier documents as replaced. Each refresh begins a *generation*.
+//! A write does nothing for it but to leave its key in the shard's journal. Whoever needs the shard next *refreshes* it: reads those keys
+//! into a new segment, a batch at a time. A new shard is built the same way: it *lists* the range's keys into its journal.
 //!
 //! Invariants:
+//! - A key that was listed, and that the journal does not name, is in the contents as it is in the engine (journal-complete).
 //! - A [`Version`] has exactly the documents of its state, apart from the unsettled keys.
-//! - An evaluation that is given up during a refresh leaves the shard and its journal as they were.
+//! - The lock is held for one batch. Work that is given up loses only that batch.
+//! - Nobody waits for a shard's lock while holding another's.
 
-use super::graph::Graph;
-use super::segment::Segment;
-use super::{Index, Memory, Reservation};
+use super::contents::{Contents, MergeKind, BATCH_BYTES};
+use super::{Index, Indexes};
+use crate::args::Result;
 use crate::document::Document;
+use crate::guard;
 use crate::source::Reader;
 use bytes::Bytes;
-use foldhash::fast::FixedState;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rangekv_model::eval::{Txn, View};
-use rangekv_model::journal::{Bounds, Changes, Journal, Journals};
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use rangekv_model::journal::{unit_bytes, Bounds, Journal};
+use rangekv_model::{memory, time_budget};
+use rangekv_model_redis::documents::Prefixes;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
+use std::time::Duration;
 
-/// So many documents without a graph get one. Fewer are searched faster without.
-const GRAPH_DOCUMENTS_MIN: usize = 2_000;
+/// A batch has at most so many keys.
+const BATCH_KEYS: usize = 4_096;
 
-/// A refresh merges segments up to so many documents by itself, so that many refreshes don't leave as many segments.
-const TINY_DOCUMENTS_MAX: usize = 32;
+/// A batch lists no more keys after this time, and reads no more after the same again. So a costly index leaves time for the others.
+const BATCH_NS: u64 = 50_000_000;
 
-/// A shard for which there was no memory is built again after so many [ticks](Shard::tick).
-const RETRY_TICKS: u32 = 600;
+/// Listing pauses at this backlog.
+const LISTED_BYTES_MAX: usize = 256 << 10;
 
-/// About what it takes to read a document.
-const DOCUMENT_STEPS: usize = 20;
+/// A shard takes keys from another's listing up to this backlog. With more keys, it is worth a pass of its own.
+const SHARED_BYTES_MAX: usize = 32 << 10;
+
+/// A query stops refreshing after so many batches that have not gained on the writes. It reads the rest from its own view.
+const STALLS_MAX: usize = 20;
+
+/// A refresh takes about a step for so many bytes of backlog.
+const BACKLOG_BYTES_PER_STEP: usize = 4;
+
+/// A wait for the lock checks its guards this often, and counts as so many steps.
+const WAIT: (Duration, u64) = (Duration::from_millis(5), 10_000);
+
+/// The pauses after a failure that has wasted little work, and much.
+const SHORT_PAUSE_TICKS: u32 = 30;
+const LONG_PAUSE_TICKS: u32 = 600;
+
+/// A shard is quiet after so many ticks without a write.
+const QUIET_TICKS: u64 = 10;
 
 pub(crate) struct Shard {
-    index: Arc<Index>,
-    bounds: Bounds,
-    memory: Arc<Memory>,
-    built: Mutex<Option<State>>,
-    /// While this is above 0, the range is scanned.
-    retry_ticks: AtomicU32,
+    pub(super) index: Arc<Index>,
+    /// Those of its range.
+    pub(super) bounds: Bounds,
+    /// Its index or its range is gone, so background work stops.
+    pub(super) is_dropped: AtomicBool,
+    /// It has caught up with its range since it was last built from nothing.
+    pub(super) is_built: AtomicBool,
+    quiet_ticks: AtomicU64,
+    state: Mutex<Option<State>>,
+    /// Each stays until its job has succeeded.
+    failures: Mutex<BTreeMap<Job, Failure>>,
 }
 
 struct State {
     journal: Box<dyn Journal>,
-    current: HashMap<Bytes, Arc<Document>, FixedState>,
     contents: Contents,
-    reservation: Reservation,
-    /// The result of the last refresh. It is right while the journal is empty. Each tick drops it, to release its snapshot.
+    /// The end of the range, whose keys are still to be listed. It is empty after a build.
+    unlisted: Bounds,
+    /// The result of the last refresh. It is right while the journal is empty. Each round drops it, to release its snapshot.
     latest: Option<Arc<Version>>,
-}
-
-#[derive(Clone, Default)]
-pub(crate) struct Contents {
-    pub segments: Vec<Arc<Segment>>,
-    pub generation: u64,
-    /// The documents without a failure, and the sum of their lengths.
-    pub totals: (i64, f64),
 }
 
 /// A shard at one moment.
@@ -68,300 +87,369 @@ pub(crate) struct Version {
     pub unsettled: Vec<Bytes>,
 }
 
+/// How a shard stands after a batch.
+enum Progress {
+    Current(Arc<Version>),
+    Behind,
+    /// There is no space for it, or its range has changed.
+    Unavailable,
+}
+
+/// Work that can fail.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    /// To find memory or disk for a new segment. After a failure queries scan the range.
+    Store,
+    /// After a failure the contents stay, and queries refresh them.
+    Refresh,
+    Merge,
+    Graphs,
+}
+
+struct Failure {
+    why: String,
+    /// The job pauses for so many more [ticks](Shard::tick).
+    pause_ticks: u32,
+}
+
 /// Gives the evaluation up unless it has a thread of its own.
 pub(crate) fn be_slow(txn: &Txn<'_>) {
     txn.foresee(u32::MAX as usize);
 }
 
 impl Shard {
-    pub fn new(index: Arc<Index>, bounds: Bounds, memory: Arc<Memory>) -> Shard {
-        Shard {
+    /// After a split or a merge, it takes over what the `earlier` shards of its index have of its keys. They are in key order.
+    pub(super) fn new(
+        indexes: &Indexes,
+        index: Arc<Index>,
+        bounds: Bounds,
+        earlier: &[Arc<Shard>],
+    ) -> Shard {
+        let shard = Shard {
             index,
             bounds,
-            memory,
-            built: Mutex::default(),
-            retry_ticks: AtomicU32::new(0),
-        }
-    }
-
-    /// Builds or refreshes it. `txn` bounds the work. `None` = there is no memory for it, or the range has changed.
-    pub fn version(&self, journals: &dyn Journals, txn: &Txn<'_>) -> Option<Arc<Version>> {
-        let mut built = self.built.try_lock().unwrap_or_else(|| {
-            be_slow(txn);
-            self.built.lock()
-        });
-        if self.retry_ticks.load(Relaxed) > 0 {
-            return None;
-        }
-        match built.as_ref().and_then(|it| it.journal.backlog()) {
-            Some(0) if built.as_ref()?.latest.is_some() => return built.as_ref()?.latest.clone(),
-            Some(backlog) => txn.foresee(backlog * DOCUMENT_STEPS),
-            None => {
-                be_slow(txn);
-                // First, to have its memory.
-                *built = None;
-                *built = self.build(journals, txn);
-            }
-        }
-        let version = self.refresh(built.as_mut()?, txn);
-        if version.is_none() {
-            be_slow(txn);
-            *built = None;
-        }
-        version
-    }
-
-    /// `None` if there is no memory for so many bytes in all. The range is scanned for a while then.
-    fn reserve(&self, built: &mut State, bytes: usize) -> Option<()> {
-        if !built.reservation.set(bytes) {
-            self.retry_ticks.store(RETRY_TICKS, Relaxed);
-            return None;
-        }
-        Some(())
-    }
-
-    fn reader<'a>(&'a self, changes: &'a Changes, spend: &'a dyn Fn(u64)) -> Reader<'a> {
-        // Each query decides by its own time what has expired.
-        Reader {
-            view: &*changes.state,
-            schema: &self.index.schema,
-            now_ms: 0,
-            spend,
-        }
-    }
-
-    fn build(&self, journals: &dyn Journals, txn: &Txn<'_>) -> Option<State> {
-        let index = self.index.clone();
-        let journal = journals.open(&self.bounds, Box::new(move |record| index.unit(record)))?;
-        let (changes, spend) = (journal.changes()?, |steps| txn.spend(steps));
-        let mut built = State {
-            journal,
-            current: HashMap::default(),
-            contents: Contents::default(),
-            reservation: Reservation::new(&self.memory),
-            latest: None,
+            is_dropped: AtomicBool::new(false),
+            is_built: AtomicBool::new(false),
+            quiet_ticks: AtomicU64::new(0),
+            state: Mutex::default(),
+            failures: Mutex::default(),
         };
-        let (mut documents, mut bytes) = (Vec::new(), 0);
-        self.index.scan(
-            self.reader(&changes, &spend),
-            &self.bounds,
-            &mut |key, document| {
-                built.journal.recheck(key);
-                bytes += document.as_ref().map_or(0, Document::bytes);
-                documents.extend(document);
-                self.reserve(&mut built, bytes)
-            },
-        )?;
-        built.add(&self.index, &[], documents);
-        Some(built)
+        // The journal is opened first, so that each write is in an earlier journal or in this one.
+        if let Some(mut state) = shard.open(indexes) {
+            earlier.iter().for_each(|it| state.inherit(it));
+            *shard.state.lock() = Some(state);
+        }
+        shard
     }
 
-    fn refresh(&self, built: &mut State, txn: &Txn<'_>) -> Option<Arc<Version>> {
-        let (changes, spend) = (built.journal.changes()?, |steps| txn.spend(steps));
-        if !changes.settled.is_empty() {
-            let (reader, mut documents, mut bytes) = (
-                self.reader(&changes, &spend),
-                Vec::new(),
-                built.contents.bytes(),
-            );
-            for document in changes
-                .settled
-                .iter()
-                .filter_map(|key| Document::new(reader.schema, &reader.read(key)?))
-            {
-                bytes += document.bytes();
-                self.reserve(built, bytes)?;
-                documents.push(document);
+    /// Builds or refreshes it for a query. `None` = there is no space for it, the range has changed, or writes keep it from being built.
+    pub(super) fn version(&self, indexes: &Indexes, txn: &Txn<'_>) -> Option<Arc<Version>> {
+        let (mut reached, mut stalls) = (None, 0);
+        while !self.is_paused(Job::Store) {
+            let mut state = self.state.try_lock().unwrap_or_else(|| {
+                be_slow(txn);
+                self.wait()
+            });
+            match state.as_ref().map(|it| (it.backlog(), &it.latest)) {
+                Some((Some(0), Some(latest))) => return Some(latest.clone()),
+                Some((Some(bytes), _)) => txn.foresee(bytes / BACKLOG_BYTES_PER_STEP),
+                _ => be_slow(txn),
             }
-            built.add(&self.index, &changes.settled, documents);
-            built.journal.forget(&changes);
+            match self.advance(indexes, &mut state) {
+                Progress::Current(version) => return Some(version),
+                Progress::Behind => be_slow(txn),
+                Progress::Unavailable => break,
+            }
+            let state = state.as_ref()?;
+            let now = Some((state.unlisted.0.clone(), Reverse(state.journal.backlog())));
+            stalls += usize::from(now <= reached);
+            reached = now;
+            if stalls == STALLS_MAX {
+                return state.unfinished_version().map(Arc::new);
+            }
         }
-        self.reserve(built, built.contents.bytes())?;
-        built.latest = Some(Arc::new(Version {
-            contents: built.contents.clone(),
+        None
+    }
+
+    /// Reads one batch in the background, unless a query is doing so. Returns whether there are more.
+    pub(super) fn refresh(&self, indexes: &Indexes) -> bool {
+        let Some(mut state) = self.state.try_lock() else {
+            return false;
+        };
+        let backlog = state.as_mut().and_then(|state| {
+            state.latest = None;
+            state.backlog()
+        });
+        let is_due = backlog != Some(0) || !self.is_built.load(Relaxed);
+        let work = || Ok(is_due && matches!(self.advance(indexes, &mut state), Progress::Behind));
+        self.run(Job::Refresh, work)
+    }
+
+    /// Carries out one merge, without holding the lock meanwhile. Returns whether one was due.
+    pub(super) fn merge(&self, indexes: &Indexes, kind: MergeKind) -> bool {
+        let job = match kind {
+            MergeKind::Postings => Job::Merge,
+            MergeKind::Graphs => Job::Graphs,
+        };
+        let schema = &self.index.schema;
+        let is_quiet = self.quiet_ticks.load(Relaxed) >= QUIET_TICKS;
+        self.run(job, || {
+            let next = |state: &State| state.contents.next_merge(schema, kind, is_quiet);
+            let Some(merge) = self.wait().as_ref().and_then(next) else {
+                return Ok(false);
+            };
+            let goes_on = || !self.is_dropped.load(Relaxed);
+            let merged = merge.run(schema, &indexes.storage, &goes_on)?;
+            if let Some(state) = self.wait().as_mut() {
+                if let Some(contents) = state.contents.with_merged(merged) {
+                    (state.contents, state.latest) = (contents, None);
+                }
+            }
+            Ok(true)
+        })
+    }
+
+    /// A round has ended. Rounds take about 100 ms.
+    pub(super) fn tick(&self) {
+        self.quiet_ticks.fetch_add(1, Relaxed);
+        for failure in self.failures.lock().values_mut() {
+            failure.pause_ticks = failure.pause_ticks.saturating_sub(1);
+        }
+    }
+
+    /// Why it is not kept as it should be.
+    pub(super) fn failure(&self) -> Option<String> {
+        let failures = self.failures.lock();
+        failures.values().next().map(|it| it.why.clone())
+    }
+
+    /// Runs background work under the guards. False if it pauses or fails.
+    fn run(&self, job: Job, work: impl FnOnce() -> Result<bool>) -> bool {
+        if self.is_dropped.load(Relaxed) || self.is_paused(job) {
+            return false;
+        }
+        match guard::background(work) {
+            Ok(Ok(has_more)) => {
+                self.failures.lock().remove(&job);
+                has_more
+            }
+            Ok(Err(why)) | Err(why) => {
+                let pause_ticks = match job {
+                    Job::Refresh | Job::Merge => SHORT_PAUSE_TICKS,
+                    Job::Store | Job::Graphs => LONG_PAUSE_TICKS,
+                };
+                self.fail(job, why, pause_ticks);
+                false
+            }
+        }
+    }
+
+    fn fail(&self, job: Job, why: String, pause_ticks: u32) {
+        let failure = Failure { why, pause_ticks };
+        self.failures.lock().insert(job, failure);
+    }
+
+    fn is_paused(&self, job: Job) -> bool {
+        let failures = self.failures.lock();
+        failures.get(&job).is_some_and(|it| it.pause_ticks > 0)
+    }
+
+    /// Takes the lock. A query still ends at its `TIMEOUT`, or when it is cancelled.
+    fn wait(&self) -> MutexGuard<'_, Option<State>> {
+        loop {
+            match self.state.try_lock_for(WAIT.0) {
+                Some(state) => return state,
+                None => guard::spend(WAIT.1),
+            }
+        }
+    }
+
+    /// A state without documents. `None` if the range has changed.
+    fn open(&self, indexes: &Indexes) -> Option<State> {
+        let index = self.index.clone();
+        Some(State {
+            journal: indexes
+                .journals
+                .open(&self.bounds, Box::new(move |record| index.unit(record)))?,
+            contents: Contents::default(),
+            unlisted: self.index.clip(&self.bounds),
+            latest: None,
+        })
+    }
+
+    /// The state, which begins anew if its journal is lost.
+    fn usable<'s>(&self, indexes: &Indexes, state: &'s mut Option<State>) -> Option<&'s mut State> {
+        if self.is_paused(Job::Store) {
+            return None;
+        }
+        if state.as_ref().and_then(|it| it.journal.backlog()).is_none() {
+            self.is_built.store(false, Relaxed);
+            *state = self.open(indexes);
+        }
+        state.as_mut()
+    }
+
+    /// Lists and reads one batch.
+    fn advance(&self, indexes: &Indexes, locked: &mut Option<State>) -> Progress {
+        let Some(state) = self.usable(indexes, locked) else {
+            return Progress::Unavailable;
+        };
+        state.latest = None;
+        if !state.is_listed() {
+            self.list(indexes, state);
+        }
+        self.read(indexes, state).unwrap_or_else(|why| {
+            if memory::is_safe(BATCH_BYTES) {
+                *locked = None;
+                self.fail(Job::Store, why, LONG_PAUSE_TICKS);
+            } else {
+                // The whole process is short of memory. That passes sooner than a shard is built.
+                self.fail(Job::Store, why, SHORT_PAUSE_TICKS);
+            }
+            Progress::Unavailable
+        })
+    }
+
+    /// Adds the next keys of the range to the journal. Other shards of the range that have come equally far share the pass.
+    fn list(&self, indexes: &Indexes, state: &mut State) {
+        let (others, mut sharing) = (indexes.of_range(self.index.db, &self.bounds), Vec::new());
+        for shard in &others {
+            // This leaves out the shard itself, since it is locked.
+            let Some(locked) = shard.state.try_lock() else {
+                continue;
+            };
+            let other = MutexGuard::try_map(locked, |it| shard.usable(indexes, it)).ok();
+            let other = other.filter(|it| it.unlisted == state.unlisted);
+            sharing.extend(other.map(|it| (&*shard.index, it)));
+        }
+        // The snapshot is later than all these journals.
+        let Some(changes) = state.journal.changes(0) else {
+            return;
+        };
+        // A journal that is full of held keys gets a page all the same, since no batch would make space in it.
+        let (snapshot, mut is_idle) = (changes.state, changes.is_all);
+        let until_ns = time_budget::now_ns() + BATCH_NS;
+        while !state.is_listed()
+            && (std::mem::take(&mut is_idle) || state.has_space(&[], LISTED_BYTES_MAX))
+            && time_budget::now_ns() < until_ns
+        {
+            let all = sharing.iter().map(|it| it.0).chain([&*self.index]);
+            let prefixes = Prefixes::union(self.index.db, all.map(|it| &it.prefixes));
+            let (keys, next) = prefixes.page(&*snapshot, &state.unlisted, &guard::spend);
+            guard::spend((keys.len() * sharing.len() / 16) as u64);
+            let keys_of = |index: &Index| {
+                Vec::from_iter(keys.iter().filter(|it| index.prefixes.has(it)).cloned())
+            };
+            state.add(keys_of(&self.index), &next);
+            sharing.retain_mut(|(index, other)| {
+                let keys = keys_of(index);
+                let fits = other.has_space(&keys, SHARED_BYTES_MAX);
+                if fits {
+                    other.add(keys, &next);
+                }
+                fits
+            });
+        }
+    }
+
+    /// Moves a batch of keys from the journal to the contents. An error means that there is no space for them.
+    fn read(&self, indexes: &Indexes, state: &mut State) -> Result<Progress> {
+        let Some(mut changes) = state.journal.changes(BATCH_KEYS) else {
+            return Ok(Progress::Unavailable);
+        };
+        let schema = &self.index.schema;
+        // Each query decides by its own time what has expired.
+        let reader = Reader {
+            view: &*changes.state,
+            schema,
+            now_ms: 0,
+        };
+        let until_ns = time_budget::now_ns() + BATCH_NS;
+        let (mut documents, mut bytes, mut count) = (Vec::new(), 0, 0);
+        for key in &changes.settled {
+            guard::spend(1);
+            let document = reader.read(key).and_then(|it| Document::new(schema, &it));
+            bytes += document.as_ref().map_or(0, Document::bytes);
+            documents.extend(document);
+            count += 1;
+            if bytes >= BATCH_BYTES || time_budget::now_ns() >= until_ns {
+                break;
+            }
+        }
+        let is_last = changes.is_all && count == changes.settled.len() && state.is_listed();
+        changes.settled.truncate(count);
+        if count > 0 {
+            let (storage, keys) = (&indexes.storage, &changes.settled);
+            state.contents = state.contents.updated(schema, storage, keys, documents)?;
+            state.journal.forget(&changes);
+            self.quiet_ticks.store(0, Relaxed);
+        }
+        if !is_last {
+            return Ok(Progress::Behind);
+        }
+        self.is_built.store(true, Relaxed);
+        self.failures.lock().remove(&Job::Store);
+        let version = Arc::new(Version {
+            contents: state.contents.clone(),
             state: changes.state,
             unsettled: changes.unsettled,
-        }));
-        built.latest.clone()
-    }
-
-    /// Brings it up to date, and merges small segments. Blocks.
-    pub fn tick(&self, journals: &dyn Journals) {
-        if self
-            .retry_ticks
-            .fetch_update(Relaxed, Relaxed, |ticks| ticks.checked_sub(1))
-            .is_ok()
-        {
-            return;
-        }
-        let backlog = self.built.lock().as_mut().and_then(|built| {
-            built.latest = None;
-            built.journal.backlog()
         });
-        if backlog != Some(0) {
-            self.version(journals, &Txn::new(&std::collections::BTreeMap::new()));
-        }
-        self.merge(
-            |free, is_wasteful| {
-                choose(
-                    free.into_iter().filter(|it| it.graphs.is_empty()).collect(),
-                    is_wasteful,
-                )
-            },
-            |_| Some(()),
-        );
-    }
-
-    /// Gives graphs to the documents that have none, if they are enough. Blocks for as long as that takes and `goes_on` agrees.
-    pub fn build_graphs(&self, goes_on: &dyn Fn() -> bool) {
-        let schema = &self.index.schema;
-        // The library keeps a copy of each vector.
-        let bytes_each: usize = schema
-            .graph_fields()
-            .filter_map(|(_, field)| Some(4 * field.dimensions + 8 * field.hnsw?.m + 64))
-            .sum();
-        let mut reservation = Reservation::new(&self.memory);
-        let choose = |free: Vec<Arc<Segment>>, is_wasteful: bool| {
-            let (mut chosen, mut others): (Vec<_>, Vec<_>) =
-                free.into_iter().partition(|it| it.graphs.is_empty());
-            let mut count = documents_in(&chosen);
-            if bytes_each == 0 || count < GRAPH_DOCUMENTS_MIN && (!is_wasteful || others.is_empty())
-            {
-                return Vec::new();
-            }
-            // A graph is built again only as part of one with three times its size.
-            others.sort_by_key(|it| it.documents.len());
-            let last = others.iter().enumerate().rposition(|(at, it)| {
-                is_wasteful || 2 * it.documents.len() <= count + documents_in(&others[..at])
-            });
-            chosen.extend(others.drain(..last.map_or(0, |at| at + 1)));
-            count = documents_in(&chosen);
-            if reservation.set(count * bytes_each) {
-                chosen
-            } else {
-                Vec::new()
-            }
-        };
-        self.merge(choose, |merged| {
-            let graphs = schema.graph_fields().map(|(number, field)| {
-                Some((
-                    number,
-                    Graph::build(&merged.documents, number, field, goes_on)?,
-                ))
-            });
-            merged.graphs = graphs.collect::<Option<_>>()?;
-            Some(())
-        });
-    }
-
-    /// Replaces some segments by one, without holding the lock meanwhile. `choose` gets those that no other merge reads, and whether most
-    /// of the shard's documents are replaced ones.
-    fn merge(
-        &self,
-        choose: impl FnOnce(Vec<Arc<Segment>>, bool) -> Vec<Arc<Segment>>,
-        finish: impl FnOnce(&mut Segment) -> Option<()>,
-    ) {
-        let Some((parts, generation)) = self.built.lock().as_ref().map(|built| {
-            let segments = &built.contents.segments;
-            let parts = choose(
-                segments
-                    .iter()
-                    .filter(|it| !it.is_merging.load(Relaxed))
-                    .cloned()
-                    .collect(),
-                documents_in(segments) > 2 * built.current.len(),
-            );
-            parts
-                .iter()
-                .for_each(|it| it.is_merging.store(true, Relaxed));
-            (parts, built.contents.generation)
-        }) else {
-            return;
-        };
-        if parts.is_empty() {
-            return;
-        }
-        let mut merged = Segment::merge(&parts, generation);
-        let (is_finished, mut built) = (finish(&mut merged).is_some(), self.built.lock());
-        parts
-            .iter()
-            .for_each(|it| it.is_merging.store(false, Relaxed));
-        let is_part = |segment: &Arc<Segment>| parts.iter().any(|part| Arc::ptr_eq(part, segment));
-        // It may have been built anew meanwhile.
-        if let Some(built) = built
-            .as_mut()
-            .filter(|it| is_finished && it.contents.segments.iter().any(is_part))
-        {
-            built.contents.segments.retain(|it| !is_part(it));
-            built
-                .contents
-                .segments
-                .extend((!merged.documents.is_empty()).then(|| Arc::new(merged)));
-            built.latest = None;
-            built.reservation.force(built.contents.bytes());
-        }
-    }
-}
-
-fn documents_in(segments: &[Arc<Segment>]) -> usize {
-    segments.iter().map(|it| it.documents.len()).sum()
-}
-
-/// The smallest segments, as far as the largest of them has no more documents than the others together. So a document is merged a
-/// logarithmic number of times.
-fn choose(mut segments: Vec<Arc<Segment>>, is_wasteful: bool) -> Vec<Arc<Segment>> {
-    segments.sort_by_key(|it| it.documents.len());
-    let mut smaller = documents_in(&segments);
-    while let Some(largest) = segments.last().filter(|_| !is_wasteful) {
-        smaller -= largest.documents.len();
-        if largest.documents.len() <= smaller {
-            break;
-        }
-        segments.pop();
-    }
-    segments
-}
-
-impl Contents {
-    pub fn bytes(&self) -> usize {
-        self.segments.iter().map(|it| it.bytes()).sum()
-    }
-
-    fn count(&mut self, document: &Document, sign: i64) {
-        if document.fields.is_ok() {
-            self.totals = (
-                self.totals.0 + sign,
-                self.totals.1 + sign as f64 * f64::from(document.length),
-            );
-        }
+        state.latest = Some(version.clone());
+        Ok(Progress::Current(version))
     }
 }
 
 impl State {
-    /// Begins a generation in which `documents` take the place of those with the `replaced` keys.
-    fn add(&mut self, index: &Index, replaced: &[Bytes], documents: Vec<Document>) {
-        let contents = &mut self.contents;
-        contents.generation += 1;
-        for earlier in replaced.iter().filter_map(|key| self.current.remove(key)) {
-            earlier.replace_in(contents.generation);
-            contents.count(&earlier, -1);
-        }
-        let documents = Vec::from_iter(documents.into_iter().map(Arc::new));
-        for document in &documents {
-            contents.count(document, 1);
-            self.current.insert(document.key.clone(), document.clone());
-        }
-        if documents.is_empty() {
+    fn is_listed(&self) -> bool {
+        self.unlisted.0 >= self.unlisted.1
+    }
+
+    /// That of the journal, if the journal names all that the contents lack.
+    fn backlog(&self) -> Option<usize> {
+        self.journal.backlog().filter(|_| self.is_listed())
+    }
+
+    /// The contents as they are, with all keys of the journal as unsettled. `None` during a build.
+    fn unfinished_version(&self) -> Option<Version> {
+        memory::make(2 * self.backlog()?);
+        let state = self.journal.changes(0)?.state;
+        Some(Version {
+            contents: self.contents.clone(),
+            state,
+            // After the snapshot, so that they cover each write in it.
+            unsettled: self.journal.units()?,
+        })
+    }
+
+    /// Whether the journal would stay below `bytes_max` with these keys.
+    fn has_space(&self, keys: &[Bytes], bytes_max: usize) -> bool {
+        let more: usize = keys.iter().map(|it| unit_bytes(it)).sum();
+        let backlog = self.journal.backlog();
+        backlog.is_some_and(|bytes| bytes + more < bytes_max)
+    }
+
+    /// `keys` are all unlisted keys before `next` that the contents may be wrong about.
+    fn add(&mut self, keys: Vec<Bytes>, next: &Bytes) {
+        self.journal.add(keys);
+        self.unlisted.0 = next.clone();
+    }
+
+    /// Takes over the first unlisted keys, as far as `earlier` has listed them.
+    fn inherit(&mut self, earlier: &Shard) {
+        let (start, end) = earlier.index.clip(&earlier.bounds);
+        if self.is_listed() || !(start..end).contains(&self.unlisted.0) {
             return;
         }
-        let mut segment = Segment::new(&index.schema, documents);
-        let is_tiny = |last: &mut Arc<Segment>| {
-            last.documents.len() + segment.documents.len() <= TINY_DOCUMENTS_MAX
-                && !last.is_merging.load(Relaxed)
+        let locked = earlier.wait();
+        let Some(other) = locked.as_ref() else {
+            return;
         };
-        if let Some(last) = contents.segments.pop_if(is_tiny) {
-            segment = Segment::merge(&[last, Arc::new(segment)], contents.generation);
+        let end = std::cmp::min(&other.unlisted.0, &self.unlisted.1);
+        let span = (self.unlisted.0.clone(), end.clone());
+        if let Some(mut keys) = other.journal.units().filter(|_| span.0 < span.1) {
+            keys.retain(|key| (&span.0..&span.1).contains(&key));
+            self.contents = self.contents.joined(&other.contents.clipped(&span));
+            self.add(keys, &span.1);
         }
-        contents.segments.push(Arc::new(segment));
     }
 }

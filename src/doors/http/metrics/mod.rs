@@ -54,7 +54,7 @@ pub async fn gather(site: &Arc<Site>, with_names: bool) -> Result<Vec<Family>, J
             families.extend(backups::of(backup_info(node).as_ref(), barriers));
             families.extend(imports::of(&restore_infos(node)));
             families.extend(pubsub::of(&node.hub.metrics()));
-            families.push(search::of(&node.search));
+            families.extend(search::of(Some(&node.search.indexes)));
             families.extend(transactions::of(&node.transactions.metrics));
             families.extend(transactions::of_ambiguous_results(
                 &node.transactions.names.metrics,

@@ -78,6 +78,7 @@ fn all() -> Vec<Family> {
         missing: Vec::new(),
     }));
     families.extend(pubsub::of(&Default::default()));
+    families.extend(search::of(None));
     families.extend(transactions::of(&Default::default()));
     families.extend(transactions::of_ambiguous_results(&Default::default()));
     families.extend(placement::of(&placement::Facts {

@@ -49,6 +49,8 @@ pub(super) struct World {
     pub now: Time,
     pub calls: Vec<(Call, Sender<Response>)>,
     pub led: Vec<Led>,
+    /// The shards of each running store, in a run with searches.
+    pub indexes: Vec<(StoreId, std::sync::Weak<rangekv_model_search::Indexes>)>,
     pub is_healed: bool,
     pub loads_under_faults: u64,
     pub archives: Arc<Mutex<crate::backups::storage::Archives>>,
@@ -75,6 +77,7 @@ impl Door {
             now: 0,
             calls: Vec::new(),
             led: Vec::new(),
+            indexes: Vec::new(),
             is_healed: false,
             loads_under_faults: 0,
             archives: Arc::default(),

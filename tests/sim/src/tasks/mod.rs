@@ -219,6 +219,11 @@ impl Cluster {
                 .process
                 .iter()
                 .for_each(|it| it.indexes.tick());
+            let running = self.nodes.iter().filter_map(|node| {
+                let indexes = &node.process.as_ref()?.indexes;
+                Some((node.store, std::sync::Arc::downgrade(indexes)))
+            });
+            tasks.door.world().indexes = running.collect();
         }
         if tasks.clients == Clients::Migration {
             self.watch_migration(&tasks);

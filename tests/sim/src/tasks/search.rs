@@ -18,6 +18,7 @@ use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::Search;
 use rangekv_model_search::door;
+use rangekv_node::search::{announce, indexed_databases};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{EvaluatorId, RangeId, RequestError, StoreId};
 use rangekv_router::client::ClusterClient;
@@ -92,7 +93,8 @@ pub(super) async fn run(door: Door, notes: Rc<Notes>) {
         clients.create().await;
         join!(clients.keep_searching(), clients.keep_searching());
     };
-    join!(join_all((0..4).map(|_| clients.keep_writing())), searchers);
+    let writers = join_all((0..4).map(|_| clients.keep_writing()));
+    join!(writers, searchers, clients.keep_following());
     while !clients.search().await {}
 }
 
@@ -125,6 +127,27 @@ impl Clients {
                 let exists = String::from_utf8_lossy(&reply).contains("already exists");
                 return assert!(exists || reply == "+OK\r\n", "{reply:?}");
             }
+        }
+    }
+
+    /// Stands for the task by which each store learns of the index, also one that only follows.
+    async fn keep_following(&self) {
+        while !self.notes.stop.get() {
+            self.door.rest(1_000 * MS).await;
+            let stores = self.door.world().indexes.clone();
+            join_all(stores.into_iter().map(|(store, indexes)| async move {
+                let heard = self.door.on_node(Some(store), |ranges| async move {
+                    // It fails under faults, and is called again.
+                    announce(&ranges.node).await.ok()?;
+                    Some(indexed_databases(&ranges.node))
+                });
+                if let Some((indexed, indexes)) = heard.await.flatten().zip(indexes.upgrade()) {
+                    indexes
+                        .follow_catalogs(&self.door, DATABASE.layout, &indexed)
+                        .await;
+                }
+            }))
+            .await;
         }
     }
 

@@ -1,14 +1,18 @@
 //! The definitions of a database's indexes. They are one record, so each change is as atomic and durable as a `SET`.
+//!
+//! The evaluation that makes a change also checks its user's rights, so a name can't come to mean another index in between.
 
-use crate::args::{quoted, unsupported, Args, Result};
-use crate::schema::Schema;
-use crate::wire::{Catalog, Entry};
+use crate::args::{quoted, Args, Result};
+use crate::guard;
+use crate::schema::{authorize, Access, Options, Schema};
+use crate::wire::{Catalog, Entry, Request};
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model::eval::{Txn, View};
+use rangekv_model::eval::{Context, Txn, View};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::table::action::{Action, NodeCommand, Search};
 use rangekv_model_redis::table::spec;
+use rangekv_proto::ClusterVersion;
 
 /// Each search reads the record.
 const BYTES_MAX: usize = 1 << 20;
@@ -36,7 +40,11 @@ pub(crate) fn name_of(args: &[Bytes]) -> Result<Search> {
 
 impl Catalog {
     pub fn read(view: &dyn View, db: Database) -> Result<Catalog> {
-        Catalog::decode(view.get(&keys::indexes(db)).unwrap_or_default())
+        let record = view.get(&keys::indexes(db)).unwrap_or_default();
+        // An argument may take only two bytes of it.
+        guard::read(record.len() / 4);
+        rangekv_model::memory::make(record.len() / 2 * size_of::<Bytes>());
+        Catalog::decode(record)
             .map_err(|why| format!("ERR the definitions of indexes can't be read: {why}"))
     }
 
@@ -59,40 +67,46 @@ impl Catalog {
             .ok_or_else(|| no_index(name))
     }
 
-    /// Carries a command out. Returns the entry that it has made or altered.
-    pub fn change(&mut self, args: &[Bytes]) -> Result<Option<Entry>> {
+    /// Carries the request's command out. Returns the entry that it has made or altered.
+    pub fn change(&mut self, context: &Context<'_>, request: &Request) -> Result<Option<Entry>> {
+        let (args, rights) = (&request.args, request.rights()?);
         let command = name_of(args)?;
         let (name, mut rest) = (
             args.get(1).ok_or("ERR a name is missing")?,
             Args(&args[2..]),
         );
+        let check = |definition: &[Bytes]| authorize(rights.as_ref(), definition, Access::Read);
+        // The index that the command changes, or the alias's old target.
+        if let Ok(at) = self.find(name) {
+            check(&self.entries[at].definition)?;
+            if let Some(expected) = &request.expected {
+                self.entries[at].confirm(expected)?;
+            }
+        }
+        let skips_initial_scan = match command {
+            Search::Create => Options::parse(rest.0)?.skips_initial_scan,
+            _ => command == Search::Alter && rest.take("SKIPINITIALSCAN"),
+        };
+        if skips_initial_scan && context.cluster < ClusterVersion::SKIP_INITIAL_SCAN {
+            return Err("ERR SKIPINITIALSCAN needs all nodes to be upgraded".into());
+        }
         match command {
             Search::Create if self.find(name).is_ok() => Err("Index already exists".into()),
             Search::Create => {
+                check(rest.0)?;
                 Schema::parse(rest.0)?;
                 self.entries.push(Entry {
                     name: name.clone(),
                     aliases: Vec::new(),
                     definition: rest.0.to_vec(),
+                    id: context.seed,
                 });
                 Ok(self.entries.last().cloned())
             }
-            Search::Alter if rest.take("SKIPINITIALSCAN") => Err(unsupported("SKIPINITIALSCAN")),
             Search::Alter if rest.take("SCHEMA") && rest.take("ADD") => {
                 let at = self.find(name)?;
-                // A new field that is called like an option must not become an option of the last one.
-                let count =
-                    |definition: &[Bytes]| Schema::parse(definition).map(|it| it.fields.len());
-                let (entry, on) = (&mut self.entries[at], ["SCHEMA".into()]);
-                let expected = count(&entry.definition)? + count(&[&on, rest.0].concat())?;
-                entry.definition.extend_from_slice(rest.0);
-                if count(&entry.definition)? != expected {
-                    return Err(format!(
-                        "ERR a field can't be called {}",
-                        quoted(&rest.0[0])
-                    ));
-                }
-                Ok(Some(entry.clone()))
+                self.entries[at].add_fields(rest.0, skips_initial_scan)?;
+                Ok(Some(self.entries[at].clone()))
             }
             Search::Alter => Err(format!(
                 "ERR ALTER must be followed by SCHEMA ADD, not by {}",
@@ -114,6 +128,7 @@ impl Catalog {
                     .iter()
                     .position(|it| it.name == args[2])
                     .ok_or_else(|| no_index(&args[2]))?;
+                check(&self.entries[index].definition)?;
                 if command == Search::AliasUpdate {
                     self.remove_alias(name);
                 }
@@ -126,9 +141,13 @@ impl Catalog {
                 self.entries[index].aliases.push(name.clone());
                 Ok(None)
             }
-            Search::Aggregate | Search::Cursor | Search::Info | Search::List | Search::Search => {
-                Err("ERR this command changes no index".into())
-            }
+            Search::Aggregate
+            | Search::Cursor
+            | Search::Explain
+            | Search::Info
+            | Search::List
+            | Search::Search
+            | Search::TagVals => Err("ERR this command changes no index".into()),
         }
     }
 
@@ -136,5 +155,39 @@ impl Catalog {
         self.entries
             .iter_mut()
             .any(|entry| entry.aliases.extract_if(.., |it| it == alias).count() > 0)
+    }
+}
+
+impl Entry {
+    /// Fails if the index was altered or created anew since it was read as `earlier`.
+    pub fn confirm(&self, earlier: &Entry) -> Result<()> {
+        if (self.id, &self.name, &self.definition)
+            == (earlier.id, &earlier.name, &earlier.definition)
+        {
+            return Ok(());
+        }
+        Err(format!(
+            "ERR the index {} was changed while this command ran, and is not dropped",
+            quoted(&earlier.name)
+        ))
+    }
+
+    fn add_fields(&mut self, fields: &[Bytes], skips_initial_scan: bool) -> Result<()> {
+        let old = Schema::parse(&self.definition)?;
+        let added = Schema::parse(&[&[Bytes::from("SCHEMA")][..], fields].concat())?;
+        self.definition.extend_from_slice(fields);
+        // A new field that is called like an option must not become an option of the last one.
+        if Schema::parse(&self.definition)?.fields.len() != old.fields.len() + added.fields.len() {
+            return Err(format!(
+                "ERR a field can't be called {}",
+                quoted(&fields[0])
+            ));
+        }
+        // A field brings further keys into the index only if the filter reads it.
+        let names = old.filter.as_ref().map_or(Vec::new(), |it| it.1.names());
+        if skips_initial_scan && names.iter().any(|name| added.find(name).is_some()) {
+            self.definition.insert(0, "SKIPINITIALSCAN".into());
+        }
+        Ok(())
     }
 }

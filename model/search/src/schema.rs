@@ -2,11 +2,15 @@
 
 use crate::aggregate::expression::Expression;
 use crate::args::{quoted, unknown, unsupported, upper, Args, Result};
+use crate::guard;
 use crate::text::{default_stop_words, lower, Language, StopWords};
 use crate::vector::VectorField;
 use bytes::Bytes;
+use rangekv_model::memory;
+use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::types::json::Path;
 
+/// As in Redis.
 const FIELDS_MAX: usize = 1_024;
 
 /// Options by which Redis saves memory or time. They change nothing here.
@@ -33,6 +37,31 @@ pub(crate) struct Schema {
     pub stop_words: StopWords,
     pub hints: Vec<&'static str>,
     pub fields: Vec<Field>,
+}
+
+/// The arguments of a definition before `SCHEMA`. Its expression and paths are not parsed yet, so rights are cheap to check.
+#[derive(Default)]
+pub(crate) struct Options<'a> {
+    is_json: bool,
+    /// Never empty.
+    prefixes: Vec<Bytes>,
+    filter: Option<&'a Bytes>,
+    language: Language,
+    score: Option<f64>,
+    score_field: Option<&'a Bytes>,
+    stop_words: Option<&'a [Bytes]>,
+    hints: Vec<&'static str>,
+    /// The index has all matching keys nevertheless, so it may have more documents than in Redis.
+    pub skips_initial_scan: bool,
+    /// The arguments behind `SCHEMA`.
+    fields: &'a [Bytes],
+}
+
+/// What a command does with the documents of an index.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Delete,
 }
 
 /// A field of a hash, or a path in a JSON document.
@@ -185,40 +214,34 @@ impl Field {
     }
 }
 
-impl Schema {
+impl<'a> Options<'a> {
     /// `definition` has the arguments of `FT.CREATE` behind the name.
-    pub fn parse(definition: &[Bytes]) -> Result<Schema> {
-        let mut schema = Schema {
-            score: 1.0,
-            stop_words: default_stop_words(),
-            ..Schema::default()
-        };
-        let (mut args, mut score_field) = (Args(definition), None);
+    pub fn parse(definition: &'a [Bytes]) -> Result<Options<'a>> {
+        guard::spend(definition.len() as u64 / 8);
+        memory::make(size_of_val(definition));
+        let (mut args, mut options) = (Args(definition), Options::default());
         while !args.take("SCHEMA") {
             let typed = args.next().ok_or("ERR No schema found")?;
             match &upper(typed)[..] {
-                "ON" if args.take("HASH") => schema.is_json = false,
-                "ON" if args.take("JSON") => schema.is_json = true,
+                "ON" if args.take("HASH") => options.is_json = false,
+                "ON" if args.take("JSON") => options.is_json = true,
                 "ON" => {
                     return Err(format!(
                         "ERR Invalid rule type {}: it is HASH or JSON",
                         quoted(args.value("ON")?)
                     ))
                 }
-                "PREFIX" => schema.prefixes.extend_from_slice(args.list("PREFIX")?),
-                "FILTER" => {
-                    let text = args.value("FILTER")?;
-                    schema.filter = Some((text.clone(), Expression::parse(text)?));
+                "PREFIX" => options.prefixes.extend_from_slice(args.list("PREFIX")?),
+                "FILTER" => options.filter = Some(args.value("FILTER")?),
+                "LANGUAGE" => options.language = Language::parse(args.value("LANGUAGE")?)?,
+                "SCORE" => options.score = Some(args.number("SCORE")?),
+                "SCORE_FIELD" => options.score_field = Some(args.value("SCORE_FIELD")?),
+                "STOPWORDS" => options.stop_words = Some(args.list("STOPWORDS")?),
+                "SKIPINITIALSCAN" => options.skips_initial_scan = true,
+                word @ ("LANGUAGE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY" | "INDEXALL") => {
+                    return Err(unsupported(word))
                 }
-                "LANGUAGE" => schema.language = Language::parse(args.value("LANGUAGE")?)?,
-                "SCORE" => schema.score = args.number("SCORE")?,
-                "SCORE_FIELD" => score_field = Some(args.value("SCORE_FIELD")?),
-                "STOPWORDS" => {
-                    schema.stop_words = args.list("STOPWORDS")?.iter().map(|it| lower(it)).collect()
-                }
-                word @ ("LANGUAGE_FIELD" | "PAYLOAD_FIELD" | "SKIPINITIALSCAN" | "TEMPORARY"
-                | "INDEXALL") => return Err(unsupported(word)),
-                word => schema.hints.push(
+                word => options.hints.push(
                     HINTS
                         .into_iter()
                         .find(|it| *it == word)
@@ -226,18 +249,74 @@ impl Schema {
                 ),
             }
         }
+        if options.prefixes.is_empty() {
+            options.prefixes.push(Bytes::new());
+        }
+        options.fields = args.0;
+        Ok(options)
+    }
+
+    /// Whether a user has this access to every key that the index could ever have.
+    pub fn allow(&self, rights: &Rights, access: Access) -> bool {
+        rights.cover_prefixes(&self.prefixes, access == Access::Delete, guard::spend)
+    }
+}
+
+/// Refuses a user who lacks rights to a prefix of the index. `None` = the user may do everything.
+pub(crate) fn authorize(
+    rights: Option<&Rights>,
+    definition: &[Bytes],
+    access: Access,
+) -> Result<()> {
+    match rights {
+        Some(rights) if !Options::parse(definition)?.allow(rights, access) => Err(match access {
+            // Programs compare these words with Redis's.
+            Access::Read => "NOPERM User does not have the required permissions to query the index",
+            Access::Delete => {
+                "NOPERM DD needs the right to write all keys with the index's prefixes"
+            }
+        }
+        .into()),
+        _ => Ok(()),
+    }
+}
+
+impl Schema {
+    /// `definition` has the arguments of `FT.CREATE` behind the name.
+    pub fn parse(definition: &[Bytes]) -> Result<Schema> {
+        // Paths and expressions count their own work.
+        for argument in definition {
+            guard::read(argument.len());
+            // As text, a byte that is no UTF-8 takes three.
+            memory::make(size_of::<Field>() + 3 * argument.len());
+        }
+        let options = Options::parse(definition)?;
+        let filter = options
+            .filter
+            .map(|text| Expression::parse(text).map(|parsed| (text.clone(), parsed)));
+        let score_field = options
+            .score_field
+            .map(|it| Location::parse(it, options.is_json));
+        let mut schema = Schema {
+            is_json: options.is_json,
+            prefixes: options.prefixes,
+            filter: filter.transpose()?,
+            language: options.language,
+            score: options.score.unwrap_or(1.0),
+            score_field: score_field.transpose()?,
+            stop_words: options.stop_words.map_or_else(default_stop_words, |words| {
+                words.iter().map(|it| lower(it)).collect()
+            }),
+            hints: options.hints,
+            fields: Vec::new(),
+        };
         if !(0.0..=1.0).contains(&schema.score) {
             return Err(format!(
                 "ERR Invalid score '{}': it lies between 0 and 1",
                 schema.score
             ));
         }
-        if schema.prefixes.is_empty() {
-            schema.prefixes.push(Bytes::new());
-        }
-        schema.score_field = score_field
-            .map(|it| Location::parse(it, schema.is_json))
-            .transpose()?;
+        let mut args = Args(options.fields);
         while let Some(text) = args.next() {
             let field = Field::parse(text, &mut args, schema.is_json)?;
             if schema.find(&field.name).is_some() {
@@ -262,7 +341,17 @@ impl Schema {
 
     /// The number of a field.
     pub fn find(&self, name: &[u8]) -> Option<usize> {
+        guard::look_up(name, self.fields.len());
         self.fields.iter().position(|field| field.name == name)
+    }
+
+    /// The number of a field that has tags.
+    pub fn tag_field(&self, name: &[u8]) -> Result<usize> {
+        match self.find(name) {
+            Some(field) if matches!(self.fields[field].kind, FieldKind::Tag { .. }) => Ok(field),
+            Some(_) => Err(format!("Not a tag field: {}", quoted(name))),
+            None => Err(format!("No such field: {}", quoted(name))),
+        }
     }
 
     /// Where a client's `name` points: to a field of the schema, or to another part of the document.

@@ -1,23 +1,23 @@
 //! A key's value, as an index reads it and as a search returns it.
 
-use crate::args::Result;
+use crate::guard;
 use crate::schema::{Location, Schema};
 use crate::value::{Row, Value};
 use bytes::Bytes;
 use rangekv_model::eval::View;
+use rangekv_model::{memory, meter};
 use rangekv_model_redis::documents::{self, Hash};
 use rangekv_model_redis::layout::value::{Value as Record, ValueKind};
 use rangekv_model_redis::types::json::{self, Json};
-use std::cell::{Cell, OnceCell};
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
 
 /// To parse so many bytes is one [step](rangekv_model::eval::Txn::spend).
 pub(crate) const BYTES_PER_STEP: usize = 32;
 
-/// All that is found in one key may have so many bytes. A schema or a query may name a value any number of times.
-const FOUND_BYTES_MAX: usize = 128 << 20;
-
-/// What each JSON value counts beside its text.
-const VALUE_BYTES: usize = 16;
+/// A longer field of a hash is read only once. A schema or a query may name it any number of times.
+const SHORT_BYTES: usize = 256;
 
 /// How the matches of a path become a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,8 +37,6 @@ pub(crate) struct Reader<'a> {
     pub schema: &'a Schema,
     /// What has expired at this time is left out, ms since the Unix epoch.
     pub now_ms: u64,
-    /// Counts steps, and may give the evaluation up.
-    pub spend: &'a dyn Fn(u64),
 }
 
 pub(crate) struct Source<'a> {
@@ -47,13 +45,13 @@ pub(crate) struct Source<'a> {
     /// No field expires before this time.
     pub next_expiry_ms: Option<u64>,
     body: Body<'a>,
-    /// See [`FOUND_BYTES_MAX`]. Beyond it, nothing more is found.
-    found_bytes: Cell<usize>,
-    spend: &'a dyn Fn(u64),
 }
 
+// A source lives on the stack, for one document.
+#[allow(clippy::large_enum_variant)]
 enum Body<'a> {
-    Hash(Hash<'a>),
+    /// With the long fields that were read.
+    Hash(Hash<'a>, RefCell<BTreeMap<Bytes, Bytes>>),
     /// The text is parsed only for a path.
     Json(Bytes, OnceCell<Json>),
 }
@@ -72,7 +70,7 @@ impl<'a> Reader<'a> {
 
     /// As [`read`](Self::read), given the key's own record.
     pub fn parse(&self, key: &Bytes, record: Bytes) -> Option<Source<'a>> {
-        (self.spend)(8);
+        guard::spend(8);
         let record = Some(Record::parse(record)).filter(|it| !it.is_expired(self.now_ms))?;
         let (expires_at_ms, next_expiry_ms) =
             (record.expires_at_ms, documents::next_expiry_ms(&record));
@@ -83,6 +81,7 @@ impl<'a> Reader<'a> {
             _ if self.schema.is_json => return None,
             _ => Body::Hash(
                 Hash::new(self.view, key, &record, self.now_ms).filter(|it| !it.is_gone())?,
+                RefCell::default(),
             ),
         };
         Some(Source {
@@ -90,64 +89,89 @@ impl<'a> Reader<'a> {
             expires_at_ms,
             next_expiry_ms,
             body,
-            found_bytes: Cell::new(0),
-            spend: self.spend,
         })
     }
 }
 
+/// About the bytes of its text.
+fn weigh(value: &Json) -> usize {
+    let bytes = match value {
+        Json::String(text) => text.len(),
+        Json::Array(elements) => elements.iter().map(weigh).sum(),
+        Json::Object(members) => members
+            .iter()
+            .map(|(name, it)| name.len() + weigh(it))
+            .sum(),
+        _ => 0,
+    };
+    bytes + 2
+}
+
+/// Charges the use of a value, which the caller will copy or index.
+fn charge(bytes: usize) {
+    meter::lower_quota(bytes as u64);
+    guard::read(bytes);
+}
+
+/// JSON text that draws its memory as it grows.
+#[derive(Default)]
+struct Text(String);
+
+impl Write for Text {
+    fn write_str(&mut self, more: &str) -> std::fmt::Result {
+        if self.0.capacity() - self.0.len() < more.len() {
+            memory::make(self.0.len() + more.len());
+        }
+        self.0.write_str(more)
+    }
+}
+
+/// The values with commas between them, within two brackets.
+fn text_of(values: &[&Json], [open, close]: [&str; 2]) -> Bytes {
+    let mut text = Text::default();
+    for (at, value) in values.iter().enumerate() {
+        let before = if at == 0 { open } else { "," };
+        write!(text, "{before}{value}").expect("a string takes any text");
+    }
+    (text.0 + close).into()
+}
+
 impl Source<'_> {
-    fn count(&self, bytes: usize) {
-        (self.spend)(1 + (bytes / BYTES_PER_STEP) as u64);
-    }
-
-    /// Fails if something was not found because too much had been.
-    pub fn check(&self) -> Result<()> {
-        let why = "the fields that are read from one key have more than 128 MiB";
-        self.admits(0).then_some(()).ok_or_else(|| why.into())
-    }
-
-    fn admits(&self, bytes: usize) -> bool {
-        self.found_bytes.set(self.found_bytes.get() + bytes);
-        self.found_bytes.get() <= FOUND_BYTES_MAX
-    }
-
-    fn admits_json(&self, value: &Json) -> bool {
-        self.admits(VALUE_BYTES + value.as_str().map_or(0, str::len))
-            && match value {
-                Json::Array(elements) => elements.iter().all(|it| self.admits_json(it)),
-                Json::Object(members) => members
-                    .iter()
-                    .all(|(name, it)| self.admits(name.len()) && self.admits_json(it)),
-                _ => true,
+    /// As far as they are known. A hash's other fields are [credited](guard::credit) when they are read.
+    pub fn stored_bytes(&self) -> usize {
+        self.key.len()
+            + match &self.body {
+                Body::Hash(_, long) => long.borrow().values().map(Bytes::len).sum::<usize>(),
+                Body::Json(text, _) => text.len(),
             }
     }
 
-    /// See [`check`](Self::check).
+    /// A path that can't be evaluated [fails](meter::fail) the document or the query.
     pub fn find(&self, location: &Location) -> SourceValue<'_> {
-        let found = self.admits(0).then(|| self.look_up(location));
-        let is_admitted = |found: &SourceValue<'_>| match found {
-            SourceValue::Field(value) => self.admits(value.as_ref().map_or(0, Bytes::len)),
-            SourceValue::Matches(all) => all.iter().all(|it| self.admits_json(it)),
-        };
-        found
-            .filter(is_admitted)
-            .unwrap_or(SourceValue::Field(None))
-    }
-
-    fn look_up(&self, location: &Location) -> SourceValue<'_> {
-        match &self.body {
-            Body::Hash(hash) => SourceValue::Field(
-                hash.field(&location.text)
-                    .inspect(|it| self.count(it.len())),
-            ),
-            Body::Json(text, parsed) => {
-                SourceValue::Matches(location.path.as_ref().map_or(Vec::new(), |path| {
-                    path.find(parsed.get_or_init(|| {
-                        self.count(text.len());
-                        json::parse(text).unwrap_or_default()
-                    }))
-                }))
+        let name = &location.text;
+        guard::read(name.len());
+        match (&self.body, &location.path) {
+            (Body::Hash(hash, long), _) => {
+                let known = long.borrow().get(name).cloned();
+                let value = known.or_else(|| {
+                    let value = hash.field(name)?;
+                    guard::credit(value.len());
+                    if value.len() > SHORT_BYTES {
+                        memory::make(value.len());
+                        long.borrow_mut().insert(name.clone(), value.clone());
+                    }
+                    Some(value)
+                });
+                SourceValue::Field(value.inspect(|it| charge(it.len())))
+            }
+            (Body::Json(..), None) => SourceValue::Matches(Vec::new()),
+            (Body::Json(text, parsed), Some(path)) => {
+                let root = parsed.get_or_init(|| {
+                    json::parse(text).unwrap_or_else(|| meter::fail("malformed JSON".into()))
+                });
+                let matches = path.find(root).unwrap_or_else(|why| meter::fail(why));
+                matches.iter().for_each(|it| charge(weigh(it)));
+                SourceValue::Matches(matches)
             }
         }
     }
@@ -156,41 +180,42 @@ impl Source<'_> {
     pub fn value(&self, location: &Location, form: Form) -> Option<Value> {
         let all_matches = form == Form::AllMatches;
         let text = match (&self.body, &location.text[..]) {
-            (Body::Json(text, _), b"$") if !self.admits(text.len()) => return None,
-            (Body::Json(text, _), b"$") if all_matches => [b"[", &text[..], b"]"].concat().into(),
+            (Body::Json(text, _), b"$") if all_matches => {
+                guard::allocate(text.len());
+                [b"[", &text[..], b"]"].concat().into()
+            }
             (Body::Json(text, _), b"$") => text.clone(),
             _ => match self.find(location) {
                 SourceValue::Field(value) => value?,
                 SourceValue::Matches(all) => match *all.first()? {
-                    _ if all_matches => format!(
-                        "[{}]",
-                        Vec::from_iter(all.iter().map(|it| it.to_string())).join(",")
-                    )
-                    .into(),
+                    _ if all_matches => text_of(&all, ["[", "]"]),
                     Json::Null => return Some(Value::Null),
                     Json::Bool(is_true) => return Some(Value::from(*is_true)),
                     Json::Number(number) if form == Form::Typed => {
                         return number.as_f64().map(Value::Number)
                     }
-                    Json::String(text) => text.clone().into(),
-                    other => other.to_string().into(),
+                    Json::String(text) => {
+                        memory::make(text.len());
+                        text.clone().into()
+                    }
+                    other => text_of(&[other], ["", ""]),
                 },
             },
         };
-        self.count(text.len() / 64);
+        guard::read(text.len() / 64);
         Some(Value::Text(text))
     }
 
     /// Adds all fields of a hash that the row lacks, or the whole document as `$`.
     pub fn add_all(&self, row: &mut Row, form: Form) {
         match &self.body {
-            Body::Hash(hash) => {
-                let fields = Vec::from_iter(
-                    hash.fields()
-                        .into_iter()
-                        .filter(|(name, _)| row.get(name).is_none()),
-                );
-                self.count(fields.len() * BYTES_PER_STEP);
+            Body::Hash(hash, _) => {
+                let mut fields = hash.fields();
+                guard::spend((fields.len() + row.0.len()) as u64);
+                let known = BTreeSet::from_iter(row.0.iter().map(|it| it.0.clone()));
+                fields.retain(|(name, _)| !known.contains(name));
+                let bytes = fields.iter().map(|(name, it)| name.len() + it.len());
+                memory::make(bytes.sum::<usize>() + 2 * size_of_val(&fields[..]));
                 row.0.extend(
                     fields
                         .into_iter()

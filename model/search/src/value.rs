@@ -1,12 +1,15 @@
 //! The values in the rows of results and in expressions.
 
 use crate::args::float;
+use crate::guard;
 use bytes::Bytes;
 use rangekv_model_redis::reply::Reply;
 use std::cmp::Ordering;
 
 /// Its `Ord` is for sets and groups. Results are sorted by [`compare`](Self::compare).
-#[derive(Clone, Debug, Default)]
+///
+/// Each operation whose cost grows with a value or a row charges the [`guard`] itself.
+#[derive(Debug, Default)]
 pub(crate) enum Value {
     #[default]
     Null,
@@ -23,7 +26,10 @@ impl Value {
     pub fn number(&self) -> Option<f64> {
         match self {
             Value::Number(number) => Some(*number),
-            Value::Text(text) => float(text),
+            Value::Text(text) => {
+                guard::read(text.len());
+                float(text)
+            }
             Value::Null | Value::List(_) => None,
         }
     }
@@ -60,18 +66,37 @@ impl Value {
             + match self {
                 Value::Null | Value::Number(_) => 0,
                 Value::Text(text) => text.len(),
-                Value::List(values) => values.iter().map(Value::bytes).sum(),
+                Value::List(values) => {
+                    guard::read(values.len());
+                    values.iter().map(Value::bytes).sum()
+                }
             }
     }
 
     pub fn write(&self, reply: &mut Reply) {
-        match (self, self.text()) {
+        let text = self.text();
+        guard::read(text.as_ref().map_or(0, Bytes::len) / 64);
+        match (self, text) {
             (Value::List(values), _) => {
                 reply.array(values.len());
                 values.iter().for_each(|value| value.write(reply));
             }
             (_, Some(text)) => _ = reply.bulk(&text),
             (_, None) => _ = reply.nil(),
+        }
+    }
+}
+
+impl Clone for Value {
+    fn clone(&self) -> Value {
+        match self {
+            Value::Null => Value::Null,
+            Value::Number(number) => Value::Number(*number),
+            Value::Text(text) => Value::Text(text.clone()),
+            Value::List(values) => {
+                guard::allocate(size_of_val(&values[..]));
+                Value::List(values.clone())
+            }
         }
     }
 }
@@ -94,8 +119,14 @@ impl Ord for Value {
             (Value::Number(a), Value::Number(b)) => a
                 .partial_cmp(b)
                 .unwrap_or_else(|| a.is_nan().cmp(&b.is_nan())),
-            (Value::Text(a), Value::Text(b)) => a.cmp(b),
-            (Value::List(a), Value::List(b)) => a.cmp(b),
+            (Value::Text(a), Value::Text(b)) => {
+                guard::spend((a.len().min(b.len()) / 1_024) as u64);
+                a.cmp(b)
+            }
+            (Value::List(a), Value::List(b)) => {
+                guard::read(a.len().min(b.len()));
+                a.cmp(b)
+            }
             _ => rank(self).cmp(&rank(other)),
         }
     }
@@ -117,6 +148,7 @@ impl Eq for Value {}
 
 impl Row {
     pub fn get(&self, name: &[u8]) -> Option<&Value> {
+        guard::look_up(name, self.0.len());
         self.0
             .iter()
             .find(|(known, _)| known == name)
@@ -128,6 +160,7 @@ impl Row {
     }
 
     pub fn set(&mut self, name: &Bytes, value: Value) {
+        guard::look_up(name, self.0.len());
         match self.0.iter_mut().find(|(known, _)| known == name) {
             Some((_, known)) => *known = value,
             None => self.0.push((name.clone(), value)),
@@ -136,6 +169,7 @@ impl Row {
 
     /// About its memory.
     pub fn bytes(&self) -> usize {
+        guard::read(self.0.len());
         size_of::<Row>()
             + self
                 .0

@@ -3,7 +3,8 @@
 use crate::value::{Row, Value};
 use bytes::Bytes;
 use prost::{Enumeration, Message};
-use rangekv_model_redis::layout::keys::{Database, Layout};
+use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::layout::keys::{self, Database, Layout};
 
 /// What a range is asked to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -21,6 +22,10 @@ pub(crate) enum Task {
     Count = 4,
     /// Answer the hits of the command in `args`.
     Search = 5,
+    /// Answer the tags of the field that `args` names.
+    Tags = 7,
+    /// As `Search`, for the rows up to the first limit of an aggregation. Release 0.1.0 refuses it.
+    First = 9,
 }
 
 #[derive(Clone, Message)]
@@ -40,7 +45,8 @@ pub(crate) struct Request {
     pub start: Bytes,
     #[prost(bytes = "bytes", tag = "6")]
     pub end: Bytes,
-    /// The rules of a user who may not read all keys, which are never none.
+    /// The rules of a user who may not read all keys, which are never none. Only doors of release 0.1.0 send them with other tasks than
+    /// [`Task::Change`].
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub rules: Vec<Bytes>,
     /// Of all ranges, if scores are needed.
@@ -52,6 +58,9 @@ pub(crate) struct Request {
     /// Whether the door's layout is [`Layout::Separate`].
     #[prost(bool, tag = "10")]
     pub is_separate: bool,
+    /// A change is made only if its index is still this one.
+    #[prost(message, optional, tag = "14")]
+    pub expected: Option<Entry>,
 }
 
 impl Request {
@@ -67,6 +76,22 @@ impl Request {
             end: span.end,
             ..Request::default()
         }
+    }
+
+    /// A request for the range that holds the [`Catalog`] of `db`.
+    pub fn to_catalog(task: Task, db: Database, args: &[Bytes]) -> Request {
+        Request {
+            start: keys::indexes(db),
+            end: Bytes::new(),
+            ..Request::new(task, db, args)
+        }
+    }
+
+    /// `None` if there is nothing to check.
+    pub fn rights(&self) -> Result<Option<Rights>, &'static str> {
+        let mut rights = Rights::default();
+        self.rules.iter().try_for_each(|rule| rights.apply(rule))?;
+        Ok((!self.rules.is_empty()).then_some(rights))
     }
 
     /// `None` if its layout can have no such database.
@@ -109,6 +134,9 @@ pub(crate) struct Response {
     /// The positions in [`Request::others`] of the spans that it covers, ascending.
     #[prost(uint32, repeated, tag = "7")]
     pub covered: Vec<u32>,
+    /// The answer to [`Task::Tags`], without repetitions.
+    #[prost(bytes = "bytes", repeated, tag = "14")]
+    pub tags: Vec<Bytes>,
 }
 
 /// The record of a database's indexes.
@@ -127,6 +155,9 @@ pub(crate) struct Entry {
     /// The arguments of `FT.CREATE` behind the name, and then the fields of each `FT.ALTER`.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub definition: Vec<Bytes>,
+    /// Random: tells the index from an earlier one with the same name. A leader of release 0.1.0 resets it to 0.
+    #[prost(fixed64, tag = "4")]
+    pub id: u64,
 }
 
 #[derive(Clone, Message)]
@@ -176,11 +207,11 @@ pub(crate) struct Hit {
 #[derive(Clone, Message)]
 pub(crate) struct Cell {
     #[prost(bytes = "bytes", tag = "1")]
-    name: Bytes,
+    pub name: Bytes,
     #[prost(double, optional, tag = "2")]
     number: Option<f64>,
     #[prost(bytes = "bytes", optional, tag = "3")]
-    text: Option<Bytes>,
+    pub text: Option<Bytes>,
 }
 
 impl Cell {
@@ -208,6 +239,22 @@ impl Cell {
 }
 
 impl Hit {
+    /// A row that may be kept: it does not hold the whole response in memory, as [`row`](Self::row) does.
+    pub fn copied_row(&self) -> Row {
+        let copy = |bytes: &mut Bytes| {
+            crate::guard::allocate(bytes.len());
+            *bytes = Bytes::copy_from_slice(&bytes[..]);
+        };
+        let mut row = self.row();
+        for (name, value) in &mut row.0 {
+            copy(name);
+            if let Value::Text(text) = value {
+                copy(text);
+            }
+        }
+        row
+    }
+
     pub fn row(&self) -> Row {
         Row(self
             .cells

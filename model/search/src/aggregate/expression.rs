@@ -2,6 +2,7 @@
 
 use super::functions::{self, Function};
 use crate::args::{float, quoted, Result};
+use crate::guard;
 use crate::text::{unescape, word_bytes};
 use crate::value::{Row, Value};
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use std::cmp::Ordering;
 /// The name of a document's key.
 pub(crate) const KEY: &[u8] = b"__key";
 
-/// Operators and parentheses of one expression. This bounds the depth of its tree.
+/// Operators and parentheses of one expression. This bounds the depth of its tree, and so the stack.
 const PARTS_MAX: usize = 300;
 
 /// By how tightly they bind. A longer one stands before its beginning.
@@ -40,6 +41,8 @@ struct Parser<'a> {
 
 impl Expression {
     pub fn parse(text: &[u8]) -> Result<Expression> {
+        guard::read(text.len());
+        guard::allocate(text.len());
         let mut parser = Parser {
             whole: text,
             rest: text,
@@ -67,6 +70,7 @@ impl Expression {
     }
 
     pub fn evaluate(&self, row: &Row) -> Result<Value> {
+        guard::spend(1);
         match self {
             Expression::Constant(value) => Ok(value.clone()),
             Expression::Name(name) => Ok(row.value(name).clone()),
@@ -165,6 +169,7 @@ impl<'a> Parser<'a> {
     }
 
     fn unary(&mut self) -> Result<Expression> {
+        guard::allocate(4 * size_of::<Expression>());
         self.parts += 1;
         if self.parts > PARTS_MAX {
             return Err(self.error("it has too many parts"));

@@ -2,6 +2,7 @@
 
 use crate::args::{quoted, Result};
 use crate::document::{is_place, metres, place};
+use crate::guard;
 use crate::text::lower;
 use crate::value::Value;
 use bytes::Bytes;
@@ -9,8 +10,10 @@ use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, Utc};
 use std::fmt::Write;
 use std::ops::RangeInclusive;
 
-/// The most bytes that `format` and `timefmt` make.
-const TEXT_BYTES_MAX: usize = 64 << 10;
+/// A change of case, or a repair of UTF-8, makes a text at most so many times longer.
+const TEXT_GROWTH: usize = 3;
+/// The same for a format of times.
+const TIME_GROWTH: usize = 20;
 
 #[derive(Debug)]
 pub(crate) struct Function {
@@ -79,6 +82,10 @@ impl Function {
         if !self.takes_nulls && arguments.contains(&Value::Null) {
             return Ok(Value::Null);
         }
+        // A function may read and convert each argument. One that makes more charges that itself.
+        let bytes: usize = arguments.iter().map(Value::bytes).sum();
+        guard::read(bytes);
+        rangekv_model::memory::make(TEXT_GROWTH * bytes);
         (self.run)(arguments).map_err(|why| format!("{why}, in {}()", self.name))
     }
 }
@@ -114,20 +121,16 @@ fn dated(arguments: &[Value], compute: fn(DateTime<Utc>) -> i64) -> Result<Value
     Ok(Value::Number(compute(time(&arguments[0])?) as f64))
 }
 
-fn bounded(text: Vec<u8>) -> Result<Vec<u8>> {
-    Some(text)
-        .filter(|it| it.len() <= TEXT_BYTES_MAX)
-        .ok_or_else(|| "ERR the result has more than 64 KiB".into())
-}
-
 fn timefmt(arguments: &[Value]) -> Result<Value> {
     let (pattern, mut made) = (
         arguments.get(1).map_or(Ok("%FT%TZ".into()), string)?,
         String::new(),
     );
+    guard::spend(pattern.len() as u64 / 4);
+    guard::allocate(TIME_GROWTH * pattern.len());
     write!(made, "{}", time(&arguments[0])?.format(&pattern))
         .map_err(|_| format!("ERR {} is no format of times", quoted(&pattern)))?;
-    Ok(Value::Text(bounded(made.into())?.into()))
+    Ok(Value::Text(made.into()))
 }
 
 fn parsetime(arguments: &[Value]) -> Result<Value> {
@@ -150,7 +153,6 @@ fn format(arguments: &[Value]) -> Result<Value> {
                     .next()
                     .ok_or_else(|| format!("ERR Not enough arguments for {}", quoted(&pattern)))?;
                 made.extend_from_slice(&value.text().unwrap_or("(null)".into()));
-                made = bounded(made)?;
             }
             Some(_) => {
                 return Err(format!(
@@ -182,11 +184,15 @@ fn substr(arguments: &[Value]) -> Result<Value> {
     } else {
         start as f64 + count
     } as usize;
-    Ok(Value::Text(text.slice(start..end.clamp(start, text.len()))))
+    Ok(part_of(&text[start..end.clamp(start, text.len())]))
+}
+
+/// A copy, since a slice would keep the whole text in memory while only the part is counted.
+fn part_of(text: &[u8]) -> Value {
+    Value::Text(Bytes::copy_from_slice(text))
 }
 
 fn split(arguments: &[Value]) -> Result<Value> {
-    const PARTS_MAX: usize = 10_000;
     let given =
         |at: usize, default: &'static str| arguments.get(at).map_or(Ok(default.into()), text);
     let (whole, separators, stripped) = (text(&arguments[0])?, given(1, ",")?, given(2, " ")?);
@@ -199,18 +205,12 @@ fn split(arguments: &[Value]) -> Result<Value> {
         .split(|byte| separators[usize::from(*byte)])
         .filter_map(|part| {
             let is_kept = |byte: &u8| !stripped[usize::from(*byte)];
-            Some(Value::Text(whole.slice_ref(
+            Some(part_of(
                 &part[part.iter().position(is_kept)?..=part.iter().rposition(is_kept)?],
-            )))
+            ))
         });
-    let parts = Vec::from_iter(parts.take(PARTS_MAX + 1));
-    if parts.len() > PARTS_MAX {
-        return Err(format!(
-            "ERR {} has more than {PARTS_MAX} parts",
-            quoted(&whole)
-        ));
-    }
-    Ok(Value::List(parts))
+    let parts = parts.inspect(|_| guard::allocate(2 * size_of::<Value>()));
+    Ok(Value::List(parts.collect()))
 }
 
 /// Each of the two places is a text, or two numbers. The result is in metres.

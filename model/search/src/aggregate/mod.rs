@@ -6,12 +6,15 @@ pub(crate) mod pipeline;
 mod reducers;
 
 use crate::args::{quoted, upper, Args, Result};
+use crate::guard;
 use crate::plan::{not_loaded, property};
 use bytes::Bytes;
 use expression::Expression;
 use reducers::Reducer;
+use std::collections::BTreeSet;
 
-const STEPS_MAX: usize = 1_000;
+/// Each `GROUPBY` may put lists into a list. This bounds their depth, and so the stack.
+const GROUPINGS_MAX: usize = 1_000;
 
 #[derive(Debug)]
 pub(crate) enum Step {
@@ -25,7 +28,7 @@ pub(crate) enum Step {
 #[derive(Debug, Default)]
 pub(crate) struct Arrangement {
     /// Names, each with whether it descends.
-    keys: Vec<(Bytes, bool)>,
+    pub keys: Vec<(Bytes, bool)>,
     offset: usize,
     /// `None` = 10, as in Redis.
     count: Option<usize>,
@@ -49,6 +52,12 @@ impl Step {
             }
             "FILTER" => Step::Filter(Expression::parse(args.value(option)?)?),
             "GROUPBY" => {
+                guard::read(steps.len());
+                if steps.iter().filter(|it| it.groups()).count() == GROUPINGS_MAX {
+                    return Err(format!(
+                        "ERR GROUPBY is given more than {GROUPINGS_MAX} times"
+                    ));
+                }
                 let (names, mut reducers) = (
                     args.list(option)?.iter().map(property).collect(),
                     Vec::new(),
@@ -75,9 +84,18 @@ impl Step {
             _ => return Ok(false),
         };
         steps.push(step);
-        (steps.len() <= STEPS_MAX)
-            .then_some(true)
-            .ok_or_else(|| format!("ERR an aggregation has at most {STEPS_MAX} steps"))
+        Ok(true)
+    }
+
+    /// The first `LIMIT` or `SORTBY`, if the ranges can choose its rows: only `APPLY` comes before it, and it sorts by at most
+    /// one name, which no `APPLY` sets.
+    pub fn first_limit(steps: &[Step]) -> Option<&Arrangement> {
+        let at = steps.iter().position(|it| !matches!(it, Step::Apply(..)))?;
+        let Step::Arrange(limit) = &steps[at] else {
+            return None;
+        };
+        let sets_key = |step: &Step| matches!(step, Step::Apply(_, name) if limit.keys.iter().any(|it| it.0 == *name));
+        (limit.keys.len() <= 1 && !steps[..at].iter().any(sets_key)).then_some(limit)
     }
 
     pub fn groups(&self) -> bool {
@@ -85,7 +103,7 @@ impl Step {
     }
 
     /// The names that the steps need from the documents, beside the `known` ones. Fails if a step needs what a `GROUPBY` has dropped.
-    pub fn inputs(steps: &[Step], mut known: Vec<Bytes>) -> Result<Vec<Bytes>> {
+    pub fn inputs(steps: &[Step], mut known: BTreeSet<Bytes>) -> Result<Vec<Bytes>> {
         let (mut inputs, mut is_grouped) = (Vec::new(), false);
         for step in steps {
             let used = match step {
@@ -96,14 +114,15 @@ impl Step {
                     .collect(),
                 Step::Arrange(arrangement) => arrangement.keys.iter().map(|it| &it.0).collect(),
             };
-            for name in used.into_iter().filter(|name| !known.contains(name)) {
+            for name in used.into_iter().filter(|name| !known.contains(*name)) {
                 if is_grouped {
                     return Err(not_loaded(name));
                 }
+                guard::allocate(size_of::<Bytes>());
                 inputs.push(name.clone());
             }
             match step {
-                Step::Apply(_, name) => known.push(name.clone()),
+                Step::Apply(_, name) => _ = known.insert(name.clone()),
                 Step::Group(names, reducers) => {
                     (known, is_grouped) = (
                         names

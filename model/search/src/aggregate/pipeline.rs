@@ -3,18 +3,11 @@
 use super::reducers::ReducerState;
 use super::{Arrangement, Step};
 use crate::args::Result;
+use crate::guard;
 use crate::value::{Row, Value};
+use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-
-/// A row with lists among its keys is in a group for each combination of their elements, up to so many.
-const COMBINATIONS_MAX: usize = 10_000;
-
-/// One row gives its groups so many keys and reducers at most.
-const CELLS_MAX: usize = 1_000_000;
-
-/// A row may grow to so many bytes by `APPLY`. Memory is reserved only between rows.
-const ROW_BYTES_MAX: usize = 256 << 20;
 
 pub(crate) struct Pipeline<'a> {
     stages: Vec<Stage<'a>>,
@@ -33,6 +26,7 @@ struct Stage<'a> {
 
 impl<'a> Pipeline<'a> {
     pub fn new(steps: &'a [Step]) -> Self {
+        guard::allocate(steps.len() * size_of::<Stage<'_>>());
         let stages = steps.iter().map(|step| Stage {
             step,
             seen: 0,
@@ -50,7 +44,16 @@ impl<'a> Pipeline<'a> {
         self.push_at(0, row)
     }
 
+    /// Counts rows that the ranges have left out, because they lie behind the [first limit](Step::first_limit).
+    pub fn skip(&mut self, rows: usize) {
+        let mut stages = self.stages.iter_mut();
+        if let Some(limit) = stages.find(|it| matches!(it.step, Step::Arrange(_))) {
+            limit.seen += rows;
+        }
+    }
+
     fn push_at(&mut self, first: usize, mut row: Row) -> Result<()> {
+        guard::allocate(2 * size_of::<Row>() + size_of_val(&row.0[..]));
         for stage in &mut self.stages[first..] {
             match stage.take(row, &mut self.bytes)? {
                 Some(passed) => row = passed,
@@ -62,12 +65,11 @@ impl<'a> Pipeline<'a> {
         Ok(())
     }
 
-    /// The number of rows before the last `LIMIT`, and the results. `reserve` gets [`bytes`](Self::bytes) now and then.
-    pub fn finish(mut self, reserve: &dyn Fn(usize) -> Result<()>) -> Result<(usize, Vec<Row>)> {
+    /// The number of rows before the last `LIMIT`, the results, and about their memory.
+    pub fn finish(mut self) -> Result<(usize, Vec<Row>, usize)> {
         for at in 0..self.stages.len() {
             for row in self.stages[at].flush() {
                 self.push_at(at + 1, row)?;
-                reserve(self.bytes)?;
             }
         }
         let last = self
@@ -78,18 +80,22 @@ impl<'a> Pipeline<'a> {
         Ok((
             limited.map_or(self.results.len(), |stage| stage.seen),
             self.results,
+            self.bytes,
         ))
     }
 }
 
 impl Arrangement {
-    fn end(&self) -> usize {
+    /// How many rows it skips or passes on.
+    pub fn end(&self) -> usize {
         self.offset.saturating_add(self.count.unwrap_or(10))
     }
 
     /// Sorts, and returns the rows behind the end.
     fn trim(&self, rows: &mut Vec<Row>) -> Vec<Row> {
+        guard::allocate(size_of_val(&rows[..]));
         rows.sort_by(|a, b| {
+            guard::spend(self.keys.len() as u64);
             let mut orders = self
                 .keys
                 .iter()
@@ -105,13 +111,11 @@ impl Arrangement {
 impl Stage<'_> {
     /// Returns the row if it goes on at once.
     fn take(&mut self, mut row: Row, bytes: &mut usize) -> Result<Option<Row>> {
+        guard::allocate(2 * size_of::<(Bytes, Value)>());
         self.seen += 1;
         match self.step {
             Step::Apply(expression, name) => {
                 row.set(name, expression.evaluate(&row)?);
-                if row.bytes() > ROW_BYTES_MAX {
-                    return Err("ERR APPLY has made a row of more than 256 MiB".into());
-                }
                 return Ok(Some(row));
             }
             Step::Filter(expression) => {
@@ -134,9 +138,9 @@ impl Stage<'_> {
                 }
             }
             Step::Group(names, reducers) => {
-                let most = COMBINATIONS_MAX.min(CELLS_MAX / (1 + names.len() + reducers.len()));
-                for key in combinations(names.iter().map(|name| row.value(name)), most)? {
+                for key in combinations(names.iter().map(|name| row.value(name))) {
                     let states = self.groups.entry(key).or_insert_with_key(|key| {
+                        guard::allocate((1 + reducers.len()) * size_of::<ReducerState>());
                         *bytes += key.iter().map(Value::bytes).sum::<usize>()
                             + (1 + reducers.len()) * size_of::<ReducerState>();
                         reducers.iter().map(|_| ReducerState::default()).collect()
@@ -165,6 +169,7 @@ impl Stage<'_> {
             }
             Step::Group(names, reducers) => {
                 let row = |(key, states): (Vec<Value>, Vec<ReducerState>)| {
+                    guard::allocate(size_of::<Row>() + 2 * size_of_val(&key[..]));
                     let reduced = reducers
                         .iter()
                         .zip(states)
@@ -180,30 +185,37 @@ impl Stage<'_> {
     }
 }
 
-fn combinations<'a>(
-    values: impl Iterator<Item = &'a Value>,
-    most: usize,
-) -> Result<Vec<Vec<Value>>> {
-    let mut keys = vec![Vec::new()];
-    for value in values {
-        match value {
-            Value::List(elements) if keys.len() * elements.len() > most => {
-                return Err(format!(
-                    "ERR GROUPBY would put one row into more than {most} groups"
-                ))
-            }
-            Value::List(elements) => {
-                keys = keys
-                    .iter()
-                    .flat_map(|key| {
-                        elements
-                            .iter()
-                            .map(move |it| [&key[..], std::slice::from_ref(it)].concat())
-                    })
-                    .collect()
-            }
-            one => keys.iter_mut().for_each(|key| key.push(one.clone())),
+/// A row with lists among its keys is in a group for each combination of their elements.
+fn combinations<'a>(values: impl Iterator<Item = &'a Value>) -> Combinations<'a> {
+    let lists = Vec::from_iter(values.map(|value| match value {
+        Value::List(elements) => (&elements[..], 0),
+        one => (std::slice::from_ref(one), 0),
+    }));
+    guard::read(size_of_val(&lists[..]));
+    let is_done = lists.iter().any(|(list, _)| list.is_empty());
+    Combinations { lists, is_done }
+}
+
+struct Combinations<'a> {
+    /// Each with the position of its next element.
+    lists: Vec<(&'a [Value], usize)>,
+    is_done: bool,
+}
+
+impl Iterator for Combinations<'_> {
+    type Item = Vec<Value>;
+
+    fn next(&mut self) -> Option<Vec<Value>> {
+        if self.is_done {
+            return None;
         }
+        guard::allocate(self.lists.len() * size_of::<Value>());
+        let key = Vec::from_iter(self.lists.iter().map(|(list, at)| list[*at].clone()));
+        // The positions count up like the digits of a number.
+        self.is_done = self.lists.iter_mut().all(|(list, at)| {
+            *at = (*at + 1) % list.len();
+            *at == 0
+        });
+        Some(key)
     }
-    Ok(keys)
 }

@@ -1,10 +1,14 @@
 //! The functions of `REDUCE`.
 
 use crate::args::{number, quoted, upper, Args, Result};
+use crate::guard;
 use crate::plan::property;
 use crate::value::{Row, Value};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The memory of a B-tree with one entry.
+const NODE_BYTES: usize = 24 * size_of::<Value>();
 
 #[derive(Debug)]
 pub(crate) struct Reducer {
@@ -113,6 +117,7 @@ impl Reducer {
 
     /// Takes in a row. Returns about how many more bytes the state has.
     pub fn add(&self, state: &mut ReducerState, row: &Row) -> usize {
+        guard::allocate(NODE_BYTES);
         let value = self
             .input
             .as_ref()
@@ -137,14 +142,17 @@ impl Reducer {
                 {
                     let earlier =
                         std::mem::replace(&mut state.best, [(rank.clone(), value.clone())].into());
+                    let bytes = rank.bytes() + value.bytes();
                     return if earlier.is_empty() {
-                        rank.bytes() + value.bytes()
+                        NODE_BYTES + bytes
                     } else {
-                        0
+                        let freed = earlier.iter().map(|it| it.0.bytes() + it.1.bytes());
+                        bytes.saturating_sub(freed.sum())
                     };
                 }
             }
             (Function::Sample(size), _) => {
+                guard::read(value.bytes());
                 state.count += 1;
                 let rank = xxhash_rust::xxh3::xxh3_64_with_seed(
                     &value.text().unwrap_or_default(),
@@ -152,9 +160,10 @@ impl Reducer {
                 );
                 state.best.insert(Value::Number(rank as f64), value.clone());
                 if state.best.len() <= *size {
-                    return value.bytes();
+                    return usize::from(state.count == 1) * NODE_BYTES + value.bytes();
                 }
-                state.best.pop_last();
+                let freed = state.best.pop_last().map_or(0, |it| it.1.bytes());
+                return value.bytes().saturating_sub(freed);
             }
             (function, _) => {
                 return value
@@ -166,6 +175,8 @@ impl Reducer {
     }
 
     pub fn finish(&self, mut state: ReducerState) -> Value {
+        guard::allocate((2 + state.distinct.len() + state.best.len()) * size_of::<Value>());
+        guard::read(state.numbers.len());
         let count = state.count as f64;
         Value::Number(match self.function {
             Function::ToList => return Value::List(state.distinct.into_iter().collect()),
@@ -192,8 +203,9 @@ impl Reducer {
 
 impl ReducerState {
     fn add_distinct(&mut self, value: &Value) -> usize {
+        guard::allocate(2 * size_of::<Value>());
         if self.distinct.insert(value.clone()) {
-            value.bytes()
+            usize::from(self.distinct.len() == 1) * NODE_BYTES + value.bytes()
         } else {
             0
         }

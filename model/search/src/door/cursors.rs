@@ -68,10 +68,10 @@ impl Cursors {
         let own = open
             .all
             .values()
-            .filter(|it| it.index.0 == command.db.number);
+            .filter(|it| it.index.0 == command.db.number && it.rights == command.rights);
         if open.all.len() >= CURSORS_MAX && own.count() >= CURSORS_MAX {
             return Err(format!(
-                "ERR Too many cursors: this node has {CURSORS_MAX} in this database"
+                "ERR Too many cursors: this node has {CURSORS_MAX} with your rights in this database"
             ));
         }
         open.last_id += 1;

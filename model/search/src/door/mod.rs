@@ -3,19 +3,23 @@
 //! A search takes one round trip, to all ranges and to the index's definition at once. The first one in a while reads the
 //! [definition](definitions) beforehand. Scores of words take one more.
 
+mod catalogs;
+mod changes;
 mod cursors;
 mod definitions;
 mod info;
+mod inspect;
 mod ranges;
 mod replies;
+mod rights;
+mod work;
 
 use crate::aggregate::pipeline::Pipeline;
 use crate::aggregate::Step;
 use crate::args::{quoted, upper, Args};
-use crate::document::user_key;
-use crate::index::Indexes;
+use crate::guard::TIME_MAX_MS;
 use crate::plan::{Listing, Output, Paging, Plan};
-use crate::schema::Schema;
+use crate::schema::{Access, Schema};
 use crate::top::{Direction, Top};
 use crate::value::Row;
 use crate::wire::{Entry, Hit, Request, Response, Statistics, Task};
@@ -25,21 +29,24 @@ use definitions::Definitions;
 use futures::future::{try_join, OptionFuture};
 use futures::FutureExt;
 use prost::Message;
-use rangekv_model_redis::answer::Answer;
-use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::layout::keys::{self, Database, Layout};
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model::memory::{new_guard, Guard};
+use rangekv_model::time_budget;
+use rangekv_model_redis::layout::keys::Database;
+use rangekv_model_redis::reply;
 use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::Search;
 use rangekv_proto::reservation::Reservation;
-use rangekv_proto::{EvaluatorId, RangeId, StoreId};
+use rangekv_proto::{RangeId, StoreId};
 use rangekv_router::client::ClusterClient;
-use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::DoorError;
 use ranges::{ask, ask_all, ask_stores};
+use std::future::Future;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// `DROPINDEX DD` deletes so many keys with one command.
-const DELETED_AT_ONCE: usize = 500;
+const NO_MEMORY: &str = "OOM this node has too little memory for the search";
+
+/// The rows of an aggregation wait until they have so many bytes. So a small one needs no other thread.
+const BATCH_BYTES: usize = 64 << 10;
 
 /// What the door needs from its node.
 pub trait SearchNode {
@@ -54,6 +61,16 @@ pub trait SearchNode {
 
     /// Calls `work`, which computes for some milliseconds or longer, so that others don't wait for it.
     fn compute<T>(&self, work: impl FnOnce() -> T) -> T;
+
+    /// Decides whether work within [`compute`](Self::compute) may take more memory.
+    fn guard(&self) -> Guard {
+        new_guard()
+    }
+
+    /// Ends at this [time](time_budget::now_ns). In a process without that clock, it never does.
+    fn sleep_until(&self, _deadline_ns: u64) -> impl Future<Output = ()> {
+        std::future::pending()
+    }
 
     /// A monotonic time, ms.
     fn now_ms(&self) -> u64;
@@ -98,6 +115,8 @@ impl Door {
             cluster,
             door: self,
             command,
+            began_ns: time_budget::now_ns(),
+            time_max_ms: AtomicU64::new(TIME_MAX_MS),
         };
         match running.run().await {
             Ok(reply) | Err(Failure::Reply(reply)) => Ok(reply),
@@ -112,37 +131,9 @@ impl Door {
     }
 }
 
-/// Frees the shards of indexes that no longer have their definitions, or whose database has migrated to the node's `layout`.
-/// It asks nobody while the store knows no index.
-pub async fn forget_dropped(cluster: &impl SearchNode, indexes: &Indexes, layout: Layout) {
-    for db in indexes.databases() {
-        if db.is_interleaved() && !layout.serves(db) {
-            cluster.compute(|| indexes.retain(db, &[]));
-            continue;
-        }
-        // After a failure, the next call tries again.
-        if let Ok(entries) = catalog(cluster, db, Task::Look, &[]).await {
-            cluster.compute(|| {
-                indexes.retain(
-                    db,
-                    &Vec::from_iter(entries.into_iter().map(|it| it.definition)),
-                )
-            });
-        }
-    }
-}
-
-async fn catalog(
-    cluster: &impl SearchNode,
-    db: Database,
-    task: Task,
-    args: &[Bytes],
-) -> Result<Vec<Entry>> {
-    let request = Request {
-        start: keys::indexes(db),
-        end: Bytes::new(),
-        ..Request::new(task, db, args)
-    };
+/// The entry with the name or alias in `args`; without one, all entries. No rights are checked.
+async fn catalog(cluster: &impl SearchNode, db: Database, args: &[Bytes]) -> Result<Vec<Entry>> {
+    let request = Request::to_catalog(Task::Look, db, args);
     Ok(ask(cluster, &request).await?.entries)
 }
 
@@ -151,7 +142,7 @@ fn reserve(reservation: &Reservation, bytes: usize) -> crate::args::Result<()> {
     reservation
         .raise_to(2 * bytes)
         .then_some(())
-        .ok_or_else(|| "OOM this node has too little memory for the results of the search".into())
+        .ok_or_else(|| NO_MEMORY.into())
 }
 
 /// The result of a query. It has changed nothing yet, so it may be dropped.
@@ -165,6 +156,9 @@ struct Running<'a, C> {
     cluster: &'a C,
     door: &'a Door,
     command: &'a Command,
+    began_ns: u64,
+    /// `TIMEOUT`, once it is parsed.
+    time_max_ms: AtomicU64,
 }
 
 impl<C: SearchNode> Running<'_, C> {
@@ -172,7 +166,6 @@ impl<C: SearchNode> Running<'_, C> {
         let Command {
             name,
             args,
-            db,
             protocol,
             ..
         } = self.command;
@@ -184,84 +177,33 @@ impl<C: SearchNode> Running<'_, C> {
                 let statistics = self
                     .statistics(self.request(Task::Describe, &entry.definition, &[]))
                     .await?;
-                Ok(info::reply(
-                    *protocol,
-                    &entry,
-                    &Schema::parse(&entry.definition)?,
-                    &statistics,
-                    self.door.cursors.counts(db.number, &entry.name),
-                ))
+                self.attempt(|| {
+                    Ok(info::reply(
+                        *protocol,
+                        &entry,
+                        &Schema::parse(&entry.definition)?,
+                        &statistics,
+                        self.cursor_counts(&entry.name),
+                    ))
+                })
             }
-            Search::List => {
-                let (entries, mut reply) = (
-                    catalog(self.cluster, *db, Task::Look, &[]).await?,
-                    Reply::new(*protocol),
-                );
-                reply.set(entries.len());
-                entries.iter().for_each(|entry| _ = reply.bulk(&entry.name));
-                Ok(reply.finish())
-            }
-            Search::DropIndex => {
-                let mut options = Args(&args[2..]);
-                let deletes = options.take("DD");
-                // Older versions of redis-py send an empty argument in the place of DD.
-                options.take("");
-                options.end()?;
-                if deletes {
-                    self.delete_documents().await?;
-                }
-                self.change().await
-            }
+            Search::Explain => self.explain().await,
+            Search::TagVals => self.tag_values().await,
+            Search::List => self.index_names().await,
+            Search::DropIndex => self.drop_index().await,
             Search::Create
             | Search::Alter
             | Search::AliasAdd
             | Search::AliasDel
-            | Search::AliasUpdate => self.change().await,
+            | Search::AliasUpdate => self.change(args, None).await,
         }
-    }
-
-    async fn entry(&self) -> Result<Entry> {
-        let name = &self.command.args[1..2];
-        Ok(catalog(self.cluster, self.command.db, Task::Look, name)
-            .await?
-            .pop()
-            .ok_or_else(|| crate::catalog::no_index(&name[0]))?)
     }
 
     fn request(&self, task: Task, definition: &[Bytes], args: &[Bytes]) -> Request {
-        let Command { db, rights, .. } = self.command;
-        let rules = rights
-            .as_ref()
-            .filter(|it| !it.read_all())
-            .map_or(Vec::new(), |it| it.rules());
         Request {
             definition: definition.to_vec(),
-            rules,
-            ..Request::new(task, *db, args)
+            ..Request::new(task, self.command.db, args)
         }
-    }
-
-    async fn change(&self) -> Result<Bytes> {
-        self.door.definitions.clear();
-        for entry in catalog(
-            self.cluster,
-            self.command.db,
-            Task::Change,
-            &self.command.args,
-        )
-        .await?
-        {
-            // The index exists whether this works or not. A range that has not heard of it builds its shard at the first search.
-            drop(
-                ask_all(
-                    self.cluster,
-                    self.request(Task::Prepare, &entry.definition, &[]),
-                    |_| Ok(()),
-                )
-                .await,
-            );
-        }
-        Ok(reply::ok())
     }
 
     async fn statistics(&self, request: Request) -> Result<Statistics> {
@@ -279,6 +221,7 @@ impl<C: SearchNode> Running<'_, C> {
         // A copy, since the argument shares the memory of its connection.
         let name = (db.number, Bytes::copy_from_slice(&args[1]));
         let guess = self.door.definitions.get(&name);
+        let guess = guess.filter(|it| self.authorize(it, Access::Read).is_ok());
         let early = OptionFuture::from(guess.as_deref().map(|it| self.find(it)));
         let confirmed = self.entry().map(|entry| {
             let current = entry.as_ref().ok().map(|it| &it.definition[..]);
@@ -301,22 +244,29 @@ impl<C: SearchNode> Running<'_, C> {
         };
         match found {
             Found::Reply(reply) => Ok(reply),
-            Found::Rows(paging, rows) => Ok(self.compute(rows.1.len(), || {
+            Found::Rows(paging, rows) => self.compute(|| {
                 self.door.cursors.open(
                     self.command,
                     (&entry.name, paging),
                     rows,
                     self.cluster.now_ms(),
                 )
-            })?),
+            }),
         }
     }
 
     async fn find(&self, definition: &[Bytes]) -> Result<Found> {
-        let (schema, args) = (Schema::parse(definition)?, &self.command.args);
-        let plan = self.compute(args.len() + args[2].len() / 20, || {
-            crate::range::plan(args, &schema)
+        let plan = self.attempt(|| {
+            let mut plan = crate::range::plan(&self.command.args, &Schema::parse(definition)?)?;
+            plan.push_limit_down();
+            Ok(plan)
         })?;
+        self.time_max_ms.store(plan.time_max_ms, Relaxed);
+        self.in_time(self.execute(&plan, definition)).await
+    }
+
+    async fn execute(&self, plan: &Plan, definition: &[Bytes]) -> Result<Found> {
+        let args = &self.command.args;
         let (mut request, memory) = (
             self.request(Task::Search, definition, args),
             self.cluster.reservation(),
@@ -329,22 +279,13 @@ impl<C: SearchNode> Running<'_, C> {
         }
         match &plan.output {
             Output::Hits(listing) => self
-                .list(&plan, listing, request, &memory)
+                .list(plan, listing, request, &memory)
                 .await
                 .map(Found::Reply),
             Output::Rows { steps, cursor } => {
-                self.aggregate(&plan, (steps, *cursor), request, memory)
+                self.aggregate(plan, (steps, *cursor), request, memory)
                     .await
             }
-        }
-    }
-
-    /// Calls `work` with the door's thread left to others, if it goes through many hits or rows.
-    fn compute<T>(&self, count: usize, work: impl FnOnce() -> T) -> T {
-        if count > 100 {
-            self.cluster.compute(work)
-        } else {
-            work()
         }
     }
 
@@ -359,20 +300,20 @@ impl<C: SearchNode> Running<'_, C> {
         let (mut total, mut top) = (0, Top::new(count, direction));
         let take = |response: Response| {
             total += response.total;
-            self.compute(count, || {
+            self.compute_if_many(count, || {
                 response
                     .hits
                     .into_iter()
                     .for_each(|hit| top.offer(hit.rank.value(), &hit.key.clone(), || hit));
-                Ok(reserve(memory, top.kept().map(Hit::encoded_len).sum())?)
+                reserve(memory, top.kept().map(Hit::encoded_len).sum())
             })
         };
         ask_stores(self.cluster, request, take).await?;
         Ok((
             total,
-            self.compute(count, || {
-                top.into_sorted().into_iter().map(|it| it.item).collect()
-            }),
+            self.compute_if_many(count, || {
+                Ok(top.into_sorted().into_iter().map(|it| it.item).collect())
+            })?,
         ))
     }
 
@@ -384,7 +325,11 @@ impl<C: SearchNode> Running<'_, C> {
         memory: &Reservation,
     ) -> Result<Bytes> {
         let (mut total, mut hits) = self.first_hits(plan, request, memory).await?;
-        Ok(self.compute(hits.len(), || {
+        let items = match plan.highlighter {
+            Some(_) => usize::MAX,
+            None => hits.iter().map(|it| 1 + it.encoded_len() / 4_096).sum(),
+        };
+        self.compute_if_many(items, || {
             if plan.query.nearest.is_some() {
                 total = hits.len() as u64;
                 if let Some((_, is_descending)) = plan.sort {
@@ -398,14 +343,11 @@ impl<C: SearchNode> Running<'_, C> {
                     });
                 }
             }
-            let shown = &hits[listing.offset.min(hits.len())..];
-            replies::hits(
-                self.command.protocol,
-                listing,
-                total,
-                &shown[..listing.count.min(shown.len())],
-            )
-        }))
+            hits.truncate(listing.offset + listing.count);
+            hits.drain(..listing.offset.min(hits.len()));
+            plan.highlight(&mut hits);
+            Ok(replies::hits(self.command.protocol, listing, total, &hits))
+        })
     }
 
     async fn aggregate(
@@ -415,98 +357,77 @@ impl<C: SearchNode> Running<'_, C> {
         request: Request,
         memory: Reservation,
     ) -> Result<Found> {
-        let mut pipeline = Pipeline::new(steps);
-        let mut push = |hits: Vec<Hit>| {
-            self.compute(hits.len() * (1 + steps.len()), || {
-                Ok(hits.iter().try_for_each(|hit| {
-                    pipeline
-                        .push(hit.row())
-                        .and_then(|()| reserve(&memory, pipeline.bytes))
-                })?)
+        let finish = |mut pipeline: Pipeline<'_>, hits: &[Hit], skipped: usize| {
+            hits.iter()
+                .try_for_each(|hit| pipeline.push(hit.copied_row()))?;
+            pipeline.skip(skipped);
+            let (total, rows, bytes) = pipeline.finish()?;
+            let kept = self.cluster.reservation();
+            memory.release();
+            reserve(&kept, bytes)?;
+            Ok::<_, String>(match paging {
+                None => Found::Reply(replies::rows(self.command.protocol, total, &rows)),
+                Some(paging) => Found::Rows(paging, (total, rows, kept)),
             })
         };
-        match plan.query.nearest {
-            Some(_) => push(self.first_hits(plan, request, &memory).await?.1)?,
-            None => ask_all(self.cluster, request, |response| push(response.hits)).await?,
+        let at_once = |hits: &[Hit], skipped: usize| {
+            self.attempt(|| finish(Pipeline::new(steps), hits, skipped))
+        };
+        if plan.query.nearest.is_some() {
+            return at_once(&self.first_hits(plan, request, &memory).await?.1, 0);
         }
-        self.compute(pipeline.bytes / 100 * (1 + steps.len()), || {
-            let (total, rows) = pipeline.finish(&|bytes| reserve(&memory, bytes))?;
-            Ok(match paging {
-                None => Found::Reply(replies::rows(self.command.protocol, total, &rows)),
-                Some(paging) => Found::Rows(paging, (total, rows, memory)),
+        if !plan.is_paged() {
+            let mut first = request.clone();
+            first.set_task(Task::First);
+            match self.first_hits(plan, first, &memory).await {
+                Ok((total, hits)) => return at_once(&hits, total as usize - hits.len()),
+                // Pages need less memory, and older stores know nothing else. Any other error recurs with them.
+                Err(Failure::Reply(_)) => memory.release(),
+                Err(other) => return Err(other),
+            }
+        }
+        let (mut begun, mut waiting, mut bytes) = (None, Vec::<Hit>::new(), 0);
+        let take = |response: Response| {
+            bytes += response.encoded_len();
+            waiting.extend(response.hits);
+            if bytes < BATCH_BYTES {
+                return Ok(());
+            }
+            bytes = 0;
+            self.compute(|| {
+                let pipeline: &mut Pipeline<'_> = begun.get_or_insert_with(|| Pipeline::new(steps));
+                waiting
+                    .drain(..)
+                    .try_for_each(|hit| pipeline.push(hit.copied_row()))?;
+                reserve(&memory, pipeline.bytes)
             })
-        })
+        };
+        ask_all(self.cluster, request, take).await?;
+        match begun {
+            Some(pipeline) => self.compute(|| finish(pipeline, &waiting, 0)),
+            None => at_once(&waiting, 0),
+        }
     }
 
     /// `FT.CURSOR READ index id [COUNT count]`, `FT.CURSOR DEL index id`.
     fn cursor(&self) -> Result<Bytes> {
         let (args, now_ms) = (&self.command.args, self.cluster.now_ms());
-        let mut rest = Args(&args[3..]);
-        let id = rest.number("the cursor")?;
-        let count = rest
-            .take("COUNT")
-            .then(|| rest.number("COUNT"))
-            .transpose()?;
-        rest.end()?;
-        Ok(match &upper(&args[1])[..] {
-            "READ" => self
-                .cluster
-                .compute(|| self.door.cursors.read(self.command, id, count, now_ms)),
-            "DEL" => self
-                .cluster
-                .compute(|| self.door.cursors.delete(self.command, id, now_ms)),
-            _ => Err(format!(
-                "ERR Unknown subcommand {} of FT.CURSOR: it is READ or DEL",
-                quoted(&args[1])
-            )),
-        }?)
-    }
-
-    /// Deletes nothing unless the user may write all documents.
-    async fn delete_documents(&self) -> Result<()> {
-        let Command {
-            args, db, rights, ..
-        } = self.command;
-        let all = ["FT.AGGREGATE".into(), args[1].clone(), "*".into()];
-        let request = Request {
-            rules: Vec::new(),
-            ..self.request(Task::Search, &self.entry().await?.definition, &all)
-        };
-        let (mut pages, memory, mut bytes) = (Vec::new(), self.cluster.reservation(), 0);
-        let take = |response: Response| {
-            let names = Vec::from_iter(response.hits.iter().map(|hit| user_key(&hit.key)));
-            if names
-                .iter()
-                .any(|name| rights.as_ref().is_some_and(|it| !it.may_write(name)))
-            {
-                return Err("NOPERM No permissions to access a key".to_owned().into());
+        self.compute(|| {
+            let mut rest = Args(&args[3..]);
+            let id = rest.number("the cursor")?;
+            let count = rest
+                .take("COUNT")
+                .then(|| rest.number("COUNT"))
+                .transpose()?;
+            rest.end()?;
+            match &upper(&args[1])[..] {
+                "READ" => self.door.cursors.read(self.command, id, count, now_ms),
+                "DEL" => self.door.cursors.delete(self.command, id, now_ms),
+                _ => Err(format!(
+                    "ERR Unknown subcommand {} of FT.CURSOR: it is READ or DEL",
+                    quoted(&args[1])
+                )),
             }
-            bytes += names
-                .iter()
-                .map(|name| size_of::<Bytes>() + name.len())
-                .sum::<usize>();
-            pages.extend(names.chunks(DELETED_AT_ONCE).map(<[Bytes]>::to_vec));
-            Ok(reserve(&memory, bytes)?)
-        };
-        ask_all(self.cluster, request, take).await?;
-        while let Some(mut names) = pages.pop() {
-            let command = encode_command(
-                Protocol::Resp2,
-                *db,
-                &[&["DEL".into()], &names[..]].concat(),
-            );
-            let first = keys::record_key(*db, &names[0]);
-            let command = RangeCommand::at(first, EvaluatorId::REDIS, false, command);
-            let deleted = self.cluster.client().command(command).await;
-            match Answer::decode(deleted.map_err(Failure::Cluster)?) {
-                // The range was split meanwhile.
-                Answer::NeedsOtherRanges if names.len() > 1 => {
-                    pages.extend([names.split_off(names.len() / 2), names])
-                }
-                Answer::Done(reply) if reply.starts_with(b":") => {}
-                other => return Err(Failure::Reply(other.into_reply().1)),
-            }
-        }
-        Ok(())
+        })
     }
 }

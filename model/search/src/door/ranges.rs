@@ -1,6 +1,6 @@
 //! Asks all ranges that hold the keys of a request.
 
-use super::{Failure, Result, SearchNode};
+use super::{reserve, Failure, Result, SearchNode};
 use crate::wire::{Request, Response, Span, Task};
 use futures::stream::{FuturesOrdered, StreamExt};
 use prost::Message;
@@ -12,8 +12,18 @@ use std::collections::{BTreeMap, VecDeque};
 /// Requests of one command at the same time.
 const IN_FLIGHT_MAX: usize = 64;
 
+/// A larger request reserves its memory. Each range gets a copy of it.
+const FREE_BYTES: usize = 16 << 10;
+
 /// Asks the range that holds the request's start.
 pub(super) async fn ask(cluster: &impl SearchNode, request: &Request) -> Result<Response> {
+    let memory = cluster.reservation();
+    let bytes = request.encoded_len()
+        + size_of_val(&request.args[..])
+        + size_of_val(&request.definition[..]);
+    if bytes > FREE_BYTES {
+        reserve(&memory, bytes)?;
+    }
     let (read_only, command) = (
         request.task() != Task::Change,
         request.encode_to_vec().into(),
@@ -80,10 +90,12 @@ async fn ask_each(
 ) -> Result<()> {
     let mut in_flight = FuturesOrdered::new();
     let ask_next = |(mut ranges, others): (RangeIterator, Vec<Span>)| {
-        let mut request = request.clone();
-        (request.start, request.end) = (ranges.rest.start.clone(), ranges.rest.end.clone());
-        request.others = others;
+        let request = &request;
         async move {
+            // Each copy is reserved before the next one is made.
+            let mut request = request.clone();
+            (request.start, request.end) = (ranges.rest.start.clone(), ranges.rest.end.clone());
+            request.others = others;
             let response = ask(cluster, &request).await?;
             ranges
                 .advance(response.end.clone())

@@ -1,0 +1,101 @@
+//! The commands that change indexes, and the deletion of documents by `FT.DROPINDEX DD`.
+
+use super::ranges::{ask, ask_all};
+use super::{reserve, Failure, Result, Running, SearchNode};
+use crate::args::Args;
+use crate::document::user_key;
+use crate::schema::{Access, Options};
+use crate::wire::{Entry, Request, Response, Task};
+use bytes::Bytes;
+use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::reply;
+use rangekv_proto::EvaluatorId;
+use rangekv_router::client::ClusterClient;
+use rangekv_router::dispatch::RangeCommand;
+
+/// `DD` deletes so many keys with one command.
+const DELETED_AT_ONCE: usize = 500;
+
+const MAY_BE_OLDER: &str = "ERR DD is refused: this index has SKIPINITIALSCAN, and DD would also delete keys that are older than it. \
+    Delete the keys yourself, or drop the index without DD";
+
+impl<C: SearchNode> Running<'_, C> {
+    /// Has the catalog's range check and carry out the command in `args`.
+    pub(super) async fn change(&self, args: &[Bytes], expected: Option<Entry>) -> Result<Bytes> {
+        let request = Request {
+            rules: self.restriction().map_or(Vec::new(), Rights::rules),
+            expected,
+            ..Request::to_catalog(Task::Change, self.command.db, args)
+        };
+        let changed = ask(self.cluster, &request).await?.entries;
+        self.door.definitions.clear();
+        for entry in changed {
+            // The index exists whether this works or not. A range that has not heard of it builds its shard at the first search.
+            let request = self.request(Task::Prepare, &entry.definition, &[]);
+            drop(ask_all(self.cluster, request, |_| Ok(())).await);
+        }
+        Ok(reply::ok())
+    }
+
+    /// `FT.DROPINDEX index [DD]`. The index is dropped last, so that the command can be repeated after a failure.
+    pub(super) async fn drop_index(&self) -> Result<Bytes> {
+        let args = &self.command.args;
+        let mut options = Args(&args[2..]);
+        let deletes = options.take("DD");
+        // Older versions of redis-py send an empty argument in the place of DD.
+        options.take("");
+        options.end()?;
+        if !deletes {
+            return self.change(args, None).await;
+        }
+        let entry = self.entry().await?;
+        self.authorize(&entry.definition, Access::Delete)?;
+        self.delete_documents(&entry).await?;
+        // An alias may have moved meanwhile.
+        let by_name = [args[0].clone(), entry.name.clone()];
+        self.change(&by_name, Some(entry)).await
+    }
+
+    async fn delete_documents(&self, entry: &Entry) -> Result<()> {
+        let db = self.command.db;
+        let skips_initial_scan =
+            self.attempt(|| Options::parse(&entry.definition).map(|it| it.skips_initial_scan))?;
+        let all = ["FT.AGGREGATE".into(), entry.name.clone(), "*".into()];
+        let request = self.request(Task::Search, &entry.definition, &all);
+        let (mut pages, memory, mut bytes) = (Vec::new(), self.cluster.reservation(), 0);
+        let take = |response: Response| {
+            if skips_initial_scan && !response.hits.is_empty() {
+                return Err(MAY_BE_OLDER.to_owned().into());
+            }
+            let names = Vec::from_iter(response.hits.iter().map(|hit| user_key(&hit.key)));
+            bytes += names
+                .iter()
+                .map(|name| size_of::<Bytes>() + name.len())
+                .sum::<usize>();
+            pages.extend(names.chunks(DELETED_AT_ONCE).map(<[Bytes]>::to_vec));
+            Ok(reserve(&memory, bytes)?)
+        };
+        ask_all(self.cluster, request, take).await?;
+        // Otherwise some of the keys may have been written for a new index with the same name.
+        self.entry_named(&entry.name).await?.confirm(entry)?;
+        while let Some(mut names) = pages.pop() {
+            let command =
+                encode_command(Protocol::Resp2, db, &[&["DEL".into()], &names[..]].concat());
+            let first = keys::record_key(db, &names[0]);
+            let command = RangeCommand::at(first, EvaluatorId::REDIS, false, command);
+            let deleted = self.cluster.client().command(command).await;
+            match Answer::decode(deleted.map_err(Failure::Cluster)?) {
+                // The range was split meanwhile.
+                Answer::NeedsOtherRanges if names.len() > 1 => {
+                    pages.extend([names.split_off(names.len() / 2), names])
+                }
+                Answer::Done(reply) if reply.starts_with(b":") => {}
+                other => return Err(Failure::Reply(other.into_reply().1)),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,50 @@
+//! `FT.EXPLAIN` and `FT.TAGVALS`.
+
+use super::ranges::ask_all;
+use super::{reserve, Result, Running, SearchNode};
+use crate::schema::Schema;
+use crate::wire::{Response, Task};
+use crate::{guard, query, range};
+use bytes::Bytes;
+use prost::Message;
+use rangekv_model_redis::reply::Reply;
+use std::collections::BTreeSet;
+
+impl<C: SearchNode> Running<'_, C> {
+    /// `FT.EXPLAIN index query [options of FT.SEARCH]`.
+    pub(super) async fn explain(&self) -> Result<Bytes> {
+        let entry = self.entry().await?;
+        self.attempt(|| {
+            let schema = Schema::parse(&entry.definition)?;
+            let plan = range::plan(&self.command.args, &schema)?;
+            let mut reply = Reply::new(self.command.protocol);
+            reply.bulk(query::explain(&plan.query, &schema).as_bytes());
+            Ok(reply.finish())
+        })
+    }
+
+    /// `FT.TAGVALS index field`: its distinct tags, sorted.
+    pub(super) async fn tag_values(&self) -> Result<Bytes> {
+        let entry = self.entry().await?;
+        let request = self.request(Task::Tags, &entry.definition, &self.command.args[2..]);
+        let (mut tags, memory, mut bytes) = (Vec::<Bytes>::new(), self.cluster.reservation(), 0);
+        let take = |response: Response| {
+            bytes += response.encoded_len() + size_of_val(&response.tags[..]);
+            reserve(&memory, bytes)?;
+            tags.extend(response.tags);
+            Ok(())
+        };
+        ask_all(self.cluster, request, take).await?;
+        self.attempt(|| {
+            let mut distinct = BTreeSet::<&[u8]>::new();
+            for tag in &tags {
+                guard::read(tag.len());
+                distinct.insert(tag);
+            }
+            let mut reply = Reply::new(self.command.protocol);
+            reply.set(distinct.len());
+            distinct.into_iter().for_each(|tag| _ = reply.bulk(tag));
+            Ok(reply.finish())
+        })
+    }
+}

@@ -1,0 +1,63 @@
+//! Checks a user's rights to an index. Those for a change are checked by the [catalog](crate::catalog).
+//!
+//! Invariant: ranges don't filter by key, so a definition is sent to them only after [`Running::authorize`], also if it is a guess.
+
+use super::{catalog, Result, Running, SearchNode};
+use crate::catalog::no_index;
+use crate::schema::{authorize, Access, Options};
+use crate::wire::Entry;
+use bytes::Bytes;
+use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::reply::Reply;
+
+impl<C: SearchNode> Running<'_, C> {
+    pub(super) fn authorize(&self, definition: &[Bytes], access: Access) -> Result<()> {
+        self.attempt(|| authorize(self.command.rights.as_ref(), definition, access))
+    }
+
+    /// The rights of a user who may not read all keys.
+    pub(super) fn restriction(&self) -> Option<&Rights> {
+        self.command.rights.as_ref().filter(|it| !it.read_all())
+    }
+
+    /// The index that the command names, if its user may read it.
+    pub(super) async fn entry(&self) -> Result<Entry> {
+        self.entry_named(&self.command.args[1]).await
+    }
+
+    pub(super) async fn entry_named(&self, name: &Bytes) -> Result<Entry> {
+        let mut found = catalog(self.cluster, self.command.db, std::slice::from_ref(name)).await?;
+        let entry = found.pop().ok_or_else(|| no_index(name))?;
+        self.authorize(&entry.definition, Access::Read)?;
+        Ok(entry)
+    }
+
+    /// `FT._LIST`: the indexes that the user may read.
+    pub(super) async fn index_names(&self) -> Result<Bytes> {
+        let entries = catalog(self.cluster, self.command.db, &[]).await?;
+        self.attempt(|| {
+            let mut names = Vec::new();
+            for entry in &entries {
+                let options = Options::parse(&entry.definition)?;
+                if self
+                    .restriction()
+                    .is_none_or(|it| options.allow(it, Access::Read))
+                {
+                    names.push(&entry.name);
+                }
+            }
+            let mut reply = Reply::new(self.command.protocol);
+            reply.set(names.len());
+            names.into_iter().for_each(|name| _ = reply.bulk(name));
+            Ok(reply.finish())
+        })
+    }
+
+    /// The cursors of this node and of an index. Whether another index has a cursor left depends on its keys, so not every user is told.
+    pub(super) fn cursor_counts(&self, index: &Bytes) -> (usize, usize) {
+        let (all, own) = self.door.cursors.counts(self.command.db.number, index);
+        let rights = self.command.rights.as_ref();
+        let sees_all = rights.is_none_or(|it| it.read_all() && !it.are_confined());
+        (if sees_all { all } else { own }, own)
+    }
+}

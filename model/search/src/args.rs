@@ -57,8 +57,9 @@ pub(crate) fn unknown(argument: &[u8]) -> String {
     format!("ERR Unknown argument {}", quoted(argument))
 }
 
+/// For a comparison with keywords. It copies only the beginning, which is longer than any of them.
 pub(crate) fn upper(word: &[u8]) -> String {
-    String::from_utf8_lossy(word).to_ascii_uppercase()
+    String::from_utf8_lossy(&word[..word.len().min(256)]).to_ascii_uppercase()
 }
 
 /// The arguments that are left.

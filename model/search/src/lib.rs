@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - search-sees-acknowledged: a range's answer shows each key as it was at some moment after the query had come.
-//! - postings-only-narrow: only `query/matching.rs` decides whether a document matches. So a shard and a scan give the same answer,
+//! - one-evaluator: only `query/evaluate.rs` decides whether a document matches. So a shard and a scan give the same answer,
 //!   except that an HNSW graph may miss a neighbour.
 
 mod aggregate;
@@ -15,6 +15,9 @@ mod args;
 mod catalog;
 mod document;
 pub mod door;
+mod guard;
+mod highlight;
+mod hits;
 mod index;
 mod plan;
 mod query;

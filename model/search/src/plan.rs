@@ -3,6 +3,8 @@
 use crate::aggregate::expression::KEY;
 use crate::aggregate::Step;
 use crate::args::{quoted, unknown, unsupported, upper, Args, Result};
+use crate::guard::{self, TIME_MAX_MS};
+use crate::highlight::{Clauses, Highlighter};
 use crate::query::score::Scorer;
 use crate::query::{self, Node, Options, Query};
 use crate::schema::{Location, Schema};
@@ -18,9 +20,6 @@ const RESULTS_MAX: usize = 1_000_000;
 /// A range answers so many rows of an aggregation at a time.
 const PAGE_ROWS: usize = 20_000;
 
-/// The default and the bound of `TIMEOUT`.
-const TIME_MAX_MS: u64 = 60_000;
-
 /// The default and the bound of a cursor's `MAXIDLE`, as in Redis.
 const IDLE_MAX_MS: u64 = 300_000;
 
@@ -31,7 +30,7 @@ pub(crate) struct Plan {
     pub scorer: Scorer,
     /// `INKEYS`.
     pub keys: Option<BTreeSet<Bytes>>,
-    /// For each range, without the time to bring its shard up to date.
+    /// `TIMEOUT`, for the whole command.
     pub time_max_ms: u64,
     /// What a hit has, under which names.
     pub columns: Vec<(Bytes, Column)>,
@@ -42,6 +41,9 @@ pub(crate) struct Plan {
     /// `SORTBY` of a search, and whether it descends.
     pub sort: Option<(Column, bool)>,
     pub output: Output,
+    pub highlighter: Option<Highlighter>,
+    /// See [`push_limit_down`](Self::push_limit_down).
+    limit: Option<(Option<(Column, bool)>, usize)>,
 }
 
 #[derive(Clone, Debug)]
@@ -134,14 +136,15 @@ impl<'a> Shared<'a> {
             // All matches are always counted.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
             "FORMAT" if args.take("STRING") => {}
-            word @ ("FORMAT" | "HIGHLIGHT" | "SUMMARIZE" | "EXPANDER" | "EXPLAINSCORE"
-            | "PAYLOAD" | "WITHPAYLOADS" | "WITHSCHEMA") => return Err(unsupported(word)),
+            word @ ("FORMAT" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD" | "WITHPAYLOADS"
+            | "WITHSCHEMA") => return Err(unsupported(word)),
             _ => return Err(unknown(typed)),
         }
         Ok(())
     }
 
     fn into_plan(self, text: &[u8], schema: &Schema, output: Output, form: Form) -> Result<Plan> {
+        rangekv_model::meter::end_by(guard::deadline_ns(self.time_max_ms));
         Ok(Plan {
             query: query::parse(text, schema, &self.query)?,
             scorer: self.scorer,
@@ -155,6 +158,8 @@ impl<'a> Shared<'a> {
                 form
             },
             sort: None,
+            highlighter: None,
+            limit: None,
             output,
         })
     }
@@ -207,6 +212,7 @@ impl Plan {
             ..Listing::default()
         };
         let (mut returned, mut sort, mut keys, mut filters) = (None, None, None, Vec::new());
+        let mut clauses = Clauses::default();
         let field = |name: &Bytes, kind: &str| {
             let found = schema
                 .find(name)
@@ -235,6 +241,8 @@ impl Plan {
                     (listing.offset, listing.count) = (args.number("LIMIT")?, args.number("LIMIT")?)
                 }
                 "RETURN" => returned = Some(renamed(args.list("RETURN")?, "RETURN")?),
+                "HIGHLIGHT" => clauses.highlight(&mut args)?,
+                "SUMMARIZE" => clauses.summarize(&mut args)?,
                 "INKEYS" => keys = Some(args.list("INKEYS")?.iter().cloned().collect()),
                 _ => shared.take(typed, &mut args)?,
             }
@@ -277,6 +285,7 @@ impl Plan {
                     .map_or_else(|| schema.locate(&name).map(Column::Stored), Ok)?;
                 plan.add(shown, column);
             }
+            plan.highlighter = clauses.into_highlighter(&plan, schema)?;
         }
         Ok(plan)
     }
@@ -286,10 +295,12 @@ impl Plan {
         let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), Shared::new());
         let (mut steps, mut cursor, mut loaded, mut loads_all, mut has_scores) =
             (Vec::new(), None, Vec::new(), false, false);
+        let mut is_grouped = false;
         while let Some(typed) = args.next() {
+            is_grouped |= steps.last().is_some_and(Step::groups);
             match &upper(typed)[..] {
                 "ADDSCORES" => has_scores = true,
-                "LOAD" if steps.iter().any(Step::groups) => {
+                "LOAD" if is_grouped => {
                     return Err("ERR LOAD cannot be applied after GROUPBY".into())
                 }
                 "LOAD" if args.take("*") => loads_all = true,
@@ -309,7 +320,7 @@ impl Plan {
                 .into_iter()
                 .chain(plan.distances()),
         );
-        let used = Step::inputs(&steps, Vec::new())?;
+        let used = BTreeSet::from_iter(Step::inputs(&steps, BTreeSet::new())?);
         for (name, shown) in implied
             .into_iter()
             .map(|name| (name.clone(), name))
@@ -350,6 +361,7 @@ impl Plan {
 
     /// The column of a name that no document has.
     fn computed(&self, name: &Bytes) -> Option<Column> {
+        guard::look_up(name, self.query.probes.len());
         match &name[..] {
             KEY => Some(Column::Key),
             SCORE => Some(Column::Score),
@@ -363,12 +375,34 @@ impl Plan {
     }
 
     fn add(&mut self, name: Bytes, column: Column) {
+        guard::look_up(&name, self.columns.len());
         if self.columns.iter().all(|(known, _)| *known != name) {
             self.columns.push((name, column));
         }
     }
 
-    /// Which hits are wanted: so many, with the first values of a column in a direction. Without a column, all are wanted, page by page.
+    /// Selects only the rows up to an aggregation's [first limit](Step::first_limit), if it has one.
+    pub fn push_limit_down(&mut self) {
+        let (None, Output::Rows { steps, .. }) = (&self.query.nearest, &self.output) else {
+            return;
+        };
+        let limit = Step::first_limit(steps).filter(|it| it.end() <= RESULTS_MAX);
+        self.limit = limit.and_then(|limit| match limit.keys.first() {
+            Some((name, is_descending)) => {
+                let (_, column) = self.columns.iter().find(|it| it.0 == *name)?;
+                Some((Some((column.clone(), *is_descending)), limit.end()))
+            }
+            None => Some((None, limit.end())),
+        });
+    }
+
+    /// Whether all hits are wanted, page by page.
+    pub fn is_paged(&self) -> bool {
+        let is_limited = self.query.nearest.is_some() || self.limit.is_some();
+        !is_limited && matches!(self.output, Output::Rows { .. })
+    }
+
+    /// Which hits are wanted: so many, with the first values of a column in a direction. Without a column, in the order of their records.
     pub fn selection(&self) -> (Option<Column>, Direction, usize) {
         let direction = |is_descending| {
             if is_descending {
@@ -395,7 +429,13 @@ impl Plan {
                     },
                 )
             }
-            (None, Output::Rows { .. }) => (None, Direction::Stored, PAGE_ROWS),
+            (None, Output::Rows { .. }) => match self.limit.clone() {
+                Some((Some((column, is_descending)), count)) => {
+                    (Some(column), direction(is_descending), count)
+                }
+                Some((None, count)) => (None, Direction::Stored, count),
+                None => (None, Direction::Stored, PAGE_ROWS),
+            },
         }
     }
 
@@ -409,8 +449,8 @@ impl Plan {
         )
     }
 
-    /// Whether the ranges must count the query's terms first.
-    pub fn needs_statistics(&self) -> bool {
+    /// Whether a score is shown, or decides the order.
+    pub fn needs_scores(&self) -> bool {
         let (ranked, _, count) = self.selection();
         let mut columns = self
             .columns
@@ -420,8 +460,12 @@ impl Plan {
             .chain(self.sort.as_ref().map(|it| &it.0));
         let has_scores =
             self.shows_scores() || columns.any(|column| matches!(column, Column::Score));
-        has_scores
-            && count > 0
+        has_scores && count > 0
+    }
+
+    /// Whether the ranges must count the query's terms first.
+    pub fn needs_statistics(&self) -> bool {
+        self.needs_scores()
             && !self.query.terms.is_empty()
             && matches!(self.scorer, Scorer::Bm25 | Scorer::TfIdf)
     }

@@ -1,7 +1,8 @@
 //! Cuts texts into words, finds their stems, and matches them with patterns.
 
 use crate::args::{quoted, upper, Result};
-use rangekv_model_redis::glob;
+use crate::guard;
+use rangekv_model::meter;
 use rust_stemmers::{Algorithm, Stemmer};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -64,13 +65,14 @@ impl Language {
         LANGUAGES[self.0].0
     }
 
-    /// `word` is in lower case.
+    /// `word` is in lower case. The Greek stemmer panics on some words, which are then their own stems.
     pub fn stem(self, word: &[u8]) -> Cow<'_, [u8]> {
         match std::str::from_utf8(word) {
             Ok(text) if (STEMMED_BYTES_MIN..100).contains(&text.len()) => {
-                match Stemmer::create(LANGUAGES[self.0].1).stem(text) {
-                    Cow::Borrowed(stem) => stem.as_bytes().into(),
-                    Cow::Owned(stem) => stem.into_bytes().into(),
+                match meter::tolerated(|| Stemmer::create(LANGUAGES[self.0].1).stem(text)) {
+                    Some(Cow::Borrowed(stem)) => stem.as_bytes().into(),
+                    Some(Cow::Owned(stem)) => stem.into_bytes().into(),
+                    None => word.into(),
                 }
             }
             _ => word.into(),
@@ -118,14 +120,25 @@ pub(crate) fn word_bytes(text: &[u8]) -> usize {
     }
 }
 
-/// The words of a text, in lower case.
-pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = Vec<u8>> + '_ {
+/// The words of a text, in lower case. Only words with capitals or backslashes are copied.
+pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
     std::iter::from_fn(move || loop {
         match word_bytes(text) {
             0 => text = text.get(1..)?,
-            bytes => return Some(lower(&unescape(text.split_off(..bytes)?))),
+            bytes => return text.split_off(..bytes).map(normalized),
         }
     })
+}
+
+fn normalized(word: &[u8]) -> Cow<'_, [u8]> {
+    let is_plain = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9');
+    let is_lower = |text: &str| text.chars().all(|it| it.to_lowercase().eq([it]));
+    match word {
+        _ if word.iter().all(is_plain) => word.into(),
+        _ if word.contains(&b'\\') => lower(&unescape(word)).into(),
+        _ if std::str::from_utf8(word).is_ok_and(is_lower) => word.into(),
+        _ => lower(word).into(),
+    }
 }
 
 /// Byte strings in one allocation. Each follows its length: one byte, or `FF` and four more.
@@ -171,9 +184,9 @@ pub(crate) enum Pattern {
     Prefix(Vec<u8>),
     Suffix(Vec<u8>),
     Infix(Vec<u8>),
-    /// As in `KEYS`.
+    /// `w'…'`: `?` is one character, `*` is any number of them, and `\` escapes.
     Glob(Vec<u8>),
-    /// Within this Levenshtein distance.
+    /// Within this Levenshtein distance, in characters: 1 to 3.
     Fuzzy(String, usize),
 }
 
@@ -188,29 +201,79 @@ impl Pattern {
         }
     }
 
-    /// The pattern of `w'…'`, in which only `*`, `?` and `\` are special.
-    pub fn wildcard(typed: &[u8]) -> Pattern {
-        let (mut glob, mut is_escaped) = (Vec::new(), false);
-        for &byte in typed {
-            glob.extend((byte == b'[' && !is_escaped).then_some(b'\\'));
-            glob.push(byte);
-            is_escaped = byte == b'\\' && !is_escaped;
-        }
-        Pattern::Glob(glob)
-    }
-
+    /// Counts the steps that long words take. The caller counts one for the call.
     pub fn matches(&self, word: &[u8]) -> bool {
+        guard::spend(word.len() as u64 / 1_024);
         match self {
             Pattern::Exact(exact) => word == exact,
             Pattern::Prefix(prefix) => word.starts_with(prefix),
             Pattern::Suffix(suffix) => word.ends_with(suffix),
-            Pattern::Infix(infix) => memchr::memmem::find(word, infix).is_some(),
-            Pattern::Glob(pattern) => word != GAP && glob::matches(pattern, word),
-            Pattern::Fuzzy(near, distance) => {
-                word != GAP
-                    && word.len().abs_diff(near.len()) <= 4 * distance
-                    && strsim::levenshtein(&String::from_utf8_lossy(word), near) <= *distance
+            Pattern::Infix(infix) => {
+                infix.len() <= word.len() && memchr::memmem::find(word, infix).is_some()
             }
+            Pattern::Glob(pattern) => word != GAP && matches_glob(pattern, word),
+            Pattern::Fuzzy(near, edits) => word != GAP && is_within(word, near.as_bytes(), *edits),
         }
+    }
+}
+
+/// The first character in UTF-8, and the rest. Both are empty if `text` is.
+pub(crate) fn split_character(text: &[u8]) -> (&[u8], &[u8]) {
+    let continues = |byte: &&u8| (0x80..0xC0).contains(*byte);
+    text.split_at(match text {
+        [] => 0,
+        [0xC0..=0xFF, rest @ ..] => 1 + rest.iter().take(3).take_while(continues).count(),
+        _ => 1,
+    })
+}
+
+fn matches_glob(mut pattern: &[u8], mut word: &[u8]) -> bool {
+    // What followed the last star in both. After a mismatch, that star takes one more character.
+    let mut retry: Option<(&[u8], &[u8])> = None;
+    let mut turns = 0_u64;
+    loop {
+        turns += 1;
+        if turns & 0x7F == 0 {
+            guard::spend(1);
+        }
+        let matched = match pattern {
+            [] if word.is_empty() => return true,
+            [] => None,
+            [b'*', rest @ ..] => Some(*retry.insert((rest, word))),
+            [b'?', rest @ ..] => (!word.is_empty()).then(|| (rest, split_character(word).1)),
+            [b'\\', byte, rest @ ..] | [byte, rest @ ..] => {
+                (word.first() == Some(byte)).then(|| (rest, &word[1..]))
+            }
+        };
+        (pattern, word) = match (matched, retry) {
+            (Some(rests), _) => rests,
+            (None, Some((rest, from))) if !from.is_empty() => {
+                *retry.insert((rest, split_character(from).1))
+            }
+            _ => return false,
+        };
+    }
+}
+
+/// Whether the Levenshtein distance is at most `edits`. It tries each edit at the first difference, so its time is linear in the length.
+fn is_within(mut left: &[u8], mut right: &[u8], edits: usize) -> bool {
+    if edits == 0 {
+        return left == right;
+    }
+    guard::spend(left.len() as u64 / 64);
+    loop {
+        let ((a, left_rest), (b, right_rest)) = (split_character(left), split_character(right));
+        if a != b {
+            let edited = [
+                (left_rest, right_rest),
+                (left_rest, right),
+                (left, right_rest),
+            ];
+            return edited.iter().any(|it| is_within(it.0, it.1, edits - 1));
+        }
+        if a.is_empty() {
+            return true;
+        }
+        (left, right) = (left_rest, right_rest);
     }
 }

@@ -1,6 +1,6 @@
 //! Reads the parts of a query in braces and brackets: tags, ranges, circles, vectors and attributes.
 
-use super::parse::Parser;
+use super::parse::{charge, Parser};
 use super::{Nearest, Node, Probe};
 use crate::args::{float, number, quoted, upper, Result};
 use crate::document::is_place;
@@ -139,6 +139,7 @@ impl<'a> Parser<'a> {
         Ok(inside
             .split(|byte| byte.is_ascii_whitespace() || *byte == b',')
             .filter(|it| !it.is_empty())
+            .inspect(|_| charge(0))
             .collect())
     }
 
@@ -170,11 +171,12 @@ impl<'a> Parser<'a> {
         };
         let (mut exact, mut patterns) = (BTreeSet::new(), Vec::new());
         loop {
+            charge(0);
             self.rest = self.rest.trim_ascii_start();
             if let Some(pattern) = self.wildcard()? {
-                patterns.push(Pattern::wildcard(&fold(pattern)));
+                patterns.push(Pattern::Glob(fold(pattern)));
             } else {
-                match self.tag().map(|(tag, stars)| Pattern::with_stars(fold(unescape(tag).trim_ascii()), stars))? {
+                match self.tag().map(|(tag, stars)| Pattern::with_stars(fold(tag.trim_ascii()), stars))? {
                     Pattern::Exact(tag) if tag.is_empty() && !takes_empty => {
                         return Err(self.error("Use `INDEXEMPTY` in field creation in order to index and query for empty strings"))
                     }
@@ -184,7 +186,6 @@ impl<'a> Parser<'a> {
             }
             if !self.take("|") {
                 self.expect("}")?;
-                self.query.size += patterns.len() as u64;
                 return Ok(number.map_or(Node::NOTHING, |field| Node::Tags {
                     field,
                     exact,
@@ -194,11 +195,11 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// One tag with its backslashes, and whether stars stand before and behind it.
-    fn tag(&mut self) -> Result<(&'a [u8], (bool, bool))> {
+    /// One tag without its backslashes, and whether stars stand before and behind it. Its words and parameters are joined by one blank.
+    fn tag(&mut self) -> Result<(Vec<u8>, (bool, bool))> {
         let before = self.take_adjacent("*");
         if let Some(tag) = self.in_quotes()? {
-            return Ok((tag, (before, self.take_adjacent("*"))));
+            return Ok((unescape(tag), (before, self.take_adjacent("*"))));
         }
         let typed = self.until(b"}|")?;
         let is_escaped =
@@ -207,12 +208,26 @@ impl<'a> Parser<'a> {
             .filter(|it| !is_escaped(it))
             .unwrap_or(typed);
         let starless = trimmed.strip_suffix(b"*").filter(|it| !is_escaped(it));
-        let tag = match starless.unwrap_or(trimmed) {
-            [] => return Err(self.error("a tag is missing")),
-            [b'$', name @ ..] if word_bytes(name) == name.len() => self.parameter(name)?,
-            tag => tag,
+        let (mut words, mut follows_backslash) = (Vec::new(), false);
+        let separates = |byte: &u8| {
+            let is_blank = byte.is_ascii_whitespace() && !follows_backslash;
+            follows_backslash = *byte == b'\\' && !follows_backslash;
+            is_blank
         };
-        Ok((tag, (before, starless.is_some())))
+        for word in starless.unwrap_or(trimmed).split(separates) {
+            charge(0);
+            match word {
+                [] => {}
+                [b'$', name @ ..] if !name.is_empty() && word_bytes(name) == name.len() => {
+                    words.push(unescape(self.parameter(name)?))
+                }
+                _ => words.push(unescape(word)),
+            }
+        }
+        if words.is_empty() {
+            return Err(self.error("a tag is missing"));
+        }
+        Ok((words.join(&b' '), (before, starless.is_some())))
     }
 
     /// Adds the vector in the parameter `$vector`.
@@ -232,6 +247,7 @@ impl<'a> Parser<'a> {
                 .strip_prefix(b"$")
                 .ok_or_else(|| self.error("the vector must be a parameter"))?,
         )?;
+        let parameter = Bytes::copy_from_slice(vector);
         let vector = kind.read(blob).map_err(|why| {
             format!(
                 "Error parsing vector similarity query: query {why}, in {}",
@@ -241,6 +257,7 @@ impl<'a> Parser<'a> {
         self.query.probes.push(Probe {
             field,
             vector,
+            parameter,
             name: None,
         });
         Ok(self.query.probes.len() - 1)

@@ -1,29 +1,35 @@
 //! Reads the text of a query.
 //!
 //! ```text
-//! query        = union [ => [KNN …] [ => {attributes} ] ]
-//! union        = intersection { | intersection }
-//! intersection = unary { unary }
-//! unary        = - unary | ~ unary | primary [ => {attributes} ]
-//! primary      = ( union ) | * | @field : ( {tags} | [range] | unary ) | @field < number | ismissing(@field)
-//!              | word | word* | *word | %word% | w'pattern' | "phrase" | $parameter
+//! query      = expression [ => [KNN …] [ => {attributes} ] ]
+//! expression = unary { [ "|" ] unary }
+//! unary      = - unary | ~ unary | primary [ => {attributes} ]
+//! primary    = ( expression ) | * | @field : ( {tags} | [range] | unary ) | @field < number | ismissing(@field)
+//!            | word | word* | *word | %word% | w'pattern' | "phrase" | $parameter
 //! ```
 //!
-//! Other punctuation separates words. In dialect 1, a field or a minus reaches over all plain words behind it.
+//! Other punctuation separates words. From dialect 2 on, a blank binds more tightly than `|`.
+//!
+//! Dialect 1 has the precedences of Redis's first grammar. From the tightest to the loosest:
+//!
+//! 1. Plain words in a row are one primary.
+//! 2. `|`.
+//! 3. `@field:`, which therefore reaches over a union.
+//! 4. A blank.
+//! 5. `-`, which reaches up to the next `-`, `~` or phrase behind a blank.
+//! 6. `~`, which reaches up to the next `~` behind a blank.
 
 use super::{Node, Options, Query, Term};
 use crate::args::{number, quoted, unsupported, Result};
+use crate::guard::{self, look_up, spend};
 use crate::schema::{FieldKind, Schema};
 use crate::text::{self, lower, unescape, word_bytes, Pattern};
 use bytes::Bytes;
-use std::cell::Cell;
+use rangekv_model::memory::make;
 use std::sync::Arc;
 
+/// Bounds the stack, which no budget counts.
 const DEPTH_MAX: usize = 150;
-const BYTES_MAX: usize = 4 << 20;
-/// The values of parameters, each as often as it is used.
-const PARAMETER_BYTES_MAX: usize = 16 << 20;
-const FUZZY_BYTES_MAX: usize = 100;
 
 /// `None` = only stop words.
 type Parsed = Result<Option<Node>>;
@@ -37,45 +43,42 @@ pub(super) struct Parser<'a> {
     /// The text fields that words are looked for in.
     fields: Arc<[usize]>,
     depth: usize,
-    parameter_bytes: Cell<usize>,
 }
 
 pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Result<Query> {
+    charge(text.len());
     let is_searched = |number: &usize| {
         let field = &schema.fields[*number];
+        look_up(&field.name, options.fields.len());
         matches!(field.kind, FieldKind::Text { .. })
             && !field.has("NOINDEX")
             && (options.fields.is_empty() || options.fields.contains(&field.name))
     };
     let query = Query {
         root: Node::NOTHING,
+        fields: (0..schema.fields.len()).filter(is_searched).collect(),
         terms: Vec::new(),
         probes: Vec::new(),
         nearest: None,
-        size: 1,
     };
     let mut parser = Parser {
         schema,
         options,
+        fields: query.fields.clone(),
         query,
         whole: text,
         rest: text,
-        fields: (0..schema.fields.len()).filter(is_searched).collect(),
         depth: 0,
-        parameter_bytes: Cell::new(0),
     };
-    if text.len() > BYTES_MAX {
-        return Err(parser.error("a query has at most 4 MiB"));
-    }
     if parser.peek().is_some() {
-        let root = parser.union()?;
+        let root = parser.expression()?;
         // Stop words alone find nothing, and filter no neighbours.
         let root = root.unwrap_or(if parser.peek() == Some(b'=') {
             Node::ALL
         } else {
             Node::NOTHING
         });
-        parser.query.root = near(root, options.slop, options.in_order);
+        parser.query.root = near(root, options.slop, options.in_order, true);
     }
     if parser.take("=>") {
         parser.nearest()?;
@@ -86,15 +89,27 @@ pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Resu
     }
 }
 
-/// Makes the words of an intersection stand near each other.
-fn near(node: Node, slop: Option<usize>, in_order: bool) -> Node {
+/// Counts the steps and the memory of one part of a query that has so many bytes of text.
+pub(super) fn charge(text_bytes: usize) {
+    guard::read(text_bytes);
+    // Vectors grow by doubling. A text is copied to unescape, fold and stem it.
+    make(2 * size_of::<Node>() + 4 * text_bytes);
+}
+
+/// Makes the words of an intersection stand near each other. A command's option `is_global`, and an attribute is not.
+fn near(node: Node, slop: Option<usize>, in_order: bool, is_global: bool) -> Node {
+    if slop.is_none() && !in_order {
+        return node;
+    }
+    spend(1);
+    let inner = |child| near(child, slop, in_order, is_global);
     match node {
-        Node::And(children) if slop.is_some() || in_order => {
+        Node::And(children) => {
             let (mut terms, mut others) = (Vec::new(), Vec::new());
             for child in children {
                 match child {
                     Node::Term(term) => terms.push(term),
-                    other => others.push(near(other, slop, in_order)),
+                    other => others.push(inner(other)),
                 }
             }
             others.extend((!terms.is_empty()).then(|| Node::Near {
@@ -104,12 +119,10 @@ fn near(node: Node, slop: Option<usize>, in_order: bool) -> Node {
             }));
             Node::And(others)
         }
-        Node::Or(children) => Node::Or(
-            children
-                .into_iter()
-                .map(|child| near(child, slop, in_order))
-                .collect(),
-        ),
+        Node::Or(children) => Node::Or(children.into_iter().map(inner).collect()),
+        Node::Weighted(weight, child) => Node::Weighted(weight, inner(*child).into()),
+        Node::Not(child) if is_global => Node::Not(inner(*child).into()),
+        Node::Optional(child) if is_global => Node::Optional(inner(*child).into()),
         other => other,
     }
 }
@@ -134,14 +147,16 @@ impl<'a> Parser<'a> {
 
     /// The next byte that means something.
     pub fn peek(&mut self) -> Option<u8> {
+        // Each level of nesting looks at the same word, which may be long.
+        let is_word = |text: &[u8]| word_bytes(&text[..text.len().min(2)]) > 0;
         loop {
             match self.rest {
                 [b'=', b'>', ..] => return Some(b'='),
-                [b'$', name @ ..] if word_bytes(name) > 0 => return Some(b'$'),
+                [b'$', name @ ..] if is_word(name) => return Some(b'$'),
                 [b'\'', rest @ ..] if self.may_quote() && rest.contains(&b'\'') => {
                     return Some(b'\'')
                 }
-                [byte, ..] if word_bytes(self.rest) > 0 || b"()[]{}|@*%\"~-:".contains(byte) => {
+                [byte, ..] if is_word(self.rest) || b"()[]{}|@*%\"~-:".contains(byte) => {
                     return Some(*byte)
                 }
                 [_, rest @ ..] => self.rest = rest,
@@ -179,6 +194,7 @@ impl<'a> Parser<'a> {
 
     /// The next word, without its backslashes.
     pub fn word(&mut self) -> Result<Vec<u8>> {
+        charge(0);
         match word_bytes(self.rest) {
             0 => Err(self.error("a word is missing")),
             bytes => Ok(unescape(
@@ -211,46 +227,71 @@ impl<'a> Parser<'a> {
     }
 
     pub fn parameter(&self, name: &[u8]) -> Result<&'a Bytes> {
+        look_up(name, self.options.parameters.len() / 2);
         let pair = self
             .options
             .parameters
             .chunks_exact(2)
             .find(|pair| pair[0] == name);
         let value = &pair.ok_or_else(|| format!("No such parameter {}", quoted(name)))?[1];
-        self.parameter_bytes
-            .set(self.parameter_bytes.get() + value.len());
-        if self.parameter_bytes.get() > PARAMETER_BYTES_MAX {
-            return Err(self.error("all uses of parameters have at most 16 MiB"));
-        }
+        charge(value.len());
         Ok(value)
     }
 
-    fn union(&mut self) -> Parsed {
-        let mut children = Vec::from_iter(self.intersection()?);
-        while self.take("|") {
-            children.extend(self.intersection()?);
+    fn expression(&mut self) -> Parsed {
+        match self.options.dialect {
+            1 => self.operand(b""),
+            _ => self.union(|it| it.intersection(b"", Self::unary)),
+        }
+    }
+
+    fn union(&mut self, part: fn(&mut Self) -> Parsed) -> Parsed {
+        let mut children = Vec::from_iter(part(self)?);
+        while self.peek().is_some() && self.take("|") {
+            children.extend(part(self)?);
         }
         Ok(join(children, Node::Or))
     }
 
-    fn intersection(&mut self) -> Parsed {
-        let mut children = Vec::from_iter(self.unary()?);
-        while self.peek().is_some_and(|byte| !b")|=".contains(&byte)) {
-            children.extend(self.unary()?);
+    /// It ends before a further part that begins with one of `ends`.
+    fn intersection(&mut self, ends: &[u8], part: fn(&mut Self) -> Parsed) -> Parsed {
+        let mut children = Vec::new();
+        loop {
+            match part(self)? {
+                // `SLOP` applies to the words of one intersection.
+                Some(Node::And(words)) if self.are_words(&words) => children.extend(words),
+                child => children.extend(child),
+            }
+            let is_end = |byte: u8| b")|=".contains(&byte) || ends.contains(&byte);
+            if self.peek().is_none_or(is_end) {
+                return Ok(join(children, Node::And));
+            }
         }
-        Ok(join(children, Node::And))
+    }
+
+    /// Whether the nodes are one or more terms without fields of their own.
+    fn are_words(&self, nodes: &[Node]) -> bool {
+        spend(nodes.len() as u64 / 16);
+        let is_word = |node: &Node| match node {
+            Node::Term(term) => Arc::ptr_eq(&self.query.terms[*term].fields, &self.fields),
+            _ => false,
+        };
+        !nodes.is_empty() && nodes.iter().all(is_word)
     }
 
     fn unary(&mut self) -> Parsed {
-        (self.depth, self.query.size) = (self.depth + 1, self.query.size + 1);
+        self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(self.error("it is nested too deeply"));
         }
+        charge(0);
         self.peek();
         let mut node = if self.take("-") {
-            self.operand(false)?.map(|it| Node::Not(it.into()))
+            self.operand(b"-~\"")?.map(|it| Node::Not(it.into()))
         } else if self.take("~") {
-            self.unary()?.map(|it| Node::Optional(it.into()))
+            self.operand(b"~")?.map(|it| Node::Optional(it.into()))
+        } else if self.options.dialect == 1 && self.is_at_plain_word(true) {
+            self.plain_words()?
         } else {
             self.primary()?
         };
@@ -263,29 +304,30 @@ impl<'a> Parser<'a> {
         Ok(node)
     }
 
-    /// What a field or a minus applies to.
-    fn operand(&mut self, takes_unions: bool) -> Parsed {
-        let is_word = |parser: &mut Self| {
-            parser.options.dialect == 1 && parser.peek().is_some() && word_bytes(parser.rest) > 0
-        };
-        if !is_word(self) {
-            return self.unary();
+    /// What `-` or `~` applies to. In dialect 1 it reaches up to one of `ends`.
+    fn operand(&mut self, ends: &[u8]) -> Parsed {
+        match self.options.dialect {
+            1 => self.intersection(ends, |it| it.union(Self::unary)),
+            _ => self.unary(),
         }
-        let (mut words, mut unions) = (Vec::from_iter(self.unary()?), Vec::new());
-        loop {
-            let before = self.rest;
-            let is_union = takes_unions && self.take("|");
-            if !is_word(self) {
-                self.rest = before;
-                break;
-            }
-            if is_union {
-                unions.extend(join(std::mem::take(&mut words), Node::And));
-            }
-            words.extend(self.unary()?);
+    }
+
+    /// A row of words in dialect 1. As in Redis, it ends at a stop word, and at a number behind its second word.
+    fn plain_words(&mut self) -> Parsed {
+        let mut words = Vec::from_iter(self.primary()?);
+        while self.is_at_plain_word(words.len() < 2) {
+            words.extend(self.primary()?);
         }
-        unions.extend(join(words, Node::And));
-        Ok(join(unions, Node::Or))
+        Ok(join(words, Node::And))
+    }
+
+    fn is_at_plain_word(&mut self, may_be_number: bool) -> bool {
+        self.peek();
+        match self.rest.split_at(word_bytes(self.rest)) {
+            ([], _) | (_, [b'*', ..]) | (b"w", [b'\'', ..]) | (b"ismissing", [b'(', ..]) => false,
+            (word, _) if word.iter().all(u8::is_ascii_digit) => may_be_number,
+            (word, _) => !self.is_stop_word(&lower(word)),
+        }
     }
 
     fn with_attributes(&mut self, node: Node, attributes: &[(String, Bytes)]) -> Result<Node> {
@@ -311,7 +353,7 @@ impl<'a> Parser<'a> {
                 }
             }
         }
-        let node = near(node, slop, in_order);
+        let node = near(node, slop, in_order, false);
         Ok(match weight {
             Some(weight) => Node::Weighted(weight, node.into()),
             None => node,
@@ -320,7 +362,7 @@ impl<'a> Parser<'a> {
 
     fn primary(&mut self) -> Parsed {
         if self.take("(") {
-            let node = self.union()?;
+            let node = self.expression()?;
             return self.expect(")").map(|()| node);
         }
         if self.take("@") {
@@ -342,7 +384,7 @@ impl<'a> Parser<'a> {
         }
         if let Some(pattern) = self.wildcard()? {
             return Ok(Some(Node::Term(
-                self.term(Pattern::wildcard(&lower(pattern)), false),
+                self.term(Pattern::Glob(lower(pattern)), false),
             )));
         }
         if let Some(phrase) = self.in_quotes()? {
@@ -357,18 +399,14 @@ impl<'a> Parser<'a> {
         {
             return Ok(Some(Node::ALL));
         }
-        let word = if self.take_adjacent("$") {
-            self.word()
-                .and_then(|name| Ok(lower(self.parameter(&name)?)))?
-        } else {
-            lower(&self.word()?)
-        };
+        let is_parameter = self.take_adjacent("$");
+        let word = lower(&match self.word()? {
+            name if is_parameter => unescape(self.parameter(&name)?),
+            word => word,
+        });
         if distance > 0 {
-            if has_star_before
-                || word.len() > FUZZY_BYTES_MAX
-                || !self.take_adjacent(&"%".repeat(distance))
-            {
-                return Err(self.error("% encloses one short word"));
+            if has_star_before || !self.take_adjacent(&"%".repeat(distance)) {
+                return Err(self.error("% encloses one word"));
             }
             return Ok(Some(Node::Term(self.term(
                 Pattern::Fuzzy(String::from_utf8_lossy(&word).into(), distance),
@@ -377,7 +415,8 @@ impl<'a> Parser<'a> {
         }
         Ok(
             match Pattern::with_stars(word, (has_star_before, self.take_adjacent("*"))) {
-                Pattern::Exact(word) if self.is_stop_word(&word) => None,
+                // As in Redis, no value of a parameter removes its condition from the query.
+                Pattern::Exact(word) if !is_parameter && self.is_stop_word(&word) => None,
                 pattern => Some(Node::Term(self.term(pattern, !self.options.is_verbatim))),
             },
         )
@@ -412,13 +451,12 @@ impl<'a> Parser<'a> {
                 self.term(Pattern::Exact(Vec::new()), false),
             )));
         }
-        let words = Vec::from_iter(
-            text::words(phrase).filter(|word| !self.schema.stop_words.contains(word)),
-        );
+        let schema = self.schema;
         let terms = Vec::from_iter(
-            words
-                .into_iter()
-                .map(|word| self.term(Pattern::Exact(word), false)),
+            text::words(phrase)
+                .inspect(|_| spend(1))
+                .filter(|word| !schema.stop_words.contains(&word[..]))
+                .map(|word| self.term(Pattern::Exact(word.into_owned()), false)),
         );
         Ok((!terms.is_empty()).then_some(Node::Near {
             terms,
@@ -428,6 +466,7 @@ impl<'a> Parser<'a> {
     }
 
     fn term(&mut self, pattern: Pattern, is_stemmed: bool) -> usize {
+        make(2 * size_of::<Term>());
         let stem = match &pattern {
             Pattern::Exact(word) if is_stemmed => Some(
                 self.options
@@ -438,7 +477,6 @@ impl<'a> Parser<'a> {
             ),
             _ => None,
         };
-        self.query.size += self.fields.len() as u64;
         self.query.terms.push(Term {
             fields: self.fields.clone(),
             pattern,
@@ -493,14 +531,19 @@ impl<'a> Parser<'a> {
             .iter()
             .map(|name| self.field(name, &["TEXT"]))
             .collect::<Result<Vec<_>>>()?;
+        make(size_of_val(&*self.fields));
         let fields = self
             .fields
             .iter()
             .copied()
+            .inspect(|_| spend(named.len() as u64 / 256))
             .filter(|it| named.contains(&Some(*it)))
             .collect();
         let outer = std::mem::replace(&mut self.fields, fields);
-        let node = self.operand(true);
+        let node = match self.options.dialect {
+            1 => self.union(Self::unary),
+            _ => self.unary(),
+        };
         self.fields = outer;
         node
     }

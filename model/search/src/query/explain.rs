@@ -1,0 +1,220 @@
+//! `FT.EXPLAIN`: shows the tree of a query in Redis's format, with one node on each line.
+
+use super::parse::charge;
+use super::{Node, Query, Term};
+use crate::schema::Schema;
+use crate::text::Pattern;
+use std::borrow::Cow;
+use std::ops::Bound;
+use std::sync::Arc;
+
+pub(crate) fn explain(query: &Query, schema: &Schema) -> String {
+    let mut printer = Printer {
+        query,
+        schema,
+        text: String::new(),
+        depth: 0,
+    };
+    let Some(nearest) = &query.nearest else {
+        printer.node(&query.root);
+        return printer.text;
+    };
+    let probe = printer.probe(nearest.probe, nearest.ef_runtime);
+    let search = format!("K={} nearest vectors to {probe}", nearest.count);
+    if query.root.is_all() {
+        printer.line(&format!("VECTOR {{{search}}}"));
+    } else {
+        printer.block("VECTOR ", |it| it.node(&query.root));
+        printer.attach(&search);
+    }
+    printer.text
+}
+
+struct Printer<'a> {
+    query: &'a Query,
+    schema: &'a Schema,
+    text: String,
+    depth: usize,
+}
+
+fn shown(word: &[u8]) -> Cow<'_, str> {
+    match word {
+        [] => "\"\"".into(),
+        _ => String::from_utf8_lossy(word),
+    }
+}
+
+fn shown_pattern(pattern: &Pattern) -> String {
+    match pattern {
+        Pattern::Exact(word) => shown(word).into(),
+        Pattern::Prefix(word) => format!("PREFIX{{{}*}}", shown(word)),
+        Pattern::Suffix(word) => format!("SUFFIX{{*{}}}", shown(word)),
+        Pattern::Infix(word) => format!("INFIX{{*{}*}}", shown(word)),
+        Pattern::Glob(word) => format!("WILDCARD{{{}}}", shown(word)),
+        Pattern::Fuzzy(word, _) => format!("FUZZY{{{word}}}"),
+    }
+}
+
+fn comparison(bound: Bound<f64>, infinity: f64) -> (f64, &'static str) {
+    match bound {
+        Bound::Included(number) => (number, "<="),
+        Bound::Excluded(number) => (number, "<"),
+        Bound::Unbounded => (infinity, "<="),
+    }
+}
+
+impl<'a> Printer<'a> {
+    fn node(&mut self, node: &Node) {
+        let (query, scope) = (self.query, self.scope(node));
+        match node {
+            Node::And(all) if all.is_empty() => self.line("<WILDCARD>"),
+            Node::Or(all) if all.is_empty() => self.line("<empty>"),
+            Node::And(all) if all.len() == 1 => self.node(&all[0]),
+            Node::And(all) => self.nodes(&format!("{scope}INTERSECT "), all),
+            Node::Or(all) => self.nodes(&format!("{scope}UNION "), all),
+            Node::Not(child) => self.block("NOT", |it| it.node(child)),
+            Node::Optional(child) => self.block("OPTIONAL", |it| it.node(child)),
+            Node::Weighted(weight, child) => {
+                self.node(child);
+                let blank = if self.text.ends_with("}\n") { " " } else { "" };
+                self.attach(&format!("{blank}$weight: {weight};{blank}"));
+            }
+            Node::Term(term) => self.term(&scope, &query.terms[*term]),
+            Node::Near {
+                terms,
+                slop,
+                in_order,
+            } => {
+                let words = Vec::from_iter(terms.iter().copied().map(Node::Term));
+                if *slop == 0 && *in_order {
+                    return self.nodes(&format!("{scope}EXACT "), &words);
+                }
+                self.nodes(&format!("{scope}INTERSECT "), &words);
+                self.attach(&match *slop {
+                    usize::MAX => format!(" $inorder: {in_order}; "),
+                    _ => format!(" $slop: {slop}; $inorder: {in_order}; "),
+                });
+            }
+            Node::Tags {
+                field,
+                exact,
+                patterns,
+            } => self.block(&format!("TAG:@{} ", self.name(*field)), |it| {
+                exact.iter().for_each(|tag| it.line(&shown(tag)));
+                patterns.iter().for_each(|tag| it.line(&shown_pattern(tag)));
+            }),
+            Node::Range { field, bounds } => {
+                let (least, from) = comparison(bounds.0, f64::NEG_INFINITY);
+                let ((most, to), name) = (comparison(bounds.1, f64::INFINITY), self.name(*field));
+                self.line(&format!(
+                    "NUMERIC {{{least:.6} {from} @{name} {to} {most:.6}}}"
+                ));
+            }
+            Node::Circle {
+                field,
+                centre: [x, y],
+                metres,
+            } => {
+                let name = self.name(*field);
+                self.line(&format!("GEO {name}:{{{x:.6},{y:.6} --> {metres:.6} m}}"));
+            }
+            Node::Missing(field) => self.line(&format!("ISMISSING{{{}}}", self.name(*field))),
+            Node::Within { probe, radius } => self.line(&format!(
+                "VECTOR {{Vectors that are within {radius} distance radius from {}}}",
+                self.probe(*probe, None)
+            )),
+        }
+    }
+
+    fn term(&mut self, scope: &str, term: &Term) {
+        let word = shown_pattern(&term.pattern);
+        let is_stemmed = term
+            .fields
+            .iter()
+            .any(|it| !self.schema.fields[*it].has("NOSTEM"));
+        let Some(stem) = term.stem.as_deref().filter(|_| is_stemmed).map(shown) else {
+            return self.line(&format!("{scope}{word}"));
+        };
+        self.block(&format!("{scope}UNION "), |it| {
+            it.line(&format!("{scope}{word}"));
+            it.line(&format!("{scope}+{stem}(expanded)"));
+            if stem != word {
+                it.line(&format!("{scope}{stem}(expanded)"));
+            }
+        });
+    }
+
+    fn probe(&self, number: usize, ef_runtime: Option<usize>) -> String {
+        let probe = &self.query.probes[number];
+        let (vector, field) = (shown(&probe.parameter), self.name(probe.field));
+        let mut text = format!("`{vector}` in vector index associated with field @{field}");
+        text.extend(ef_runtime.map(|it| format!(", EF_RUNTIME = {it}")));
+        text.extend(
+            probe
+                .name
+                .iter()
+                .map(|it| format!(", yields distance as `{}`", shown(it))),
+        );
+        text
+    }
+
+    /// The `@field:` that applies to all of a node, or an empty string.
+    fn scope(&self, node: &Node) -> String {
+        match self
+            .fields(node)
+            .filter(|it| !Arc::ptr_eq(it, &self.query.fields))
+        {
+            None => String::new(),
+            Some(fields) if fields.is_empty() => "@NULL:".into(),
+            Some(fields) => {
+                let names = Vec::from_iter(fields.iter().map(|it| self.name(*it)));
+                format!("@{}:", names.join("|"))
+            }
+        }
+    }
+
+    /// The fields of a node whose first and last terms stand behind the same `@field:`.
+    fn fields(&self, node: &Node) -> Option<&'a Arc<[usize]>> {
+        let query = self.query;
+        let of = |term: &usize| &query.terms[*term].fields;
+        let (first, last) = match node {
+            Node::Term(term) => return Some(of(term)),
+            Node::Not(it) | Node::Optional(it) | Node::Weighted(_, it) => return self.fields(it),
+            Node::Near { terms, .. } => (of(terms.first()?), of(terms.last()?)),
+            Node::And(all) | Node::Or(all) => match &all[..] {
+                [first, .., last] => (self.fields(first)?, self.fields(last)?),
+                _ => return self.fields(all.first()?),
+            },
+            _ => return None,
+        };
+        Arc::ptr_eq(first, last).then_some(first)
+    }
+
+    fn name(&self, field: usize) -> Cow<'a, str> {
+        shown(&self.schema.fields[field].name)
+    }
+
+    fn nodes(&mut self, title: &str, nodes: &[Node]) {
+        self.block(title, |it| nodes.iter().for_each(|node| it.node(node)));
+    }
+
+    fn block(&mut self, title: &str, inside: impl FnOnce(&mut Self)) {
+        self.line(&format!("{title}{{"));
+        self.depth += 1;
+        inside(self);
+        self.depth -= 1;
+        self.line("}");
+    }
+
+    fn line(&mut self, line: &str) {
+        charge(2 * self.depth + line.len());
+        self.text
+            .extend(std::iter::repeat_n("  ", self.depth).chain([line, "\n"]));
+    }
+
+    /// Adds attributes to the last line.
+    fn attach(&mut self, attributes: &str) {
+        self.text.pop();
+        self.text.extend([" => {", attributes, "}\n"]);
+    }
+}

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model::eval::{Context, Evaluator, Txn, SEED_STEP};
-use rangekv_model::journal::{Bounds, Changes, Filter, Journal, Journals};
+use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor, SEED_STEP};
+use rangekv_model::journal::{unit_bytes, Bounds, Changes, Filter, Journal, Journals};
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::{self, ClosedDatabases, Database};
@@ -25,7 +25,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 
-pub struct Written(Filter, Mutex<BTreeSet<Bytes>>);
+/// A journal: its units, and whether a write has named them.
+pub struct Written(Filter, Mutex<BTreeMap<Bytes, bool>>);
 
 #[derive(Default)]
 pub struct StoreState {
@@ -40,6 +41,8 @@ pub struct StoreState {
     pub without_lease: Option<RangeId>,
     pub requests: usize,
     pub snapshots: usize,
+    /// The records that were read from snapshots.
+    pub reads: Arc<AtomicUsize>,
     /// How often responses have had the word `content`.
     pub contents: usize,
 }
@@ -48,7 +51,7 @@ pub struct StoreState {
 pub struct Store(pub Arc<Mutex<StoreState>>);
 
 impl Journals for Store {
-    fn led(&self) -> Vec<Bounds> {
+    fn replicas(&self) -> Vec<Bounds> {
         let cuts = self.0.lock().cuts.clone();
         let bounds = Vec::from_iter(
             [0].into_iter()
@@ -63,7 +66,7 @@ impl Journals for Store {
     }
 
     fn read_under_lease(&self, range: RangeId, read: &mut dyn FnMut(&Bounds)) -> bool {
-        if let Some(bounds) = self.led().get(range.0 as usize) {
+        if let Some(bounds) = self.replicas().get(range.0 as usize) {
             read(bounds);
         }
         self.0.lock().without_lease != Some(range)
@@ -84,32 +87,60 @@ struct Open(Store, Arc<Written>);
 
 impl Journal for Open {
     fn backlog(&self) -> Option<usize> {
-        Some(self.1 .1.lock().len())
+        Some(self.1 .1.lock().keys().map(|it| unit_bytes(it)).sum())
     }
 
-    /// A few keys never settle.
-    fn changes(&self) -> Option<Changes> {
-        self.0 .0.lock().snapshots += 1;
-        let (unsettled, settled) = self
-            .1
-             .1
-            .lock()
-            .iter()
-            .cloned()
-            .partition(|key| key.ends_with(b"17\0\x01"));
+    fn units(&self) -> Option<Vec<Bytes>> {
+        Some(self.1 .1.lock().keys().cloned().collect())
+    }
+
+    /// A few keys never settle after a write.
+    fn changes(&self, settled_max: usize) -> Option<Changes> {
+        let (mut store, units) = (self.0 .0.lock(), self.1 .1.lock());
+        store.snapshots += 1;
+        let is_held = |key: &Bytes| units[key] && key.ends_with(b"17\0\x01");
+        let (unsettled, mut settled): (Vec<_>, Vec<_>) = units.keys().cloned().partition(is_held);
+        let is_all = settled.len() <= settled_max;
+        settled.truncate(settled_max);
         Some(Changes {
-            state: self.0 .0.lock().records.clone(),
+            state: Arc::new(Snapshot(store.records.clone(), store.reads.clone())),
             settled,
             unsettled,
+            is_all,
             number: 0,
         })
     }
 
     fn forget(&self, changes: &Changes) {
-        *self.1 .1.lock() = changes.unsettled.iter().cloned().collect();
+        let mut units = self.1 .1.lock();
+        units.retain(|unit, _| changes.settled.binary_search(unit).is_err());
     }
 
-    fn recheck(&self, _: &[u8]) {}
+    fn add(&self, units: Vec<Bytes>) {
+        let units = units.into_iter().map(|it| (it, false));
+        self.1 .1.lock().extend(units);
+    }
+}
+
+/// Counts the records that are read.
+struct Snapshot(Arc<BTreeMap<Bytes, Bytes>>, Arc<AtomicUsize>);
+
+impl View for Snapshot {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.1.fetch_add(1, Relaxed);
+        View::get(&*self.0, key)
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        View::scan(&*self.0, start, end, &mut |key, record| {
+            self.1.fetch_add(1, Relaxed);
+            visit(key, record)
+        });
+    }
+
+    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.0.scan_reverse(start, end, visit);
+    }
 }
 
 /// Each reservation may grow by so many bytes at a time.
@@ -131,6 +162,8 @@ pub struct Cluster {
     pub protocol: Protocol,
     pub rights: Option<Rights>,
     pub reply_bytes_max: usize,
+    /// What one piece of the door's work may make.
+    pub work_bytes_max: u64,
     /// How often requests were sent while no other was under way.
     pub round_trips: AtomicUsize,
     under_way: AtomicUsize,
@@ -188,11 +221,7 @@ impl Cluster {
             now_ms: 1_000_000,
             ..StoreState::default()
         };
-        let indexes = Arc::new(Indexes::new(
-            Box::new(store.clone()),
-            memory_bytes,
-            Box::new(|| ()),
-        ));
+        let indexes = Arc::new(Indexes::new(Box::new(store.clone()), None, memory_bytes));
         let model = SearchModel {
             indexes,
             closed: Box::new(|_| ClosedDatabases::default()),
@@ -205,6 +234,7 @@ impl Cluster {
             protocol: Protocol::Resp2,
             rights: None,
             reply_bytes_max: usize::MAX,
+            work_bytes_max: u64::MAX,
             round_trips: AtomicUsize::new(0),
             under_way: AtomicUsize::new(0),
         }
@@ -232,6 +262,7 @@ impl Cluster {
                 &encode_command(self.protocol, self.db, &args),
             ),
         };
+        assert_eq!(rangekv_model::meter::panics(), 0, "a panic was contained");
         let (mut rest, mut shown) = (&reply[..], Vec::new());
         while !rest.is_empty() {
             shown.push(show(&mut rest));
@@ -267,7 +298,7 @@ impl Cluster {
                 journal
                     .1
                     .lock()
-                    .extend(journal.0(&key).map(Bytes::copy_from_slice));
+                    .extend(journal.0(&key).map(|it| (Bytes::copy_from_slice(it), true)));
             }
             let records = Arc::make_mut(&mut state.records);
             match value {
@@ -305,7 +336,7 @@ impl ClusterClient for Cluster {
         self.under_way.fetch_sub(1, Relaxed);
         let range = self
             .store
-            .led()
+            .replicas()
             .into_iter()
             .find(|(_, end)| at < *end)
             .unwrap();
@@ -351,12 +382,21 @@ impl door::SearchNode for Cluster {
 
     /// Three stores, each with every third pair of ranges.
     fn leader_of(&self, key: &[u8]) -> Option<(StoreId, RangeId)> {
-        let at = self.store.led().iter().position(|it| key < &it.1[..])? as u64;
+        let at = self
+            .store
+            .replicas()
+            .iter()
+            .position(|it| key < &it.1[..])? as u64;
         Some((StoreId(1 + at / 2 % 3), RangeId(at)))
     }
 
     fn reservation(&self) -> Reservation {
         Reservation::new(Arc::new(Steps(self.reply_bytes_max)))
+    }
+
+    fn guard(&self) -> rangekv_model::memory::Guard {
+        let bytes_max = self.work_bytes_max;
+        Arc::new(move |usage| usage.made_bytes <= bytes_max)
     }
 
     fn compute<T>(&self, work: impl FnOnce() -> T) -> T {

@@ -1,15 +1,14 @@
 //! Commands with their replies. A reply that ends with `…` is a beginning.
 
 use crate::cluster::Cluster;
-use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys::{ClosedDatabases, Database, Layout};
-use rangekv_model_search::door::{forget_dropped, Door};
+use rangekv_model_search::door::Door;
 use rangekv_proto::RangeId;
 use std::mem::take;
 use std::sync::atomic::Ordering::Relaxed;
 
-fn check(cluster: &Cluster, script: &str) {
+pub fn check(cluster: &Cluster, script: &str) {
     let lines = script
         .lines()
         .filter_map(|line| line.trim().split_once(" → "));
@@ -91,7 +90,7 @@ fn errors_quote_what_is_wrong() {
         FT.SEARCH shop $word → -No such parameter 'word'
         FT.SEARCH shop * LIMIT 0 x → -ERR Bad arguments for LIMIT: 'x'…
         FT.SEARCH shop * SORTBY size → -ERR Property 'size' not loaded nor in schema
-        FT.SEARCH shop * HIGHLIGHT → -ERR HIGHLIGHT is not supported
+        FT.SEARCH shop * EXPLAINSCORE → -ERR EXPLAINSCORE is not supported
         FT.SEARCH shop * FAST → -ERR Unknown argument 'FAST'
         FT.CREATE shop SCHEMA a TAG → -Index already exists
         FT.CREATE i SCHEMA a TAG a TEXT → -Duplicate field in schema - a
@@ -138,11 +137,7 @@ fn definitions_change() {
     assert!(cluster.run("FT.INFO shop").ends_with("[indexing failures 1 last indexing error field 'price': it can't take 'cheap' last indexing error key p:4]]"));
     assert!(cluster.model.indexes.memory_bytes() > 0);
     cluster.run_args(["\0FLUSH", "", "100"].map(Into::into).into());
-    futures::executor::block_on(forget_dropped(
-        &cluster,
-        &cluster.model.indexes,
-        Layout::DEFAULT,
-    ));
+    follow_catalogs(&cluster, Layout::DEFAULT);
     assert_eq!(
         (
             cluster.run("FT._LIST"),
@@ -244,36 +239,6 @@ fn an_aggregation_loads_json_values_with_their_types() {
 }
 
 #[test]
-fn a_short_request_cannot_repeat_a_long_value_without_end() {
-    let (cluster, long) = (Cluster::new(usize::MAX / 2), "x".repeat(1 << 20));
-    let (zeros, words) = (["0"; 1_000].join(","), "b ".repeat(5_000));
-    let times = |text: fn(usize) -> String| String::from_iter((0..300).map(text));
-    let (aliases, applied) = (
-        times(|n| format!("f AS a{n} ")),
-        times(|n| format!("APPLY @f AS a{n} ")),
-    );
-    let (uses, parts) = ("$p ".repeat(20), "b,".repeat(20_000));
-    check(
-        &cluster,
-        &format!(
-            r#"
-        JSON.SET j $ [["{long}"]] → OK
-        HSET h f {long} t `{words}` → 2
-        FT.CREATE repeats ON JSON SCHEMA $[{zeros}][{zeros}] AS t TAG → OK
-        FT.CREATE i SCHEMA t TEXT → OK
-        FT.SEARCH repeats * → [0]
-        FT.SEARCH i * RETURN 900 {aliases} → -ERR the fields that are read from one key have more than 128 MiB
-        FT.SEARCH i `{uses}` PARAMS 2 p {long} DIALECT 2 → -Syntax error…
-        FT.SEARCH i `"{words}"` LIMIT 0 0 → [1]
-        FT.AGGREGATE i * LOAD 1 f {applied} → -ERR APPLY has made a row of more than 256 MiB
-        FT.AGGREGATE i * APPLY split("{parts}") AS x → -ERR…
-    "#
-        ),
-    );
-    assert!(cluster.run("FT.INFO repeats").contains("more than 128 MiB"));
-}
-
-#[test]
 fn json_documents_in_both_protocols() {
     let mut cluster = Cluster::new(usize::MAX / 2);
     check(
@@ -339,27 +304,34 @@ fn an_aggregation_has_many_pages_and_keeps_within_its_memory() {
 }
 
 #[test]
-fn a_user_finds_only_the_keys_that_it_may_read() {
-    let (mut cluster, mut rights) = (shop(), Rights::default());
-    ["+@all", "~p:1", "%R~p:2", "%W~p:3"]
-        .iter()
-        .for_each(|rule| rights.apply(rule.as_bytes()).unwrap());
-    check(
-        &cluster,
-        "FT.AGGREGATE shop * WITHCURSOR COUNT 1 → [[3 []] 1]",
-    );
-    cluster.rights = Some(rights);
-    check(
-        &cluster,
-        r"
-        FT.SEARCH shop * NOCONTENT → [2 p:1 p:2]
-        FT.AGGREGATE shop * GROUPBY 0 REDUCE MIN 1 @price AS least → [1 [least 80]]
-        FT.CURSOR READ shop 1 → -Cursor not found…
-        FT.DROPINDEX shop DD → -NOPERM…
-        EXISTS p:1 p:2 p:3 → 3
-    ",
-    );
-    assert!(cluster.run("FT.INFO shop").contains("num_docs 2 "));
+fn tags_and_queries_are_shown() {
+    for protocol in [Protocol::Resp2, Protocol::Resp3] {
+        let mut cluster = Cluster::new(1 << 30);
+        cluster.protocol = protocol;
+        check(
+            &cluster,
+            r"
+            FT.CREATE i SCHEMA t TAG t AS exact TAG CASESENSITIVE n NUMERIC → OK
+            FT.TAGVALS i t → []
+            HSET a t Red,blue → 1
+            HSET b t red,green → 1
+            FT.TAGVALS i t → [blue green red]
+            DEL b → 1
+            FT.TAGVALS i exact → [Red blue]
+            FT.TAGVALS i n → -Not a tag field…
+            FT.TAGVALS i x → -No such field…
+            FT.EXPLAIN j * → -Unknown index name…
+        ",
+        );
+        let tree = cluster.run("FT.EXPLAIN i @t:{$v} PARAMS 2 v blue DIALECT 2");
+        assert!(tree.contains("blue") && !tree.starts_with('-'), "{tree}");
+    }
+}
+
+fn follow_catalogs(cluster: &Cluster, layout: Layout) {
+    let indexes = &cluster.model.indexes;
+    futures::executor::block_on(indexes.follow_catalogs(cluster, layout, &[]));
+    indexes.tick();
 }
 
 /// Gives `db` an index with one document, which must be the only one found.
@@ -398,7 +370,7 @@ fn a_migration_closes_the_old_index_and_frees_its_shards() {
     for line in ["FT.SEARCH i *", "FT.DROPINDEX i"] {
         assert!(cluster.run(line).starts_with("-LOADING"), "{line}");
     }
-    futures::executor::block_on(forget_dropped(&cluster, &cluster.model.indexes, new.layout));
+    follow_catalogs(&cluster, new.layout);
     assert_eq!(cluster.model.indexes.memory_bytes(), bytes);
     index_one(&mut cluster, Database::new(0), "zero");
     cluster.db = new;

@@ -2,5 +2,11 @@
 
 mod cluster;
 mod commands;
+mod guards;
+mod highlight;
+mod language;
 mod model;
+mod rights;
+mod segments;
+mod shards;
 mod vectors;

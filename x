@@ -502,6 +502,10 @@ compare() {
     if ! [[ " $* " =~ \ (--help|-h)\  ]]; then
         setup
         have python3 || install python3
+        if [ "${1-}" = ranking ]; then
+            python3 -c 'import ensurepip, venv' 2>/dev/null || install python3-venv
+            python_packages "$CARGO_TARGET_DIR/tantivy" deploy/bench/scenarios/requirements-ranking.txt
+        fi
         build_for_benchmarks
     fi
     exec deploy/bench/compare.py "$@"

@@ -231,8 +231,10 @@ impl Migration<'_> {
             host.check_disks().await.map_err(Error::Cluster)?;
         }
         while let Some(Span { start, end }) = self.unread.first_in(&old_span()) {
-            let (mut ranges, mut copies) =
-                (each_range(start.clone()..end.clone()), MigratedWrites::default());
+            let (mut ranges, mut copies) = (
+                each_range(start.clone()..end.clone()),
+                MigratedWrites::default(),
+            );
             let mut goes_on = true;
             while !ranges.is_done() && copies.bytes < BATCH_BYTES && goes_on {
                 copies.write_all(self.site.read(&mut ranges, &read).await?);

@@ -25,7 +25,7 @@ from lab import TARGET, Failure  # noqa: E402
 
 def main(words):
     if any(word.split("=")[0] == "--rtt" for word in words):
-        return run_queues(HERE / "distance/main.py", words)
+        return run_in("applications", HERE / "distance/main.py", words)
     wants_help = {"-h", "--help"} & set(words)
     if words and not words[0].startswith("-"):
         name, *words = words
@@ -38,16 +38,18 @@ def main(words):
     if wants_help and name not in WITH_FLAGS:
         return print(description(name))
     if name == "databases":
-        return run_queues(SCENARIOS[name], words)
+        return run_in("applications", SCENARIOS[name], words)
+    if name == "ranking":
+        return run_in("tantivy", SCENARIOS[name], words)
     sys.argv[1:] = words
     runpy.run_path(str(SCENARIOS[name]), run_name="__main__")
 
 
-def run_queues(script, words):
-    """The libraries of the job queues are in an environment of their own."""
-    python = f"{TARGET}/applications/bin/python3"
+def run_in(environment, script, words):
+    """Runs a script whose libraries are in a virtual environment of their own."""
+    python = f"{TARGET}/{environment}/bin/python3"
     if not os.access(python, os.X_OK):
-        raise Failure(f"no {python}: './x compare --rtt 1ms' installs it")
+        raise Failure(f"no {python}: './x compare' with the same arguments installs it")
     os.execve(python, [python, "-B", script, *words], os.environ | {"PYTHONPATH": f"{HERE}:{HERE}/distance"})
 
 

@@ -43,6 +43,8 @@ PLACEMENT_RANGE = 1
 CGROUPS = pathlib.Path("/sys/fs/cgroup")
 # The period of a control group's processor quota, as in Docker and Kubernetes.
 QUOTA_PERIOD_MICROS = 100_000
+# Stores that together use fewer cores have no work.
+IDLE_CORES = 0.15
 
 sys.path.append(str(ROOT / "tests/launcher"))
 
@@ -236,6 +238,11 @@ class Store(launcher.Node):
         text = pathlib.Path(f"/proc/{diagnostics.innermost(self.process.pid)}/io").read_text()
         return int(dict(line.split(": ") for line in text.splitlines())[counter])
 
+    def memory_bytes(self, kind):
+        """A size in /proc/PID/status, such as RssAnon."""
+        text = pathlib.Path(f"/proc/{diagnostics.innermost(self.process.pid)}/status").read_text()
+        return int(re.search(rf"{kind}:\s*(\d+) kB", text)[1]) << 10
+
     def disk_bytes(self, below=""):
         """The space that the data directory or one of its folders takes: without the log's history, and with it."""
         sizes = collections.Counter()
@@ -297,6 +304,21 @@ class Cluster(launcher.Cluster, System):
     def placement(self):
         """The id of the leader's store, by the id of the data range."""
         return {one["id"]: one["leader"] for one in self.ranges()}
+
+    def keep_placement(self):
+        """Switches off the schedulers that split ranges, merge them or move their leaders, and waits for the last move."""
+        for scheduler in "range-merge", "range-split", "range-gather", "leader-balance", "hot-leader-spread", "slow-store-relief":
+            self.ctl("config", "set", scheduler, "off")
+        self.wait_until_at_rest(quiet_seconds=1)
+
+    def busy_cores(self, seconds=1):
+        """The cores that the stores use during the next seconds."""
+        before, began = self.cpu_seconds(), time.monotonic()
+        time.sleep(seconds)
+        return (self.cpu_seconds() - before) / (time.monotonic() - began)
+
+    def wait_until_idle(self, seconds=120):
+        return self.wait("the stores are idle", lambda: self.busy_cores() < IDLE_CORES, seconds)
 
     def leader_door(self):
         """The door of the store that leads the first data range."""
@@ -447,5 +469,5 @@ def some_of(known):
 
 
 def _cpu_seconds(pid):
-    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    """Reads the clock that clock_getcpuclockid(3) names on Linux. It counts nanoseconds, and /proc only hundredths of a second."""
+    return time.clock_gettime(~pid << 3 | 2)

@@ -16,6 +16,9 @@ pub mod rdb;
 pub mod resp;
 pub mod search;
 
+#[cfg(test)]
+mod grammar;
+
 // The binary has no library, and it needs RocksDB. So its parsers are included, under the names that they have there.
 #[path = "../../src/doors"]
 mod doors {

@@ -7,6 +7,7 @@ such a line: add it to the corpus when the fault is mended.
 
 import argparse
 import os
+import re
 import resource
 import shutil
 import string
@@ -26,6 +27,18 @@ def line_of(file):
     return quote_from_bytes(file.read_bytes(), " " + string.punctuation.replace("%", "")) + "\n"
 
 
+def dictionary(target):
+    """Words for libFuzzer to insert: the keywords, texts and numbers of grammar.txt. DynamoDB's JSON has the keywords of its parsers."""
+    rules = [line.split(" ", 1) for line in (HERE / "grammar.txt").read_text().splitlines() if line and line[0] != "#"]
+    texts = [text for name, text in rules if target in ("search", "jsonpath") or name in ("extreme", "real", "odd")]
+    words = {word.replace("·", " ") for text in texts for word in re.split("«.*?»|[ ¦¶]", text) if word}
+    if target == "json":
+        words |= {"9" * 38, "9" * 39, "9.9e125", "1e126", "1e-130", "1e-131", "1e2147483648"}
+        for file in HERE.parents[1].glob("*/dynamo/src/**/*.rs"):
+            words.update(re.findall(r'"([A-Za-z_]{1,40})"', file.read_text()))
+    return "".join('"' + "".join(f"\\x{byte:02x}" for byte in word.encode()) + '"\n' for word in sorted(words))
+
+
 def processor_seconds():
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_utime + used.ru_stime
@@ -40,9 +53,12 @@ def fuzz(target, asked, flags, folder):
         (kept / f"line-{number}").write_bytes(unquote_to_bytes(line))
     subprocess.run(["cargo", "fuzz", "build", *flags, target], check=True)
     run = ["cargo", "fuzz", "run", *flags, target]
+    (folder / "dictionary").write_text(dictionary(target))
     limits = [f"-max_total_time={asked.seconds}", "-max_len=2048", "-malloc_limit_mb=128", "-timeout=120"]
+    # The sanitizer keeps freed memory for a while.
+    limits.append(f"-rss_limit_mb={512 if asked.sanitizer == 'none' else 2048}")
     began, used = time.monotonic(), processor_seconds()
-    ended = subprocess.run([*run, found, kept, "--", *limits])
+    ended = subprocess.run([*run, found, kept, "--", f"-dict={folder}/dictionary", *limits])
     print(f"{target}: {time.monotonic() - began:.0f} s, {processor_seconds() - used:.0f} s of a processor", flush=True)
     if ended.returncode:
         print(f"{target} has failed:", *map(line_of, (HERE / "artifacts" / target).iterdir()), sep="\n")

@@ -39,6 +39,12 @@ fn searches_see_each_write_through_splits_kills_and_a_restore() {
 
 #[test]
 #[ignore = "long tier"]
+fn no_search_ends_a_node_or_holds_up_other_users() {
+    check("../production/search_guards.py");
+}
+
+#[test]
+#[ignore = "long tier"]
 fn seven_libraries_use_json_and_search() {
     check("../redis/applications/search/run.py");
 }

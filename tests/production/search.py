@@ -104,10 +104,13 @@ def at_the_door(cluster):
     client.execute_command(*"ACL SETUSER some on nopass +@search +@connection ~item:1?".split())
     some = cluster.redis(2).client()
     some.auth("any", "some")
-    assert search(some, "items", "*")[0] == 10
+    refused("required permissions", lambda: search(some, "items", "*"))
     # A selector that does not allow searches opens no keys to them.
     client.execute_command("ACL", "SETUSER", "some", "(~* +exists)")
-    assert search(some, "items", "*")[0] == 10
+    refused("required permissions", lambda: search(some, "items", "*"))
+    client.execute_command("ACL", "SETUSER", "some", "~item:*", "-@dangerous")
+    assert search(some, "items", "*")[0] == search(client, "items", "*")[0]
+    refused("ft.dropindex", lambda: some.execute_command("FT.DROPINDEX", "items"))
 
 
 def graphs(cluster):

@@ -53,7 +53,7 @@ def of_process(process):
     try:
         status = dict(re.findall(r"^(\w+):\s+(\d+)", (directory / "status").read_text(), re.M))
         files, seconds = len(os.listdir(directory / "fd")), cpu_seconds(process)
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except OSError:
         return {}
     if "RssAnon" not in status:
         return {}

@@ -168,7 +168,7 @@ pub fn set_scheduler(goes_on: fn() -> bool) {
 /// Lets the process pause a [`guarded`] evaluation, or end it as if its guard had refused. Code that counts steps calls this.
 pub fn checkpoint() {
     let may_end = !time_budget::is_running() && GUARDED.with_borrow(Option::is_some);
-    if may_end && !std::thread::panicking() && SCHEDULER.get().is_some_and(|goes_on| !goes_on()) {
+    if may_end && SCHEDULER.get().is_some_and(|goes_on| !goes_on()) {
         refuse();
     }
 }

@@ -172,6 +172,10 @@ impl Work {
 
 /// Sleeps while this thread's user is beyond its share of the processors. Returns whether the thread's work may go on.
 pub fn checkpoint() -> bool {
+    // A destructor must not unwind a second time.
+    if std::thread::panicking() {
+        return true;
+    }
     CURRENT.with_borrow(|work| {
         work.as_ref().is_none_or(|work| {
             let slice_ns = clock::mono_ns() - SLICE_BEGAN_NS.get();

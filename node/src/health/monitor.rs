@@ -337,7 +337,7 @@ impl Monitor {
         let short = readings.memory_short.clone().or(refused);
         self.note(&MEMORY_SHORT, lasting(0, 5), short);
         let failures = &readings.search_failures;
-        let degraded = |why| format!("{} of its search shards fail; in {why}", failures.len());
+        let degraded = |why| format!("{} of its search shards fail, one in {why}", failures.len());
         self.note(
             &SEARCH_DEGRADED,
             lasting(0, 5),

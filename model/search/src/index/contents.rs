@@ -35,9 +35,6 @@ const TINY_BYTES_MAX: usize = 16 << 10;
 /// A segment is merged with the smaller ones once it has at most so many times their size. Each segment costs each query its lookups.
 const SIZE_RATIO: usize = 4;
 
-/// The same while nothing is written, when the result is likely to last.
-const QUIET_SIZE_RATIO: usize = 64;
-
 #[derive(Clone, Default)]
 pub(crate) struct Contents {
     pub(super) segments: Vec<LiveSegment>,
@@ -225,7 +222,7 @@ impl Contents {
     }
 
     /// `None` if no merge of this kind is due.
-    pub fn next_merge(&self, schema: &Schema, kind: MergeKind, is_quiet: bool) -> Option<Merge> {
+    pub fn next_merge(&self, schema: &Schema, kind: MergeKind) -> Option<Merge> {
         let mut free = Vec::from_iter(self.segments.iter().filter(|it| it.is_free()));
         free.sort_by_key(|it| it.bytes());
         let (plain, with_graphs): (Vec<&LiveSegment>, Vec<_>) = free
@@ -233,13 +230,8 @@ impl Contents {
             .partition(|it| it.segment.graphs.is_empty());
         let (mut chosen, candidates) = match kind {
             MergeKind::Postings => {
-                let ratio = if is_quiet {
-                    QUIET_SIZE_RATIO
-                } else {
-                    SIZE_RATIO
-                };
                 let is_due = |it: &LiveSegment, smaller: usize| {
-                    smaller > 0 && it.bytes() <= TINY_BYTES_MAX.max(ratio * smaller)
+                    smaller > 0 && it.bytes() <= TINY_BYTES_MAX.max(SIZE_RATIO * smaller)
                 };
                 (choose(&plain, BYTES_MAX, is_due), plain)
             }

@@ -23,7 +23,7 @@ use rangekv_model::{memory, time_budget};
 use rangekv_model_redis::documents::Prefixes;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,9 +52,6 @@ const WAIT: (Duration, u64) = (Duration::from_millis(5), 10_000);
 const SHORT_PAUSE_TICKS: u32 = 30;
 const LONG_PAUSE_TICKS: u32 = 600;
 
-/// A shard is quiet after so many ticks without a write.
-const QUIET_TICKS: u64 = 10;
-
 pub(crate) struct Shard {
     pub(super) index: Arc<Index>,
     /// Those of its range.
@@ -63,7 +60,6 @@ pub(crate) struct Shard {
     pub(super) is_dropped: AtomicBool,
     /// It has caught up with its range since it was last built from nothing.
     pub(super) is_built: AtomicBool,
-    quiet_ticks: AtomicU64,
     state: Mutex<Option<State>>,
     /// Each stays until its job has succeeded.
     failures: Mutex<BTreeMap<Job, Failure>>,
@@ -130,7 +126,6 @@ impl Shard {
             bounds,
             is_dropped: AtomicBool::new(false),
             is_built: AtomicBool::new(false),
-            quiet_ticks: AtomicU64::new(0),
             state: Mutex::default(),
             failures: Mutex::default(),
         };
@@ -192,9 +187,8 @@ impl Shard {
             MergeKind::Graphs => Job::Graphs,
         };
         let schema = &self.index.schema;
-        let is_quiet = self.quiet_ticks.load(Relaxed) >= QUIET_TICKS;
         self.run(job, || {
-            let next = |state: &State| state.contents.next_merge(schema, kind, is_quiet);
+            let next = |state: &State| state.contents.next_merge(schema, kind);
             let Some(merge) = self.wait().as_ref().and_then(next) else {
                 return Ok(false);
             };
@@ -211,7 +205,6 @@ impl Shard {
 
     /// A round has ended. Rounds take about 100 ms.
     pub(super) fn tick(&self) {
-        self.quiet_ticks.fetch_add(1, Relaxed);
         for failure in self.failures.lock().values_mut() {
             failure.pause_ticks = failure.pause_ticks.saturating_sub(1);
         }
@@ -234,9 +227,11 @@ impl Shard {
                 has_more
             }
             Ok(Err(why)) | Err(why) => {
+                // A document that is too large for this store would take all free memory at each try.
+                let is_first = !self.failures.lock().contains_key(&job);
                 let pause_ticks = match job {
-                    Job::Refresh | Job::Merge => SHORT_PAUSE_TICKS,
-                    Job::Store | Job::Graphs => LONG_PAUSE_TICKS,
+                    Job::Refresh | Job::Merge if is_first => SHORT_PAUSE_TICKS,
+                    _ => LONG_PAUSE_TICKS,
                 };
                 self.fail(job, why, pause_ticks);
                 false
@@ -382,7 +377,6 @@ impl Shard {
             let (storage, keys) = (&indexes.storage, &changes.settled);
             state.contents = state.contents.updated(schema, storage, keys, documents)?;
             state.journal.forget(&changes);
-            self.quiet_ticks.store(0, Relaxed);
         }
         if !is_last {
             return Ok(Progress::Behind);

@@ -83,8 +83,10 @@ impl Session {
                 None => Some("a watched key has changed".into()),
                 // The text behind the error's code may quote a password.
                 Some(reply) => reply.strip_prefix(b"-").map(|text| {
-                    let code = text.iter().take_while(|byte| byte.is_ascii_uppercase());
-                    code.map(|byte| char::from(*byte)).collect()
+                    let word = text.split(u8::is_ascii_whitespace).next();
+                    // Some errors of search have no code.
+                    let code = word.filter(|it| it.iter().all(u8::is_ascii_uppercase));
+                    String::from_utf8_lossy(code.unwrap_or(b"ERR")).into_owned()
                 }),
             };
             self.telemetry.audited.pop_front();

@@ -158,6 +158,8 @@ pub struct Leader {
     began_ms: u64,
     /// When a heartbeat last arrived from any store.
     heard_ms: Option<u64>,
+    /// For each store in the registry, the last time at which it was not yet there; 0 = it was there when the term began.
+    joined_ms: BTreeMap<StoreId, u64>,
     routes: ReportedRoutes,
     stores: BTreeMap<StoreId, StoreStatus>,
     /// Stores that have reported every range that they lead. After that a store only reports
@@ -217,6 +219,10 @@ impl Leader {
             // paused, and the other stores may not have been silent.
             self.began_ms = now_ms;
             self.stores.clear();
+        }
+        for record in &state.stores {
+            let joined_ms = self.joined_ms.entry(StoreId(record.store));
+            joined_ms.or_insert(self.heard_ms.unwrap_or(0));
         }
         self.heard_ms = Some(now_ms);
         self.receive(now_ms, heartbeat, &config);
@@ -382,12 +388,19 @@ impl Leader {
         view
     }
 
+    /// Since when `store` has been silent, in ms of the leader's monotonic clock. That is never before the term began, or
+    /// before the store joined: one that has just joined is not lost.
+    fn silent_since_ms(&self, store: StoreId) -> u64 {
+        let joined_ms = self.joined_ms.get(&store).copied().or(self.heard_ms);
+        let awaited_ms = self.began_ms.max(joined_ms.unwrap_or(0));
+        self.stores.get(&store).map_or(awaited_ms, |s| s.heard_ms)
+    }
+
     fn store_views(&self, now_ms: u64, state: &PlacementState, config: &Config) -> Vec<StoreView> {
         let view = |s: &StoreRecord| {
             let id = StoreId(s.store);
             let status = self.stores.get(&id);
-            // A store that this leader has not heard has been silent at least since the term began.
-            let heard_ms = status.map_or(self.began_ms, |s| s.heard_ms);
+            let heard_ms = self.silent_since_ms(id);
             // A store that says that it stops is gone before it is silent.
             let stopping = status.is_some_and(|s| s.stopping);
             let live = self.is_live(now_ms, id, config) && !stopping;
@@ -503,10 +516,7 @@ impl Leader {
     fn receive(&mut self, now_ms: u64, heartbeat: &Heartbeat, config: &Config) {
         let store = StoreId(heartbeat.store);
         let before = self.stores.get(&store).map(|s| s.disk);
-        let heard_ms = self
-            .stores
-            .get(&store)
-            .map_or(self.began_ms, |s| s.heard_ms);
+        let heard_ms = self.silent_since_ms(store);
         let is_steady = |s: &&StoreStatus| now_ms < s.heard_ms + 3_000;
         let steady = self.stores.get(&store).filter(is_steady);
         let busy_since_ms = self.stores.get(&store).and_then(|s| s.busy_since_ms);

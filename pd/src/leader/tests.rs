@@ -123,6 +123,27 @@ fn a_new_term_begins_with_nothing() {
 }
 
 #[test]
+fn a_store_that_joins_late_in_a_term_is_silent_only_since_then() {
+    let (mut leader, down_ms) = (Leader::default(), Config::default().max_store_down_ms);
+    let lost = |leader: &Leader, now_ms| {
+        let stores = leader.view(now_ms, &state(4)).stores;
+        Vec::from_iter(stores.iter().filter(|s| s.lost).map(|s| s.id.0))
+    };
+    let listen = |leader: &mut Leader, from_ms: u64, stores| {
+        for now_ms in (from_ms..=from_ms + down_ms).step_by(1_000) {
+            leader.heartbeat(now_ms, 7, &full(1, 6, &[2]), &state(stores));
+            leader.heartbeat(now_ms, 7, &full(2, 6, &[]), &state(stores));
+        }
+    };
+    listen(&mut leader, 0, 3);
+    assert_eq!(lost(&leader, down_ms + 1), [3]);
+    leader.heartbeat(down_ms + 2, 7, &full(1, 6, &[2]), &state(4));
+    assert_eq!(lost(&leader, down_ms + 3), [3]);
+    listen(&mut leader, down_ms + 1_000, 4);
+    assert_eq!(lost(&leader, 2 * down_ms + 1_000), [3, 4]);
+}
+
+#[test]
 fn scheduling_waits_for_full_reports_of_a_quorum() {
     let (mut leader, state) = (Leader::default(), state(3));
     let partial = Heartbeat {

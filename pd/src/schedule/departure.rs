@@ -19,10 +19,20 @@ pub fn obstacle(view: &ClusterView, store: StoreId) -> Option<String> {
         .ranges
         .iter()
         .any(|r| r.range.replica_on(store).is_some());
-    if holds_any && !successor.is_empty() && view.store_named(successor).is_none() {
-        return Some(format!(
-            "its replicas wait for {successor}. Start that store with `rangekv start --id {successor} --join`"
-        ));
+    if holds_any && !successor.is_empty() {
+        let remedy = match view.store_named(successor) {
+            None => Some(format!(
+                "If it does not run yet, start it with `rangekv start --id {successor} --join`"
+            )),
+            // A store that has just joined is silent until its first heartbeat.
+            Some(new) if !new.live && !new.lost => {
+                Some("It has joined, but is silent. If that lasts, read its log".into())
+            }
+            Some(_) => None,
+        };
+        if let Some(remedy) = remedy {
+            return Some(format!("its replicas wait for {successor}. {remedy}"));
+        }
     }
     let stuck = stuck_ranges(&view, store);
     let (_, refusals) = stuck.first()?;

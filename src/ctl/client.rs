@@ -9,7 +9,9 @@ use crate::container::noted_address;
 use crate::terminal::{exit_code, output, with_causes};
 use rangekv_node::consistency::record::Sweep;
 use rangekv_node::health::Severity;
-use rangekv_node::operator::wire::{self, CtlCommand, StoreInfo, Underway, LEADER_HINT};
+use rangekv_node::operator::wire::{
+    self, CtlCommand, StoreInfo, Underway, LEADER_HINT, UNKNOWN_COMMAND,
+};
 use rangekv_proto::internal as pb;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -210,7 +212,7 @@ async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<Stri
     let mut sent = false;
     let endpoints = args.cluster.endpoints();
     loop {
-        let mut failures = Vec::new();
+        let (mut failures, mut outdated) = (Vec::new(), Vec::new());
         let mut turn: Vec<String> = endpoints.iter().rev().cloned().collect();
         while let Some(endpoint) = turn.pop() {
             let status = match ask_one(login, &endpoint, &json, deadline).await {
@@ -218,6 +220,12 @@ async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<Stri
                 Ok(reply) if reply.outcome_unknown => {
                     sent = true;
                     failures.push(format!("{endpoint}: {}", reply.error));
+                    continue;
+                }
+                Ok(reply) if reply.error.starts_with(UNKNOWN_COMMAND) => {
+                    outdated.push(format!(
+                        "{endpoint}: it runs an older release, which lacks this command"
+                    ));
                     continue;
                 }
                 Ok(reply) => return Err(Problem::Refused(reply.error)),
@@ -235,8 +243,14 @@ async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<Stri
             }
             failures.push(about(&endpoint, &status));
         }
+        if failures.is_empty() && !sent {
+            let why = outdated.join("; ");
+            return Err(Problem::Refused(format!(
+                "{why}. Name an upgraded node in --endpoints"
+            )));
+        }
         if Instant::now() + pause >= deadline {
-            let why = failures.join("; ");
+            let why = [failures, outdated].concat().join("; ");
             return Err(if sent && command.changes() {
                 Problem::Unknown(format!("it may or may not have been done: {why}"))
             } else {

@@ -6,7 +6,7 @@ use crate::secure::access::{Caller, Refusal};
 use rangekv_net::tls::Role;
 use rangekv_node::operator::commands::carry_out;
 use rangekv_node::operator::failure::Failure;
-use rangekv_node::operator::wire::CtlCommand;
+use rangekv_node::operator::wire::{CtlCommand, UNKNOWN_COMMAND};
 use std::sync::Arc;
 
 /// Answers a reader's command. One that changes something needs an operator, and goes to the audit log.
@@ -17,11 +17,7 @@ pub async fn answer(
 ) -> Result<Result<String, Failure>, Refusal> {
     let command: CtlCommand = match serde_json::from_str(json) {
         Ok(command) => command,
-        Err(e) => {
-            return Ok(Err(Failure::Invalid(format!(
-                "not a command of this version: {e}"
-            ))))
-        }
+        Err(e) => return Ok(Err(Failure::Invalid(format!("{UNKNOWN_COMMAND}: {e}")))),
     };
     let (may_read_keys, report) = (caller.has(Role::Kv), super::report::of(node));
     if let CtlCommand::NodeReport { .. }

@@ -11,6 +11,7 @@ import json
 import math
 import random
 import shlex
+import subprocess
 import sys
 import time
 import urllib.request
@@ -320,6 +321,17 @@ def check_finalize_is_refused(asked, node):
     assert f"{node.name} (" in asked.ctl("upgrade finalize", 1)
 
 
+def check_ctl_passes_over(old, new):
+    """Today's `ctl` has a command that the release lacks."""
+    def ask(*nodes):
+        endpoints = ",".join(node.address() for node in nodes)
+        return subprocess.run([BINARY, "ctl", "--endpoints", endpoints, "upgrade", "status"], capture_output=True, text=True, check=False)
+
+    refused, answered = ask(old), ask(old, new)
+    assert refused.returncode == 1 and "it runs an older release" in refused.stderr, refused
+    assert answered.returncode == 0 and f"{old.name} (" in answered.stdout, answered
+
+
 def check_rollback(cluster, clients, before, expected):
     """All nodes run today's program. They all go back to the release, and are upgraded again. Returns the data as it is then."""
     n1, n2, joined = *cluster.nodes[:2], Node("n5")
@@ -394,6 +406,7 @@ def check():
         clients.wait()
         if newest > before:
             check_finalize_is_refused(n1, n4)
+            check_ctl_passes_over(n4, n1)
 
         # The release reads what today's program has written, as a follower and as the leader.
         cluster.replace(n2, RELEASE)

@@ -120,7 +120,7 @@ checks! {
     STORE_DOWN = "store-down", Urgent,
         "a store has sent no heartbeat for `store-silent-after`",
         "its own clients must use another node",
-        "start it. If it is lost for good: `rangekv ctl store replace STORE NEW`";
+        "start it. If it is lost for good: `rangekv ctl store replace STORE NEW`, and then `rangekv ctl store remove STORE`";
     NO_PLACEMENT_DRIVER = "no-placement-driver", Urgent,
         "the leader of range 1 does not answer the asked node, which then shows only what it knows itself",
         "tables, users and settings can't be changed, and no range is repaired",

@@ -8,7 +8,7 @@
 
 use super::failure::Failure;
 use super::stores::store_name;
-use super::wire::CtlCommand;
+use super::wire::{CtlCommand, UNKNOWN_COMMAND};
 use super::Cluster;
 use crate::client::Target;
 use crate::rpc::Peer;
@@ -189,6 +189,11 @@ async fn ask<T: DeserializeOwned>(
     let name = peer.name.clone().unwrap_or_default();
     let reply = peer.ctl(world, json, within).await;
     let reply = reply.map_err(|status| lost(&name, &status, command))?;
+    if reply.error.starts_with(UNKNOWN_COMMAND) {
+        return Err(Failure::Refused(format!(
+            "{name} must answer this command, but runs an older release that lacks it: upgrade {name} first"
+        )));
+    }
     if !reply.error.is_empty() {
         return Err(if reply.outcome_unknown {
             Failure::Unknown(reply.error)

@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 /// Metadata of an UNAVAILABLE: where the placement driver's leader is.
 pub const LEADER_HINT: &str = "rangekv-leader";
 
+/// How the error begins with which every release answers a [`CtlCommand`] of a later one. Nothing was done.
+pub const UNKNOWN_COMMAND: &str = "not a command of this version";
+
 /// A command; each names its reply.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(tag = "command", rename_all = "kebab-case", deny_unknown_fields)]

@@ -24,7 +24,8 @@ redis-standalone = true                         # a flag without a value
 ```
 
 Restart the node after a change. The command line overrides environment variables, and these override the file. Relative paths begin at the
-working directory. A node with an unknown key does not start.
+working directory. A node with an unknown key does not start. Two variables apply only without their key: `RANGEKV_REQUIREPASS` without
+`requirepass-file`, and `NODE_NAME` without `id`.
 "#;
 
 const COMMANDS: &str = "# Redis commands

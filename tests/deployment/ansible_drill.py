@@ -85,6 +85,7 @@ def renew(site):
     assert site.processes() == processes
     site.type("rangekv cert create-ca other")
     site.play(f"{PLAY} -e rangekv_certs=$PWD/other", refusal="not the directory of that cluster")
+    site.play(f"{PLAY} -e ansible_host={site.hosts.addresses['n1']}", refusal="has the data of node n1")
 
 
 def wrong_flag(site):

@@ -2,6 +2,7 @@
 """Sets the fact `rangekv`, without asking the node.
 
 cluster      the id of the cluster that the data directory belongs to, or ""
+name         the name of the node that it belongs to, or ""
 authorities  the certificates that the node trusts
 running      whether the service has a process
 outdated     whether that process was started with another `revision`, or its program has been replaced since
@@ -40,6 +41,7 @@ def main():
         running = outdated = False
     module.exit_json(ansible_facts={"rangekv": {
         "cluster": identity and format(json.loads(identity.splitlines()[1])["cluster"], "016x"),
+        "name": identity and json.loads(identity.splitlines()[1])["name"],
         "authorities": re.findall("BEGIN CERTIFICATE-+([^-]+)", read("/etc/rangekv/certs/ca.crt")),
         "running": running,
         "outdated": outdated,

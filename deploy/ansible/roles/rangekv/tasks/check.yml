@@ -47,3 +47,11 @@
     - >-
       ansible_facts.rangekv.cluster != (rangekv_recorded_id or rangekv_clusters | select | first)
       or not (trusted | select('in', rangekv_authorities) | list if trusted else rangekv_recorded_id)
+
+# The role would replace that node's certificate, and the node could not start again.
+- name: Refuse a host with the data of another node
+  ansible.builtin.fail:
+    msg: >-
+      {{ inventory_hostname }} has the data of node {{ ansible_facts.rangekv.name }}, and a node can't be renamed. Correct the
+      host's name or address in the inventory. To reuse a retired machine, erase its data directory.
+  when: ansible_facts.rangekv.name not in ['', inventory_hostname]

@@ -113,7 +113,8 @@ export SOURCE_DATE_EPOCH
 debian_version=${version/-/\~}
 architecture=$(dpkg --print-architecture)
 tarball=rangekv-$version-$(uname -m)-linux.tar.gz
-deb=rangekv_${debian_version}_$architecture.deb
+# GitHub renames a file with a ~, and SHA256SUMS would then not list it.
+deb=rangekv_${version}_$architecture.deb
 
 stage_common "$stage/common"
 pack_tarball

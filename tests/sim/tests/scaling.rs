@@ -104,6 +104,25 @@ fn a_range_without_a_majority_holds_up_only_its_own_members_of_a_group() {
     }
 }
 
+#[test]
+fn a_refused_member_keeps_its_deadline_in_the_next_group() {
+    let mut cluster = Scripted::new(6);
+    let [a, b] = [key("a", 0), key("b", 1)];
+    let [leader, silent] = [&a, &b].map(|key| cluster.leader(slot(key.as_bytes())));
+    let door = (leader + 1) % 3;
+    let client = cluster.connect(door);
+    cluster.clog(door, silent, 20_000);
+    // The other `Prepare` is late, and finds another leader.
+    cluster.clog(door, leader, 3_000);
+    let began_ms = cluster.now_ms();
+    cluster.send(client, &format!("MSET {a} 1 {b} 1"));
+    cluster.transfer(slot(a.as_bytes()), (leader + 2) % 3);
+    let (replies, took_ms) = (cluster.replies(client), cluster.now_ms() - began_ms);
+    assert!(replies[0].starts_with(b"-UNKNOWN"), "{replies:?}");
+    assert!((5_000..5_500).contains(&took_ms), "{took_ms} ms");
+    assert_eq!(cluster.take(door, |it| &it.groups), 2);
+}
+
 /// members-fail-alone
 #[test]
 fn a_stuck_key_fails_no_earlier_command_of_a_pipeline_with_scripts() {

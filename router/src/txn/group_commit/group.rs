@@ -203,7 +203,9 @@ impl Group {
             .iter()
             .map(|it| vec![0; it.commands.len()])
             .collect();
-        for entry in &self.entries {
+        for entry in &mut self.entries {
+            let deadline_ms = io.now_ms + entry.member.transaction.timeout_ms;
+            entry.member.deadline_ms.get_or_insert(deadline_ms);
             entry
                 .places
                 .iter()
@@ -282,6 +284,10 @@ impl Group {
         let half = self.participants.len() / 2;
         let (participant, shared) = (&mut self.participants[at], &coordinator.shared);
         if response == Err(RequestError::AtWork) {
+            let until_ms = Some(now_ms + shared.policy.at_work_ms);
+            for entry in self.entries.iter_mut().filter(|it| it.needs & 1 << at != 0) {
+                entry.member.deadline_ms = entry.member.deadline_ms.max(until_ms);
+            }
             return participant.heard_ms = now_ms;
         }
         self.open -= 1;
@@ -391,15 +397,13 @@ impl Group {
 
     /// Answers the members that are decided.
     pub fn answer(&mut self, coordinator: &mut Coordinator, io: Io<'_>) {
-        // A member waits for each of its missing votes, so that every range that can be reached has voted (unknown-is-over).
-        let (votes, wait_ms) = (self.votes, coordinator.shared.policy.at_work_ms);
-        let alive = (0..)
-            .zip(&self.participants)
-            .filter(|(_, it)| io.now_ms < it.heard_ms + wait_ms);
-        let alive = alive.fold(0u64, |all, (at, _)| all | 1 << at) & !votes.prepared;
+        // Even after its deadline, a member waits until every range that can be reached has voted (unknown-is-over).
         let has_asked = self.asked_ms.is_some_and(|it| io.now_ms >= it + SILENCE_MS);
-        let is_over =
-            |it: &mut Entry| votes.decide(it.needs).is_some() || has_asked && it.needs & alive == 0;
+        let votes = self.votes;
+        let is_over = |it: &mut Entry| {
+            votes.decide(it.needs).is_some()
+                || has_asked && it.member.deadline_ms <= Some(io.now_ms)
+        };
         for entry in self.entries.extract_if(.., is_over) {
             entry.end(votes, &mut self.participants, coordinator, io.now_ms);
         }

@@ -6,6 +6,7 @@
 //! Invariants:
 //! - Each member is answered once.
 //! - A member joins another group, or is given back to its door, only after a participant that it needs has refused for good.
+//! - A member has one deadline for all its groups. Only a leader that says that it is at work puts it off.
 
 mod group;
 
@@ -41,6 +42,8 @@ pub struct Independent {
     pub asks: Vec<Ask>,
     /// A sequencer could run it, which is faster on contended units.
     pub may_be_forwarded: bool,
+    /// How long it waits for silent leaders, in ms from its first group on.
+    pub timeout_ms: u64,
     /// Of its trace.
     pub mark: Mark,
 }
@@ -50,6 +53,8 @@ pub struct Member {
     transaction: Independent,
     units: usize,
     tries: u32,
+    /// When its outcome counts as unknown, if votes are missing; `None` = it has been in no group yet.
+    deadline_ms: Option<u64>,
     sink: Arc<dyn ReplySink>,
     ticket: Ticket,
 }
@@ -73,6 +78,7 @@ impl Independent {
             transaction: self,
             units,
             tries: 0,
+            deadline_ms: None,
             sink: sink.clone(),
             ticket: ticket.clone(),
         });

@@ -194,6 +194,7 @@ impl Pieces {
                 evaluator,
                 asks,
                 may_be_forwarded: !is_pipeline,
+                timeout_ms: session.door.config.deadline_ms,
                 mark,
             };
             Access::Write(transaction.join(&session.door.transactions, &session.sink)?)

@@ -14,6 +14,7 @@ pub fn finds(bug: &str) -> Option<fn()> {
         }
         "forwarded_twice" => Some(a_door_that_hears_nothing_from_its_sequencer_runs_nothing_twice),
         "expiry_over_locks" => Some(a_read_expires_no_key_that_a_transaction_has_replaced),
+        "no_vote_ban" => Some(super::a_restarted_store_is_not_elected_under_a_lease),
         _ => None,
     }
 }

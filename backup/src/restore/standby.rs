@@ -70,7 +70,7 @@ pub async fn begin(
 /// One attempt of the job. Returns the time of the point at which it has opened the cluster; `None` = the cluster is no standby.
 ///
 /// `gave_up_at` is the time of the point at which this node has last given up. Its own mount may be at fault, and the job goes from node to
-/// node. So a promotion does without the archive only when the job has come back with that same point.
+/// node. So a promotion does without the archive only when the job has come back with that same point (failed-job-moves-on).
 pub async fn follow(
     site: Site<'_>,
     open: impl FnOnce(&Standby) -> Result<Archive, Error>,

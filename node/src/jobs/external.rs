@@ -3,6 +3,9 @@
 //! The owner asks all stores about such a job, chooses one, and keeps asking that store until the execution has ended. A new owner
 //! finds the execution by the same question, so it survives a change of leader. A store stops an execution about which no owner
 //! has asked for 20 seconds.
+//!
+//! Invariant (failed-job-moves-on): a job returns to a store on which it has failed only after all other stores that offer have tried it.
+//! A standby relies on that. The store remembers its failure, too, since the owner may change.
 
 use super::execute::{can_run, JobAttempt};
 use super::find::{self, Work};
@@ -21,6 +24,7 @@ use rangekv_proto::backup::{TableBackup, TableTransfer};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::StoreId;
 use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
@@ -62,6 +66,8 @@ pub struct JobExecutions {
     pub(super) transfer_turn: Arc<tokio::sync::Mutex<()>>,
     /// See [`rangekv_backup::restore::standby::follow`].
     pub(super) standby_gave_up_at: AtomicU64,
+    /// The job that has last failed here, and the uptime of that.
+    last_failure: Mutex<Option<(String, Duration)>>,
     /// By the ids of their jobs. Held for a moment, never while waiting.
     all: Mutex<BTreeMap<String, Execution>>,
 }
@@ -81,10 +87,19 @@ struct Execution {
 pub enum ExecutionState {
     /// The store does not run the job, and does not offer to.
     Absent,
-    /// The store can run the job, and has so many other executions.
-    Offered(usize),
+    /// The store can run the job.
+    Offered(Offer),
     Running(Option<JobProgress>),
     Ended(Result<(), String>),
+}
+
+/// What an owner chooses a store by.
+#[derive(Serialize, Deserialize, Clone, Copy)]
+pub struct Offer {
+    /// How long ago the job has failed on the store; `Duration::MAX` = it has not.
+    since_failure: Duration,
+    /// The number of its other executions.
+    executions: usize,
 }
 
 impl JobExecutions {
@@ -107,6 +122,14 @@ pub(super) async fn supervise(node: &Arc<Node>, id: &str) -> Result<(), String> 
     let store = choose(node, id).await.ok_or(
         "no store that answers has the archive or the bucket: see --backup-to and --dynamo-bucket",
     )?;
+    let result = run_on(node, store, id).await;
+    if let (Err(_), Some(owned)) = (&result, node.jobs.owned.lock().get_mut(id)) {
+        owned.failed_on.insert(store, node.world.uptime());
+    }
+    result
+}
+
+async fn run_on(node: &Arc<Node>, store: StoreId, id: &str) -> Result<(), String> {
     let on_store = |why: String| format!("on {}: {why}", store_name(node, store));
     let mut order = JobOrder::Start;
     loop {
@@ -121,8 +144,7 @@ pub(super) async fn supervise(node: &Arc<Node>, id: &str) -> Result<(), String> 
     }
 }
 
-/// The store that executes the job already, or else the least busy one that can. After a failure it is the next one, since the
-/// fault may be the store's own.
+/// The store that executes the job already, or else the best one that offers to.
 async fn choose(node: &Arc<Node>, id: &str) -> Option<StoreId> {
     let (mut answers, mut offers) = (ask_all(node, id, JobOrder::Offer), Vec::new());
     loop {
@@ -131,14 +153,25 @@ async fn choose(node: &Arc<Node>, id: &str) -> Option<StoreId> {
             Some((store, ExecutionState::Running(_) | ExecutionState::Ended(_))) => {
                 return Some(store)
             }
-            Some((store, ExecutionState::Offered(others))) => offers.push((others, store)),
+            Some((store, ExecutionState::Offered(offer))) => offers.push((store, offer)),
             Some((_, ExecutionState::Absent)) => {}
             None => break,
         }
     }
-    let failures = node.jobs.owned.lock().get(id).map_or(0, |it| it.failures);
-    offers.sort();
-    Some(offers.get(failures as usize % offers.len().max(1))?.1)
+    // A store that has crashed remembers no failure.
+    let owned = node.jobs.owned.lock();
+    for (store, offer) in &mut offers {
+        if let Some(failed) = owned.get(id).and_then(|it| it.failed_on.get(store)) {
+            offer.since_failure = offer.since_failure.min(node.world.since(*failed));
+        }
+    }
+    best(&offers)
+}
+
+/// The store on which the job has failed longest ago or never, since the fault may be a store's own. Among equals, the least busy one.
+fn best(offers: &[(StoreId, Offer)]) -> Option<StoreId> {
+    let rank = |(store, it): &&(StoreId, Offer)| (Reverse(it.since_failure), it.executions, *store);
+    Some(offers.iter().min_by_key(rank)?.0)
 }
 
 /// The answers of all stores, as they arrive. A store that fails to answer counts as absent.
@@ -219,7 +252,12 @@ async fn offer_or_start(
     };
     let mut all = node.jobs.executions.all.lock();
     if order == JobOrder::Offer {
-        return Ok(ExecutionState::Offered(all.len()));
+        let failure = node.jobs.executions.last_failure.lock();
+        let failure = failure.as_ref().filter(|(job, _)| job == id);
+        return Ok(ExecutionState::Offered(Offer {
+            since_failure: failure.map_or(Duration::MAX, |(_, at)| node.world.since(*at)),
+            executions: all.len(),
+        }));
     }
     let progress = ProgressCell::default();
     let attempt = JobAttempt {
@@ -227,11 +265,42 @@ async fn offer_or_start(
         storage: storage.clone(),
         progress: progress.clone(),
     };
+    let (here, failed) = (node.clone(), id.to_owned());
+    let note_failure = move |error: anyhow::Error| {
+        *here.jobs.executions.last_failure.lock() = Some((failed, here.world.uptime()));
+        format!("{error:#}")
+    };
     all.entry(id.to_owned()).or_insert_with(|| Execution {
         job: job.clone(),
         expires: node.world.uptime() + LEASE,
-        result: super::spawn(node, attempt.run(job).map_err(|it| format!("{it:#}"))).shared(),
+        result: super::spawn(node, attempt.run(job).map_err(note_failure)).shared(),
         progress,
     });
     Ok(ExecutionState::Running(None))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// failed-job-moves-on
+    #[test]
+    fn the_store_whose_failure_is_oldest_gets_the_job() {
+        const NEVER: u64 = u64::MAX;
+        // For stores 1, 2 and so on: seconds since the failure, and other executions.
+        let cases: [(&[(u64, usize)], u64); 4] = [
+            (&[(NEVER, 1), (NEVER, 0), (NEVER, 0)], 2),
+            (&[(NEVER, 0), (1, 0), (NEVER, 0)], 1),
+            (&[(1, 0), (7, 0), (NEVER, 3)], 3),
+            (&[(7, 0), (13, 0), (1, 0)], 2),
+        ];
+        for (stores, expected) in cases {
+            let offer = |&(seconds, executions): &(u64, usize)| Offer {
+                since_failure: Duration::from_secs(seconds),
+                executions,
+            };
+            let offers = Vec::from_iter((1..).map(StoreId).zip(stores.iter().map(offer)));
+            assert_eq!(best(&offers), Some(StoreId(expected)), "{stores:?}");
+        }
+    }
 }

@@ -69,6 +69,8 @@ struct OwnedJob {
     /// Attempts that have failed in a row, and the error of the last one.
     failures: u32,
     error: Option<String>,
+    /// The uptime at which an external job has last failed on each store.
+    failed_on: BTreeMap<StoreId, Duration>,
 }
 
 impl OwnedJob {

@@ -59,6 +59,14 @@ pub fn everything() -> Span {
     span(PLACEMENT_END, USER_END)
 }
 
+/// For how long the process of `record` has not written it, in ms, at the cluster's time `now_ms`.
+///
+/// A record from the future counts as old, too: a store that has just started goes by its own clock, which may be hours ahead.
+/// If the process is in fact alive, it is fenced when another one takes over.
+pub fn silent_ms(record: &Restore, now_ms: u64) -> u64 {
+    now_ms.abs_diff(record.noted_ms)
+}
+
 /// Record 0 of the staging table holds the catalog, and the others a `Batch` each. The last byte keeps the key from being a plan's.
 fn staging_key(number: u64) -> Bytes {
     let table = table_span(STAGING_TABLE).start;

@@ -17,7 +17,7 @@ pub mod table;
 
 pub use catalog::{check_whole, left_out, new_stream, tables};
 pub(crate) use catalog::{closed_databases, is_whole};
-pub use loader::{everything, Loader, Site};
+pub use loader::{everything, silent_ms, Loader, Site};
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, Listing, Stored};

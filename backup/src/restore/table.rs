@@ -4,7 +4,7 @@
 //! entries from the archive if it was complete there, and by a backfill otherwise. Deleting the table aborts its restore.
 
 use super::catalog::{self, command, ids, is_whole};
-use super::loader::{everything, Loader, Site};
+use super::loader::{everything, silent_ms, Loader, Site};
 use super::{find, Observer, Restored};
 use crate::archive::points::RestorePoint;
 use crate::archive::writer::Writer;
@@ -125,7 +125,7 @@ pub fn is_left_over(restore: &Restore, tables: &[TableRecord], now_ms: u64) -> b
         .map_or(&[][..], |scope| &scope.tables);
     let waits =
         |table: &TableRecord| ids.contains(&table.id) && is_loading(table) && !table.deleting;
-    !ids.is_empty() && !tables.iter().any(waits) && now_ms > restore.noted_ms + LEFT_OVER_MS
+    !ids.is_empty() && !tables.iter().any(waits) && silent_ms(restore, now_ms) > LEFT_OVER_MS
 }
 
 async fn load(
@@ -294,4 +294,34 @@ pub async fn copy(
     };
     writer.point(point.time_ms, full_backup, point.cluster_version, catalog);
     writer.store(None).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pb::Scope;
+
+    #[test]
+    fn a_record_that_a_fast_clock_has_dated_is_left_over_like_an_old_one() {
+        const NOW_MS: u64 = 1_700_000_000_000;
+        let is_left_over = |noted_ms| {
+            let scope = Scope {
+                tables: vec![7],
+                ..Scope::default()
+            };
+            let record = Restore {
+                scope: Some(scope),
+                noted_ms,
+                ..Restore::default()
+            };
+            is_left_over(&record, &[], NOW_MS)
+        };
+        let noted = [
+            NOW_MS - 3_600_000,
+            NOW_MS - 500,
+            NOW_MS + 500,
+            NOW_MS + 3_600_000,
+        ];
+        assert_eq!(noted.map(is_left_over), [true, false, false, true]);
+    }
 }

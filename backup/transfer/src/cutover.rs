@@ -4,7 +4,7 @@
 
 use crate::{Cluster, Error, Result};
 use rangekv_backup::restore::closing::{self, Chosen, HOLDS_MS, SILENT_MS};
-use rangekv_backup::restore::Loader;
+use rangekv_backup::restore::{silent_ms, Loader};
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::{order, Cutover, Restore};
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ impl Done {
 fn obstacle(record: &Restore, now_ms: u64) -> Option<(String, bool)> {
     let status = record.import.clone().unwrap_or_default();
     let (why, may_pass) = match status.phase() {
-        _ if now_ms > record.noted_ms + SILENT_MS => {
+        _ if silent_ms(record, now_ms) > SILENT_MS => {
             let last = Some(status.trouble).filter(|it| !it.is_empty());
             let why =
                 last.unwrap_or_else(|| "its process has ended, or can't reach the cluster".into());

@@ -7,6 +7,7 @@ use crate::operator::wire::JobProgress;
 use crate::operator::CALL_TIME_MAX;
 use crate::tables::Ranges;
 use rangekv_backup::closed;
+use rangekv_backup::restore::silent_ms;
 use rangekv_backup::restore::table::{is_left_over, record_name};
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::backup::table_backup::State;
@@ -246,7 +247,7 @@ impl JobList {
         let kind = if is_import { "import" } else { "restore" };
         let into = table.map_or(name, |it| format!("table {}", it.name));
         let what = format!("`rangekv {kind}` of {} into the {into}", restore.what);
-        let is_silent = now_ms > restore.noted_ms + SILENT_MS;
+        let is_silent = silent_ms(&restore, now_ms) > SILENT_MS;
         let job = self.add(kind, id, what, Work::Command { abort, is_silent });
         job.progress = imported(&restore, table.map_or("keys", |_| "items"));
     }

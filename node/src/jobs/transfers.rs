@@ -6,7 +6,7 @@
 use super::execute::JobAttempt;
 use crate::backups::replace_transfer;
 use anyhow::{anyhow, Result};
-use rangekv_backup::restore::{closing, table, Site};
+use rangekv_backup::restore::{closing, silent_ms, table, Site};
 use rangekv_backup::Error;
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::backup::TableTransfer;
@@ -48,7 +48,7 @@ impl JobAttempt {
     async fn load(&self, site: Site<'_>, job: &TableTransfer, table: &TableRecord) -> Result<()> {
         let (input, now_ms) = (input(job)?, closing::time_ms(site).await?);
         let earlier = site.record(&table::record_name(table.id)).await?;
-        if earlier.is_some_and(|it| now_ms < it.noted_ms + 3 * closing::SILENT_MS) {
+        if earlier.is_some_and(|it| silent_ms(&it, now_ms) < 3 * closing::SILENT_MS) {
             return Ok(());
         }
         let source = format!("s3://{}/{}", input.bucket, input.prefix);

@@ -11,6 +11,7 @@ use crate::Node;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_backup::closed::{self, CLUSTER};
+use rangekv_backup::restore::silent_ms;
 use rangekv_backup::time_text;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::record_key;
@@ -315,6 +316,7 @@ pub fn backup_info(node: &Node) -> Option<BackupInfo> {
 pub fn restore_infos(node: &Node) -> Vec<RestoreInfo> {
     let info = |(into, restore): (String, Restore)| RestoreInfo {
         into,
+        heard_ms_ago: silent_ms(&restore, node.time_ms()),
         import: restore.import.map(|import| ImportInfo {
             phase: import.phase().as_str_name().to_lowercase(),
             keys: import.keys,
@@ -334,7 +336,6 @@ pub fn restore_infos(node: &Node) -> Vec<RestoreInfo> {
             .standby
             .map(|it| it.trouble)
             .filter(|why| !why.is_empty()),
-        heard_ms_ago: node.time_ms().saturating_sub(restore.noted_ms),
     };
     let restores = node.backups.closed.restores();
     restores.into_iter().map(info).collect()

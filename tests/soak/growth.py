@@ -5,9 +5,11 @@ The rest of the run is cut into thirds, and a third's *level* is the lower quart
 its level rises by more than its tolerance from the first third to the second, and again from the second to the last.
 
 - The lower quartile ignores the spikes of faults, and follows the troughs of the saw teeth that compactions and log segments make.
-- A single step is no leak: a store takes more memory when it first runs the backup, for example.
+- A single step is no leak.
 - A restart would hide a leak of memory, files or threads, and the refilling of caches after it would look like one.
   So these resources are judged only for processes that have lived through the whole run.
+- The continuous backup takes memory and threads wherever it runs. So a process is judged by its samples with the backup, or by
+  those without it, whichever are more.
 - A leak below the tolerance passes. The tolerance holds for a third of any length, so a longer run finds a slower leak.
 """
 import dataclasses
@@ -65,18 +67,24 @@ def judge(samples):
     if began is None or ended - began < 3 * THIRD_SECONDS_MIN:
         raise TooShort(f"a verdict needs {3 * THIRD_SECONDS_MIN // 60} minutes after the warm-up, which lasts "
                        f"{WARM_UP_SECONDS // 60} minutes and until {WARM_UP_BYTES // MIB} MiB are written")
-    thirds = [[], [], []]
-    for sample in samples:
-        if sample["seconds"] >= began:
-            thirds[min(int(3 * (sample["seconds"] - began) / (ended - began)), 2)].append(sample)
     steady = never_restarted(samples)
     if not steady:
         raise ValueError("all stores were restarted, so a leak could not show")
-    return [
-        Verdict(name, owner, tuple(level(third, name, owner) for third in thirds))
-        for name, resource in RESOURCES.items()
-        for owner in (steady if resource.ends_with_process else owners(samples, name))
-    ]
+    warm, verdicts = [it for it in samples if it["seconds"] >= began], []
+    for name, resource in RESOURCES.items():
+        for owner in steady if resource.ends_with_process else owners(samples, name):
+            judged = in_usual_role(warm, owner) if resource.ends_with_process else warm
+            verdicts.append(Verdict(name, owner, tuple(level(third, name, owner) for third in thirds(judged))))
+    return verdicts
+
+
+def in_usual_role(samples, store):
+    usual = statistics.mode(it["runs_backup"][store] for it in samples)
+    return [it for it in samples if it["runs_backup"][store] == usual]
+
+
+def thirds(samples):
+    return [samples[len(samples) * n // 3:len(samples) * (n + 1) // 3] for n in range(3)]
 
 
 def warm_up_end(samples):

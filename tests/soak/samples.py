@@ -6,6 +6,7 @@
   memory          anonymous resident memory in MiB, by store. The pages of the program's own files don't count
   files, threads  by store
   cpu_seconds     by store, since its start
+  runs_backup     by store: whether it runs the continuous backup
   disk            MiB, by store, and of the backup's archive
   latency         the median time of the operations since the last sample in ms, by workload
   slowest         the longest of these times
@@ -23,7 +24,7 @@ import urllib.request
 from growth import MIB
 from lab import cpu_seconds
 
-FIELDS = ["pid", "memory", "files", "threads", "cpu_seconds", "disk", "latency", "slowest", "gauges"]
+FIELDS = ["pid", "memory", "files", "threads", "cpu_seconds", "runs_backup", "disk", "latency", "slowest", "gauges"]
 
 
 def take(cluster, archive, times):
@@ -33,6 +34,7 @@ def take(cluster, archive, times):
         sample["disk"][store.name] = disk_mib(store.dir)
         for field, value in of_process(store.process if store.is_started else None).items():
             sample[field][store.name] = value
+        sample["runs_backup"][store.name] = runs_backup(store.log())
         sample["gauges"][store.name] = gauges(store)
     sample["disk"]["archive"] = disk_mib(archive)
     for name, seconds in times.items():
@@ -58,6 +60,11 @@ def of_process(process):
     if "RssAnon" not in status:
         return {}
     return {"pid": process.pid, "memory": int(status["RssAnon"]) / 1024, "files": files, "threads": int(status["Threads"]), "cpu_seconds": seconds}
+
+
+def runs_backup(log):
+    """By the store's log, since a paused store answers nothing."""
+    return re.findall("this node (runs|leaves) the continuous backup", log)[-1:] == ["runs"]
 
 
 def disk_mib(directory):

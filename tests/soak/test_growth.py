@@ -8,12 +8,16 @@ import growth
 USUAL = {"memory": 150, "disk": 160, "files": 60, "threads": 30, "latency": 4}
 
 
-def run(resource="memory", added=lambda minute: 0, minutes=60, owner="n1", kib_a_second=256):
-    """The samples of two stores. n2 is restarted every 20 minutes. `added` changes one resource of one of them."""
+def run(resource="memory", added=lambda minute: 0, minutes=60, owner="n1", kib_a_second=256, backup_from=0):
+    """The samples of two stores. n2 is restarted every 20 minutes. `added` changes one resource of one of them.
+
+    The backup moves from n2 to n1 at the minute `backup_from`.
+    """
     samples = []
     for seconds in range(0, minutes * 60, 10):
         sample = {name: {"n1": value, "n2": value} for name, value in USUAL.items()}
         sample[resource][owner] += added(seconds / 60)
+        sample["runs_backup"] = {"n1": seconds >= backup_from * 60, "n2": seconds < backup_from * 60}
         pids = {"n1": 1, "n2": 2 + seconds // 1200}
         samples.append(sample | {"seconds": seconds, "written_bytes": seconds * kib_a_second << 10, "pid": pids})
     return samples
@@ -54,6 +58,11 @@ class Growth(unittest.TestCase):
     def test_a_single_step_passes_whenever_it_comes(self):
         for at in range(60):
             self.assertFalse(growing("memory", lambda minute: 50 * (minute >= at)), at)
+
+    def test_the_move_of_the_backup_is_no_step_and_hides_no_leak(self):
+        for at in range(60):
+            self.assertFalse(growing("memory", lambda minute: 20 * (minute >= at) + 20 * (minute >= 45), backup_from=at), at)
+            self.assertTrue(growing("memory", lambda minute: 20 * (minute >= at) + minute, backup_from=at), at)
 
     def test_ever_higher_spikes_of_faults_pass(self):
         self.assertFalse(growing("latency", lambda minute: 100 * minute * (minute % 1 < 0.4)))

@@ -254,7 +254,7 @@ impl Cluster {
                 self.ask(command, Trouble::Transfer);
             }
             Trouble::Membership => {
-                let (led, stores) = (self.led(), self.lasting_stores());
+                let (led, stores) = (self.led(), self.eligible_stores());
                 let careful = self.has(Class::Wipe);
                 let command = self.admin.change_members(&led, &stores, careful);
                 self.ask(command, Trouble::Membership);
@@ -279,7 +279,7 @@ impl Cluster {
 
     /// Merges two ranges, or splits one if there is nothing to merge.
     fn merge(&mut self) {
-        let (led, stores) = (self.led(), self.lasting_stores());
+        let (led, stores) = (self.led(), self.eligible_stores());
         let merge = self.admin.merge(&led, &stores);
         if merge.is_none() || self.rng.random_bool(0.25) {
             // Split a range, so that there is something to merge.
@@ -626,6 +626,18 @@ impl Cluster {
         }
         let is_full = bytes.is_some_and(|it| it < rangekv_pd::leader::DISK_FREE_BYTES_MIN);
         self.deliver(node, StoreEvent::DiskFull(is_full));
+    }
+
+    /// The stores that may get a replica. In the product only the placement driver gives one, and never before a store that has joined
+    /// knows what is closed (fenced-gets-no-data).
+    fn eligible_stores(&self) -> Vec<rangekv_proto::StoreId> {
+        let mut stores = self.lasting_stores();
+        for node in self.nodes.iter().filter(|it| !it.has_registered) {
+            if matches!(node.first_start, FirstStart::Join(_)) {
+                stores.retain(|store| *store != node.store);
+            }
+        }
+        stores
     }
 
     fn wipe(&mut self) -> Result<(), String> {

@@ -70,6 +70,8 @@ def judge(samples):
     steady = never_restarted(samples)
     if not steady:
         raise ValueError("all stores were restarted, so a leak could not show")
+    if not any(any(it["runs_backup"].values()) for it in samples):
+        raise ValueError("no store was seen to run the backup")
     warm, verdicts = [it for it in samples if it["seconds"] >= began], []
     for name, resource in RESOURCES.items():
         for owner in steady if resource.ends_with_process else owners(samples, name):
@@ -80,7 +82,10 @@ def judge(samples):
 
 def in_usual_role(samples, store):
     usual = statistics.mode(it["runs_backup"][store] for it in samples)
-    return [it for it in samples if it["runs_backup"][store] == usual]
+    kept = [it for it in samples if it["runs_backup"][store] == usual]
+    if (samples[-1]["seconds"] - samples[0]["seconds"]) * len(kept) / len(samples) < 3 * THIRD_SECONDS_MIN:
+        raise TooShort(f"a verdict needs {3 * THIRD_SECONDS_MIN // 60} minutes in which {store} has one role in the backup")
+    return kept
 
 
 def thirds(samples):

@@ -78,6 +78,9 @@ class Growth(unittest.TestCase):
     def test_a_run_that_could_not_show_a_leak_gets_no_verdict(self):
         self.assertRaises(growth.TooShort, growing, minutes=25)
         self.assertRaises(growth.TooShort, growing, kib_a_second=16)
+        self.assertRaises(growth.TooShort, growing, minutes=30, backup_from=20)
+        samples = [it | {"runs_backup": {"n1": False, "n2": False}} for it in run()]
+        self.assertRaisesRegex(ValueError, "no store was seen", growth.judge, samples)
         samples = run()
         samples[-1]["pid"]["n1"] = 9
         self.assertRaisesRegex(ValueError, "restarted", growth.judge, samples)

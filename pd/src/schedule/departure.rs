@@ -19,7 +19,10 @@ pub fn obstacle(view: &ClusterView, store: StoreId) -> Option<String> {
         .ranges
         .iter()
         .any(|r| r.range.replica_on(store).is_some());
-    if holds_any && !successor.is_empty() {
+    let stuck = stuck_ranges(&view, store);
+    // The replicas of a lost store go to any store that can take them.
+    let go_elsewhere = view.store(store).is_some_and(|s| s.lost) && stuck.is_empty();
+    if holds_any && !successor.is_empty() && !go_elsewhere {
         let remedy = match view.store_named(successor) {
             None => Some(format!(
                 "If it does not run yet, start it with `rangekv start --id {successor} --join`"
@@ -34,7 +37,6 @@ pub fn obstacle(view: &ClusterView, store: StoreId) -> Option<String> {
             return Some(format!("its replicas wait for {successor}. {remedy}"));
         }
     }
-    let stuck = stuck_ranges(&view, store);
     let (_, refusals) = stuck.first()?;
     let mut text = format!("no store can take {} of its replicas", stuck.len());
     if !refusals.is_empty() {

@@ -34,7 +34,7 @@ use std::time::Duration;
 const LEASE: Duration = Duration::from_secs(20);
 /// A store waits so long for the end of an execution before it answers with the progress.
 const WATCH_TIME: Duration = Duration::from_secs(1);
-/// Once a store has offered to run a job, each further store has this long to answer.
+/// Once a store has offered to run a job that has not failed there, each further store has this long to answer.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 
 /// See the module's documentation.
@@ -88,14 +88,14 @@ pub enum ExecutionState {
     /// The store does not run the job, and does not offer to.
     Absent,
     /// The store can run the job.
-    Offered(Offer),
+    Offered(JobOffer),
     Running(Option<JobProgress>),
     Ended(Result<(), String>),
 }
 
 /// What an owner chooses a store by.
 #[derive(Serialize, Deserialize, Clone, Copy)]
-pub struct Offer {
+pub struct JobOffer {
     /// How long ago the job has failed on the store; `Duration::MAX` = it has not.
     since_failure: Duration,
     /// The number of its other executions.
@@ -148,29 +148,34 @@ async fn run_on(node: &Arc<Node>, store: StoreId, id: &str) -> Result<(), String
 async fn choose(node: &Arc<Node>, id: &str) -> Option<StoreId> {
     let (mut answers, mut offers) = (ask_all(node, id, JobOrder::Offer), Vec::new());
     loop {
-        let wait = offers.first().map_or(LEASE, |_| STRAGGLER_WAIT);
+        let is_untried = |(_, it): &(_, JobOffer)| it.since_failure == Duration::MAX;
+        let wait = if offers.iter().any(is_untried) {
+            STRAGGLER_WAIT
+        } else {
+            LEASE
+        };
         match node.world.timeout(wait, answers.next()).await.flatten() {
             Some((store, ExecutionState::Running(_) | ExecutionState::Ended(_))) => {
                 return Some(store)
             }
-            Some((store, ExecutionState::Offered(offer))) => offers.push((store, offer)),
+            Some((store, ExecutionState::Offered(mut offer))) => {
+                // A store that has crashed remembers no failure.
+                let owned = node.jobs.owned.lock();
+                if let Some(failed) = owned.get(id).and_then(|it| it.failed_on.get(&store)) {
+                    offer.since_failure = offer.since_failure.min(node.world.since(*failed));
+                }
+                offers.push((store, offer));
+            }
             Some((_, ExecutionState::Absent)) => {}
-            None => break,
+            None => return best(&offers),
         }
     }
-    // A store that has crashed remembers no failure.
-    let owned = node.jobs.owned.lock();
-    for (store, offer) in &mut offers {
-        if let Some(failed) = owned.get(id).and_then(|it| it.failed_on.get(store)) {
-            offer.since_failure = offer.since_failure.min(node.world.since(*failed));
-        }
-    }
-    best(&offers)
 }
 
 /// The store on which the job has failed longest ago or never, since the fault may be a store's own. Among equals, the least busy one.
-fn best(offers: &[(StoreId, Offer)]) -> Option<StoreId> {
-    let rank = |(store, it): &&(StoreId, Offer)| (Reverse(it.since_failure), it.executions, *store);
+fn best(offers: &[(StoreId, JobOffer)]) -> Option<StoreId> {
+    let rank =
+        |(store, it): &&(StoreId, JobOffer)| (Reverse(it.since_failure), it.executions, *store);
     Some(offers.iter().min_by_key(rank)?.0)
 }
 
@@ -254,7 +259,7 @@ async fn offer_or_start(
     if order == JobOrder::Offer {
         let failure = node.jobs.executions.last_failure.lock();
         let failure = failure.as_ref().filter(|(job, _)| job == id);
-        return Ok(ExecutionState::Offered(Offer {
+        return Ok(ExecutionState::Offered(JobOffer {
             since_failure: failure.map_or(Duration::MAX, |(_, at)| node.world.since(*at)),
             executions: all.len(),
         }));
@@ -295,7 +300,7 @@ mod tests {
             (&[(7, 0), (13, 0), (1, 0)], 2),
         ];
         for (stores, expected) in cases {
-            let offer = |&(seconds, executions): &(u64, usize)| Offer {
+            let offer = |&(seconds, executions): &(u64, usize)| JobOffer {
                 since_failure: Duration::from_secs(seconds),
                 executions,
             };

@@ -6,7 +6,7 @@
 use super::loader::PAUSE_US;
 use crate::closed::databases;
 use crate::replay::Mapping;
-use crate::restore::{self, everything, silent_ms, table, Loader, Site};
+use crate::restore::{self, everything, table, Loader, Site};
 use crate::{tailer, Error};
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::backup::import::Phase;
@@ -107,7 +107,10 @@ fn is_job(table: &TableRecord) -> bool {
 
 /// Fails if the process of the record `name` still writes it. That takes some seconds to find out.
 async fn check_ended(site: Site<'_>, name: &str, record: &Restore) -> Result<()> {
-    while silent_ms(record, time_ms(site).await?) < SILENT_MS {
+    // A record from the future says nothing of its age, so it is watched for the whole time.
+    let age_ms = time_ms(site).await?.saturating_sub(record.noted_ms);
+    let until_us = site.world.now_us() + SILENT_MS.saturating_sub(age_ms) * 1_000;
+    while site.world.now_us() < until_us {
         site.world.sleep(PAUSE_US).await;
         let now = site.record(name).await?;
         if now.is_none_or(|now| now.noted_ms != record.noted_ms) {

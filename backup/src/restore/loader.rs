@@ -27,6 +27,7 @@ use crate::writes::{self, Write};
 use crate::{tailer, Error};
 use bytes::Bytes;
 use futures::future::{join, join_all};
+use futures::stream::FuturesUnordered;
 use futures::{stream, StreamExt, TryStreamExt};
 use prost::Message;
 use rangekv_model_redis::layout::keys;
@@ -54,6 +55,9 @@ const CONFIRM_FOR_US: u64 = 2_000_000;
 /// The stores that answer have this long to hear of an opening, µs.
 const OPEN_FOR_US: u64 = 10_000_000;
 
+/// Two stores whose times are this near agree, ms. The times of stores that have heard each other differ by less.
+const CLOCKS_AGREE_MS: u64 = 3 * rangekv_store::clocks::OFF_MS;
+
 /// The keys of all data.
 pub fn everything() -> Span {
     span(PLACEMENT_END, USER_END)
@@ -61,8 +65,8 @@ pub fn everything() -> Span {
 
 /// For how long the process of `record` has not written it, in ms, at the cluster's time `now_ms`.
 ///
-/// A record from the future counts as old, too: a store that has just started goes by its own clock, which may be hours ahead.
-/// If the process is in fact alive, it is fenced when another one takes over.
+/// A record from the future counts as old, too: its process may have found no [agreed time](Site::agreed_time_ms).
+/// If that process is in fact alive, it is fenced when another one takes over.
 pub fn silent_ms(record: &Restore, now_ms: u64) -> u64 {
     now_ms.abs_diff(record.noted_ms)
 }
@@ -125,6 +129,35 @@ impl Site<'_> {
             }
             self.world.sleep(PAUSE_US).await;
         }
+    }
+
+    /// The time of the destination, for a process that keeps it: ms since the Unix epoch.
+    ///
+    /// A store that has just started goes by its own clock, which may be hours wrong. So this is the first time on which two stores
+    /// agree. If there is none, it is that of the store to which the process talks.
+    pub async fn agreed_time_ms(self) -> Result<u64, Error> {
+        let Site { destination, world } = self;
+        let described = self.persist(|| tailer::describe(destination)).await?;
+        let uptime_ms = || (world.now_us() / 1_000) as i64;
+        let mut chosen = described.time_ms as i64 - uptime_ms();
+        let ask = |store| destination.ask(StoreId(store), question::Kind::Describe(Describe {}));
+        let mut answers =
+            FuturesUnordered::from_iter(described.stores.iter().map(|it| ask(it.store)));
+        let mut heard = Vec::<i64>::new();
+        while let Some(answer) = answers.next().await {
+            let Ok(answer::Kind::Description(store)) = answer else {
+                continue;
+            };
+            let ahead = store.time_ms as i64 - uptime_ms();
+            let agrees = |other: &i64| other.abs_diff(ahead) <= CLOCKS_AGREE_MS;
+            if heard.iter().any(agrees) {
+                // Other readers of the time talk to the same store as this process.
+                chosen = Some(chosen).filter(agrees).unwrap_or(ahead);
+                break;
+            }
+            heard.push(ahead);
+        }
+        Ok((chosen + uptime_ms()) as u64)
     }
 
     /// Gives an order once.
@@ -288,10 +321,7 @@ impl<'a> Loader<'a> {
         name: &str,
         record: Restore,
     ) -> Result<Loader<'a>, Error> {
-        let time_ms = site
-            .persist(|| tailer::describe(site.destination))
-            .await?
-            .time_ms;
+        let time_ms = site.agreed_time_ms().await?;
         let mut loader = Loader {
             site,
             name: name.to_owned(),

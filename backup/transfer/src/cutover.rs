@@ -32,7 +32,10 @@ impl Done {
 }
 
 /// Why an import can't cut over now, and whether that may pass; `None` = it can.
-fn obstacle(record: &Restore, now_ms: u64) -> Option<(String, bool)> {
+///
+/// The record was read at some moment between the two times, which may be far apart.
+fn obstacle(record: &Restore, (before_ms, after_ms): (u64, u64)) -> Option<(String, bool)> {
+    let now_ms = record.noted_ms.max(before_ms).min(after_ms);
     let status = record.import.clone().unwrap_or_default();
     let (why, may_pass) = match status.phase() {
         _ if silent_ms(record, now_ms) > SILENT_MS => {
@@ -70,13 +73,15 @@ pub fn cut_over(
 ) -> Result<Vec<Done>> {
     let Cluster { site, process } = cluster;
     let waiting = loop {
-        let (now_ms, all) = (
-            cluster.wait(closing::time_ms(cluster.site))?,
-            cluster.wait(closing::find(cluster.site, chosen))?,
+        let now_ms = || cluster.wait(closing::time_ms(site));
+        let (before_ms, all, after_ms) = (
+            now_ms()?,
+            cluster.wait(closing::find(site, chosen))?,
+            now_ms()?,
         );
         match all
             .values()
-            .filter_map(|it| obstacle(it, now_ms))
+            .filter_map(|it| obstacle(it, (before_ms, after_ms)))
             .min_by_key(|it| it.1)
         {
             None => break all,
@@ -125,14 +130,13 @@ fn await_all(
     let Cluster { site, process } = cluster;
     let unknown = |error: Error| error.reworded(|why| format!("{why}. {UNKNOWN}"));
     let (mut renewed, mut done, mut refusals) = (None::<Instant>, Vec::<Done>::new(), Vec::new());
+    let time_ms = || cluster.wait(closing::time_ms(site)).map_err(unknown);
+    let mut now_ms = time_ms()?;
     while !waiting.is_empty() {
         process.stop.check().map_err(unknown)?;
         if renewed.is_none_or(|at| at.elapsed() >= RENEW_EVERY) {
             renewed = Some(Instant::now());
-            let until_ms = cluster
-                .wait(closing::time_ms(cluster.site))
-                .map_err(unknown)?
-                + HOLDS_MS;
+            let until_ms = time_ms()? + HOLDS_MS;
             for (name, record) in &mut waiting {
                 let request = Cutover {
                     name: name.clone(),
@@ -150,9 +154,7 @@ fn await_all(
         }
         std::thread::sleep(LOOK_EVERY);
         let all = cluster.wait(cluster.site.records()).map_err(unknown)?;
-        let now_ms = cluster
-            .wait(closing::time_ms(cluster.site))
-            .map_err(unknown)?;
+        let before_ms = std::mem::replace(&mut now_ms, time_ms()?);
         waiting.retain(|name, earlier| {
             let holds = earlier
                 .cutover
@@ -172,7 +174,7 @@ fn await_all(
                         Some(it) => {
                             Some(format!("no cut-over from {}: {}", record.what, it.refusal))
                         }
-                        None => obstacle(record, now_ms).map(|it| it.0),
+                        None => obstacle(record, (before_ms, now_ms)).map(|it| it.0),
                     }
                 }
             };
@@ -207,4 +209,28 @@ pub fn open_without_source(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<
         cluster.process.wait(loader.open()).map(|()| done)
     };
     all.into_iter().map(open).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rangekv_proto::backup::Import;
+
+    #[test]
+    fn an_import_runs_however_long_its_record_took_to_read() {
+        const BEFORE_MS: u64 = 1_700_000_000_000;
+        let runs = |seconds: i64| {
+            let record = Restore {
+                noted_ms: BEFORE_MS.saturating_add_signed(seconds * 1_000),
+                import: Some(Import {
+                    phase: Phase::Following.into(),
+                    ..Import::default()
+                }),
+                ..Restore::default()
+            };
+            obstacle(&record, (BEFORE_MS, BEFORE_MS + 30_000)).is_none()
+        };
+        let expected = [false, true, true, true, false];
+        assert_eq!([-10, -1, 15, 29, 3_600].map(runs), expected);
+    }
 }

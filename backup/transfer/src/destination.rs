@@ -220,13 +220,17 @@ pub fn serve<T: Send>(
     let process = cluster.process.child();
     let stop = process.stop.clone();
     let described = cluster.wait(closing::describe(cluster.site))?;
+    let time_ms = match &loader {
+        Some(loader) => loader.time_ms(),
+        None => cluster.wait(cluster.site.agreed_time_ms())?,
+    };
     let destination = Destination {
         process,
         last_database: last_database(&described),
         requests,
         written: Cell::new(None),
         shared: shared.clone(),
-        clock: (described.time_ms, Instant::now()),
+        clock: (time_ms, Instant::now()),
     };
     let mut server = Server {
         cluster,

@@ -437,10 +437,12 @@ impl Session {
         self.resume(now_ms, stores);
         self.expire_lookup(now_ms, stores);
         let commands = self.telemetry.tally.flush(&self.door.metrics);
-        if commands > 0 {
+        let has_received = std::mem::take(&mut self.input.has_received);
+        if commands > 0 || has_received || self.input.uploads.is_some() {
             self.client.update(&self.state, self.holdings(), now_ms);
         }
-        if !self.pipeline.is_empty() {
+        // The chunks of a large value are calls, too, and precede their command.
+        if !self.pipeline.is_empty() || !self.calls.is_idle() {
             self.pipeline.forget_pause(now_ms);
             self.restart(now_ms, stores);
             self.poll_jobs(now_ms, stores);

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use common::{Faults, Rng, World};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::text::PIECE_BYTES;
+use rangekv_proto::migration::Phase;
 use rangekv_router_redis::resp::{Limits, Parser};
 use rangekv_router_redis::session::Config;
 use std::collections::{BTreeMap, VecDeque};
@@ -35,9 +36,13 @@ struct Client {
 
 impl Client {
     fn new(seed: u64, faults: Faults, config: Config) -> Self {
+        Client::of(World::with_config(seed, 5, faults, config), config.limits)
+    }
+
+    fn of(world: World, limits: Limits) -> Self {
         Client {
-            world: World::with_config(seed, 5, faults, config),
-            parser: Parser::new(config.limits),
+            world,
+            parser: Parser::new(limits),
             buffer: BytesMut::new(),
             typed: VecDeque::new(),
         }
@@ -53,6 +58,22 @@ impl Client {
         let command = Bytes::from(command);
         let packets = command.chunks(10_000).map(|part| command.slice_ref(part));
         self.typed.extend(packets);
+    }
+
+    /// Sends up to so many packets, as far as the door takes them, and lets `ms` pass.
+    fn run(&mut self, mut packets: usize, ms: u64) {
+        for _ in 0..ms {
+            let World {
+                session, fake, now, ..
+            } = &mut self.world;
+            let (parser, buffer) = (&mut self.parser, &mut self.buffer);
+            while session.take_in(parser, buffer, &mut Vec::new(), *now, &**fake) && packets > 0 {
+                buffer.extend_from_slice(&self.typed.pop_front().unwrap_or_default());
+                session.note_received();
+                packets -= 1;
+            }
+            self.world.step();
+        }
     }
 
     /// Runs until all commands are answered. Returns the replies.
@@ -422,5 +443,51 @@ fn answered_writes_to_other_keys_behind_a_get_do_not_disturb_it() {
             bulk(&client.replies()[0]).is_some_and(|read| read == value),
             "seed {seed}"
         );
+    }
+}
+
+#[test]
+fn a_refused_chunk_goes_to_the_new_leader_at_once() {
+    let config = config(1_000, PIECE_BYTES);
+    let mut client = Client::new(1, Faults::default(), config);
+    client.ask(&[b"SET", b"k", b"short"]);
+    client.world.fake.transfer(0, 2);
+    let began = client.world.now;
+    assert_eq!(client.ask(&[b"SET", b"k", &filling(5_000, 1)]), "+OK\r\n");
+    let took_ms = client.world.now - began;
+    assert!(took_ms < config.deadline_ms / 10, "{took_ms} ms");
+}
+
+#[test]
+fn a_refused_chunk_waits_for_the_end_of_a_migration() {
+    let world = crate::sessions::migration::interleaved();
+    let mut client = Client::of(world, Limits::default());
+    let value = filling(2 << 20, 1);
+    client.world.fake.set_down(true);
+    client.send(&[b"SET", b"k", &value]);
+    client.run(50, 100);
+    client.world.door.set_migration(Phase::Paused, 15);
+    client.world.fake.set_down(false);
+    // Nothing copies records here, so a chunk in the old layout would be lost.
+    client.run(0, 2_000);
+    client.world.door.set_migration(Phase::Switched, 15);
+    assert_eq!(client.replies(), ["+OK\r\n"]);
+    assert!(bulk(&client.ask(&[b"GET", b"k"])).is_some_and(|read| read == value));
+}
+
+#[test]
+fn a_client_is_not_idle_while_a_long_command_arrives() {
+    for name in ["SET", "RPUSH"] {
+        let mut client = Client::new(1, Faults::default(), Config::default());
+        client.send(&[name.as_bytes(), b"k", &filling(2 << 20, 1)]);
+        for _ in 0..5 {
+            client.run(1, 900);
+        }
+        let world = &mut client.world;
+        world.door.sample(world.now);
+        let other = common::session(&world.door, 2);
+        let _sender = std::mem::replace(&mut world.session, other);
+        let list = world.ask("CLIENT LIST");
+        assert_eq!(list.matches(" idle=0 ").count(), 2, "{name}: {list}");
     }
 }

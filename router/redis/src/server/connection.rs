@@ -214,6 +214,7 @@ impl Connection {
         };
         if executed && self.ready.read && self.read(&mut scratch[..room]) {
             received = self.buffer.len() - unread;
+            self.session.note_received();
             executed = self.execute_buffered(now_ms, stores);
         }
         if self.is_due(now_ms) {
@@ -248,10 +249,13 @@ impl Connection {
             }
         }
         let unsent = self.session.replies().len();
-        self.client.buffers(self.buffer.len(), unsent);
+        let unexecuted = self.buffer.len() + self.session.upload_bytes();
+        self.client.buffers(unexecuted, unsent);
         let replies = self.session.replies().capacity();
         self.client.capacities(self.buffer.capacity(), replies);
         if self.session.is_finished() && self.session.replies().is_empty() {
+            // Its timer would stay due throughout the farewell.
+            self.backlog = Backlog::default();
             return if self.session.is_refused() && self.unauthenticated.is_none() && !self.is_broken
             {
                 self.bid_farewell(scratch, now_ms)

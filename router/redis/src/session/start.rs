@@ -21,6 +21,7 @@ use rangekv_proto::ClusterVersion;
 use rangekv_proto::Route;
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::{Call, Dispatcher, Outcome};
+use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use std::sync::Arc;
 
@@ -237,7 +238,17 @@ impl Session {
                 }
             },
             Some(Stage::Running(_)) => self.calls.lookup(&call.key),
-            None if self.is_arriving(number) => self.calls.lookup(&call.key),
+            None if self.is_arriving(number) => {
+                if self.migration_pause_end_ms.is_some() || !self.state.db.contains(&call.key) {
+                    // The upload sends it again after the pause, in the new layout.
+                    return Some(Outcome {
+                        id: call.id,
+                        result: Err(DoorError::Unavailable("its database migrates".into())),
+                        range_end: Bytes::new(),
+                    });
+                }
+                self.calls.lookup(&call.key)
+            }
             // It is a chunk of an upload that was given up.
             _ => return None,
         };

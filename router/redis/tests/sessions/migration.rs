@@ -22,7 +22,7 @@ impl Node for Migrating {
 }
 
 /// A connection to database 1 in the old layout.
-fn interleaved() -> World {
+pub fn interleaved() -> World {
     let mut world = World::new(7, 3, Faults::default());
     let cache = world.door.cache.clone();
     world.door = Arc::new(door(Config::default(), cache, Arc::new(Migrating)));

@@ -6,7 +6,7 @@ mod blocking;
 use crate::common;
 mod databases;
 mod keyspace;
-mod migration;
+pub mod migration;
 mod pairs;
 mod ranges;
 mod rate_limits;

@@ -22,7 +22,7 @@ impl Session {
     /// Bytes of the connection's unanswered commands, of those that it has queued since `MULTI`, and of its replies.
     pub(crate) fn memory_bytes(&self) -> usize {
         let queued = self.transaction.queued().map_or(0, |(_, bytes)| bytes);
-        self.pipeline.held_bytes() + queued + self.output.buffer.len()
+        self.pipeline.held_bytes() + self.upload_bytes() + queued + self.output.buffer.len()
     }
 
     /// Ends the connection because memory is short. Commands that have begun are still answered.

@@ -38,6 +38,8 @@ pub(crate) struct Input {
     pub uploads: Option<Box<Uploads>>,
     /// No bytes had been received behind the last command when it was taken in.
     pub is_last_received: bool,
+    /// Bytes have come in this turn.
+    pub has_received: bool,
 }
 
 /// The large values of a command that is arriving.
@@ -149,6 +151,24 @@ impl Uploads {
 }
 
 impl Session {
+    /// Takes in that bytes have come. As in Redis, a client is not idle while a long command arrives.
+    pub fn note_received(&mut self) {
+        self.input.has_received = true;
+    }
+
+    /// Bytes of the arriving value that its range has not confirmed.
+    #[inline]
+    pub(crate) fn upload_bytes(&self) -> usize {
+        let arriving = self
+            .input
+            .uploads
+            .as_ref()
+            .and_then(|it| it.arriving.as_ref());
+        arriving.map_or(0, |it| {
+            it.gathered.len() + it.chunks.iter().map(Bytes::len).sum::<usize>()
+        })
+    }
+
     /// Executes the commands that were received, as far as they may be taken in now. Returns
     /// whether more may be taken in.
     pub fn take_in(

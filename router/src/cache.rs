@@ -16,10 +16,16 @@ mod shared;
 pub use shared::{SharedCache, Snapshot};
 
 use crate::bugs::{self, Bug};
+use crate::dispatch::PROBE_TERM;
 use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, RequestError, Route, StoreId};
 use std::sync::Arc;
 
-/// Where a request was sent that came back with an error.
+/// A request that is unanswered for so long may be lost, in a store that is silent or [deposed](SentTo::is_deposed), ms.
+pub(crate) const LOST_AFTER_MS: u64 = 1_000;
+/// From then on its sender looks at this interval whether it is, ms.
+pub(crate) const LOST_LOOK_MS: u64 = 250;
+
+/// Where a request was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SentTo {
     /// The range that the request was for.
@@ -30,6 +36,16 @@ pub struct SentTo {
     pub store: StoreId,
     /// The term that the request carried; 0 = any.
     pub term: u64,
+}
+
+impl SentTo {
+    /// Whether the range, which holds `key`, has a later leader. If the old one has hung, its response never comes, although its
+    /// connection lasts. A node can't always see that it is [silent](crate::stores::Stores::is_silent): they may share no range.
+    pub(crate) fn is_deposed(&self, routes: &Routes, key: &[u8]) -> bool {
+        let route = routes.lookup(key).filter(|it| it.range.id == self.range);
+        let leader = route.and_then(|route| route.leader);
+        self.term > PROBE_TERM && leader.is_some_and(|it| it.term > self.term)
+    }
 }
 
 /// The known routes, as an immutable value: each change makes a new one.

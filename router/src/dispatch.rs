@@ -34,7 +34,7 @@ pub(crate) use lane::PROBE_TERM;
 pub use single::{Destination, RangeCommand, SingleCall};
 
 use crate::ambiguous_result::Names;
-use crate::cache::{Routes, SentTo, SharedCache, Snapshot};
+use crate::cache::{Routes, SentTo, SharedCache, Snapshot, LOST_AFTER_MS, LOST_LOOK_MS};
 use crate::retry::{Action, Ask, Attempt, Backpressure, DoorError, Policy};
 use crate::stores::Stores;
 use crate::trace::{self, Open};
@@ -48,11 +48,6 @@ use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
 use std::num::NonZeroU64;
 use std::sync::Arc;
-
-/// A call that is unanswered for so long may be waiting for a [silent](Stores::is_silent) store, ms.
-const SILENT_AFTER_MS: u64 = 1_000;
-/// From then on the dispatcher looks at this interval whether it does, ms.
-const SILENT_LOOK_MS: u64 = 250;
 
 /// See the module documentation. One per connection.
 pub struct Dispatcher {
@@ -299,7 +294,7 @@ impl Dispatcher {
             Some(try_ms) => call.deadline_ms.min(now_ms + try_ms),
             None => call.deadline_ms,
         };
-        let look_ms = attempts.try_until_ms.min(now_ms + SILENT_AFTER_MS);
+        let look_ms = attempts.try_until_ms.min(now_ms + LOST_AFTER_MS);
         self.expiry_ms = self.expiry_ms.min(look_ms);
         (attempts.named, attempts.is_extended) = (None, false);
         let body = match &mut self.names {
@@ -411,10 +406,12 @@ impl Dispatcher {
     }
 
     /// Ends the calls whose deadline has passed, and gives up waiting for tries that are unanswered
-    /// for too long, or whose store is silent.
+    /// for too long, or whose store is silent or [deposed](SentTo::is_deposed).
     pub fn on_timer(&mut self, now_ms: u64, stores: &dyn Stores, outcomes: &mut Vec<Outcome>) {
         if self.expiry_ms <= now_ms {
             self.expiry_ms = u64::MAX;
+            self.shared.refresh(&mut self.routes);
+            let mut deposed = Vec::new();
             for i in 0..self.in_flight.len() {
                 let Some(call) = &self.in_flight[i] else {
                     continue;
@@ -424,9 +421,16 @@ impl Dispatcher {
                 let can_end = attempts.named.is_some() || call.read_only && attempts.is_extended;
                 let is_open = can_end && attempts.ambiguous_result.is_none();
                 let asked = attempts.last.filter(|_| is_open);
-                let is_lost = asked.is_some_and(|asked| stores.is_silent(asked.store));
+                // A deposed leader that works answers soon. If it has failed one call, it fails those behind it.
+                let is_old = attempts
+                    .named
+                    .is_none_or(|(_, sent_ms)| now_ms >= sent_ms + LOST_AFTER_MS);
+                let judged = asked.filter(|it| is_old && !deposed.contains(it));
+                deposed.extend(judged.filter(|it| it.is_deposed(&self.routes.cache, &call.key)));
+                let is_lost =
+                    asked.is_some_and(|it| deposed.contains(&it) || stores.is_silent(it.store));
                 if attempts.try_until_ms > now_ms && !is_lost {
-                    let look_ms = attempts.try_until_ms.min(now_ms + SILENT_LOOK_MS);
+                    let look_ms = attempts.try_until_ms.min(now_ms + LOST_LOOK_MS);
                     self.expiry_ms = self.expiry_ms.min(look_ms);
                     continue;
                 }

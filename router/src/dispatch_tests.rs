@@ -165,6 +165,23 @@ fn a_write_to_a_silent_store_is_asked_for_and_its_late_reply_still_counts() {
 }
 
 #[test]
+fn a_write_to_a_deposed_leader_is_asked_for() {
+    let (mut calls, mut outcomes) = (sent(false), Vec::new());
+    let mut route = Route::clone(&calls.lookup(b"b").unwrap());
+    route.leader = Some(LeaderHint {
+        store: StoreId(2),
+        term: 7,
+    });
+    calls.shared.apply_routes([route]);
+    // As on a connection with older calls to other ranges.
+    calls.expiry_ms = 900;
+    calls.on_timer(900, &Silent, &mut outcomes);
+    assert_eq!(calls.recovering, 0, "the old leader may yet answer");
+    calls.on_timer(1_150, &Silent, &mut outcomes);
+    assert!(calls.recovering == 1 && outcomes.is_empty());
+}
+
+#[test]
 fn a_release_is_repeated_until_a_broken_link_is_back() {
     use crate::txn::{lock_resolver::LOCK_RESOLVER_TOKENS, wire::Place, Transactions};
 

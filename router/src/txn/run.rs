@@ -294,9 +294,12 @@ impl TxnRun {
 
     /// When [`on_timer`](Self::on_timer) has something to do.
     pub fn next_timer(&self) -> u64 {
-        self.attempt
-            .id
-            .map_or(self.timer_ms, |_| self.timer_ms.min(self.attempt.stay_ms))
+        let stay_ms = self.attempt.id.map(|_| self.attempt.stay_ms);
+        let look_ms = (self.round.open > 0).then_some(self.round.look_ms);
+        stay_ms
+            .into_iter()
+            .chain(look_ms)
+            .fold(self.timer_ms, u64::min)
     }
 
     /// Handles what is due.
@@ -305,7 +308,10 @@ impl TxnRun {
             self.attempt.stay_ms = io.now_ms + STAY_MS;
             self.stay(false, io);
         }
-        if io.now_ms < self.next_timer() {
+        if let Some(flow) = self.give_up_lost_call(io) {
+            return self.follow(flow, io);
+        }
+        if io.now_ms < self.timer_ms {
             return None;
         }
         let flow = match &self.stage {

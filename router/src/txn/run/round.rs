@@ -3,6 +3,7 @@
 //! Invariant: each round has tokens of its own, so a late response to an earlier one never counts.
 
 use super::Io;
+use crate::cache::LOST_AFTER_MS;
 use crate::trace::Asked;
 use crate::txn::wire::Place;
 use crate::txn::work::Vote;
@@ -17,6 +18,8 @@ pub(super) struct Round {
     pub first_token: u64,
     /// How many calls have no response yet.
     pub open: usize,
+    /// When to look whether one of those is lost.
+    pub look_ms: u64,
     /// One for each command.
     pub replies: Vec<Vote>,
     /// Of the transaction's trace, which also hears what all rounds have asked.
@@ -64,6 +67,7 @@ impl Round {
             is_open: true,
         });
         self.open += 1;
+        self.look_ms = io.now_ms + LOST_AFTER_MS;
         self.asked.note(place.range, place.store);
         place.send(body, self.mark, io.stores, io.sink, token);
     }

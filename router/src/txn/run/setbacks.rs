@@ -2,8 +2,9 @@
 
 use super::forwarding::FORWARDS_MAX;
 use super::offload::Held;
+use super::round::Call;
 use super::{candidate, Ended, Failure, Flow, Io, Role, Stage, TxnRun, Unknown};
-use crate::cache::SentTo;
+use crate::cache::{SentTo, LOST_LOOK_MS};
 use crate::dispatch::PROBE_TERM;
 use crate::retry::DoorError;
 use crate::txn::expiring_set::hash;
@@ -186,6 +187,42 @@ impl TxnRun {
             return Flow::End(Err(Failure::Door(error(why.into()))));
         }
         self.retries.after_loss(why)
+    }
+
+    /// Goes on as if the connection had broken, if a call's store is silent or [deposed](SentTo::is_deposed). The stage's timer does not
+    /// do for that: any leader that is at work puts it off.
+    pub(super) fn give_up_lost_call(&mut self, io: Io<'_>) -> Option<Flow> {
+        if self.round.open == 0 || io.now_ms < self.round.look_ms {
+            return None;
+        }
+        // The run's own routes do not change during a try.
+        let routes = self.shared.cache.snapshot().cache;
+        let is_voting = matches!(self.stage, Stage::Voting(_));
+        let is_lost = |call: &Call| {
+            let participant = self.attempt.participants.get(call.participant);
+            // A vote is worth waiting for as long as its store leads, because only it has long replies.
+            participant.is_some_and(|it| call.place.sent_to().is_deposed(&routes, &it.anchor))
+                || !is_voting && io.stores.is_silent(call.place.store)
+        };
+        let Some(call) = self
+            .round
+            .calls
+            .iter()
+            .position(|it| it.is_open && is_lost(it))
+        else {
+            self.round.look_ms = io.now_ms + LOST_LOOK_MS;
+            return None;
+        };
+        let (asked, why) = (
+            self.round.calls[call].place.sent_to(),
+            "no answer in time".into(),
+        );
+        Some(if is_voting {
+            // The participant may be prepared.
+            self.on_range_response(call, Err(RequestError::OutcomeUnknown(why)), io)
+        } else {
+            self.failed(asked, RequestError::Unavailable(why), io)
+        })
     }
 
     /// Some stores have not answered in time.

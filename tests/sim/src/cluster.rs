@@ -356,6 +356,9 @@ pub struct Cluster {
     pub(crate) data_ranges: usize,
 }
 
+/// Enough for all writes of a run.
+const OUTCOME_BYTES_MAX: usize = 1 << 20;
+
 fn draw_tuning(seed: u64, faults: &Faults, workload: &Workload, rng: &mut SmallRng) -> Tuning {
     let small = faults.small_logs;
     Tuning {
@@ -368,6 +371,12 @@ fn draw_tuning(seed: u64, faults: &Faults, workload: &Workload, rng: &mut SmallR
         evaluation_steps_max: [4_000, 12, 3, 1][rng.random_range(0..4)],
         segment_bytes: if small { 8 << 10 } else { 256 << 10 },
         collected_bytes_max: [1 << 20, 16 << 10, 0][(seed % 3) as usize],
+        // In some seeds replicas soon forget what became of writes.
+        outcome_bytes_max: if seed.is_multiple_of(4) {
+            128
+        } else {
+            OUTCOME_BYTES_MAX
+        },
         // Leaders forget steps only when doors stand still for seconds. Some runs make that frequent.
         reserved_ms: match workload.cross_range {
             Some(_) if seed.is_multiple_of(5) => 0,
@@ -418,6 +427,18 @@ impl Cluster {
         trace: bool,
     ) -> Result<Cluster, String> {
         Cluster::configured(seed, faults, workload, trace, |_| {})
+    }
+
+    /// For scenarios in which no command may fail. Some seeds draw limits that are so small that commands fail without any fault.
+    pub(crate) fn with_usual_limits(
+        seed: u64,
+        faults: Faults,
+        workload: Workload,
+    ) -> Result<Cluster, String> {
+        Cluster::configured(seed, faults, workload, false, |it| {
+            it.door_config = DoorConfig::default();
+            it.tuning.outcome_bytes_max = OUTCOME_BYTES_MAX;
+        })
     }
 
     /// `configure` may change the settings that the seed has drawn, before there are machines.

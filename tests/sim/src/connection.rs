@@ -5,6 +5,7 @@
 //! - Each command is answered within its deadline, possibly with an error. Only commands behind a keyspace scan over all
 //!   ranges may take longer, commands to a paused store, and those on which a store says that it is at work. Commands behind a `WATCH` are processed after its
 //!   reply, and their time starts then.
+//! - A session does not spin: a timer that is due does not stay due.
 //! - `MGET`, `DEL` and `EXISTS` of several keys count as one operation on each key, because they promise
 //!   nothing more across ranges. The two keys of a pair lie in one range and count as one object.
 //! - In one seed of three, even short values travel like large ones: ahead of their command, and in chunks.
@@ -88,6 +89,8 @@ pub struct Connection {
     pub session: Option<Session>,
     /// When the session's timer goes off.
     pub timer_at: Option<Time>,
+    /// How many turns in a row have ended with that timer due.
+    pub busy_turns: u32,
     /// Number of the valid wake-up. Earlier ones are ignored.
     pub wake: u64,
     /// The store's parser, created with the first byte.
@@ -122,6 +125,7 @@ impl Connection {
             generation: 0,
             session: None,
             timer_at: None,
+            busy_turns: 0,
             wake: 0,
             parser: None,
             received: BytesMut::new(),

@@ -36,6 +36,9 @@ use std::time::Duration;
 /// How often a process learns which links are up, and wakes its sessions.
 const LOOK: Time = 50 * MS;
 
+/// A session with a due timer has a turn every 10 µs. One that has done so many in a row is spinning.
+const BUSY_TURNS_MAX: u32 = 2_000;
+
 /// A door tries a client's command or transaction for so long.
 pub(crate) const TIME_BUDGET: Duration = Duration::from_millis(2_500);
 
@@ -218,6 +221,15 @@ impl Cluster {
         session.pump(now_ms, machine);
         let replies = session.replies().split().freeze();
         let timer = session.next_timer();
+        let c = &mut self.connections[connection];
+        let is_due = timer.is_some_and(|at_ms| at_ms <= now_ms);
+        c.busy_turns = if is_due { c.busy_turns + 1 } else { 0 };
+        if c.busy_turns > BUSY_TURNS_MAX {
+            return Err(format!(
+                "a session spins at {now_ms} ms, with its timer at {timer:?}: {}",
+                c.show()
+            ));
+        }
         if let Some(at_ms) = timer {
             // The timer may fire early, but never late. If it is due already, it fires soon.
             let due = self.nodes[node].clock.when(at_ms * MS);

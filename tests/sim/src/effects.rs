@@ -6,7 +6,7 @@ use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::requests::is_final;
 use crate::world::random::exponential;
 use crate::world::runtime::{Effect, RpcSender, SimWorld};
-use crate::world::schedule::MS;
+use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
@@ -17,8 +17,8 @@ use rangekv_node::operator::{self, commands};
 use rangekv_node::rpc::Rpc;
 use rangekv_node::world::World;
 use rangekv_proto::backup::{order, question, Answer};
-use rangekv_proto::internal::{SequencerRequest, TxnReply, TxnRequest};
-use rangekv_proto::{Body, PeerCall, ReplySink, RequestError, Response, StoreId};
+use rangekv_proto::internal::{txn_request, SequencerRequest, TxnReply, TxnRequest};
+use rangekv_proto::{AttemptId, Body, PeerCall, ReplySink, RequestError, Response, StoreId};
 use rangekv_router::txn::snapshot_read;
 use rangekv_store::event::is_refusable;
 use std::sync::Arc;
@@ -43,6 +43,8 @@ pub(crate) struct OpenCall {
     token: u64,
     /// How many ids it asks of range 1.
     ids: Option<u64>,
+    /// When it was sent, if it is the `Prepare` of a group commit.
+    group_sent_at: Option<Time>,
 }
 
 /// A request to a gRPC service.
@@ -162,11 +164,14 @@ impl Cluster {
         }
         self.count_call(&sent);
         FaultyCollector::divert(&mut sent);
-        let (ids, process) = (
-            crate::placement::ids_asked(&sent),
-            self.nodes[node].process(),
-        );
-        process.calls.insert(id, OpenCall { sink, token, ids });
+        let open = OpenCall {
+            sink,
+            token,
+            ids: crate::placement::ids_asked(&sent),
+            group_sent_at: prepares_group(&sent).then(|| self.schedule.now()),
+        };
+        let process = self.nodes[node].process();
+        process.calls.insert(id, open);
         let call = StoreCall {
             node,
             id,
@@ -300,7 +305,16 @@ impl Cluster {
         } else {
             self.counts.at_work += 1;
             open.sink.at_work(open.token);
+            let group_sent_at = open.group_sent_at;
             process.calls.insert(call.id, open);
+            // The members of a group get more time, and their sessions don't hear of it.
+            for c in 0..self.connections.len() {
+                let connection = &self.connections[c];
+                let may_be_member = |sent_at| connection.is_waiting_since(sent_at + 1);
+                if connection.node == call.node && group_sent_at.is_some_and(may_be_member) {
+                    self.give_more_time(c);
+                }
+            }
         }
         self.answer_sessions(call.node)
     }
@@ -411,6 +425,19 @@ fn asked(call: &PeerCall) -> String {
         PeerCall::Sequencer(request) => format!("{:?}", SequencerRequest::decode(request.clone())),
         other => format!("{other:?}"),
     }
+}
+
+fn prepares_group(call: &PeerCall) -> bool {
+    let PeerCall::Range(request) = call else {
+        return false;
+    };
+    let Body::Txn(message) = &request.body else {
+        return false;
+    };
+    TxnRequest::decode(message.clone()).is_ok_and(|it| {
+        matches!(it.kind, Some(txn_request::Kind::Prepare(_)))
+            && it.attempt.is_some_and(|id| AttemptId::from(&id).is_group())
+    })
 }
 
 /// A message about a transaction or a named write; empty for other requests.

@@ -81,6 +81,8 @@ pub struct Tuning {
     pub chunk_records_max: usize,
     /// Steps after which an evaluation continues outside the worker.
     pub evaluation_steps_max: u64,
+    /// What a replica remembers of the outcomes of writes, bytes.
+    pub outcome_bytes_max: usize,
     /// How long reservations last without a sign of their transaction, ms.
     pub reserved_ms: u64,
     /// Helpers to which each worker assigns replicas.
@@ -252,12 +254,7 @@ impl Node {
             evaluation_steps_max: self.tuning.evaluation_steps_max,
             clear_records_min: (self.seed % 3).max(1) as usize,
             entry_bytes_max: 4 << 10,
-            // In some seeds replicas soon forget what became of writes.
-            outcome_bytes_max: if self.seed.is_multiple_of(4) {
-                128
-            } else {
-                1 << 20
-            },
+            outcome_bytes_max: self.tuning.outcome_bytes_max,
             log_keep_bytes: self.tuning.log_keep_bytes,
             log_max_bytes: self.tuning.log_max_bytes,
             log_total_bytes_max: self.tuning.log_max_bytes * 64,

@@ -535,6 +535,8 @@ fn leaders_leave_a_disk_that_fills() {
 #[test]
 fn clients_of_all_nodes_are_served_while_a_disk_hangs() {
     each_seed("hang_disk", hang_disk, 1..4);
+    // A read across ranges waits for the hung store, while another leader is at work.
+    each_seed("hang_disk", hang_disk, 15..16);
 }
 
 #[test]
@@ -621,22 +623,35 @@ mod seeds {
         backups: 3_000 of RunParameters::of_backups,
     }
 
-    #[test]
-    #[ignore = "long tier"]
-    fn scenarios() {
-        lose_zones_with(seeds(8));
-        settle_under_each_load(seeds(3));
-        limp_in_each_way(seeds(20));
-        limp_everywhere(seeds(10));
-        each_seed("fill_disks", fill_disks, seeds(20));
-        each_seed("hang_disk", hang_disk, seeds(60));
-        each_seed("change_records", change_records, seeds(60));
-        each_seed("replace_store", replace_store, seeds(20));
-        each_seed("stop_together", stop_together, seeds(20));
-        each_seed("kill_link", |seed| kill_link(seed, true), seeds(20));
-        hold_each_outage(seeds(10));
-        each_seed("lose_one_of_three", lose_one_of_three, seeds(10));
-        each_seed("reshape_in_health", reshape_in_health, seeds(10));
+    /// Each is a test of its own, so that one failure hides no other.
+    mod scenarios {
+        use super::*;
+
+        macro_rules! scenarios {
+            ($($name:ident: $run:expr,)+) => {$(
+                #[test]
+                #[ignore = "long tier"]
+                fn $name() {
+                    $run;
+                }
+            )+};
+        }
+
+        scenarios! {
+            lost_zones: lose_zones_with(seeds(8)),
+            steady_loads: settle_under_each_load(seeds(3)),
+            one_slow_store: limp_in_each_way(seeds(20)),
+            all_stores_slow: limp_everywhere(seeds(10)),
+            full_disks: each_seed("fill_disks", fill_disks, seeds(20)),
+            hung_disk: each_seed("hang_disk", hang_disk, seeds(60)),
+            changed_records: each_seed("change_records", change_records, seeds(60)),
+            replaced_store: each_seed("replace_store", replace_store, seeds(20)),
+            stopped_stores: each_seed("stop_together", stop_together, seeds(20)),
+            dead_link: each_seed("kill_link", |seed| kill_link(seed, true), seeds(20)),
+            outages: hold_each_outage(seeds(10)),
+            one_failure_left: each_seed("lose_one_of_three", lose_one_of_three, seeds(10)),
+            reshaped_ranges: each_seed("reshape_in_health", reshape_in_health, seeds(10)),
+        }
     }
 }
 

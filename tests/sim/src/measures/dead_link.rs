@@ -29,7 +29,7 @@ pub fn kill_link(seed: u64, is_relayed: bool) -> Result<Time, String> {
     (faults.stores, faults.sync_mean) = ([5, 3][(seed % 2) as usize], MS / 2);
     let mut workload = Workload::even(16, 6, 100 * MS);
     workload.clients = 1;
-    let mut cluster = Cluster::with_workload(seed, faults, workload, false)?;
+    let mut cluster = Cluster::with_usual_limits(seed, faults, workload)?;
     cluster.keeps_pace = true;
     cluster.run_until(8 * SEC)?;
 

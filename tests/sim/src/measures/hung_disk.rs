@@ -19,14 +19,7 @@ pub fn hang_disk(seed: u64) -> Result<Time, String> {
     (faults.stores, faults.sync_mean) = ([3, 5, 3][(seed % 3) as usize], MS / 2);
     let mut workload = Workload::even(30, 12, 80 * MS);
     workload.clients = 1;
-    let mut cluster = Cluster::with_workload(seed, faults, workload, false)?;
-    // Doors with the product's own deadline and sizes.
-    cluster.door_config = Default::default();
-    for node in 0..cluster.nodes.len() {
-        cluster.nodes[node].door = cluster.door_config;
-        cluster.crash_node(node, false);
-        cluster.start_node(node)?;
-    }
+    let mut cluster = Cluster::with_usual_limits(seed, faults, workload)?;
     cluster.keeps_pace = true;
     cluster.run_until(8 * SEC)?;
     let used = &cluster.workload.keys[0].record;

@@ -58,7 +58,8 @@ pub fn limp(seed: u64, limp: Limp) -> Result<Time, String> {
     let began = cluster.schedule.now();
     match limp {
         Limp::Disk => cluster.nodes[node].sync_mean = rng.random_range(200 * MS..400 * MS),
-        Limp::Core => cluster.nodes[node].core_wait = rng.random_range(60 * MS..120 * MS),
+        // Half of the waits are below 0.7 of this mean. Nearer to the floor of 30 ms, the store is well now and then.
+        Limp::Core => cluster.nodes[node].core_wait = rng.random_range(100 * MS..160 * MS),
         Limp::Network => cluster
             .net
             .detour(node, rng.random_range(250 * MS..400 * MS)),

@@ -6,6 +6,8 @@
 //!
 //! - A range is reported if it has changed since the last report that was *answered*. So the next
 //!   heartbeat makes up for a lost one.
+//! - An unanswered heartbeat may have arrived, and may even be taken in after the next one. So its ranges are reported
+//!   until two heartbeats in a row are answered.
 //! - All ranges are reported to a new leader of the placement driver, which starts without any
 //!   state. They are also reported when the store no longer leads a range, because only a full
 //!   report shows that.
@@ -20,7 +22,7 @@ use rangekv_proto::internal::{
     StoreRecord,
 };
 use rangekv_proto::{ClusterVersion, Route, StoreId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Minimum time between two heartbeats, however much changes.
 pub const GAP_MS: u64 = 50;
@@ -107,6 +109,8 @@ pub struct HeartbeatState {
     /// By range: the last report that the placement driver's leader of `placement_term` has
     /// acknowledged.
     acknowledged: BTreeMap<u64, RangeReport>,
+    /// The ranges of which it may have another report than that.
+    unacknowledged: BTreeSet<u64>,
     placement_term: u64,
     routes_seen: u64,
     /// See [`want_routes`](Self::want_routes).
@@ -134,6 +138,8 @@ struct Sent {
     at_ms: u64,
     full: bool,
     ranges: BTreeMap<u64, RangeReport>,
+    /// The heartbeat before it was given up.
+    follows_unanswered: bool,
     /// It said that the store counts as slow.
     slow: bool,
 }
@@ -195,20 +201,21 @@ impl HeartbeatState {
             .into_iter()
             .filter_map(|r| Some((r.range.as_ref()?.id, r)))
             .collect();
+        let mut reported = self.acknowledged.keys().chain(&self.unacknowledged);
         let full = self.full_wanted
             || self
                 .full_ms
                 .is_none_or(|last| now_ms.saturating_sub(last) >= FULL_MS)
-            || self.acknowledged.keys().any(|id| !led.contains_key(id));
+            || reported.any(|id| !led.contains_key(id));
         let news = |id: &u64, report: &RangeReport| {
-            self.acknowledged
-                .get(id)
-                .is_none_or(|known| differs(known, report))
+            let known = self.acknowledged.get(id);
+            self.unacknowledged.contains(id) || known.is_none_or(|known| differs(known, report))
         };
         let ranges: BTreeMap<u64, RangeReport> = led
             .into_iter()
             .filter(|(id, report)| full || news(id, report))
             .collect();
+        self.unacknowledged.extend(ranges.keys());
         let wants_all = self.routes_wanted && now_ms >= self.all_routes_at_ms;
         if wants_all {
             self.routes_wanted = false;
@@ -242,6 +249,7 @@ impl HeartbeatState {
             has_sentinel_clients: vitals.has_sentinel_clients,
             announced_gateways: vitals.announced_gateways,
         };
+        let follows_unanswered = self.failed || self.sent.is_some();
         self.ticket += 1;
         self.urgent = false;
         self.failed = false;
@@ -251,6 +259,7 @@ impl HeartbeatState {
             at_ms: now_ms,
             full,
             ranges,
+            follows_unanswered,
             slow: self.slow.is_some(),
         });
         (self.ticket, heartbeat)
@@ -335,6 +344,9 @@ impl HeartbeatState {
         let Some(sent) = sent else {
             return;
         };
+        if !sent.follows_unanswered {
+            self.unacknowledged.clear();
+        }
         if sent.full {
             self.full_wanted = false;
             self.full_ms = Some(now_ms);

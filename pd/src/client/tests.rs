@@ -321,3 +321,29 @@ proptest! {
         prop_assert!(cluster.agreed());
     }
 }
+
+#[test]
+fn a_heartbeat_that_was_given_up_leaves_no_stale_report_behind() {
+    let (cluster, store) = (Cluster::new(), StoreId(1));
+    let mut state = HeartbeatState::new(store, 70);
+    // Returns the ticket, and the number of reported ranges.
+    let build = |state: &mut HeartbeatState, lagging: &[u64]| {
+        let mut vitals = cluster.vitals(store);
+        vitals.led[0].lagging = lagging.to_vec();
+        let (ticket, heartbeat) = state.build(0, vitals);
+        (ticket, heartbeat.ranges.len())
+    };
+    let answer = |state: &mut HeartbeatState, ticket| {
+        state.reply(0, ticket, &HeartbeatReply::default()).unwrap();
+    };
+    let (first, _) = build(&mut state, &[]);
+    answer(&mut state, first);
+
+    let (given_up, _) = build(&mut state, &[9]);
+    state.failed(given_up);
+    for expected in [1, 1, 0] {
+        let (ticket, count) = build(&mut state, &[]);
+        assert_eq!(count, expected);
+        answer(&mut state, ticket);
+    }
+}

@@ -458,8 +458,9 @@ fn print_backup_commands(
         ("", "")
     };
     println!(
-        "The backup takes a restore point each second. Lose all data, and bring it back:
-  sleep 2; before=$(date +%s); redis-cli {tls}-p {redis} FLUSHALL
+        "The backup takes a restore point each second. Wait for one, lose all data, and bring it back:
+  redis-cli {tls}-p {redis} SAVE; sleep 1; before=$(date +%s)
+  redis-cli {tls}-p {redis} FLUSHALL
   {rangekv} backup list --from {target}
   {rangekv} restore --from {target} --at @$before --database 0 {secure}--endpoints 127.0.0.1:{grpc}"
     );

@@ -42,9 +42,9 @@ class Drill(Base):
         desk.insist(*block("docs/tutorial.md", "ctl why"))
         said = desk.type(*block("docs/tutorial.md", "MSET"))
         assert said == "OK\n90\n110", said
-        assert desk.type(*block("docs/tutorial.md", "FLUSHALL")) == "OK\n0"
-        said = desk.type(*block("docs/tutorial.md", "rangekv restore"))
-        assert said.endswith("Lisbon"), said
+        assert desk.insist(*block("docs/tutorial.md", "FLUSHALL")) == "OK\nOK\n0"
+        said = desk.type(*block("docs/tutorial.md", "rangekv restore"), "redis-cli MGET alice bob")
+        assert said.endswith("Lisbon\n90\n110"), said
         desk.type(*block("docs/tutorial.md", "rangekv export"))
 
     def test_G3_http_and_search(self):
@@ -61,8 +61,8 @@ class Drill(Base):
     def test_G5_the_demo_loses_a_store(self):
         self.desk.insist(*block("docs/tutorial.md", "transfer-leader"))
         self.desk.type(self.kill)
-        assert self.desk.insist(*block("docs/tutorial.md", "SET survived")) == "90\n110\nOK"
-        assert self.desk.insist("redis-cli GET greeting") == "hello"
+        said = self.desk.insist(*block("docs/tutorial.md", "SET survived"), "redis-cli GET greeting")
+        assert said == "90\n110\nOK\nhello", said
 
     def test_G6_a_cluster_of_one_imports_a_file(self):
         exported = (self.desk.home / "dump.rdb").read_bytes()

@@ -2,6 +2,7 @@
 
 use super::log::{log, LogFiles, LogFormat};
 use super::process::{run, Stop};
+use crate::node::memory::disable_huge_pages;
 use crate::node::options::NodeOptions;
 use crate::node::snapshots::receive::THREADS as SNAPSHOT_THREADS;
 use crate::terminal::{exit_code, with_causes};
@@ -23,6 +24,7 @@ pub fn start(options: NodeOptions, log_format: LogFormat) -> ExitCode {
     end_with_panics_of_threads();
     keep_files_from_others();
     options.limit_memory();
+    disable_huge_pages();
     if std::env::var_os(ENDS_WITH_PARENT).is_some() {
         let signal = Some(rustix::process::Signal::TERM);
         if let Err(error) = rustix::process::set_parent_process_death_signal(signal) {

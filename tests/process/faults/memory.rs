@@ -86,6 +86,15 @@ fn stores_stay_below_the_limit_of_their_control_group() {
     drop(cluster);
 }
 
+/// With them, the kernel makes memory resident again that the store has given back.
+#[test]
+fn a_store_takes_no_transparent_huge_pages() {
+    let mut cluster = Cluster::serving(1);
+    let pid = cluster.nodes[0].process().pid();
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    assert!(status.contains("THP_enabled:\t0\n"), "{status}");
+}
+
 #[test]
 #[ignore = "long tier"]
 fn greedy_clients_of_any_door_do_not_end_a_store_of_a_cluster() {

@@ -33,7 +33,9 @@ class Resource:
 
 
 RESOURCES = {
-    "memory": Resource("memory, MiB", 0.03, 2, ends_with_process=True),
+    "heap": Resource("allocated memory, MiB", 0.03, 2, ends_with_process=True),
+    # The allocator keeps free blocks for each thread and size, up to the greatest need so far. That has added up to 9 % in a third of an hour.
+    "memory": Resource("resident memory, MiB", 0.10, 2, ends_with_process=True),
     "disk": Resource("disk, MiB", 0.05, 4),
     "files": Resource("file descriptors", 0, 2, ends_with_process=True),
     "threads": Resource("threads", 0, 1, ends_with_process=True),
@@ -73,6 +75,9 @@ def judge(samples):
     if not any(any(it["runs_backup"].values()) for it in samples):
         raise ValueError("no store was seen to run the backup")
     warm, verdicts = [it for it in samples if it["seconds"] >= began], []
+    for store in steady:
+        if not 0.1 < level(warm, "heap", store) / level(warm, "memory", store) < 2:
+            raise ValueError(f"the heap of {store} is miscounted: it is far from its resident memory")
     for name, resource in RESOURCES.items():
         for owner in steady if resource.ends_with_process else owners(samples, name):
             judged = in_usual_role(warm, owner) if resource.ends_with_process else warm

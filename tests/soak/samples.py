@@ -2,8 +2,9 @@
 
   seconds         since the load began
   written_bytes   what the cache has written so far, which is nearly all that is written
-  pid             by store. A store that is down is missing here, and in the next four fields
+  pid             by store. A store that is down is missing here, and in the next five fields
   memory          anonymous resident memory in MiB, by store. The pages of the program's own files don't count
+  heap            MiB that are allocated and not freed, by store
   files, threads  by store
   cpu_seconds     by store, since its start
   runs_backup     by store: whether it runs the continuous backup
@@ -21,10 +22,11 @@ import re
 import statistics
 import urllib.request
 
+import heap
 from growth import MIB
 from lab import cpu_seconds
 
-FIELDS = ["pid", "memory", "files", "threads", "cpu_seconds", "runs_backup", "disk", "latency", "slowest", "gauges"]
+FIELDS = ["pid", "memory", "heap", "files", "threads", "cpu_seconds", "runs_backup", "disk", "latency", "slowest", "gauges"]
 
 
 def take(cluster, archive, times):
@@ -55,11 +57,13 @@ def of_process(process):
     try:
         status = dict(re.findall(r"^(\w+):\s+(\d+)", (directory / "status").read_text(), re.M))
         files, seconds = len(os.listdir(directory / "fd")), cpu_seconds(process)
+        allocated = heap.allocated_bytes(process.pid)
     except OSError:
         return {}
     if "RssAnon" not in status:
         return {}
-    return {"pid": process.pid, "memory": int(status["RssAnon"]) / 1024, "files": files, "threads": int(status["Threads"]), "cpu_seconds": seconds}
+    return {"pid": process.pid, "memory": int(status["RssAnon"]) / 1024, "heap": allocated / MIB, "files": files,
+            "threads": int(status["Threads"]), "cpu_seconds": seconds}
 
 
 def runs_backup(log):

@@ -42,7 +42,8 @@ class Drill(Base):
         desk.insist(*block("docs/tutorial.md", "ctl why"))
         said = desk.type(*block("docs/tutorial.md", "MSET"))
         assert said == "OK\n90\n110", said
-        assert desk.insist(*block("docs/tutorial.md", "FLUSHALL")) == "OK\nOK\n0"
+        said = desk.insist(*block("docs/tutorial.md", "FLUSHALL"))
+        assert said.split() == ["OK", "OK", "0"], said
         said = desk.type(*block("docs/tutorial.md", "rangekv restore"), "redis-cli MGET alice bob")
         assert said.endswith("Lisbon\n90\n110"), said
         desk.type(*block("docs/tutorial.md", "rangekv export"))

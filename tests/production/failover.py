@@ -689,6 +689,15 @@ def vanished_clients(site, proxy, node):
         assert site.redis(node).rpush(key, "job") == 1 and site.redis(node).blpop(key, 1)
 
 
+def take_over(client):
+    """Makes the client's node lead all ranges. It may do so already, if it has won all elections at the start."""
+    try:
+        return client.execute_command("CLUSTER", "FAILOVER")
+    except redis.ResponseError as error:
+        assert "this store leads all ranges" in str(error), str(error)
+        return True
+
+
 def check_on_hosts(fault):
     """The worst case: the node that fails leads all ranges, has all connections of HAProxy's Redis port, and is the first in each list."""
     site = Hosts("h", 3, with_slowsync=fault is hang_disk)
@@ -697,7 +706,7 @@ def check_on_hosts(fault):
     for scheduler in "leader-balance", "slow-store-relief":
         site.ask(f"ctl config set {scheduler} off")
     victim = until("a master", lambda: site.master(site.nodes[0]))
-    until("the master leads all ranges", lambda: site.redis(victim).execute_command("CLUSTER", "FAILOVER"))
+    until("the master leads all ranges", lambda: take_over(site.redis(victim)))
     site.sentinels.sort(key=lambda it: it[0] != victim.host)
     proxy = Proxy(site)
     with vanished_clients(site, proxy, next(it for it in site.nodes if it is not victim)):

@@ -375,7 +375,7 @@ pub(super) fn give_back() {
 /// Turns transparent huge pages off for this process and its children (prctl(2), `PR_SET_THP_DISABLE`).
 ///
 /// The allocator asks for them. The kernel then fills up every 2 MiB of the heap in which one page is in use, and so
-/// undoes [`give_back`]: even an idle process grows, by 100 MiB a minute with the kernel's defaults.
+/// undoes [`give_back`]: even an idle process grows, by up to 100 MiB a minute with the kernel's defaults.
 #[allow(unsafe_code)]
 pub fn disable_huge_pages() {
     let (yes, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);

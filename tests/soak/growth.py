@@ -34,7 +34,7 @@ class Resource:
 
 RESOURCES = {
     "heap": Resource("allocated memory, MiB", 0.03, 2, ends_with_process=True),
-    # The allocator keeps free blocks for each thread and size, up to the greatest need so far. That has added up to 9 % in a third of an hour.
+    # The allocator keeps free blocks for each thread and size, up to the greatest need so far. docs/design/reliability.md has figures.
     "memory": Resource("resident memory, MiB", 0.10, 2, ends_with_process=True),
     "disk": Resource("disk, MiB", 0.05, 4),
     "files": Resource("file descriptors", 0, 2, ends_with_process=True),

@@ -91,7 +91,7 @@ class Growth(unittest.TestCase):
             del sample["latency"]["n1"]
         self.assertRaisesRegex(ValueError, "no samples", growth.judge, samples)
 
-    def test_the_heap_of_this_allocator_can_be_read(self):
+    def test_the_allocator_has_the_version_whose_layout_is_known(self):
         heap.check_layout()
 
 

@@ -65,7 +65,11 @@ mine = second.execute_command("CLUSTER", "MYID")
 
 
 def leads_what_it_holds():
-    assert second.execute_command("CLUSTER", "FAILOVER") == "OK"
+    try:
+        assert second.execute_command("CLUSTER", "FAILOVER") == "OK"
+    except redis.ResponseError as error:
+        # As in Redis, a master refuses. This one may lead all by chance, or since the last attempt.
+        assert "this store leads all ranges" in str(error), str(error)
     return not [
         entry
         for entry in second.execute_command("CLUSTER", "SLOTS")

@@ -483,7 +483,11 @@ fn take_over(node: &Node) {
     let mut con = connect(node, ProtocolVersion::RESP2);
     let me: String = cmd("CLUSTER").arg("MYID").query(&mut con).unwrap();
     until(&format!("{} leads everything", node.name), || {
-        let () = transient(cmd("CLUSTER").arg("FAILOVER").query(&mut con))?;
+        match cmd("CLUSTER").arg("FAILOVER").query::<()>(&mut con) {
+            // It refuses if it leads all ranges already, or if a transfer fails. The slots tell which.
+            Err(error) if error.code() == Some("ERR") => println!("{error}"),
+            answer => transient(answer)?,
+        }
         let nodes: String = transient(cmd("CLUSTER").arg("NODES").query(&mut con))?;
         let mine = nodes.lines().find(|line| line.starts_with(&me));
         let slots = mine.map(|line| line.split(' ').skip(8).collect::<Vec<_>>());

@@ -6,15 +6,29 @@
 //! Clients that subscribe to `+switch-master` cut their connections when they learn of another master, by that message or by asking, and
 //! send their unanswered commands again. So while a node has such subscribers, it names the same store for as long as that one serves.
 
+use crate::identity::book::StoreEntry;
 use crate::Node;
 use rangekv_pd::state::StoreState;
 use rangekv_proto::StoreId;
 use rangekv_store::shared::Presence;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// A store that the placement driver has answered so lately is not cut off.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
+
+/// Whether the `reached` stores are a majority of `me` and those that may have a Redis door.
+fn is_majority(
+    book: &BTreeMap<StoreId, StoreEntry>,
+    me: StoreId,
+    reached: impl Fn(StoreId) -> bool,
+) -> bool {
+    let stores = book
+        .iter()
+        .filter(|it| *it.0 == me || it.1.may_have_redis_door());
+    2 * stores.clone().filter(|it| reached(*it.0)).count() > stores.count()
+}
 
 impl Node {
     /// A stuck worker hears nothing, so what it has heard last does not count.
@@ -39,8 +53,8 @@ impl Node {
     }
 
     fn reaches_majority(&self) -> bool {
-        let stores = self.stores_for_clients();
-        2 * stores.iter().filter(|it| self.reaches(**it)).count() > stores.len()
+        let me = self.identity.store_id();
+        is_majority(&self.book.all(), me, |it| self.reaches(it))
     }
 
     /// The placement driver's choice for the name at `index`, as it was last heard.
@@ -113,5 +127,34 @@ impl Node {
             Some((name.clone(), best?.0))
         };
         names.iter().enumerate().filter_map(choose).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether store 1 has a majority if it reaches the stores up to `last`. Each store is given by its incarnation and Redis address.
+    fn has_majority(stores: &[(u64, &str)], last: u64) -> bool {
+        let entries = stores.iter().map(|&(incarnation, redis)| StoreEntry {
+            incarnation,
+            redis: redis.into(),
+            ..StoreEntry::default()
+        });
+        let book = BTreeMap::from_iter((1..).map(StoreId).zip(entries));
+        is_majority(&book, StoreId(1), |it| it.0 <= last)
+    }
+
+    #[test]
+    fn a_store_that_has_not_heard_of_the_doors_of_others_is_no_majority_by_itself() {
+        let founders = [(7, "a:6379"), (0, ""), (0, "")];
+        assert!(!has_majority(&founders, 1));
+        assert!(has_majority(&founders, 2));
+    }
+
+    #[test]
+    fn nodes_that_are_known_to_have_no_redis_door_do_not_count() {
+        assert!(has_majority(&[(7, "a:6379"), (8, ""), (9, "")], 1));
+        assert!(!has_majority(&[(7, ""), (8, ""), (9, "c:6379")], 2));
     }
 }

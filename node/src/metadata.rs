@@ -13,6 +13,7 @@
 
 use super::identity::durable::{self, DurableError};
 use crate::bugs::is_planted;
+use crate::identity::book::StoreEntry;
 use crate::operator::Cluster;
 use crate::world::{Files, World};
 use crate::Node;
@@ -25,6 +26,7 @@ use rangekv_proto::internal::placement_command::{Kind, ReadMetadata, WriteMetada
 use rangekv_proto::internal::{MetadataCopy, MetadataSet};
 use rangekv_proto::{PeerCall, RequestError, Response, StoreId};
 use rangekv_router::retry::DoorError;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -210,12 +212,9 @@ impl Metadata {
                 .is_on_disk()
                 .then_some(node.identity.store_id()),
         );
-        // Placement nodes have no address for clients. They don't count: stores are to serve without them.
-        let mut stores = node.book.all();
+        let stores = node.book.all();
         let lacking = Vec::from_iter(stores.keys().copied().filter(|it| !holders.contains(it)));
-        stores.retain(|_, entry| !entry.redis.is_empty());
-        holders.retain(|store| stores.contains_key(store));
-        (2 * holders.len() > stores.len()).then_some(lacking)
+        is_majority(&stores, &holders).then_some(lacking)
     }
 
     /// Answers another node's [`spread`](Self::spread). May wait for the disk.
@@ -278,9 +277,36 @@ impl Metadata {
     }
 }
 
+/// Whether `holders` are sure to be a majority of the stores. Placement nodes, which have no Redis door, don't count: stores are to serve
+/// without them. A node whose doors are not known yet may be either, so it only raises the number that is needed.
+fn is_majority(book: &BTreeMap<StoreId, StoreEntry>, holders: &[StoreId]) -> bool {
+    let holders = holders.iter().filter_map(|it| book.get(it));
+    let stores = book.values().filter(|it| it.may_have_redis_door());
+    2 * holders.filter(|it| !it.redis.is_empty()).count() > stores.count()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_majority_is_one_whatever_the_unknown_nodes_are() {
+        let entry = |incarnation, redis: &str| StoreEntry {
+            incarnation,
+            redis: redis.into(),
+            ..StoreEntry::default()
+        };
+        let (store, placement, unknown) = (entry(7, "a:6379"), entry(7, ""), entry(0, ""));
+        let has_majority = |nodes: [&StoreEntry; 3], holders: u64| {
+            let book = (1..).map(StoreId).zip(nodes.map(StoreEntry::clone));
+            is_majority(&book.collect(), &Vec::from_iter((1..=holders).map(StoreId)))
+        };
+        assert!(!has_majority([&store, &unknown, &unknown], 1));
+        assert!(!has_majority([&store, &unknown, &unknown], 2));
+        assert!(has_majority([&store, &store, &unknown], 2));
+        assert!(has_majority([&store, &placement, &placement], 1));
+        assert!(!has_majority([&placement, &store, &store], 2));
+    }
 
     #[test]
     fn a_copy_never_goes_back_and_counts_only_when_it_is_confirmed() {

@@ -38,6 +38,14 @@ pub struct StoreEntry {
     pub starts: u32,
 }
 
+impl StoreEntry {
+    /// Whether the store has a Redis door, or its doors are not known yet. A new store knows only the gRPC addresses of the others.
+    /// A majority is one of all such stores, or the new store would be a majority by itself.
+    pub(crate) fn may_have_redis_door(&self) -> bool {
+        self.incarnation == 0 || !self.redis.is_empty()
+    }
+}
+
 impl From<&StoreRecord> for StoreEntry {
     fn from(r: &StoreRecord) -> Self {
         StoreEntry {

@@ -110,6 +110,18 @@ pub struct Versions {
     pub sealed: ClusterVersion,
 }
 
+impl Versions {
+    /// The versions with the seal that a directory needs at least. The migration's job raises the cluster's version
+    /// without asking for seals, so a seal for its first version is one for its second.
+    fn with_needed_seal(self) -> Versions {
+        let sealed = match self.sealed.max(self.cluster) {
+            ClusterVersion::MIGRATION => ClusterVersion::SEPARATE_DATABASES,
+            other => other,
+        };
+        Versions { sealed, ..self }
+    }
+}
+
 /// IDENTITY.
 #[derive(Serialize, Deserialize)]
 struct Owner {
@@ -214,8 +226,8 @@ impl DataDir {
     /// `sealed`, and for the cluster's version in any case. Returns whether there was news.
     pub fn learn_versions(&mut self, heard: Versions) -> Result<bool, DataDirError> {
         let cluster = heard.cluster.max(self.versions.cluster);
-        let sealed = heard.sealed.max(self.versions.sealed).max(cluster);
-        let versions = Versions { cluster, sealed };
+        let sealed = heard.sealed.max(self.versions.sealed);
+        let versions = Versions { cluster, sealed }.with_needed_seal();
         let Some(identity) = self.identity.as_ref().filter(|_| versions != self.versions) else {
             return Ok(false);
         };
@@ -250,7 +262,8 @@ impl DataDir {
         let versions = Versions {
             cluster: version,
             sealed: version,
-        };
+        }
+        .with_needed_seal();
         write_owner(&*self.files, &identity, versions)?;
         self.versions = versions;
         self.identity = Some(identity);
@@ -431,6 +444,28 @@ mod tests {
         let read = durable::read_with_format::<Owner>(&*dir.files, "identity", later.0);
         let (sealed, owner) = read.unwrap().unwrap();
         assert_eq!((sealed, owner.cluster_version), (later.0, later.0));
+    }
+
+    #[test]
+    fn a_directory_that_meets_the_migration_is_sealed_for_its_end() {
+        let migrating = Versions {
+            cluster: ClusterVersion::MIGRATION,
+            sealed: ClusterVersion::MIGRATION,
+        };
+        for joins_at in [ClusterVersion::OLDEST, ClusterVersion::MIGRATION] {
+            let root = tempfile::tempdir().unwrap();
+            let mut dir = DataDir::open(root.path()).unwrap();
+            dir.initialise(identity(dir.incarnation()), joins_at, &[])
+                .unwrap();
+            if joins_at < migrating.cluster {
+                assert_eq!(dir.versions().sealed, joins_at, "it can still go back");
+                assert!(dir.learn_versions(migrating).unwrap());
+            }
+            drop(dir);
+            let kept = DataDir::open(root.path()).unwrap().versions();
+            assert_eq!(kept.cluster, ClusterVersion::MIGRATION);
+            assert_eq!(kept.sealed, ClusterVersion::SEPARATE_DATABASES);
+        }
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl JobAttempt {
         }
         let raise = Kind::RaiseVersion(RaiseVersion {
             version: ClusterVersion::SEPARATE_DATABASES.0,
-            // No program supports only the first of the migration's two versions.
+            // A directory that is sealed for the migration's first version is sealed for its second (`DataDir`).
             sealed: node.book.all().keys().map(|store| store.0).collect(),
         });
         let refusal = node.client.placement(raise, CALL_TIME_MAX).await?.error;

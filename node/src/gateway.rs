@@ -19,7 +19,7 @@ use std::time::Duration;
 const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// Whether the `reached` stores are a majority of `me` and those that may have a Redis door.
-fn is_majority(
+fn includes_majority(
     book: &BTreeMap<StoreId, StoreEntry>,
     me: StoreId,
     reached: impl Fn(StoreId) -> bool,
@@ -54,7 +54,7 @@ impl Node {
 
     fn reaches_majority(&self) -> bool {
         let me = self.identity.store_id();
-        is_majority(&self.book.all(), me, |it| self.reaches(it))
+        includes_majority(&self.book.all(), me, |it| self.reaches(it))
     }
 
     /// The placement driver's choice for the name at `index`, as it was last heard.
@@ -142,7 +142,7 @@ mod tests {
             ..StoreEntry::default()
         });
         let book = BTreeMap::from_iter((1..).map(StoreId).zip(entries));
-        is_majority(&book, StoreId(1), |it| it.0 <= last)
+        includes_majority(&book, StoreId(1), |it| it.0 <= last)
     }
 
     #[test]

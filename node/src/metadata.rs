@@ -9,7 +9,7 @@
 //!   is written to it again.
 //! - **closed-until-confirmed**: a process that starts may have missed changes. Its copy counts only after range 1, or a
 //!   node whose copy counts, or a majority of the stores has answered. A change is acknowledged when such a majority has
-//!   it on disk. Stores that were all down while the cluster grew may take themselves for one, until they reach a newer store.
+//!   it on disk. Stores that were all down or cut off while the cluster grew may take themselves for one, until they reach a newer store.
 
 use super::identity::durable::{self, DurableError};
 use crate::bugs::is_planted;
@@ -214,7 +214,7 @@ impl Metadata {
         );
         let stores = node.book.all();
         let lacking = Vec::from_iter(stores.keys().copied().filter(|it| !holders.contains(it)));
-        is_majority(&stores, &holders).then_some(lacking)
+        is_sure_majority(&stores, &holders).then_some(lacking)
     }
 
     /// Answers another node's [`spread`](Self::spread). May wait for the disk.
@@ -279,7 +279,7 @@ impl Metadata {
 
 /// Whether `holders` are sure to be a majority of the stores. Placement nodes, which have no Redis door, don't count: stores are to serve
 /// without them. A node whose doors are not known yet may be either, so it only raises the number that is needed.
-fn is_majority(book: &BTreeMap<StoreId, StoreEntry>, holders: &[StoreId]) -> bool {
+fn is_sure_majority(book: &BTreeMap<StoreId, StoreEntry>, holders: &[StoreId]) -> bool {
     let holders = holders.iter().filter_map(|it| book.get(it));
     let stores = book.values().filter(|it| it.may_have_redis_door());
     2 * holders.filter(|it| !it.redis.is_empty()).count() > stores.count()
@@ -299,7 +299,7 @@ mod tests {
         let (store, placement, unknown) = (entry(7, "a:6379"), entry(7, ""), entry(0, ""));
         let has_majority = |nodes: [&StoreEntry; 3], holders: u64| {
             let book = (1..).map(StoreId).zip(nodes.map(StoreEntry::clone));
-            is_majority(&book.collect(), &Vec::from_iter((1..=holders).map(StoreId)))
+            is_sure_majority(&book.collect(), &Vec::from_iter((1..=holders).map(StoreId)))
         };
         assert!(!has_majority([&store, &unknown, &unknown], 1));
         assert!(!has_majority([&store, &unknown, &unknown], 2));

@@ -8,6 +8,7 @@ use crate::rpc::Peer;
 use crate::world::World;
 use crate::Node;
 use rangekv_net::dial::Backoff;
+use rangekv_pd::state::StoreState;
 use rangekv_proto::internal::placement_command::{Kind, RegisterStore};
 use rangekv_proto::internal::{Initialise, JoinReply, JoinRequest, StoreAddress, StoreRecord};
 use rangekv_proto::{ClusterVersion, StoreId};
@@ -134,7 +135,9 @@ fn addresses(
     registered: &[StoreRecord],
     known: BTreeMap<StoreId, StoreEntry>,
 ) -> Vec<StoreAddress> {
-    let registered = registered.iter().map(|s| (StoreId(s.store), s.into()));
+    let is_present = |s: &&StoreRecord| StoreState::of(s) != StoreState::Removed;
+    let registered = registered.iter().filter(is_present);
+    let registered = registered.map(|s| (StoreId(s.store), s.into()));
     let all = known.into_iter().chain(registered);
     // The address of a store that is moving is unknown for a moment.
     let all = BTreeMap::from_iter(all.filter(|(_, entry)| !entry.grpc.is_empty()));

@@ -317,7 +317,8 @@ impl Node {
         if !news.routes.is_empty() {
             self.cache.apply_routes(news.routes);
         }
-        if let Err(e) = learn_stores(&self.book, stores) {
+        let learned = learn_stores(&self.book, stores);
+        if let Err(e) = learned.and_then(|_| self.forget_absent_founders(stores)) {
             tracing::error!(error = %e, "the addresses of the stores can't be kept");
         }
         self.machine.connect_all();
@@ -333,6 +334,27 @@ impl Node {
             .into_iter()
             .for_each(|order| self.begin_order(order));
         news.gone.iter().for_each(|gone| self.remove_replica(gone));
+    }
+
+    /// A founder that never registers has no record that could mark it as removed, so majorities of stores would count it for ever.
+    /// It is given up when a silent store would be, and once it shares no range with this one. If it comes later, it is a new store.
+    fn forget_absent_founders(&self, registered: &[StoreRecord]) -> Result<(), DurableError> {
+        let down_max_ms = self.heartbeats.state.lock().config().max_store_down_ms;
+        if self.world.uptime() < Duration::from_millis(down_max_ms) {
+            return Ok(());
+        }
+        for (id, entry) in self.book.all() {
+            let is_known = entry.incarnation != 0 || registered.iter().any(|it| it.store == id.0);
+            let is_peer = |route: &Route| route.range.replica_on(id).is_some();
+            if !is_known && !self.shared.routes().iter().any(is_peer) {
+                tracing::warn!(
+                    name = entry.name,
+                    "a founder that has never registered is given up"
+                );
+                self.book.remove(id)?;
+            }
+        }
+        Ok(())
     }
 
     fn follow_election_timeout(&self) {

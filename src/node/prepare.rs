@@ -181,8 +181,8 @@ pub async fn prepare(
         process: process.clone(),
         disk: machine.disk.clone(),
         tracer: machine.tracer.clone(),
-
         exports: Exports::new(options),
+        has_backup_target: options.backup.is_some(),
         search: opened.search,
         metrics: Default::default(),
         worker: ports.entrance().clone(),

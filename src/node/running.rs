@@ -29,6 +29,8 @@ pub struct Running {
     pub process: Arc<RealWorld>,
     pub disk: Arc<DiskWatch>,
     pub exports: Exports,
+    /// Whether the node was started with `--backup-to`.
+    pub has_backup_target: bool,
     /// The worker's mailbox.
     pub mailbox: Arc<Mailbox>,
     /// Links that the worker reads.

@@ -37,10 +37,14 @@ def start(node, flags, clock):
 def check_directory(directory, fixture):
     node, clock = Node("n1"), clock_at(fixture["made_at"])
     directory.rename(node.name)
-    start(node, "", clock)
+    # A fixture without an archive is of a release without backups.
+    gets_backup = directory.name == "stopped" and not (directory.parent / "archive").exists()
+    start(node, f"--backup-to {Path('backup').resolve()}" if gets_backup else "", clock)
     version = until("the cluster has a version", lambda: contents.cluster_version(node))
     if version < max(contents.FILLS):
         contents.check_unfinalized(node, version)
+    if gets_backup:
+        contents.refused("the backup has not begun", contents.commands(node), "SAVE")
     if directory.name == "killed":
         contents.finalize(node)
     else:
@@ -49,8 +53,13 @@ def check_directory(directory, fixture):
     contents.transact_once(contents.tables(node))
     contents.compare(contents.read(node), fixture["contents"])
     contents.change(node)
+    if gets_backup:
+        until("SAVE stores a restore point", lambda: contents.commands(node)("SAVE"))
+        assert contents.commands(node)("LASTSAVE") > 0
     node.stop()
     shutil.rmtree(node.name)
+    if gets_backup:
+        shutil.rmtree("backup")
 
 
 def check_archive(archive, fixture):

@@ -14,6 +14,7 @@ use rangekv_node::operator::stores::store_name;
 use rangekv_node::operator::Cluster;
 use rangekv_node::redis::{metaraft, wait};
 use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
+use rangekv_router::retry::DoorError;
 use rangekv_router_redis::session::NodeRequest;
 use rustix::process::Signal;
 use std::future::Future;
@@ -89,10 +90,7 @@ pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
             return crate::node::search::answer(&node, &command, user, reader).await
         }
         NodeRequest::Migrate(job) => return migrate::run(&node, &job).await,
-        NodeRequest::Save => match rangekv_node::backups::restore_point(&node).await {
-            Ok(_) => Ok(reply::ok()),
-            Err(error) => Err(Failure::Refused(error.to_string())),
-        },
+        NodeRequest::Save => save(&node).await,
         NodeRequest::Sleep { ms } => {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             return reply::ok();
@@ -131,6 +129,20 @@ fn end(now: bool) -> Bytes {
         }
     }
     reply::ok()
+}
+
+/// Waits for a new restore point. Without a backup there is nothing to do, since all answered writes are on disk.
+async fn save(node: &Running) -> Result<Bytes, Failure> {
+    let error = match rangekv_node::backups::restore_point(node).await {
+        Ok(None) if node.has_backup_target => DoorError::Unavailable(
+            "no restore point: the backup has not begun. It begins within seconds, or after \
+             `rangekv ctl upgrade finalize` if an upgrade is under way"
+                .into(),
+        ),
+        Ok(_) => return Ok(reply::ok()),
+        Err(error) => error,
+    };
+    Err(Failure::Refused(error.to_string()))
 }
 
 /// Takes `store` out of the cluster, if that hurts nobody.

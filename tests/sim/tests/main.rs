@@ -608,7 +608,7 @@ mod seeds {
         )+};
     }
 
-    // Each takes about 20 minutes on two cores.
+    // Each takes 20 to 28 minutes on two cores.
     workloads! {
         plain: 5_000 of |seed| Clients::Plain.run(seed),
         items: 4_000 of |seed| Clients::Items.run(seed),
@@ -616,10 +616,10 @@ mod seeds {
         queues: 3_500 of |seed| Clients::Queues.run(seed),
         tables: 3_500 of |seed| Clients::Tables.run(seed),
         search: 4_000 of |seed| Clients::Search.run(seed),
-        cache: 3_000 of |seed| Clients::Cache.run(seed),
+        cache: 2_500 of |seed| Clients::Cache.run(seed),
         restore: 3_000 of |seed| Clients::Restore.run(seed),
         table_jobs: 2_000 of |seed| Clients::TableJobs.run(seed),
-        migration: 2_000 of |seed| Clients::Migration.run(seed),
+        migration: 1_600 of |seed| Clients::Migration.run(seed),
         backups: 3_000 of RunParameters::of_backups,
     }
 

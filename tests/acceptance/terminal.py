@@ -54,7 +54,8 @@ class Terminal:
 
     def insist(self, *commands):
         """As `type`, but repeats a command that fails. A cluster refuses some changes while it makes others."""
-        return "\n".join(until(f"`{command}`", lambda command=command: [self.type(command)])[0] for command in commands)
+        outs = [until(f"`{command}`", lambda command=command: [self.type(command)])[0] for command in commands]
+        return "\n".join(filter(None, outs))
 
     def try_(self, command, keys=None):
         """Types a command, and returns its result. With `keys`, the command has a terminal, and they are typed into it."""

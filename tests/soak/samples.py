@@ -50,7 +50,7 @@ def read(path):
 
 
 def of_process(process):
-    """Empty if the process has ended."""
+    """Empty if the process has ended. Raises OSError if its memory may not be read."""
     if not process:
         return {}
     directory = pathlib.Path(f"/proc/{process.pid}")
@@ -59,11 +59,21 @@ def of_process(process):
         files, seconds = len(os.listdir(directory / "fd")), cpu_seconds(process)
         allocated = heap.allocated_bytes(process.pid)
     except OSError:
+        if has_memory(directory):
+            raise
         return {}
     if "RssAnon" not in status:
         return {}
     return {"pid": process.pid, "memory": int(status["RssAnon"]) / 1024, "heap": allocated / MIB, "files": files,
             "threads": int(status["Threads"]), "cpu_seconds": seconds}
+
+
+def has_memory(directory):
+    """False from the moment at which a process begins to end. Its files in /proc then fail in several ways."""
+    try:
+        return "RssAnon" in (directory / "status").read_text()
+    except OSError:
+        return False
 
 
 def runs_backup(log):

@@ -480,12 +480,15 @@ fn leaders_move(cluster: &Cluster, con: &mut ClusterConnection) {
 
 /// Repeats `CLUSTER FAILOVER` until the node owns all slots.
 fn take_over(node: &Node) {
+    const REFUSALS: [&str; 2] = ["this store leads all ranges", "were taken over, not all"];
     let mut con = connect(node, ProtocolVersion::RESP2);
     let me: String = cmd("CLUSTER").arg("MYID").query(&mut con).unwrap();
     until(&format!("{} leads everything", node.name), || {
         match cmd("CLUSTER").arg("FAILOVER").query::<()>(&mut con) {
             // It refuses if it leads all ranges already, or if a transfer fails. The slots tell which.
-            Err(error) if error.code() == Some("ERR") => println!("{error}"),
+            Err(error) if REFUSALS.iter().any(|it| error.to_string().contains(it)) => {
+                println!("{error}")
+            }
             answer => transient(answer)?,
         }
         let nodes: String = transient(cmd("CLUSTER").arg("NODES").query(&mut con))?;

@@ -18,15 +18,13 @@ use std::time::Duration;
 /// A store that the placement driver has answered so lately is not cut off.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// Whether the `reached` stores are a majority of `me` and those that may have a Redis door.
+/// Whether the `reached` stores are a majority of `me` and those that [count](StoreEntry::is_counted).
 fn includes_majority(
     book: &BTreeMap<StoreId, StoreEntry>,
     me: StoreId,
     reached: impl Fn(StoreId) -> bool,
 ) -> bool {
-    let stores = book
-        .iter()
-        .filter(|it| *it.0 == me || it.1.may_have_redis_door());
+    let stores = book.iter().filter(|it| *it.0 == me || it.1.is_counted());
     2 * stores.clone().filter(|it| reached(*it.0)).count() > stores.count()
 }
 

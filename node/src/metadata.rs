@@ -281,7 +281,7 @@ impl Metadata {
 /// without them. A node whose doors are not known yet may be either, so it only raises the number that is needed.
 fn is_sure_majority(book: &BTreeMap<StoreId, StoreEntry>, holders: &[StoreId]) -> bool {
     let holders = holders.iter().filter_map(|it| book.get(it));
-    let stores = book.values().filter(|it| it.may_have_redis_door());
+    let stores = book.values().filter(|it| it.is_counted());
     2 * holders.filter(|it| !it.redis.is_empty()).count() > stores.count()
 }
 

@@ -1,8 +1,9 @@
 //! The placement driver at work: stores join, fail, are replaced and removed, and the number of
 //! replicas changes, while writers see no errors.
 
-use crate::cluster::{until, Cluster, TIME_BUDGET};
-use crate::operator::ask;
+use crate::cluster::{until, Cluster, Node, TIME_BUDGET};
+use crate::operator::{ask, stop_balancing};
+use crate::resp::{describe, Reply};
 use crate::writers::Writers;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,6 +202,38 @@ fn small_cold_ranges_merge() {
     all_ranges(&cluster, "three voters each", |voters| voters.len() == 3);
     cluster.wait_until_serving();
     ledger.verify(&cluster.doors());
+}
+
+/// Two of the three stores that exist are a majority, so they can confirm a change of users.
+#[test]
+fn a_founder_that_never_came_is_given_up_and_may_still_come() {
+    let mut cluster = Cluster::new(3);
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    cluster.join();
+    set(&cluster, "max-store-down-time", "1s");
+    all_ranges(&cluster, "n4 for n3", |it| *it == ["n1", "n2", "n4"]);
+    stop_balancing(&cluster);
+    // The founder that comes late must find a leader of which its offer says nothing.
+    until("n4 leads the placement driver", || {
+        ask(&cluster, &["range", "transfer-leader", "1", "n4"])
+    });
+    cluster.nodes[1].kill();
+    let add_user = |node: &Node| {
+        let words = [b"ACL", &b"SETUSER"[..], node.name.as_bytes()];
+        until("a user is added", || match node.door().call(&words) {
+            Ok(Reply::Simple(_)) => Ok(()),
+            other => Err(describe(&other)),
+        })
+    };
+    add_user(&cluster.nodes[0]);
+
+    cluster.start_all();
+    cluster.wait_until_serving();
+    until("n3 has registered", || match state_of(&cluster, "n3") {
+        Some(state) if state == "up" => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    add_user(&cluster.nodes[2]);
 }
 
 /// The names of the stores that hold each range's voters, by range. An error if a change is half

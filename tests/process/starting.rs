@@ -193,39 +193,6 @@ fn a_wiped_founder_makes_no_second_cluster() {
     ledger.verify(&cluster.doors());
 }
 
-/// Two of the three stores that exist are a majority, so they can confirm a change of users.
-#[test]
-fn a_founder_that_never_came_is_given_up_and_may_still_come() {
-    let mut cluster = Cluster::new(3);
-    cluster.nodes[..2].iter_mut().for_each(Node::start);
-    cluster.join();
-    until("stores are given up soon", || {
-        ask(&cluster, &["config", "set", "max-store-down-time", "1s"])
-    });
-    for node in [0, 1, 3].map(|at| &cluster.nodes[at]) {
-        until("n3 is given up", || {
-            let output = node.output();
-            let is_given_up = output.contains("a founder that has never registered");
-            is_given_up.then_some(()).ok_or(output)
-        });
-    }
-    cluster.nodes[1].kill();
-    let add_user = |node: &Node| {
-        until("a user is added", || {
-            let name = node.name.as_bytes();
-            match node.door().call(&[b"ACL", b"SETUSER", name]) {
-                Ok(Reply::Simple(_)) => Ok(()),
-                other => Err(describe(&other)),
-            }
-        })
-    };
-    add_user(&cluster.nodes[0]);
-
-    cluster.start_all();
-    cluster.wait_until_serving();
-    add_user(&cluster.nodes[2]);
-}
-
 /// Members are killed at random steps of the bootstrap.
 #[test]
 fn a_cluster_is_made_though_its_members_are_killed() {

@@ -36,13 +36,16 @@ pub struct StoreEntry {
     /// How often its process had started when it had these addresses; 0 = unknown.
     #[serde(default)]
     pub starts: u32,
+    /// It is a founder that has not come in time.
+    #[serde(default)]
+    pub is_given_up: bool,
 }
 
 impl StoreEntry {
-    /// Whether the store has a Redis door, or its doors are not known yet. A new store knows only the gRPC addresses of the others.
-    /// A majority is one of all such stores, or the new store would be a majority by itself.
-    pub(crate) fn may_have_redis_door(&self) -> bool {
-        self.incarnation == 0 || !self.redis.is_empty()
+    /// Whether majorities of stores count it: it has a Redis door, or its doors are not known yet. A new store knows only the
+    /// gRPC addresses of the others, and would else be a majority by itself.
+    pub(crate) fn is_counted(&self) -> bool {
+        !self.is_given_up && (self.incarnation == 0 || !self.redis.is_empty())
     }
 }
 
@@ -56,6 +59,7 @@ impl From<&StoreRecord> for StoreEntry {
             dynamo: r.dynamo_address.clone(),
             http: r.http_address.clone(),
             starts: r.starts,
+            is_given_up: false,
         }
     }
 }
@@ -180,6 +184,7 @@ impl AddressBook {
             }
             let mut merged = entry.clone();
             merged.starts = merged.starts.max(new.starts);
+            merged.is_given_up = new.is_given_up;
             if new.incarnation != 0 {
                 merged.incarnation = new.incarnation;
             }
@@ -204,6 +209,26 @@ impl AddressBook {
             self.write(entries)?;
         }
         Ok(changed)
+    }
+
+    /// Has majorities of stores leave out those that are absent and were never met, until the next [`update`](Self::update) of each.
+    /// Does nothing if they are half of all nodes or more, since the rest would then be a majority by itself.
+    pub fn give_up(&self, is_absent: impl Fn(StoreId) -> bool) -> Result<(), DurableError> {
+        let (_writing, mut entries) = (self.writing.lock(), self.entries.write());
+        let nodes = entries.len();
+        let never_met = entries.iter_mut().filter(|it| it.1.incarnation == 0);
+        let absent = Vec::from_iter(never_met.filter(|it| is_absent(StoreId(*it.0))));
+        if 2 * absent.len() >= nodes || absent.iter().all(|it| it.1.is_given_up) {
+            return Ok(());
+        }
+        for (_, entry) in absent {
+            tracing::warn!(
+                name = entry.name,
+                "a node that has not registered is given up"
+            );
+            entry.is_given_up = true;
+        }
+        self.write(entries)
     }
 
     /// Forgets a store that was removed from the cluster.
@@ -252,6 +277,25 @@ mod tests {
         assert_eq!(book.grpc(StoreId(3)), None);
         book.remove(StoreId(2)).unwrap();
         assert!(AddressBook::open(files.clone()).unwrap().all().is_empty());
+    }
+
+    #[test]
+    fn only_a_minority_is_given_up_and_only_until_it_is_heard_of() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = crate::identity::DataDir::open(dir.path()).unwrap().files;
+        let counted = || {
+            let kept = AddressBook::open(files.clone()).unwrap().all();
+            kept.values().filter(|it| it.is_counted()).count()
+        };
+        let book = AddressBook::open(files.clone()).unwrap();
+        let news = |id| (StoreId(id), StoreEntry::default());
+        book.update((1..=4).map(news)).unwrap();
+        book.give_up(|id| id.0 > 2).unwrap();
+        assert_eq!(counted(), 4);
+        book.give_up(|id| id.0 > 3).unwrap();
+        assert_eq!(counted(), 3);
+        book.update([news(4)]).unwrap();
+        assert_eq!(counted(), 4);
     }
 
     #[test]

@@ -110,6 +110,7 @@ fn meet(
         dynamo: other.dynamo_address.clone(),
         http: other.http_address.clone(),
         starts: other.starts,
+        is_given_up: false,
     };
     match book.update([(StoreId(other.store), entry)]) {
         Ok(true) if known.grpc != other.grpc_address => tracing::info!(

@@ -34,7 +34,7 @@ use rangekv_store::wire::{self, Envelope, Payload};
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{watch, Notify};
 
@@ -91,6 +91,8 @@ pub struct Standing {
     pub registered: AtomicBool,
     /// When the placement driver last answered, in monotonic ms; 0 = it has not yet.
     answered_ms: AtomicU64,
+    /// The process's uptime when it first answered.
+    first_answer: OnceLock<Duration>,
     /// How far this store's replicas are, as the placement driver last said.
     pub behind: Mutex<Behind>,
     /// All replicas have caught up since the process started.
@@ -318,7 +320,7 @@ impl Node {
             self.cache.apply_routes(news.routes);
         }
         let learned = learn_stores(&self.book, stores);
-        if let Err(e) = learned.and_then(|_| self.forget_absent_founders(stores)) {
+        if let Err(e) = learned.and_then(|_| self.give_up_absent_founders(stores)) {
             tracing::error!(error = %e, "the addresses of the stores can't be kept");
         }
         self.machine.connect_all();
@@ -337,24 +339,18 @@ impl Node {
     }
 
     /// A founder that never registers has no record that could mark it as removed, so majorities of stores would count it for ever.
-    /// It is given up when a silent store would be, and once it shares no range with this one. If it comes later, it is a new store.
-    fn forget_absent_founders(&self, registered: &[StoreRecord]) -> Result<(), DurableError> {
+    /// It is given up when the registry has lacked it for as long as a store may be silent.
+    fn give_up_absent_founders(&self, registered: &[StoreRecord]) -> Result<(), DurableError> {
         let down_max_ms = self.heartbeats.state.lock().config().max_store_down_ms;
-        if self.world.uptime() < Duration::from_millis(down_max_ms) {
+        let first_answer = &self.heartbeats.standing.first_answer;
+        let waited = self
+            .world
+            .since(*first_answer.get_or_init(|| self.world.uptime()));
+        if waited < Duration::from_millis(down_max_ms) {
             return Ok(());
         }
-        for (id, entry) in self.book.all() {
-            let is_known = entry.incarnation != 0 || registered.iter().any(|it| it.store == id.0);
-            let is_peer = |route: &Route| route.range.replica_on(id).is_some();
-            if !is_known && !self.shared.routes().iter().any(is_peer) {
-                tracing::warn!(
-                    name = entry.name,
-                    "a founder that has never registered is given up"
-                );
-                self.book.remove(id)?;
-            }
-        }
-        Ok(())
+        self.book
+            .give_up(|id| registered.iter().all(|it| it.store != id.0))
     }
 
     fn follow_election_timeout(&self) {

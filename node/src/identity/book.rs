@@ -288,7 +288,11 @@ mod tests {
             kept.values().filter(|it| it.is_counted()).count()
         };
         let book = AddressBook::open(files.clone()).unwrap();
-        let news = |id| (StoreId(id), StoreEntry::default());
+        let unknown = StoreEntry {
+            grpc: "a:50051".into(),
+            ..StoreEntry::default()
+        };
+        let news = |id| (StoreId(id), unknown.clone());
         book.update((1..=4).map(news)).unwrap();
         book.give_up(|id| id.0 > 2).unwrap();
         assert_eq!(counted(), 4);

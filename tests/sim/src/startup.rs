@@ -27,7 +27,7 @@ use rangekv_pd::bootstrap::{self, Bootstrap};
 use rangekv_pd::config::ReplicationFactor;
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::internal::Initialise;
-use rangekv_proto::{ClusterVersion, StoreId};
+use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
 use std::sync::Arc;
 
 /// The id of a cluster whose directories were prepared.
@@ -285,8 +285,14 @@ impl Cluster {
         }
         // A founding store that has lost all its replicas before it could register is unknown to range 1.
         let led = self.led();
+        // A leader that is stalled still claims a range that has since been merged away.
+        let is_superseded = |old: &RangeDescriptor| {
+            led.iter()
+                .any(|(new, _)| new.overlaps(old) && new.epoch.version > old.epoch.version)
+        };
         for other in self.nodes.iter().filter(|it| !it.wiped) {
-            let is_on_it = |(range, _): &Led| range.replica_on(other.store).is_some();
+            let is_on_it =
+                |(range, _): &Led| range.replica_on(other.store).is_some() && !is_superseded(range);
             let data = DataDir::read(other.files.clone(), self.newest(), self.rng.random()).ok();
             let sealed = data
                 .filter(|it| it.identity().is_some())

@@ -10,6 +10,8 @@
 //! - **closed-until-confirmed**: a process that starts may have missed changes. Its copy counts only after range 1, or a
 //!   node whose copy counts, or a majority of the stores has answered. A change is acknowledged when such a majority has
 //!   it on disk. Stores that were all down or cut off while the cluster grew may take themselves for one, until they reach a newer store.
+//! - A new store keeps no copy on disk, and so is part of no majority, until it has registered and then read range 1. The others may have
+//!   acknowledged changes without counting it, so it would else help a stale copy to a majority.
 
 use super::identity::durable::{self, DurableError};
 use crate::bugs::is_planted;
@@ -27,6 +29,7 @@ use rangekv_proto::internal::{MetadataCopy, MetadataSet};
 use rangekv_proto::{PeerCall, RequestError, Response, StoreId};
 use rangekv_router::retry::DoorError;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -43,6 +46,8 @@ type Watcher = Box<dyn Fn(&MetadataSet, bool) + Send>;
 /// See the module's documentation.
 pub struct Metadata {
     files: Arc<dyn Files>,
+    /// Whether copies are written to `files`.
+    is_kept: AtomicBool,
     known: watch::Sender<KnownMetadata>,
     /// Locked while the copy is replaced, so that file and watchers get the revisions in order.
     watchers: Mutex<Vec<Watcher>>,
@@ -81,6 +86,7 @@ impl Metadata {
         }
         Ok(Arc::new(Metadata {
             files,
+            is_kept: AtomicBool::new(known.written.is_some()),
             known: watch::Sender::new(known),
             watchers: Mutex::default(),
         }))
@@ -139,6 +145,20 @@ impl Metadata {
                 .sleep(PERIOD.saturating_sub(node.world.since(began)))
                 .await;
         }
+    }
+
+    /// Has a new store that has just registered keep its first copy. Asks range 1, each time for `within`, until it answers.
+    pub(crate) async fn begin_to_keep(self: &Arc<Self>, node: &Node, within: Duration) {
+        if self.is_kept.load(SeqCst) {
+            return;
+        }
+        while let Err(error) = self.read(node, within).await {
+            tracing::debug!(%error, "range 1 does not tell the first metadata");
+            node.world.sleep(PERIOD).await;
+        }
+        self.is_kept.store(true, SeqCst);
+        self.adopt_in_background(node, MetadataSet::default(), false)
+            .await;
     }
 
     /// Brings the copy up to date with range 1, and returns it.
@@ -266,8 +286,7 @@ impl Metadata {
             }
             self.known.send_replace(known.clone());
         }
-        // The empty copy of a new store is not kept: it must not count towards a majority.
-        if !known.is_on_disk() && (is_newer || known.is_confirmed) {
+        if self.is_kept.load(SeqCst) && !known.is_on_disk() {
             match durable::write(&*self.files, KIND, FORMAT, &hex(&known.set.encode_to_vec())) {
                 Ok(()) => self.known.send_modify(|it| it.written = Some(known.set)),
                 Err(error) if is_news => tracing::error!(%error, "the metadata can't be kept"),
@@ -308,17 +327,44 @@ mod tests {
         assert!(!has_majority([&placement, &store, &store], 2));
     }
 
+    fn set(revision: u64) -> MetadataSet {
+        MetadataSet {
+            revision,
+            records: [("a".into(), revision.to_string().into())].into(),
+        }
+    }
+
+    #[test]
+    fn a_store_counts_towards_a_majority_only_once_it_keeps_its_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = crate::identity::DataDir::open(dir.path()).unwrap().files;
+        let holds = |metadata: &Metadata, revision| {
+            let offered = MetadataCopy {
+                set: Some(set(revision)),
+                ..MetadataCopy::default()
+            };
+            let answer = metadata.answer(&offered.encode_to_vec().into()).unwrap();
+            MetadataCopy::decode(&answer[..]).unwrap().on_disk
+        };
+        let new = Metadata::open(files.clone()).unwrap();
+        assert!(!holds(&new, 0) && !holds(&new, 1));
+        // A node that is cut off confirms with a copy that may be stale.
+        new.adopt(set(1), true);
+        assert!(!holds(&new, 1));
+        new.is_kept.store(true, SeqCst);
+        assert!(holds(&new, 1));
+
+        let restarted = Metadata::open(files).unwrap();
+        assert!(holds(&restarted, 2));
+        assert_eq!(*restarted.durable(), set(2));
+    }
+
     #[test]
     fn a_copy_never_goes_back_and_counts_only_when_it_is_confirmed() {
         let dir = tempfile::tempdir().unwrap();
         let files = crate::identity::DataDir::open(dir.path()).unwrap().files;
-        let set = |revision: u64| MetadataSet {
-            revision,
-            records: [("a".into(), revision.to_string().into())].into(),
-        };
         let metadata = Metadata::open(files.clone()).unwrap();
-        metadata.adopt(MetadataSet::default(), false);
-        assert!(!metadata.known().is_on_disk());
+        metadata.is_kept.store(true, SeqCst);
         let seen = Arc::new(Mutex::new(Vec::new()));
         let told = seen.clone();
         metadata.watch(Box::new(move |set, _| told.lock().push(set.revision)));

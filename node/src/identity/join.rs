@@ -156,6 +156,7 @@ pub(crate) async fn keep_registered(node: Arc<Node>) -> anyhow::Error {
             Err(why) => return anyhow::anyhow!("the cluster refuses this store: {why}"),
         }
         // closed-while-loading: a new store sends no heartbeat, and so gets no replica, before it knows what is closed.
+        metadata.begin_to_keep(&node, REGISTER_TIME_MAX).await;
         while metadata.current().is_none() {
             if metadata.read(&node, REGISTER_TIME_MAX).await.is_err() {
                 metadata.confirmed(&*node.world, REGISTER_TIME_MAX).await;

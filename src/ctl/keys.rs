@@ -38,9 +38,9 @@ pub enum KeyCommand {
 /// What a key may do.
 #[derive(Args, Debug)]
 pub struct Grants {
-    /// A permission, such as read,write:orders or 'all:*'; may be repeated
+    /// A permission, such as read,write:orders or 'all:*'; may be repeated.
     ///
-    /// ACTIONS are read, write, manage, all, or IAM's names, such as GetItem and PartiQLSelect. TABLE is a name, or the
+    /// ACTIONS are read, write, manage, backup, all, or IAM's names, such as GetItem and PartiQLSelect. TABLE is a name, or the
     /// beginning of names and a *. It includes the indexes and the stream. TABLE/index/INDEX is only that index.
     #[arg(long, required = true, value_name = "ACTIONS:TABLE")]
     allow: Vec<Grant>,

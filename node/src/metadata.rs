@@ -11,11 +11,12 @@
 //!   node whose copy counts, or a majority of the stores has answered. A change is acknowledged when such a majority has
 //!   it on disk. Stores that were all down or cut off while the cluster grew may take themselves for one, until they reach a newer store.
 //! - A new store keeps no copy on disk, and so is part of no majority, until it has registered and then read range 1. The others may have
-//!   acknowledged changes without counting it, so it would else help a stale copy to a majority.
+//!   acknowledged changes without counting it, so it would else help a stale copy to a majority. A change counts all stores that
+//!   had registered when it was written.
 
 use super::identity::durable::{self, DurableError};
 use crate::bugs::is_planted;
-use crate::identity::book::StoreEntry;
+use crate::identity::book::{with_registered, StoreEntry};
 use crate::operator::Cluster;
 use crate::world::{Files, World};
 use crate::Node;
@@ -25,7 +26,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::placement_command::{Kind, ReadMetadata, WriteMetadata};
-use rangekv_proto::internal::{MetadataCopy, MetadataSet};
+use rangekv_proto::internal::{MetadataCopy, MetadataSet, StoreRecord};
 use rangekv_proto::{PeerCall, RequestError, Response, StoreId};
 use rangekv_router::retry::DoorError;
 use std::collections::BTreeMap;
@@ -134,7 +135,7 @@ impl Metadata {
             let began = node.world.uptime();
             if let Err(error) = this.read(&node, PERIOD).await {
                 tracing::debug!(%error, "range 1 does not tell the metadata");
-                if this.spread(&node).await {
+                if this.spread(&node, &[]).await.is_some() {
                     this.adopt_in_background(&node, MetadataSet::default(), true)
                         .await;
                 }
@@ -159,6 +160,9 @@ impl Metadata {
         self.is_kept.store(true, SeqCst);
         self.adopt_in_background(node, MetadataSet::default(), false)
             .await;
+        if self.known().written.is_none() {
+            tracing::error!("the first metadata can't be kept");
+        }
     }
 
     /// Brings the copy up to date with range 1, and returns it.
@@ -202,14 +206,13 @@ impl Metadata {
         Ok(is_written)
     }
 
-    /// Compares copies with all nodes that answer; the newer one wins. Returns whether a majority of the stores has
-    /// this copy, or a newer one, on disk.
-    pub async fn spread(self: &Arc<Self>, node: &Node) -> bool {
-        self.spread_to_majority(node).await.is_some()
-    }
-
-    /// As [`spread`](Self::spread). With a majority, it returns the stores that lack the copy.
-    pub async fn spread_to_majority(self: &Arc<Self>, node: &Node) -> Option<Vec<StoreId>> {
+    /// Compares copies with all nodes that answer; the newer one wins. If a majority of the stores has this copy, or a newer
+    /// one, on disk, it returns the stores that lack it. The `registered` stores count even if no heartbeat has told of them yet.
+    pub async fn spread(
+        self: &Arc<Self>,
+        node: &Node,
+        registered: &[StoreRecord],
+    ) -> Option<Vec<StoreId>> {
         let message = Bytes::from(self.copy_above(0));
         let ask = |store| {
             let asked = node.client.ask(store, PeerCall::Metadata(message.clone()));
@@ -232,7 +235,7 @@ impl Metadata {
                 .is_on_disk()
                 .then_some(node.identity.store_id()),
         );
-        let stores = node.book.all();
+        let stores = BTreeMap::from_iter(with_registered(node.book.all(), registered));
         let lacking = Vec::from_iter(stores.keys().copied().filter(|it| !holders.contains(it)));
         is_sure_majority(&stores, &holders).then_some(lacking)
     }
@@ -325,6 +328,30 @@ mod tests {
         assert!(has_majority([&store, &store, &unknown], 2));
         assert!(has_majority([&store, &placement, &placement], 1));
         assert!(!has_majority([&placement, &store, &store], 2));
+    }
+
+    #[test]
+    fn a_store_that_has_registered_counts_before_a_heartbeat_tells_of_it() {
+        let record = |store| StoreRecord {
+            store,
+            incarnation: 7,
+            redis_address: "a:6379".into(),
+            ..StoreRecord::default()
+        };
+        let known = [1, 2, 3].map(|it| (StoreId(it), StoreEntry::from(&record(it))));
+        let mut book = BTreeMap::from(known);
+        let given_up = StoreEntry {
+            is_given_up: true,
+            ..StoreEntry::default()
+        };
+        book.insert(StoreId(4), given_up);
+        let two_suffice = |registered: &[StoreRecord]| {
+            let stores = BTreeMap::from_iter(with_registered(book.clone(), registered));
+            is_sure_majority(&stores, &[StoreId(1), StoreId(2)])
+        };
+        assert!(two_suffice(&[record(1)]));
+        assert!(!two_suffice(&[record(4)]));
+        assert!(!two_suffice(&[record(5)]));
     }
 
     fn set(revision: u64) -> MetadataSet {

@@ -8,6 +8,7 @@ use super::durable::{self, DurableError};
 use crate::rpc::Peer;
 use crate::world::Files;
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use rangekv_pd::state::StoreState;
 use rangekv_proto::internal::{StoreAddress, StoreRecord};
 use rangekv_proto::{store_names, StoreId};
 use serde::{Deserialize, Serialize};
@@ -62,6 +63,18 @@ impl From<&StoreRecord> for StoreEntry {
             is_given_up: false,
         }
     }
+}
+
+/// The `known` stores, and then the `registered` ones that are not removed. Collected into a map, the registry's entry wins.
+pub(crate) fn with_registered(
+    known: BTreeMap<StoreId, StoreEntry>,
+    registered: &[StoreRecord],
+) -> impl Iterator<Item = (StoreId, StoreEntry)> + '_ {
+    let is_present = |s: &&StoreRecord| StoreState::of(s) != StoreState::Removed;
+    let present = registered.iter().filter(is_present);
+    known
+        .into_iter()
+        .chain(present.map(|s| (StoreId(s.store), s.into())))
 }
 
 /// A store of [`AddressBook::all`], as other processes are told of it.

@@ -1,6 +1,6 @@
 //! How a store comes to a running cluster. A new store asks for a membership; every store registers.
 
-use super::book::{store_address, AddressBook, StoreEntry};
+use super::book::{store_address, with_registered, AddressBook, StoreEntry};
 use super::membership::Membership;
 use super::Versions;
 use crate::client::Client;
@@ -8,7 +8,6 @@ use crate::rpc::Peer;
 use crate::world::World;
 use crate::Node;
 use rangekv_net::dial::Backoff;
-use rangekv_pd::state::StoreState;
 use rangekv_proto::internal::placement_command::{Kind, RegisterStore};
 use rangekv_proto::internal::{Initialise, JoinReply, JoinRequest, StoreAddress, StoreRecord};
 use rangekv_proto::{ClusterVersion, StoreId};
@@ -135,10 +134,7 @@ fn addresses(
     registered: &[StoreRecord],
     known: BTreeMap<StoreId, StoreEntry>,
 ) -> Vec<StoreAddress> {
-    let is_present = |s: &&StoreRecord| StoreState::of(s) != StoreState::Removed;
-    let registered = registered.iter().filter(is_present);
-    let registered = registered.map(|s| (StoreId(s.store), s.into()));
-    let all = known.into_iter().chain(registered);
+    let all = with_registered(known, registered);
     // The address of a store that is moving is unknown for a moment.
     let all = BTreeMap::from_iter(all.filter(|(_, entry)| !entry.grpc.is_empty()));
     all.into_iter().map(store_address).collect()

@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::stores::store_name;
 use super::wire::{BackupInfo, ImportInfo, Promotion, RestoreInfo};
-use super::{Cluster, CALL_TIME_MAX, LOOK};
+use super::{placement_state, Cluster, CALL_TIME_MAX, LOOK};
 use crate::backups;
 use crate::bugs::is_planted;
 use crate::client::{request, Target};
@@ -18,7 +18,7 @@ use rangekv_model_redis::layout::keys::record_key;
 use rangekv_model_redis::{answer::Answer, internal::Internal, reply};
 use rangekv_proto::backup::restore_keys::Key;
 use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
-use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::{migration, Body, ClusterVersion, EvaluatorId, RequestError};
 use rangekv_router::cache::SentTo;
 use rangekv_router::client::ClusterClient;
@@ -169,7 +169,8 @@ impl Cluster<'_> {
         let (node, metadata) = (self.node, &self.node.metadata);
         let fenced = closed::fenced(&metadata.read(node, CALL_TIME_MAX).await?.records);
         let silent = |who| Failure::Unavailable(format!("{who} has not confirmed the closing"));
-        let lacking = metadata.spread_to_majority(node).await;
+        let state = placement_state(node, Kind::ReadState(ReadState {})).await?;
+        let lacking = metadata.spread(node, &state.stores).await;
         let mut lacking = lacking.ok_or_else(|| silent("a majority of the stores".into()))?;
         lacking.retain(|store| !fenced.contains(store));
         if fences && !lacking.is_empty() {

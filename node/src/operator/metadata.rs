@@ -1,8 +1,9 @@
 //! Changes of the cluster's [metadata](crate::metadata).
 
 use super::failure::Failure;
-use super::{Cluster, CALL_TIME_MAX, LOOK};
+use super::{placement_state, Cluster, CALL_TIME_MAX, LOOK};
 use bytes::Bytes;
+use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::MetadataSet;
 use rangekv_router_redis::users;
 use std::collections::BTreeMap;
@@ -41,10 +42,13 @@ impl Cluster<'_> {
                 return Err(Failure::Unavailable(why.into()));
             }
         };
-        while !metadata.spread(node).await {
+        let unknown = |why: &str| Failure::Unknown(format!("the change is stored, but {why}"));
+        // A store that registers after this reads the change from range 1.
+        let state = placement_state(node, Kind::ReadState(ReadState {})).await;
+        let state = state.map_err(|failure| unknown(failure.message()))?;
+        while metadata.spread(node, &state.stores).await.is_none() {
             if node.world.since(began) > CALL_TIME_MAX {
-                let why = "the change is stored, but no majority of the stores has confirmed it";
-                return Err(Failure::Unknown(why.into()));
+                return Err(unknown("no majority of the stores has confirmed it"));
             }
             node.world.sleep(LOOK).await;
         }

@@ -565,15 +565,31 @@ fn a_slow_read_that_begins_again_sees_no_later_write_of_its_connection() {
     }
 }
 
+/// The milliseconds of a stream's first id.
+fn time_of(reply: Response) -> u64 {
+    let reply = String::from_utf8_lossy(&reply.unwrap()).into_owned();
+    let (before, _) = reply.rsplit_once("-0\r\n").expect("an id");
+    before.rsplit('\n').next().unwrap().parse().unwrap()
+}
+
+#[test]
+fn a_clock_that_stands_still_advances_before_versions_repeat() {
+    let mut store = Store::new(|config| config.evaluation_steps_max = 50);
+    store.move_clock(60_000);
+    let first = time_of(store.ask("XADD a * f v"));
+    store.move_clock(-30_000);
+    assert_eq!(time_of(store.ask("XADD b * f v")), first);
+    // Each takes an eighth of the seeds.
+    for _ in 0..8 {
+        store.ask("EVAL for\ti=1,1e5\tdo\tend 1 a").unwrap();
+    }
+    assert_eq!(time_of(store.ask("XADD c * f v")), first + 1);
+}
+
 /// The ids of `XADD` show the range's clock. It also gives the changes of a DynamoDB item their order in a stream.
 #[test]
 fn the_clock_of_a_range_covers_a_slow_write_during_which_time_ran_back() {
     let slow = "EVAL for\ti=1,1e5\tdo\tend\treturn\tredis.call('xadd',KEYS[1],'*','f','v') 1 a";
-    let time_of = |reply: Response| -> u64 {
-        let reply = String::from_utf8_lossy(&reply.unwrap()).into_owned();
-        let (before, _) = reply.rsplit_once("-0\r\n").expect("an id");
-        before.rsplit('\n').next().unwrap().parse().unwrap()
-    };
     for is_participant in [false, true] {
         let mut store = Store::new(|config| config.evaluation_steps_max = 50);
         store.move_clock(60_000);

@@ -342,10 +342,10 @@ impl Replica {
             Ok(model) => model,
             Err((reason, error)) => return self.refuse_in_turn(waiter, reason, error),
         };
+        let latest_ms = self.next_latest_ms(ctx);
         let descriptor = self.descriptor.as_ref().expect("a leader is initialised");
         let has_disk_space = !self.is_short_of_disk_space(ctx.full_stores);
         let (subscriptions, steps_max) = (ctx.subscriptions(), ctx.config.evaluation_steps_max);
-        let latest_ms = ctx.time_ms.max(self.clock_ms);
         let may_clear = !read_only && self.may_clear();
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         lead.memory.begin();
@@ -521,8 +521,7 @@ impl Replica {
             return self.reply_without_writes(ctx, waiter, reply, leased);
         }
         self.cell.writes.fetch_add(1, Ordering::Relaxed);
-        // The clock never runs back, so no version number is used twice (time-decided-once,
-        // E10).
+        // The clock never runs back, so no version number is used twice (versions-never-repeat).
         self.clock_ms = self.clock_ms.max(latest_ms);
         if ctx.wants_units() {
             let units = writes.keys().map(|key| key.slice(..model.unit(key).len()));

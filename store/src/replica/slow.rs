@@ -34,6 +34,7 @@
 use super::evaluate::Evaluation;
 use super::large::{LargeWrite, Written};
 use super::lock_table::{Access, Hold, Holder, Touched, Turn, Who, NEW};
+use super::numbering::{Numbering, SEEDS};
 use super::touching::{name, Touching};
 use super::txn::vote::{Outcome, Task};
 use super::unwritten::Unwritten;
@@ -57,9 +58,6 @@ use rangekv_model::time_budget::now_ns;
 use rangekv_proto::{Body, ClusterVersion, LaneTag, RangeId, RequestError, UserTag, WriteId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
-
-/// Seeds reserved for a slow evaluation. A transaction may take one per command.
-const SEEDS: u64 = 1 << 17;
 
 /// Ticks for which [`Replica::hold_back_slow_writes`] has an effect. Its callers repeat it every tick.
 const HELD_BACK_TICKS: u64 = 3;
@@ -467,6 +465,11 @@ impl Replica {
     ) {
         let has_disk_space = !self.is_short_of_disk_space(ctx.full_stores);
         let may_clear = !reads && waiter.place == NEW && self.may_clear();
+        let latest_ms = self.next_latest_ms(ctx);
+        if !reads {
+            // The millisecond is in use from now on, though the writes come later.
+            self.clock_ms = latest_ms;
+        }
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
         let lead = self.lead.as_mut().expect("only a leader evaluates");
@@ -484,7 +487,6 @@ impl Replica {
         }
         *ctx.counter += SEEDS;
         let locks: Arc<[_]> = lead.table.locks().into();
-        let latest_ms = ctx.time_ms.max(self.clock_ms);
         let is_given_up = reads && lead.lanes.is_given_up(waiter.request.lane);
         let wanted = (!is_given_up).then(Arc::<()>::default);
         ctx.offloaded
@@ -641,6 +643,10 @@ impl Replica {
             return self.locked(ctx, running.waiter, task.attempt, unit);
         }
         lead.memory.begin();
+        if outcome.seeds > SEEDS {
+            // Several long scripts have taken the seeds of later evaluations.
+            lead.numbering = Numbering::default();
+        }
         self.take_outcome(ctx, running.waiter, task, outcome, running.latest_ms);
     }
 

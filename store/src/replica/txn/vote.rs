@@ -135,7 +135,7 @@ pub(in crate::replica) struct Outcome {
     /// The [steps](Txn::with_steps) that the evaluation took.
     pub(super) steps: u64,
     /// How many seeds were taken.
-    pub(super) seeds: u64,
+    pub seeds: u64,
     pub(super) notes: Notes,
     pub(super) author: u64,
     pub(super) now_ms: u64,
@@ -495,7 +495,7 @@ impl Replica {
         model: &dyn Evaluator,
         mut task: Task,
     ) {
-        let latest_ms = ctx.time_ms.max(self.clock_ms);
+        let latest_ms = self.next_latest_ms(ctx);
         let seed = ctx.next().wrapping_mul(SEED_STEP);
         let lead = self.lead.as_mut().expect("only a leader votes");
         lead.memory.begin();

@@ -695,6 +695,12 @@ impl Cluster {
         if self.is_traced() {
             self.trace_frame(from, to, &envelopes);
         }
+        // A store may run only for a moment between two looks of the other.
+        if let Some(process) = &mut self.nodes[to].process {
+            if self.net.is_open(to, from) {
+                process.reached_others_at = self.schedule.now();
+            }
+        }
         let from = self.nodes[from].store;
         self.deliver(to, StoreEvent::Raft { from, envelopes });
     }

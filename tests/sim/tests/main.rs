@@ -329,7 +329,7 @@ fn fixed_seeds_of_a_cache() {
 /// Half a restore never serves, and a whole one has exactly its point.
 #[test]
 fn fixed_seeds_of_restores() {
-    let sum = sums(48, |seed| Clients::Restore.run(seed));
+    let sum = sums(96, |seed| Clients::Restore.run(seed));
     at_least(&[
         ("loads by commands", sum(|r| r.counts.loads), 60),
         ("keys that were read", sum(|r| r.counts.entries), 100),

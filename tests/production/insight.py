@@ -86,13 +86,18 @@ def hot_keys(cluster):
         said = subprocess.check_output(["redis-cli", "-u", f"redis://{cluster.nodes[2].address('Redis')}", "--hotkeys"], text=True)
         return re.search(r'summary[^:]*: \d+\s+keyname: "?hot', said)
 
+    def is_in_text_and_on_the_page():
+        hottest = get(cluster.nodes[4], "/hot-keys")["hottest"]
+        return "hot" in cluster.text("ctl hot-keys") and [it["key"] for it in hottest[:1]] == ["hot"]
+
+    # Leaders still move, and a new one has samples only if the load goes on.
     with Clients(load, transfer, transfer):
         waited = until("the hot keys show", shown)
         until("redis-cli finds the hottest", is_found_by_redis_cli)
+        until("the text and the page show the hottest", is_in_text_and_on_the_page)
     assert {it["key"] for it in waited} & {"from", "to", "fee", "log"}, waited
     largest = cluster.ask("ctl hot-keys --largest")["largest"][0]
     assert largest["key"] == "backlog" and 500_000 < largest["size_bytes"] < 600_000, largest
-    assert "hot" in cluster.text("ctl hot-keys") and get(cluster.nodes[4], "/hot-keys")["hottest"][0]["key"] == "hot"
 
 
 def timeline(cluster):

@@ -209,7 +209,7 @@ pub struct Context<'a> {
     /// backwards within a range. Use it only for numbers that must not repeat.
     pub latest_ms: u64,
     /// Random bits, fresh for each command. Commands that are evaluated with the same `latest_ms` in one range all
-    /// differ in their lowest 20 bits. A command that consists of several takes more seeds, see [`Txn::take_seeds`].
+    /// differ in their lowest [`DISTINCT_SEED_BITS`]. A command that consists of several takes more seeds, see [`Txn::take_seeds`].
     pub seed: u64,
     /// First key of the range.
     pub start: &'a [u8],
@@ -220,6 +220,9 @@ pub struct Context<'a> {
     /// `None` outside a node.
     pub cache: Option<&'a dyn crate::cache::CacheState>,
 }
+
+/// See [`Context::seed`]. Stored versions have [`Context::latest_ms`] above these bits, which suffices until the year 2527.
+pub const DISTINCT_SEED_BITS: u32 = 20;
 
 /// The most bytes of values in one reply of a range. A link between stores carries a little more at once.
 pub const REPLY_BYTES_MAX: usize = 200 << 20;

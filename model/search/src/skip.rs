@@ -8,7 +8,7 @@ use crate::guard;
 use crate::schema::Options;
 use crate::wire::{Catalog, Marking, Request, Response};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Txn, View};
+use rangekv_model::eval::{Context, Txn, View, DISTINCT_SEED_BITS};
 use rangekv_model_redis::documents::Prefixes;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::layout::value::{Value, ValueKind};
@@ -19,9 +19,6 @@ pub(crate) const OPTION: &str = "SKIPMARK";
 /// A further reservation ends the oldest one, whose door has probably failed.
 const RESERVED_MAX: usize = 64;
 
-/// The random bits of a mark. The others are the time, so marks don't recur after the catalog was removed.
-const SEED_BITS: u32 = 20;
-
 impl Catalog {
     /// Reserves a mark above all that are in use.
     pub fn reserve_mark(&mut self, context: &Context<'_>) -> Result<Marking> {
@@ -31,7 +28,9 @@ impl Catalog {
         }
         in_use.sort_unstable();
         let least = in_use.last().map_or(0, |it| it + 1);
-        let mark = least.max(context.latest_ms << SEED_BITS) + context.seed % (1 << SEED_BITS);
+        // The high bits are the time, so marks don't recur after the catalog was removed.
+        let random = context.seed % (1 << DISTINCT_SEED_BITS);
+        let mark = least.max(context.latest_ms << DISTINCT_SEED_BITS) + random;
         if self.reserved.len() >= RESERVED_MAX {
             self.reserved.remove(0);
         }

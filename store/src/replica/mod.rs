@@ -22,7 +22,7 @@ pub mod install;
 mod lanes;
 mod large;
 mod lock_table;
-mod numbering;
+mod logical_clock;
 mod outcomes;
 mod parked;
 mod progress;
@@ -54,7 +54,7 @@ use bytes::Bytes;
 use election::Campaign;
 use large::Collected;
 use lock_table::LockTable;
-use numbering::Numbering;
+use logical_clock::LogicalClock;
 use outcomes::{Outcomes, Refused};
 use parked::Parked;
 use promise::Promises;
@@ -156,7 +156,7 @@ pub struct Lead {
     pub(crate) has_own_entry: bool,
     /// The range's locks are known as well (table-equals-span): evaluation and leases may begin.
     pub ready: bool,
-    numbering: Numbering,
+    logical_clock: LogicalClock,
     /// A lease that begins when the replica is ready counts from this time, monotonic ns; 0 = there is none.
     lease_from_ns: u64,
     /// A MsgTimeoutNow may be under way: this replica gets no more lease in this term.

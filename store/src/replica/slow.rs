@@ -34,7 +34,7 @@
 use super::evaluate::Evaluation;
 use super::large::{LargeWrite, Written};
 use super::lock_table::{Access, Hold, Holder, Touched, Turn, Who, NEW};
-use super::numbering::{Numbering, SEEDS};
+use super::logical_clock::{LogicalClock, SEEDS};
 use super::touching::{name, Touching};
 use super::txn::vote::{Outcome, Task};
 use super::unwritten::Unwritten;
@@ -645,7 +645,7 @@ impl Replica {
         lead.memory.begin();
         if outcome.seeds > SEEDS {
             // Several long scripts have taken the seeds of later evaluations.
-            lead.numbering = Numbering::default();
+            lead.logical_clock = LogicalClock::default();
         }
         self.take_outcome(ctx, running.waiter, task, outcome, running.latest_ms);
     }

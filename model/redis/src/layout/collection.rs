@@ -29,7 +29,7 @@ use crate::number::parse_int;
 use crate::types::hash::hash_expiry;
 use crate::types::zset;
 use bytes::Bytes;
-use rangekv_model::eval::View;
+use rangekv_model::eval::{View, DISTINCT_SEED_BITS};
 use std::ops::ControlFlow;
 
 /// The most elements that may be packed again. This is far below [`packed::ENTRIES_MAX`], so that a
@@ -53,9 +53,6 @@ pub(crate) struct Collection {
     /// The beginning of all its sub-keys; empty if it has none.
     prefix: Vec<u8>,
 }
-
-/// Bits of a version that are random. The others are the time in milliseconds, and suffice until the year 2527.
-const VERSION_SEED_BITS: u32 = 20;
 
 impl Call<'_, '_> {
     /// The collection at a record key, if there is one; an error if something else is there.
@@ -95,8 +92,8 @@ impl Call<'_, '_> {
     /// A version that no collection at any key had: `latest_ms` never runs backwards in a range, and
     /// the seeds of commands of one millisecond differ in their low bits.
     pub fn fresh_version(&self) -> u64 {
-        let low = self.context.seed & ((1 << VERSION_SEED_BITS) - 1);
-        self.context.latest_ms << VERSION_SEED_BITS | low
+        let low = self.context.seed & ((1 << DISTINCT_SEED_BITS) - 1);
+        self.context.latest_ms << DISTINCT_SEED_BITS | low
     }
 
     /// Writes the key's own record if it has changed, or removes it if no elements are left.

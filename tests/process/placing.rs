@@ -7,10 +7,34 @@ use crate::resp::{describe, Reply};
 use crate::writers::Writers;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Number of writers. Each has one request in flight, so a killed node can fail this many requests.
 const WRITERS: usize = 3;
+
+/// A change of users needs both of two stores, so n1 must have learned the address of n2.
+#[test]
+fn a_new_store_is_known_before_the_next_regular_heartbeat() {
+    let mut cluster = Cluster::serving(1);
+    stop_balancing(&cluster);
+    for (name, value) in [("store-silent-after", "5m"), ("heartbeat-interval", "60s")] {
+        until(name, || ask(&cluster, &["config", "set", name, value]));
+    }
+    // n1 hears of the setting with its next heartbeat.
+    std::thread::sleep(Duration::from_secs(2));
+    cluster.join();
+    cluster.wait_until_serving();
+    let call = |node: usize, args: &[&[u8]]| match cluster.nodes[node].door().call(args) {
+        Ok(Reply::Simple(_)) => Ok(()),
+        other => Err(describe(&other)),
+    };
+    let set_user = || call(0, &[b"ACL", b"SETUSER", b"shop", b"on", b">secret"]);
+    // A try ends after 5 s. So these outlast a stall of the machine, but not the interval.
+    if (0..5).all(|_| set_user().is_err()) {
+        set_user().unwrap();
+    }
+    call(1, &[b"AUTH", b"shop", b"secret"]).unwrap();
+}
 
 /// The cluster grows from 3 to 5 stores, has two of them replaced, and shrinks to 4.
 #[test]

@@ -159,8 +159,8 @@ impl Heartbeats {
         self.report_soon();
     }
 
-    /// Something has changed that the placement driver should hear of.
-    pub(crate) fn report_soon(&self) {
+    /// Something has changed that the placement driver should hear of, or that its answer will explain.
+    pub fn report_soon(&self) {
         self.trigger.has_changed.store(true, Relaxed);
         self.trigger.wake.notify_one();
     }

@@ -92,6 +92,10 @@ impl Service {
         }
         let Ok(running) = greeted else { return };
         running.stores.transport.called_by(greeting.from);
+        if running.book.get(greeting.from).is_none() {
+            // A new store. Until a heartbeat's answer has its address, it misses Pub/Sub messages and changes of users.
+            running.heartbeats.report_soon();
+        }
         let running = running.clone();
         let stream = match stream.into_socket() {
             Ok(socket) => Arc::new(socket),

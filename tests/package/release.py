@@ -6,6 +6,7 @@ It signs with a throwaway key in another directory, so DISTDIR gets no signature
 
 import json
 import platform
+import re
 import shutil
 import subprocess
 import sys
@@ -63,7 +64,9 @@ def check_signature(dist, scratch):
 def check_image(dist):
     [load] = block("docs/guides/install.md", "docker load")
     assert "rangekv:latest" in type_(dist, replaced(load, "x86_64", platform.machine()))
-    version = type_(dist, "docker run --rm rangekv /app --version").split()[1]
+    said = type_(dist, "docker run --rm rangekv /app --version")
+    assert re.search(r"\(commit (?!unknown\))\S+\)", said), f"--version names no commit; build with RANGEKV_COMMIT set: {said}"
+    version = said.split()[1]
     sbom = json.loads((dist / f"rangekv-{version}-{platform.machine()}.spdx.json").read_text())
     files = {file["fileName"] for file in sbom["files"]}
     assert {"./app", "./usr/share/doc/rangekv/THIRD-PARTY-LICENSES"} <= files, files

@@ -417,10 +417,11 @@ fn asked(call: &PeerCall) -> String {
     match call {
         PeerCall::Range(request) => {
             let (range, version, term) = (request.range, request.version, request.term);
-            format!(
-                "range {range} version {version} term {term} {}",
-                about(&request.body)
-            )
+            let about = match crate::placement::command_of(call) {
+                Some(command) => format!("{command:?}"),
+                None => about(&request.body),
+            };
+            format!("range {range} version {version} term {term} {about}")
         }
         PeerCall::Sequencer(request) => format!("{:?}", SequencerRequest::decode(request.clone())),
         other => format!("{other:?}"),

@@ -41,6 +41,13 @@ impl Cluster {
         let processes = self.nodes.iter().filter_map(|n| n.process.as_ref());
         let awake_at = processes.map(|p| p.paused_until).max().unwrap_or(0);
         self.run_until(healed_at.max(awake_at) + CLIENTS_GO_ON)?;
+        // Commands need a store that sends them, and the first members may still be founding the cluster.
+        while self.nodes.iter().all(|it| it.process.is_none()) {
+            if self.schedule.now() >= healed_at + WELL_WITHIN {
+                return Err("all was healed, and no node becomes a member".into());
+            }
+            self.run_until(self.schedule.now() + LOOK_EVERY)?;
+        }
         self.set_all_again();
         self.clients_stopped = true;
         let stopped_at = self.schedule.now();

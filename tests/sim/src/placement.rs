@@ -139,7 +139,7 @@ impl Cluster {
         }));
     }
 
-    /// Has some running store send a command to range 1, until it is accepted or the store ends.
+    /// Has some running store send a command to range 1, until it is accepted or the store ends. If none runs, the command is lost.
     pub(crate) fn administrate(&mut self, kind: Kind) {
         let Some(process) = self.nodes.iter().find_map(|it| it.process.as_ref()) else {
             return;

@@ -462,7 +462,7 @@ impl Cluster {
     fn stop(&mut self, node: usize, time: Time) {
         let until = self.schedule.now() + time;
         if let Some(process) = self.nodes[node].process.as_mut() {
-            process.paused_until = process.paused_until.max(until);
+            process.pause(self.schedule.now(), time);
             self.counts.pauses += 1;
             for connection in &mut self.connections {
                 if connection.node == node {

@@ -556,6 +556,13 @@ impl Node {
 }
 
 impl Process {
+    /// Pauses the process from `now` on, for at least `time`.
+    pub(crate) fn pause(&mut self, now: Time, time: Time) {
+        let from = self.paused_until.max(now);
+        self.paused_until = from.max(now + time);
+        self.replies.leave_out(self.paused_until - from);
+    }
+
     /// Does work that the worker has handed over. After an installation, checks that the record cache shows what has
     /// changed (cache-never-older, I15). Clients would seldom notice: the cache is small, and the replica does not lead.
     pub fn run_offloaded(&self, work: Offloaded) -> Result<Event, String> {

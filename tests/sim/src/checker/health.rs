@@ -1,7 +1,8 @@
 //! Checks the health checks, in all runs with heartbeats:
 //!
-//! - When the Redis clients of a node have failed for ten seconds, the status at that node is critical. If the node has been alone for six
-//!   seconds, the status also says that. [`outage`](crate::measures::outage) holds each kind of fault, and asks for its name.
+//! - When the Redis clients of a node have failed for ten seconds, not counting its pauses, the status at that node is critical. If the
+//!   node has been alone for six seconds, the status also says that.
+//!   [`outage`](crate::measures::outage) holds each kind of fault, and asks for its name.
 //! - When the cluster has healed, no check fails, except for what the run has left behind, such as a lost store.
 
 use crate::cluster::{trace, Cluster};
@@ -42,6 +43,13 @@ impl Replies {
     /// When a client has last failed.
     pub fn last_failure(&self) -> Option<Time> {
         self.failing.map(|(_, last)| last)
+    }
+
+    /// A pause does not count as failing, because the monitor is paused too.
+    pub fn leave_out(&mut self, pause: Time) {
+        if let Some((first, _)) = &mut self.failing {
+            *first += pause;
+        }
     }
 
     /// Takes in a reply, and returns whether clients have now failed for [`FAILED_FOR`]. A few conflicts are no failure.
@@ -184,5 +192,24 @@ impl Cluster {
             }
             _ => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first second at which the status must be critical, if a client fails in each second.
+    fn critical_at(pause: Time) -> Option<u64> {
+        let mut replies = Replies::default();
+        replies.note(0, b"-CLUSTERDOWN no leader");
+        replies.leave_out(pause);
+        (pause / SEC..60).find(|second| replies.note(second * SEC, b"-CLUSTERDOWN no leader"))
+    }
+
+    #[test]
+    fn a_pause_delays_the_check_by_its_own_length() {
+        assert_eq!(critical_at(0), Some(10));
+        assert_eq!(critical_at(3 * SEC), Some(13));
     }
 }

@@ -113,7 +113,7 @@ impl Cluster {
             // It stands still at the closing, and so returns as a follower. A fenced leader would get no load.
             let starved = starved.filter(|_| tasks.fence.has_begun && !had_begun);
             if let Some(process) = starved.and_then(|it| self.nodes[it].process.as_mut()) {
-                process.paused_until = process.paused_until.max(self.schedule.now() + 4 * SEC);
+                process.pause(self.schedule.now(), 4 * SEC);
             }
         }
     }

@@ -796,7 +796,7 @@ impl Leader {
             stores: state.stores.clone(),
             catalog_version: state.catalog_version,
             config: state.config.clone(),
-            gone: self.gone(&heartbeat.replicas),
+            gone: self.gone(heartbeat),
             cluster_version: version::of(state).0,
             seal: self.version_to_seal(state, config).0,
             catching_up: voters_behind > 0 || !self.is_ready(state),
@@ -831,18 +831,34 @@ impl Leader {
         ranges.iter().filter_map(advance).collect()
     }
 
-    /// Those of `replicas` that are missing from a newer configuration of their range.
-    fn gone(&self, replicas: &[ReplicaReport]) -> Vec<ReplicaReport> {
-        let newer = |r: &ReplicaReport| {
+    /// The reported replicas that are missing from a newer configuration of their range. That includes quiesced leaders that
+    /// have missed their removal. It never includes a range's only voter, which `ctl recover` may have made of a removed replica.
+    fn gone(&self, heartbeat: &Heartbeat) -> Vec<ReplicaReport> {
+        let leader = |report: &RangeReport| {
+            let range = RangeDescriptor::from(report.range.as_ref()?);
+            let own = range.replica_on(StoreId(heartbeat.store))?.id;
+            let mut voters = range
+                .replicas
+                .iter()
+                .filter(|m| m.role != ReplicaRole::Learner);
+            voters.any(|m| m.id != own).then_some(ReplicaReport {
+                range: range.id.0,
+                replica: own.0,
+                conf_version: range.epoch.conf_version,
+            })
+        };
+        let newer = |r: ReplicaReport| {
             let range = &self.routes.get(RangeId(r.range))?.range;
             let gone = range.epoch.conf_version > r.conf_version
                 && range.replicas.iter().all(|m| m.id.0 != r.replica);
             gone.then_some(ReplicaReport {
                 conf_version: range.epoch.conf_version,
-                ..*r
+                ..r
             })
         };
-        replicas.iter().filter_map(newer).collect()
+        let leaders = heartbeat.ranges.iter().filter_map(leader);
+        let all = leaders.chain(heartbeat.replicas.iter().copied());
+        all.filter_map(newer).collect()
     }
 
     /// The number of live stores that have reported in full, and the number required.

@@ -37,6 +37,7 @@ scripts!(
     log_is_lost,
     replace_a_replica,
     removed_under_a_long_timeout,
+    removed_while_it_leads_quiesced,
     shorter_timeout_ends_a_long_wait,
     transfer_ends_the_lease,
     transfer_is_followed,

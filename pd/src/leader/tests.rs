@@ -314,6 +314,14 @@ fn a_member_that_was_removed_is_told_so() {
     };
     let reply = leader.heartbeat(10, 7, &asks, &state);
     assert_eq!(reply.gone, [replica(2, 23, 5)]);
+
+    // The removed replica still takes itself for the leader.
+    let mut leads = full(3, 5, &[2]);
+    let reply = leader.heartbeat(20, 7, &leads, &state);
+    assert_eq!(reply.gone, [replica(2, 23, 5)]);
+    // After a recovery it is the only copy.
+    leads.ranges[0].range.as_mut().unwrap().replicas.drain(..2);
+    assert_eq!(leader.heartbeat(30, 7, &leads, &state).gone, []);
 }
 
 #[test]

@@ -433,13 +433,20 @@ impl Worker {
         let mut known: Option<BTreeSet<StoreId>> = None;
         let looks = self.ticks / 20;
         for r in self.replicas.values() {
-            // A quiesced replica is told nothing, so it asks now and then. Replicas take turns.
+            // A quiesced replica is told nothing, so it asks now and then. Replicas take turns. Leaders ask too: if a store stands
+            // still, its leaders can be deposed and removed without noticing it. Only an awake leader misses its quorum.
             let ask = if r.is_quiesced() {
                 (looks + r.range.0).is_multiple_of(ASK_EVERY_LOOKS)
             } else {
-                now.mono_ns >= r.last_contact_ns() + ASK_AFTER_NS
+                !r.is_leader() && now.mono_ns >= r.last_contact_ns() + ASK_AFTER_NS
             };
-            if r.is_leader() || !ask {
+            if !ask {
+                continue;
+            }
+            // A leader asks only those who get its heartbeats. Others may remember a history that `ctl recover` has given up.
+            if r.is_leader() {
+                let ask = |(id, store)| (store, r.say(id, Payload::AmIMember));
+                self.outbox.extend(r.others().into_iter().map(ask));
                 continue;
             }
             // The members that the replica knows may have been removed as well, so every known

@@ -30,7 +30,7 @@ use raft::eraftpb::{Message, MessageType};
 use rangekv_proto::{RangeId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A quiesced follower asks only this rarely whether it is still a member, in calls of
+/// A quiesced replica asks only this rarely whether it is still a member, in calls of
 /// [`Worker::ask_whether_members`].
 pub(super) const ASK_EVERY_LOOKS: u64 = 15;
 

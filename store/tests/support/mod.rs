@@ -57,6 +57,8 @@ pub struct Cluster {
     nodes: BTreeMap<StoreId, Node>,
     replies: Arc<Replies>,
     cut: BTreeSet<(StoreId, StoreId)>,
+    /// Stores that run no rounds, and lose the messages that they get.
+    stuck: BTreeSet<StoreId>,
     now: Now,
     /// How far the clocks of stores are ahead, ms.
     ahead: BTreeMap<StoreId, i64>,
@@ -104,6 +106,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             replies: Arc::default(),
             cut: BTreeSet::new(),
+            stuck: BTreeSet::new(),
             now: Now {
                 mono_ns: 1_000_000_000,
                 wall_ms: 1_000_000,
@@ -198,6 +201,8 @@ impl Cluster {
                 writeln!(self.out, "{}", replicas.join(" ")).expect("a string takes all");
             }
             ["heal"] => self.cut.clear(),
+            ["stuck", s] => _ = self.stuck.insert(store(s)),
+            ["unstuck", s] => _ = self.stuck.remove(&store(s)),
             ["clock", s, ahead] => {
                 let ahead = ahead.parse().expect("milliseconds");
                 self.ahead.insert(store(s), ahead);
@@ -582,8 +587,8 @@ impl Cluster {
     fn round(&mut self, id: StoreId) {
         let now = self.now_of(id);
         let node = self.nodes.get_mut(&id).expect("a store of the cluster");
-        let Some(worker) = node.worker.as_mut() else {
-            return;
+        let Some(worker) = node.worker.as_mut().filter(|_| !self.stuck.contains(&id)) else {
+            return node.inbox.clear();
         };
         let mut outbox = Outbox::default();
         for (from, bytes) in std::mem::take(&mut node.inbox) {

@@ -3,6 +3,9 @@
 //! [`verify`] reads every object that a restore point needs. [`verify_deep`] replays the newest point into a scratch engine, and
 //! checks the records there, also by the cluster's [checksums]. If the archive has an earlier full backup, it replays the same point from there, too, without the pages of the
 //! later full backup. Those were read from the cluster. So a difference shows that entries were lost.
+//!
+//! Invariant (retention-is-no-fault): a check that fails at an object which retention has given up meanwhile goes on with the points
+//! that remain. Both begin with the oldest object, so what the check has read is gone, too.
 
 use crate::archive::contents::{is_sound, Contents};
 use crate::archive::{bytes_of, Archive};
@@ -50,25 +53,80 @@ pub type LayoutOf<'a> = &'a dyn Fn(&TableRecord) -> Result<Layout, String>;
 /// Reads all objects that a listed point needs, and checks their checksums, their chain and their batches. Any fault is an error, unless
 /// the cluster has noted it, and has made a new full backup since.
 pub async fn verify(archive: &Archive, progress: Progress<'_>) -> Result<Contents, Error> {
-    let contents = archive.contents().await?;
+    beside_retention(archive, &archive.contents().await?, async |contents| {
+        archive.point(&contents.listing, None).await?;
+        // The checksums of a single backup lie behind its last point.
+        let index = &contents.newest.object;
+        for proof in &index.proofs {
+            let mut windows = contents.windows.iter();
+            let is_known = windows
+                .any(|it| (it.full_backup..=it.last_object).contains(&proof.object))
+                || contents.faults.contains_key(&proof.full_backup)
+                || index.damaged.contains(&proof.object);
+            if !is_known && contents.listing.contains_key(&proof.full_backup) {
+                archive.read(proof.object).await?;
+            }
+        }
+        read_through(archive, contents, .., progress).await?;
+        Ok(contents.clone())
+    })
+    .await
+}
+
+/// As [`verify`], for the backup of a table. Returns `false` if it has no restore point, or is being deleted.
+pub async fn verify_table(archive: &Archive, progress: Progress<'_>) -> Result<bool, Error> {
+    let Some((oldest, _)) = archive.list(0).await?.pop_first() else {
+        return Ok(false);
+    };
+    let result = match archive.contents().await {
+        Ok(it) if it.windows.is_empty() && it.faults.is_empty() => return Ok(false),
+        Ok(_) => verify(archive, progress).await.map(|_| true),
+        Err(error) => Err(error),
+    };
+    // A deletion begins with the oldest object.
+    if result.is_err() && !archive.list(0).await?.contains_key(&oldest) {
+        return Ok(false);
+    }
+    result
+}
+
+/// Runs `check` if `contents` has no new fault, and again on what remains whenever retention overtakes it (retention-is-no-fault).
+async fn beside_retention<T>(
+    archive: &Archive,
+    contents: &Contents,
+    check: impl AsyncFn(&Contents) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let mut contents = contents.clone();
+    loop {
+        let result = match new_fault(&contents) {
+            Some((number, fault)) => Err(archive.fault(*number, fault.clone()).await),
+            None => check(&contents).await,
+        };
+        let Err(Error::Object { number, .. }) = &result else {
+            return result;
+        };
+        let first_needed = contents.first_needed();
+        // A removal that no object announces looks like damage, until it has reached the next full backup.
+        loop {
+            let earlier = std::mem::replace(&mut contents, archive.contents().await?);
+            if (first_needed..contents.first_needed()).contains(number) {
+                break;
+            }
+            if contents.listing.keys().next() <= earlier.listing.keys().next() {
+                return result;
+            }
+        }
+    }
+}
+
+/// The first fault that the cluster has not both noted and overcome by a new full backup.
+fn new_fault(contents: &Contents) -> Option<&(u64, String)> {
     let index = &contents.newest.object;
     let newest = index.windows.last().map_or(0, |it| it.full_backup);
-    for (first, (number, fault)) in &contents.faults {
-        if *first == newest || !index.damaged.contains(number) {
-            return Err(archive.fault(*number, fault.clone()).await);
-        }
-    }
-    archive.point(&contents.listing, None).await?;
-    read_through(archive, &contents, .., progress).await?;
-    // The checksums of a single backup lie behind its last point.
-    for proof in &index.proofs {
-        let is_known = contents.faults.contains_key(&proof.full_backup)
-            || index.damaged.contains(&proof.object);
-        if !is_known && contents.listing.contains_key(&proof.full_backup) {
-            archive.read(proof.object).await?;
-        }
-    }
-    Ok(contents)
+    let mut faults = contents.faults.iter();
+    let new =
+        faults.find(|(first, (number, _))| **first == newest || !index.damaged.contains(number));
+    new.map(|(_, fault)| fault)
 }
 
 /// Reads the objects that the listed points of these full backups need.
@@ -162,6 +220,18 @@ pub fn apply(changes: Changes, engine: &dyn StateEngine) {
 
 /// See the module's documentation. `scratch` is overwritten.
 pub async fn verify_deep(
+    archive: &Archive,
+    contents: &Contents,
+    (scratch, layout_of): (&dyn StateEngine, LayoutOf<'_>),
+    progress: Progress<'_>,
+) -> Result<Checked, Error> {
+    beside_retention(archive, contents, async |contents| {
+        replay_newest(archive, contents, (scratch, layout_of), progress).await
+    })
+    .await
+}
+
+async fn replay_newest(
     archive: &Archive,
     contents: &Contents,
     (scratch, layout_of): (&dyn StateEngine, LayoutOf<'_>),

@@ -4,6 +4,7 @@ use super::memory::{archive, replay, writer, Memory, Records};
 use bytes::Bytes;
 use futures::executor::block_on;
 use proptest::prelude::*;
+use rangekv_backup::archive::Archive;
 use rangekv_backup::replay::Mapping;
 use rangekv_backup::restore::everything;
 use rangekv_backup::spans::span;
@@ -12,6 +13,7 @@ use rangekv_model_redis::layout::keys::{self, Database, Layout};
 use rangekv_model_redis::layout::value;
 use rangekv_proto::backup::{Catalog, Checksums, Proof};
 use rangekv_store::engine::mem::MemEngine;
+use std::cell::RefCell;
 use std::rc::Rc;
 
 const KEY: &str = "0123456789abcdef0123456789abcdef";
@@ -91,6 +93,130 @@ fn each_fault_of_an_object_names_it_and_the_last_good_point() {
             );
         }
     }
+}
+
+/// Runs `check` once for each of its reads, on an archive that loses the objects `lost` just before that read. Returns the results, and
+/// how often object 10 was read. Full backups begin at 1, 5 and 9. If `is_announced`, a new object first gives their points up.
+fn checks_beside_removal<T>(
+    (lost, is_announced): (&[u64], bool),
+    check: impl Fn(&Archive) -> T,
+) -> Vec<(T, usize)> {
+    let target = Rc::<Memory>::default();
+    let mut writer = writer(&target, "", 1, "").unwrap();
+    for n in 1..=12 {
+        let full_backup = n - (n - 1) % 4;
+        writer.point(n * 10_000, full_backup, 10, Catalog::default());
+        if n == full_backup + 1 {
+            let proof = Proof {
+                full_backup,
+                end: Some(writer.position()),
+                ..Proof::default()
+            };
+            writer.proof(proof, checksums_of(&Records::new()));
+        }
+        block_on(writer.store(None)).unwrap();
+    }
+    let before = target.objects.borrow().clone();
+    if is_announced {
+        writer.forget_before(lost.last().unwrap() / 4 * 4 + 1);
+        block_on(writer.store(None)).unwrap();
+    }
+    let mut after = target.objects.take();
+    after.retain(|it, _| lost.iter().all(|number| name(*number) != *it));
+    let run = |reads| {
+        let target = Rc::new(Memory {
+            objects: before.clone().into(),
+            becomes: RefCell::new([(reads, after.clone())].into()),
+            ..Memory::default()
+        });
+        let result = check(&archive(&target, ""));
+        let reads = target.reads.take().into_iter().filter(|it| *it == name(10));
+        target
+            .becomes
+            .take()
+            .is_empty()
+            .then(|| (result, reads.count()))
+    };
+    (0..).map_while(run).collect()
+}
+
+fn first_point(archive: &Archive) -> Result<u64, Error> {
+    block_on(verify::verify(archive, &|_, _| {})).map(|it| it.windows[0].first_ms)
+}
+
+#[test]
+fn a_check_goes_on_when_retention_overtakes_it() {
+    let all = [1, 2, 3, 4, 5, 6, 7, 8];
+    // Objects are removed side by side, so some may be left between the others.
+    for (removal, first_ms) in [
+        ((&all[..4], false), 50_000),
+        ((&all[..4], true), 50_000),
+        ((&[2, 4][..], true), 50_000),
+        ((&all[..], false), 90_000),
+        ((&[1, 2, 5, 8][..], true), 90_000),
+    ] {
+        let mut results = checks_beside_removal(removal, first_point);
+        results.dedup();
+        assert_eq!(results, [(Ok(first_ms), 1), (Ok(10_000), 1)]);
+        let deep = checks_beside_removal(removal, |archive| {
+            let (contents, scratch) = (block_on(archive.contents())?, MemEngine::new());
+            block_on(verify::verify_deep(
+                archive,
+                &contents,
+                (&scratch, &|_| unreachable!()),
+                &|_, _| {},
+            ))
+            .map(|it| it.is_compared)
+        });
+        assert_eq!(deep[0].0, Ok(first_ms == 50_000));
+        assert!(deep.iter().all(|(it, _)| it.is_ok()), "{deep:?}");
+    }
+}
+
+#[test]
+fn a_check_waits_for_a_slow_removal_that_is_not_announced() {
+    let target = Rc::<Memory>::default();
+    let mut writer = writer(&target, "", 1, "").unwrap();
+    for n in 1..=60 {
+        let full_backup = if n < 50 { 1 } else { 50 };
+        writer.point(n * 10_000, full_backup, 10, Catalog::default());
+        block_on(writer.store(None)).unwrap();
+    }
+    let mut objects = target.objects.borrow().clone();
+    target.reads.take();
+    for n in 1..50 {
+        objects.remove(&name(n));
+        target
+            .becomes
+            .borrow_mut()
+            .insert(n as usize, objects.clone());
+    }
+    assert_eq!(first_point(&archive(&target, "")), Ok(500_000));
+}
+
+#[test]
+fn a_check_finds_objects_that_go_while_points_need_them() {
+    for (lost, missing) in [(&[1][..], 1), (&[1, 2, 3, 4, 6], 6), (&[1, 2, 3, 4, 5], 5)] {
+        let (result, _) = checks_beside_removal((lost, false), first_point).remove(0);
+        assert!(
+            matches!(result, Err(Error::Object { number, .. }) if number == missing),
+            "{result:?}"
+        );
+    }
+}
+
+#[test]
+fn a_table_backup_that_is_deleted_during_its_check_is_incomplete() {
+    let check = |archive: &Archive| block_on(verify::verify_table(archive, &|_, _| {}));
+    let results = checks_beside_removal((&Vec::from_iter(1..=12), false), check);
+    assert!(
+        results.iter().all(|(it, _)| *it == Ok(false)),
+        "{results:?}"
+    );
+    let target = eight_objects("");
+    assert_eq!(check(&archive(&target, "")), Ok(true));
+    target.objects.borrow_mut().remove(&name(7));
+    assert!(check(&archive(&target, "")).is_err());
 }
 
 #[test]

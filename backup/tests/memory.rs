@@ -27,6 +27,10 @@ pub struct Memory {
     pub is_full: Cell<bool>,
     /// All objects go just before the next one is created.
     pub vanishes: Cell<bool>,
+    /// The names that were read, in order.
+    pub reads: RefCell<Vec<String>>,
+    /// After so many reads, it has these objects.
+    pub becomes: RefCell<BTreeMap<usize, BTreeMap<String, Bytes>>>,
 }
 
 impl Target for Memory {
@@ -49,6 +53,11 @@ impl Target for Memory {
     }
 
     fn get(&self, name: &str) -> Call<Option<Bytes>> {
+        let (mut reads, mut becomes) = (self.reads.borrow_mut(), self.becomes.borrow_mut());
+        if let Some(objects) = becomes.remove(&reads.len()) {
+            self.objects.replace(objects);
+        }
+        reads.push(name.to_owned());
         Box::pin(ready(Ok(self.objects.borrow().get(name).cloned())))
     }
 

@@ -832,7 +832,7 @@ impl Leader {
     }
 
     /// The reported replicas that are missing from a newer configuration of their range. That includes quiesced leaders that
-    /// have missed their removal. It never includes a range's only voter, which `ctl recover` may have made of a removed replica.
+    /// have missed their removal. A leader that is its range's only voter is left out: `ctl recover` may have made it of a removed replica.
     fn gone(&self, heartbeat: &Heartbeat) -> Vec<ReplicaReport> {
         let leader = |report: &RangeReport| {
             let range = RangeDescriptor::from(report.range.as_ref()?);

@@ -462,14 +462,12 @@ async fn verify_tables(common: &CommonArgs, from: &Location) -> Result<[Vec<Stri
     let (mut sound, mut incomplete) = (Vec::new(), Vec::new());
     for id in target.table_backups().await.map_err(Error::Target)? {
         let archive = open(common, &from.of_table_backup(&id))?;
-        let has_no_point = |it: Contents| it.windows.is_empty() && it.faults.is_empty();
-        if archive.list(0).await?.is_empty() || has_no_point(archive.contents().await?) {
-            incomplete.push(id);
-            continue;
-        }
         let display = Display::new("reading a table's backup", common.json);
-        verify::verify(&archive, &|done, total| display.set(done, total)).await?;
-        sound.push(id);
+        if verify::verify_table(&archive, &|done, total| display.set(done, total)).await? {
+            sound.push(id);
+        } else {
+            incomplete.push(id);
+        }
     }
     Ok([sound, incomplete])
 }
@@ -489,7 +487,8 @@ async fn verify(
     for id in &incomplete {
         text += &format!("\nThe table backup {id} is incomplete: it is being copied or deleted, or has lost its last objects.");
     }
-    let numbers = Vec::from_iter(contents.listing.keys());
+    let needed = contents.listing.range(contents.first_needed()..);
+    let numbers = Vec::from_iter(needed.map(|(number, _)| number));
     let gaps = Vec::from_iter(numbers.windows(2).filter(|it| it[1] - it[0] > 1));
     for gap in &gaps {
         let (before, after) = (gap[0], gap[1]);

@@ -17,6 +17,7 @@ use std::rc::Rc;
 const DELETES_MAX: usize = 16;
 
 /// What an archive has.
+#[derive(Clone)]
 pub struct Contents {
     /// The newest object that can be read.
     pub newest: Rc<Stored>,
@@ -26,6 +27,14 @@ pub struct Contents {
     pub faults: BTreeMap<u64, (u64, String)>,
     /// All objects.
     pub listing: Listing,
+}
+
+impl Contents {
+    /// The first object of the oldest full backup that retention has not given up; 0 = there is no point.
+    pub fn first_needed(&self) -> u64 {
+        let windows = unpruned(&self.newest.object, &self.listing);
+        windows.map(|it| it.full_backup).min().unwrap_or(0)
+    }
 }
 
 /// The proofs of a full backup that have succeeded, oldest first.

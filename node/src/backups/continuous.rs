@@ -220,7 +220,12 @@ impl Continuous {
                         next.borrow_mut().served = serving;
                     }
                 }
-                Err(Error::Cluster(_)) if node.world.since(worked) < TROUBLE_AFTER => {}
+                Err(Error::Cluster(_)) if node.world.since(worked) < TROUBLE_AFTER => {
+                    // The step may have given up its full backup before it failed.
+                    if let Some(trouble) = tailer.trouble() {
+                        note_trouble(next, Some(trouble));
+                    }
+                }
                 Err(error @ Error::Cluster(_)) => {
                     note_trouble(next, Some(error.to_string()));
                     node.world.sleep(LOOK_EVERY).await;

@@ -40,7 +40,8 @@ class Backed(Cluster):
 
     def recovers_from(self, words):
         until(f"the status says '{words}'", lambda: words in (self.backup()["incident"] or "") and "backup-incident" in self.checks())
-        until("a new full backup is proven", lambda: not (it := self.backup())["trouble"] and it["proven_percent"] == 100)
+        # Another node may answer next, with a status from before the incident.
+        until("a new full backup is proven", lambda: words in ((it := self.backup())["incident"] or "") and not it["trouble"] and it["proven_percent"] == 100)
         self.wait_for_point()
         assert self.restored() == set(self.redis().keys())
         assert self.ask(f"backup verify --deep --scratch . {ARCHIVE}")["deep"]["checksums"]

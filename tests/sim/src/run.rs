@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, Counts};
 use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
-use crate::world::schedule::{Time, SEC};
+use crate::world::schedule::{Time, MS, SEC};
 use rangekv_proto::migration::Phase;
 use rangekv_proto::ClusterVersion;
 use std::any::Any;
@@ -285,7 +285,8 @@ pub fn reduce(
         }
         for (numerator, denominator) in [(1, 2), (3, 4), (9, 10)] {
             let mut candidate = best.clone();
-            let shorter = best.faults().duration * numerator / denominator;
+            // In whole milliseconds, because the printed command must repeat exactly this run.
+            let shorter = best.faults().duration * numerator / denominator / MS * MS;
             candidate.duration = Some(shorter);
             if shorter < SEC / 2 {
                 continue;

@@ -18,8 +18,8 @@ use rangekv_store::{locks, meta};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// Time limit for recovery: until all ranges serve requests and all replicas are equal. Each new leader
-/// keeps the marks of forgotten transactions for 30 s.
+/// Time limit for recovery: until all ranges serve requests and all replicas are equal. It counts from the last command,
+/// because any command may leave the mark of a batch. A leader keeps that for 30 s, and each new leader does so again.
 const WELL_WITHIN: Time = 90 * SEC;
 /// If the placement driver has no operator for this long, it has finished. Its schedulers run every second, and
 /// a leader may be moved again one second after a transfer.
@@ -50,16 +50,14 @@ impl Cluster {
         }
         self.set_all_again();
         self.clients_stopped = true;
-        let stopped_at = self.schedule.now();
         self.end_tasks()?;
-        let deadline = healed_at + WELL_WITHIN + (self.schedule.now() - stopped_at);
-        self.run_until_well(deadline)?;
+        self.run_until_well("all was healed")?;
         self.end_backups()?;
-        self.read_everything(deadline)?;
+        self.read_everything()?;
         let through_doors = self.schedule.now() + 30 * SEC;
         self.read_through_doors(through_doors)?;
-        // The reads may have added log entries that followers must apply.
-        self.run_until_well(deadline + 10 * SEC)?;
+        // The reads may have added log entries that followers must apply, and marks of transactions.
+        self.run_until_well("the last reads")?;
         for node in &self.nodes {
             self.counts.absorbed += node.process.as_ref().map_or(0, |p| p.absorbed());
         }
@@ -114,7 +112,9 @@ impl Cluster {
         }
     }
 
-    fn run_until_well(&mut self, deadline: Time) -> Result<(), String> {
+    /// Runs until the cluster has recovered, for at most [`WELL_WITHIN`] from now. The error names the event that it came `after`.
+    pub(crate) fn run_until_well(&mut self, after: &str) -> Result<(), String> {
+        let deadline = self.schedule.now() + WELL_WITHIN;
         let mut well_since = None;
         loop {
             let (next, last_token) = (self.schedule.now() + LOOK_EVERY, self.next_token);
@@ -130,7 +130,7 @@ impl Cluster {
                 None => return Ok(()),
                 Some(ailment) if next >= deadline => {
                     return Err(format!(
-                        "not well {} s after all was healed: {ailment}{}",
+                        "not well {} s after {after}: {ailment}{}",
                         WELL_WITHIN / SEC,
                         self.placement_reasons()
                     ));
@@ -287,10 +287,13 @@ impl Cluster {
                 let door =
                     locks::parse(key).and_then(|(_, attempt, _)| self.node_of(attempt.store));
                 let is_lost = door.is_some_and(|door| self.nodes[door].wiped);
-                if is_lost && locks::decode(record).is_ok_and(|record| !record.is_locked) {
+                let is_mark =
+                    locks::decode(record).is_ok_and(|it| !it.is_locked && it.packed.is_empty());
+                if is_lost && is_mark {
                     return ControlFlow::Continue(());
                 }
-                left = Some(format!("node {n} has a lock: {}", key.escape_ascii()));
+                let kind = if is_mark { "mark" } else { "lock" };
+                left = Some(format!("node {n} has a {kind}: {}", key.escape_ascii()));
                 ControlFlow::Break(())
             });
             if left.is_some() {
@@ -320,7 +323,8 @@ impl Cluster {
     }
 
     /// Reads each key once, with a client that does nothing else.
-    fn read_everything(&mut self, deadline: Time) -> Result<(), String> {
+    fn read_everything(&mut self) -> Result<(), String> {
+        let deadline = self.schedule.now() + WELL_WITHIN;
         for key in 0..self.workload.keys.len() {
             self.clients[0].time_budget = 10 * SEC;
             let read = self.workload.keys[key].read();
@@ -336,9 +340,7 @@ impl Cluster {
                 .find(|(name, _)| **name == self.workload.keys[key].name)
                 .expect("just begun");
             let last = records.last().expect("just begun");
-            if !matches!(last.outcome, Outcome::Replied { .. })
-                || self.schedule.now() > deadline + 30 * SEC
-            {
+            if !matches!(last.outcome, Outcome::Replied { .. }) || self.schedule.now() > deadline {
                 return Err(format!("a read of a healthy cluster fails: {last:?}"));
             }
         }

@@ -169,6 +169,13 @@ impl Scripted {
         self.pass(ms * MS);
     }
 
+    /// Waits as the end of a run does, until nothing is left of any transaction. Returns the milliseconds that this took.
+    pub fn wait_until_well(&mut self) -> u64 {
+        let began_ms = self.now_ms();
+        self.0.run_until_well("the last command").unwrap();
+        self.now_ms() - began_ms
+    }
+
     fn range_of(&self, slot: u16) -> Led {
         let mut all = self.0.led().into_iter();
         all.find(|it| it.0.contains(&slot_start(slot))).unwrap()

@@ -5,6 +5,7 @@
 
 mod checker;
 mod eviction;
+mod marks;
 mod races;
 mod scaling;
 

@@ -153,6 +153,10 @@ impl Replica {
                 continue;
             }
             participant.ask_ns = now_ns + age_ns.max(ASKED_AGAIN_NS);
+            if is_mark && age_ns < FORGOTTEN_NS {
+                // Only a recovery from then on removes the mark, so the growing pauses must not skip that time.
+                participant.ask_ns = participant.ask_ns.min(participant.since_ns + FORGOTTEN_NS);
+            }
             participant.told_gone = door == Door::Gone;
             orphans.push(Orphan {
                 id: *attempt,

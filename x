@@ -367,7 +367,6 @@ seeds-search         sim      seeds::search
 seeds-cache          sim      seeds::cache
 seeds-restore        sim      seeds::restore
 seeds-table-jobs     sim      seeds::table_jobs
-seeds-migration      sim      seeds::migration
 seeds-backups        sim      seeds::backups
 scenarios            sim      seeds::scenarios
 planted-plain        sim      planted::plain

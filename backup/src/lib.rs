@@ -8,7 +8,6 @@
 //! - [`tailer`] reads a cluster into an [`archive`]. [`page`] is a store's part in that. [`deletions`] lists flushes and the like.
 //! - [`checksums`] compares an archive with the cluster.
 //! - [`replay`] reads an archive back. [`restore`] loads that into a cluster, and [`verify`] checks it.
-//! - [`migration`] uses both halves to move the databases of an upgraded cluster.
 //! - [`closed`] and [`load`] are a store's part in a restore.
 //! - [`spans`], [`writes`] and [`error`] serve all of them.
 
@@ -20,7 +19,6 @@ pub mod deletions;
 pub mod page;
 pub mod tailer;
 
-pub mod migration;
 pub mod replay;
 pub mod restore;
 pub mod verify;

@@ -68,7 +68,6 @@ impl Source for Store {
                 answer::Kind::Held(Held {
                     replicas: vec![ReplicaTerm { replica: 1, term }],
                     led: vec![Led {
-                        writes_interleaved: false,
                         range,
                         store: 1,
                         applied,

@@ -28,8 +28,7 @@
 //!   the report is, or which store has led range 1 since.
 //!
 //! An older program may lead range 1 as long as some store is not sealed. It treats versions as
-//! numbers, so it needs no knowledge of later ones. Release 0.1.0 would finalize by itself, but its own
-//! store holds the version back. The versions that stores support are soft state,
+//! numbers, so it needs no knowledge of later ones. The versions that stores support are soft state,
 //! reported anew to each leader.
 //!
 //! Programs and clusters below [`ClusterVersion::OLDEST`] are refused ([`unsupported`]).
@@ -108,8 +107,8 @@ pub fn unjoinable(
     };
     // The cluster registers a store before it names its version. That store would hold the version back.
     Some(format!(
-        "the cluster {has}, and the program of {store} needs version {oldest} or later: no release \
-         can upgrade this cluster. If it lists {store}, run `rangekv ctl store remove {store}`"
+        "the cluster {has}, and the program of {store} needs version {oldest} or later: finalize \
+         its upgrade under release 0.2.0 first. If it lists {store}, run `rangekv ctl store remove {store}`"
     ))
 }
 
@@ -166,12 +165,9 @@ impl Leader {
     }
 
     /// The command to send to range 1 if all stores are sealed for a later version than the
-    /// cluster's. Only the migration itself raises the version beyond [`ClusterVersion::MIGRATION`].
+    /// cluster's. 
     pub fn version_to_raise(&self, state: &PlacementState) -> Option<RaiseVersion> {
-        let mut version = self.least(state, |versions| versions.sealed);
-        if of(state) <= ClusterVersion::MIGRATION {
-            version = version.min(ClusterVersion::MIGRATION);
-        }
+        let version = self.least(state, |versions| versions.sealed);
         (version > of(state)).then(|| RaiseVersion {
             version: version.0,
             sealed: present(state).map(|s| s.store).collect(),

@@ -11,7 +11,6 @@ pub mod convert;
 pub mod database_settings;
 pub mod frame;
 pub mod hex;
-pub mod migration;
 pub mod outcome;
 pub mod reservation;
 pub mod settings;

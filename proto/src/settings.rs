@@ -318,19 +318,6 @@ impl Values {
         self.text(setting).parse().expect("a checked number")
     }
 
-    /// Checks that a cluster of this version can have these values. The error says why not.
-    pub fn check_version(&self, cluster: ClusterVersion) -> Result<(), String> {
-        if cluster < ClusterVersion::SEPARATE_DATABASES
-            && self.text(&DATABASES) != DATABASES.default
-        {
-            return Err(
-                "it can be raised after `rangekv ctl upgrade finalize`, when the databases have migrated"
-                    .into(),
-            );
-        }
-        Ok(())
-    }
-
     /// Checks that [`DATABASES`] is at least that of the cluster metadata. A lower one would hide keys.
     pub fn check_raises_databases(&self, records: &BTreeMap<String, Bytes>) -> Result<(), String> {
         let stored = Values::new(records).number(&DATABASES);
@@ -398,7 +385,6 @@ mod tests {
 
     #[test]
     fn names_are_sorted_and_unique_and_defaults_are_canonical() {
-        assert_eq!(DATABASES.record_name(), crate::migration::DATABASES);
         assert!(SETTINGS.is_sorted_by_key(|it| (it.scope as u8, it.name)));
         for setting @ Setting { name, default, .. } in SETTINGS {
             assert_eq!(SETTINGS.iter().filter(|it| it.name == *name).count(), 1);

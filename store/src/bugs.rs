@@ -106,10 +106,6 @@ rangekv_proto::declare_bugs! {
         ForgottenIsAbsent = "forgotten_is_absent",
         /// A memtable of the write buffer reaches the engine in two batches.
         MemtableInHalves = "memtable_in_halves",
-        /// A migration copies no entries after it has frozen the old records.
-        LastChangesNotMigrated = "last_changes_not_migrated",
-        /// A migration does not wait for the writes that are under way.
-        MigratedBeforeQuiet = "migrated_before_quiet",
     }
 
     /// Those that only backups can show. Most lie in the crate `rangekv-backup`.

@@ -108,7 +108,7 @@ class Drill(Base):
         host = self.hosts[2]
         segment = max((host.disk / "log").glob("*.log"))
         for path, change, said in ((host.disk / "IDENTITY", newer_file, "is closed to programs that don't support cluster version 99"),
-                                   (host.disk / "IDENTITY", older_identity, "has cluster version 7, which this program does not support"),
+                                   (host.disk / "IDENTITY", older_identity, "has cluster version 7, and this program needs version"),
                                    (segment, newer_segment, "has format 2, which this version does not know")):
             host.stop()
             # The node is stopped. Everything that it writes from here on is lost when `kept` is written back.

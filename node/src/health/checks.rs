@@ -229,10 +229,6 @@ checks! {
         "the cluster or a database is closed for a restore or an import, or as a standby",
         "requests for that data are refused",
         "wait for the restore or the cut-over. `rangekv ctl promote` opens a standby";
-    MIGRATING = "migrating", Warning,
-        "after an upgrade from release 0.1, the Redis databases still move to keyspaces of their own",
-        "restores and imports of Redis's data are refused",
-        "wait. `rangekv ctl jobs` shows the progress, or what holds it up";
     STORE_TROUBLE = "store-trouble", Warning,
         "a store of another release reports something that has no check in this one",
         "that is not known",

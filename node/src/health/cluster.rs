@@ -2,7 +2,7 @@
 
 use super::checks::{
     BACKUP_FAILING, BACKUP_INCIDENT, BACKUP_OLD, BACKUP_UNPROVEN, CLOCK, CLOSED, IMPORT_FAILING,
-    MIGRATING, NO_BACKUP, NO_LEADER, NO_MAJORITY, NO_PLACEMENT_DRIVER, ONE_FAILURE_LEFT,
+    NO_BACKUP, NO_LEADER, NO_MAJORITY, NO_PLACEMENT_DRIVER, ONE_FAILURE_LEFT,
     REPLICA_REPLACED, REPLICA_WRONG, RESTORE_ABANDONED, STANDBY_BEHIND, STORE_DOWN,
     UNDER_REPLICATED, WORKER_STUCK, ZONE_AT_RISK,
 };
@@ -11,7 +11,7 @@ use crate::consistency::record::FindingState;
 use crate::operator::wire::{Status, StoreInfo};
 use crate::units::duration;
 use rangekv_proto::{
-    ClusterVersion, RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId, PLACEMENT_RANGE,
+    RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId, PLACEMENT_RANGE,
 };
 use rangekv_store::clocks::OFF_MS;
 use std::collections::BTreeSet;
@@ -245,15 +245,7 @@ fn of_backups(status: &Status) -> Vec<Finding> {
         }
     } else if status.placement_leader.is_some() {
         // Only range 1 knows for sure.
-        let is_gated = (1..ClusterVersion::BACKUPS.0).contains(&status.cluster_version);
-        found.push(NO_BACKUP.of_cluster(if is_gated {
-            "the cluster has no backup, and can make none before `rangekv ctl upgrade finalize`"
-        } else {
-            "the cluster has no backup"
-        }));
-    }
-    if status.cluster_version == ClusterVersion::MIGRATION.0 {
-        found.push(MIGRATING.of_cluster("the Redis databases have not migrated yet"));
+        found.push(NO_BACKUP.of_cluster("the cluster has no backup"));
     }
     for restore in &status.restores {
         let (into, silent_ms) = (&restore.into, restore.heard_ms_ago);

@@ -20,7 +20,7 @@
 //!   (`pd/src/version.rs`): it is the first that any program looks at, and older ones refuse a number
 //!   that they don't know. It never goes back, and the cluster's version is never above it.
 //! - A directory that has not recorded [`ClusterVersion::OLDEST`] or a later version is refused, even if it
-//!   is sealed for one: other stores may not be sealed yet, and could not read what this program writes.
+//!   is sealed for one: its cluster may not have reached that version. The refusal precedes every write to the directory.
 
 use super::durable::{self, DurableError};
 use crate::identity::Identity;
@@ -79,8 +79,8 @@ pub enum DataDirError {
         /// What this one does.
         supports: ClusterVersion,
     },
-    /// Last used by a development build.
-    #[error("{path} has cluster version {found}, which this program does not support; the directory is unchanged. It comes from a development build, and no release reads it. Copy its data out with the program that last ran on it")]
+    /// Its store has not heard of a cluster version that this program supports.
+    #[error("{path} has cluster version {found}, and this program needs version {} or later; the directory is unchanged. Finalize the upgrade under release 0.2.0 first: start the node with that release, run `rangekv ctl upgrade finalize`, and wait until this node's metric rangekv_cluster_version is 13", ClusterVersion::OLDEST)]
     TooOld {
         path: PathBuf,
         /// The cluster's version, as the directory last heard it.
@@ -108,18 +108,6 @@ pub struct Versions {
     pub cluster: ClusterVersion,
     /// that which a program must support to open the directory.
     pub sealed: ClusterVersion,
-}
-
-impl Versions {
-    /// The versions with the seal that a directory needs at least. The migration's job raises the cluster's version
-    /// without asking for seals, so a seal for its first version is one for its second.
-    fn with_needed_seal(self) -> Versions {
-        let sealed = match self.sealed.max(self.cluster) {
-            ClusterVersion::MIGRATION => ClusterVersion::SEPARATE_DATABASES,
-            other => other,
-        };
-        Versions { sealed, ..self }
-    }
 }
 
 /// IDENTITY.
@@ -226,8 +214,8 @@ impl DataDir {
     /// `sealed`, and for the cluster's version in any case. Returns whether there was news.
     pub fn learn_versions(&mut self, heard: Versions) -> Result<bool, DataDirError> {
         let cluster = heard.cluster.max(self.versions.cluster);
-        let sealed = heard.sealed.max(self.versions.sealed);
-        let versions = Versions { cluster, sealed }.with_needed_seal();
+        let sealed = heard.sealed.max(self.versions.sealed).max(cluster);
+        let versions = Versions { cluster, sealed };
         let Some(identity) = self.identity.as_ref().filter(|_| versions != self.versions) else {
             return Ok(false);
         };
@@ -262,8 +250,7 @@ impl DataDir {
         let versions = Versions {
             cluster: version,
             sealed: version,
-        }
-        .with_needed_seal();
+        };
         write_owner(&*self.files, &identity, versions)?;
         self.versions = versions;
         self.identity = Some(identity);
@@ -331,7 +318,7 @@ fn read_owner(
     };
     let cluster = ClusterVersion(owner.cluster_version);
     let sealed = ClusterVersion(format);
-    if cluster.is_of_development_build() {
+    if cluster < ClusterVersion::OLDEST {
         return Err(DataDirError::TooOld {
             path: path.to_path_buf(),
             found: cluster.max(ClusterVersion(1)),
@@ -447,33 +434,12 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_meets_the_migration_is_sealed_for_its_end() {
-        let migrating = Versions {
-            cluster: ClusterVersion::MIGRATION,
-            sealed: ClusterVersion::MIGRATION,
-        };
-        for joins_at in [ClusterVersion::OLDEST, ClusterVersion::MIGRATION] {
-            let root = tempfile::tempdir().unwrap();
-            let mut dir = DataDir::open(root.path()).unwrap();
-            dir.initialise(identity(dir.incarnation()), joins_at, &[])
-                .unwrap();
-            if joins_at < migrating.cluster {
-                assert_eq!(dir.versions().sealed, joins_at, "it can still go back");
-                assert!(dir.learn_versions(migrating).unwrap());
-            }
-            drop(dir);
-            let kept = DataDir::open(root.path()).unwrap().versions();
-            assert_eq!(kept.cluster, ClusterVersion::MIGRATION);
-            assert_eq!(kept.sealed, ClusterVersion::SEPARATE_DATABASES);
-        }
-    }
-
-    #[test]
     fn a_directory_below_the_oldest_version_is_refused_unchanged_with_the_remedy() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("IDENTITY");
-        // The last one is sealed for version 8, but has not heard that the cluster has it.
-        for (cluster_version, sealed, found) in [(0, 1, 1), (11, 11, 11), (7, 7, 7), (7, 8, 7)] {
+        // A development build, release 0.1.0, a finalization that has just begun, and one whose databases migrate. The last one
+        // also stands for a store that was down when the others heard of version 13.
+        for (cluster_version, sealed, found) in [(0, 1, 1), (8, 8, 8), (8, 13, 8), (12, 13, 12)] {
             let owner = Owner {
                 identity: identity(5),
                 cluster_version,
@@ -485,8 +451,8 @@ mod tests {
             let before = fs::read(&path).unwrap();
             let refusal = DataDir::open(root.path()).err().unwrap().to_string();
             for said in [
-                &format!("has cluster version {found}, which this program does not support"),
-                "no release reads it",
+                &format!("has cluster version {found}, and this program needs version 13"),
+                "Finalize the upgrade under release 0.2.0 first",
             ] {
                 assert!(refusal.contains(said), "{refusal}");
             }

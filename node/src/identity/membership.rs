@@ -411,11 +411,12 @@ mod tests {
             };
             membership.take(&offer).unwrap_err()
         };
-        for (version, has) in [(0, "names no version"), (7, "has version 7")] {
+        for (version, has) in [(0, "names no version"), (8, "has version 8"), (12, "has version 12")] {
             let why = refusal(version);
             assert!(why.starts_with(&format!("the cluster {has},")), "{why}");
             assert!(why.contains("`rangekv ctl store remove n2`"), "{why}");
-            assert!(why.contains("needs version 8 or later"), "{why}");
+            assert!(why.contains("needs version 13 or later"), "{why}");
+            assert!(why.contains("under release 0.2.0 first"), "{why}");
         }
         let why = refusal(ClusterVersion::CURRENT.0 + 1);
         assert!(why.ends_with("a newer version of rangekv"), "{why}");

@@ -146,7 +146,7 @@ mod tests {
         })
         .unwrap_err();
         assert!(wiped.contains("ctl store remove 2"), "{wiped}");
-        for (version, program) in [(0, "names no version"), (7, "supports versions up to 7")] {
+        for (version, program) in [(0, "names no version"), (8, "supports versions up to 8")] {
             let supports = ClusterVersion(version);
             let old = check(Greeting {
                 supports,

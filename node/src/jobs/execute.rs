@@ -28,7 +28,7 @@ pub(super) fn can_run(node: &Node, job: &ExternalJob) -> bool {
         ExternalJob::Import(job) => {
             transfers::input(job).is_ok_and(|it| backups.buckets.contains_key(&it.bucket))
         }
-        ExternalJob::Standby | ExternalJob::Migration => true,
+        ExternalJob::Standby => true,
         // Only the node that writes the archive is known to reach it.
         _ => backups.has_lease.load(Ordering::Relaxed),
     }
@@ -47,8 +47,6 @@ impl JobAttempt {
         let (world, executions) = (self.node.world.clone(), &self.node.jobs.executions);
         let turn = match job {
             ExternalJob::Import(_) | ExternalJob::Export(_) => executions.transfer_turn.clone(),
-            // Clients may wait until a new attempt ends the pause of the last one.
-            ExternalJob::Migration => Arc::default(),
             _ => executions.archive_turn.clone(),
         };
         let (turn, (mut reply, result)) = (turn.lock_owned().await, channel());
@@ -78,10 +76,6 @@ impl JobAttempt {
             }
             ExternalJob::Restore(table) => self.restore(site, table, reply).await,
             ExternalJob::Standby => self.follow(site, reply).await,
-            ExternalJob::Migration => select_biased! {
-                () = reply.cancellation().fuse() => Ok(()),
-                migrated = self.migrate(site).fuse() => migrated,
-            },
             ExternalJob::Import(job) => self.import(site, job).await,
             ExternalJob::Export(job) => self.export(job, &|| !reply.is_canceled()).await,
         }

@@ -49,8 +49,6 @@ pub enum ExternalJob {
     Export(TableTransfer),
     /// Follows the archive of another cluster, until this one is promoted.
     Standby,
-    /// Moves the Redis databases of an upgraded cluster to spans of their own.
-    Migration,
 }
 
 /// Where an execution notes how far it is.

@@ -78,27 +78,6 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, DoorError> {
     for transfer in transfers.into_iter().filter(|it| it.ended_ms == 0) {
         jobs.of_transfer(restores.get(&record_name(transfer.table_id)), transfer);
     }
-    if node.shared.cluster_version() == ClusterVersion::MIGRATION {
-        let mut what = "moving each Redis database to a keyspace of its own".to_owned();
-        what.extend(
-            node.backups
-                .closed
-                .migration_trouble()
-                .map(|why| format!("; {why}")),
-        );
-        let job = jobs.add(
-            "migrate",
-            "databases",
-            what,
-            Work::External(ExternalJob::Migration),
-        );
-        job.is_ready = node
-            .backups
-            .closed
-            .redis(ClusterVersion::MIGRATION)
-            .loading
-            .is_empty();
-    }
     for (name, restore) in restores {
         jobs.of_restore(name, restore, &reply.tables, node.time_ms());
     }

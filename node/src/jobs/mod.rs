@@ -15,7 +15,6 @@
 mod execute;
 pub mod external;
 pub mod find;
-mod migration;
 mod transfers;
 pub mod upkeep;
 

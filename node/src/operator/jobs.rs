@@ -108,7 +108,7 @@ async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
         Work::External(ExternalJob::Standby) => refuse("`rangekv restore --abort` gives it up"),
         Work::Command { abort, .. } => refuse(&format!("no node runs it. Run `{abort}`")),
         Work::Upkeep(Upkeep::Expire(_)) => refuse("`aws dynamodb update-time-to-live` ends it"),
-        Work::Upkeep(_) | Work::External(ExternalJob::Remove(_) | ExternalJob::Migration) => {
+        Work::Upkeep(_) | Work::External(ExternalJob::Remove(_)) => {
             refuse("it is maintenance that the cluster needs")
         }
     }

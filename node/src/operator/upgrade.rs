@@ -31,10 +31,9 @@ pub enum UpgradeState {
     Blocked,
     /// All nodes run the new program.
     Ready,
-    /// Some data directory is sealed.
+    /// Some data directory is sealed. Release 0.2.0 has another name for it while its databases migrate.
+    #[serde(alias = "migrating")]
     Finalizing,
-    /// The version has risen, and Redis's databases move.
-    Migrating,
     /// No upgrade is under way.
     Finalized,
 }
@@ -64,7 +63,7 @@ impl Cluster<'_> {
                 node.heartbeats.report_soon();
                 Ok(Upgrade::at(node, &status))
             }
-            UpgradeState::Finalizing | UpgradeState::Migrating | UpgradeState::Finalized => {
+            UpgradeState::Finalizing | UpgradeState::Finalized => {
                 Ok(upgrade)
             }
         }
@@ -83,7 +82,6 @@ impl Upgrade {
         let sealed = own.sealed.0.max(status.sealed_version.unwrap_or(0));
         let obstacles = obstacles(status);
         let state = match obstacles {
-            _ if version == ClusterVersion::MIGRATION => Migrating,
             _ if sealed > version.0 => Finalizing,
             _ if version >= newest && status.version_held_back.is_empty() => Finalized,
             Some(_) => Blocked,
@@ -93,7 +91,6 @@ impl Upgrade {
             Blocked => "the upgrade can't be finalized while a node is old or down",
             Ready => "all nodes are upgraded, and can be rolled back until you run `rangekv ctl upgrade finalize`",
             Finalizing => "the upgrade is being finalized, so nodes can't be rolled back",
-            Migrating => "the upgrade ends when the Redis databases have migrated, see `rangekv ctl jobs`",
             Finalized => "the upgrade is finalized",
         };
         Upgrade {
@@ -110,7 +107,7 @@ impl Upgrade {
     }
 }
 
-/// The stores that hold the version back, with the reasons. Only a leader that reports seals has checked that all stores are up.
+/// The stores that hold the version back, with the reasons. Only a leader can tell that there are none.
 fn obstacles(status: &Status) -> Option<String> {
     let name = |id: u64| {
         let store = status.stores.iter().find(|it| it.id == id);
@@ -118,11 +115,10 @@ fn obstacles(status: &Status) -> Option<String> {
     };
     let named = |held: &HeldBack| format!("{} ({})", name(held.store), held.why);
     let held = Vec::from_iter(status.version_held_back.iter().map(named));
-    match (status.placement_leader, status.sealed_version) {
+    match status.placement_leader {
         _ if !held.is_empty() => Some(held.join(", ")),
-        (None, _) => Some("a leader of the placement driver".into()),
-        (Some(leader), None) => Some(format!("{} (it runs release 0.1.0)", name(leader))),
-        (Some(_), Some(_)) => None,
+        None => Some("a leader of the placement driver".into()),
+        Some(_) => None,
     }
 }
 
@@ -133,18 +129,16 @@ mod tests {
     use crate::operator::wire::StoreInfo;
 
     #[test]
-    fn an_upgrade_is_ready_only_if_a_new_leader_finds_nothing_in_its_way() {
+    fn an_upgrade_is_ready_only_if_the_leader_finds_nothing_in_its_way() {
         // The cluster's version, this node's seal, the leader, the highest seal that it knows, and a store that is down.
         #[rustfmt::skip]
         let cases = [
-            (8, 8, Some(1), Some(8), None, Ready, "upgrade finalize`"),
-            (8, 8, Some(2), Some(8), Some(1), Blocked, "for n1 (down)"),
-            (8, 8, Some(1), None, None, Blocked, "for n1 (it runs release 0.1.0)"),
-            (8, 8, None, None, None, Blocked, "placement driver"),
-            (8, 13, Some(1), Some(8), None, Finalizing, "can't be rolled back"),
-            (8, 8, Some(1), Some(13), Some(7), Finalizing, "for store 7 (down)"),
-            (12, 13, Some(1), Some(13), None, Migrating, "ctl jobs`"),
-            (13, 13, None, None, None, Finalized, "is finalized"),
+            (13, 13, Some(1), Some(13), None, Ready, "upgrade finalize`"),
+            (13, 13, Some(2), Some(13), Some(1), Blocked, "for n1 (down)"),
+            (13, 13, None, None, None, Blocked, "placement driver"),
+            (13, 14, Some(1), Some(13), None, Finalizing, "can't be rolled back"),
+            (13, 13, Some(1), Some(14), Some(7), Finalizing, "for store 7 (down)"),
+            (14, 14, None, None, None, Finalized, "is finalized"),
         ];
         for (version, own_seal, placement_leader, sealed_version, down, state, end) in cases {
             let held = down.map(|store| HeldBack {
@@ -164,13 +158,12 @@ mod tests {
                 ..Status::default()
             };
             let own = Versions {
-                cluster: ClusterVersion(8),
+                cluster: ClusterVersion(13),
                 sealed: ClusterVersion(own_seal),
             };
-            let upgrade = Upgrade::of(&status, own, ClusterVersion(13));
+            let upgrade = Upgrade::of(&status, own, ClusterVersion(14));
             assert_eq!(upgrade.state, state, "{upgrade:?}");
             assert!(upgrade.waits_for.ends_with(end), "{upgrade:?}");
-            assert_eq!(upgrade.waiting_features.is_empty(), upgrade.done);
         }
     }
 }

@@ -408,7 +408,7 @@ fn a_program_below_the_oldest_version_may_neither_register_nor_report() {
     for stores in [0, 1] {
         let mut cluster = Cluster::new(stores, OLD);
         let state = cluster.state();
-        for (supports, program) in [(0, "names no version"), (7, "supports versions up to 7")] {
+        for (supports, program) in [(0, "names no version"), (8, "supports versions up to 8")] {
             let version = if stores == 0 { oldest } else { OLD };
             let said = |store: &str| {
                 format!(

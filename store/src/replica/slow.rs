@@ -717,18 +717,6 @@ impl Replica {
         self.lead.as_ref().is_some_and(writes) && !self.is_frozen()
     }
 
-    /// Whether this leader may yet apply a write to one of some keys without a new evaluation. A slow read does not count:
-    /// it only removes what has expired.
-    pub(crate) fn may_write(&self, is_meant: impl Fn(&Bytes) -> bool) -> bool {
-        // It is blocked while it clears spans, and until it knows its locks.
-        self.blocked()
-            || self.overlay.keys().any(&is_meant)
-            || self
-                .lead
-                .as_ref()
-                .is_some_and(|lead| lead.slow.has_writes() || lead.table.units().any(&is_meant))
-    }
-
     /// Whether no further slow command may begin to write here: a request to change the bounds waits for its turn, or
     /// the range is to absorb its neighbour, which serves nothing meanwhile (changes-have-their-turn).
     pub(super) fn yields(&self, now: Now) -> bool {

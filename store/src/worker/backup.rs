@@ -11,10 +11,9 @@ use crate::replica::catch_up::READ_BYTES;
 use crate::replica::Replica;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
-use rangekv_model::database::Database;
 use rangekv_proto::backup::read_entries::Stretch;
 use rangekv_proto::backup::{entries, Entries, Held, Led, ReadEntries, ReplicaTerm};
-use rangekv_proto::{ClusterVersion, RangeId};
+use rangekv_proto::RangeId;
 use std::collections::BTreeMap;
 
 /// Yields the first entries of a stretch, or says why it can't. It may wait for the disk.
@@ -31,16 +30,15 @@ impl Worker {
             replica: r.id.0,
             term: r.raw.raft.term,
         };
-        let cluster = self.shared.cluster_version();
         Held {
             replicas: self.replicas.values().map(term).collect(),
             led: self
                 .replicas
                 .values()
-                .filter_map(|it| led(it, cluster))
+                .filter_map(led)
                 .collect(),
             time_ms: 0,
-            cluster_version: cluster.0,
+            cluster_version: self.shared.cluster_version().0,
         }
     }
 
@@ -124,20 +122,16 @@ impl Worker {
 }
 
 /// The range, if this replica leads it and has applied all that earlier leaders have committed (leader-proven).
-fn led(replica: &Replica, cluster: ClusterVersion) -> Option<Led> {
+fn led(replica: &Replica) -> Option<Led> {
     let lead = replica.lead()?;
     if !lead.has_own_entry && !bugs::active(Bug::CutBeforeFirstEntry) {
         return None;
     }
-    let is_interleaved =
-        |key: &Bytes| Database::of_key(key).is_some_and(|(_, db)| db.is_interleaved());
     Some(Led {
         range: replica.descriptor.as_ref().map(Into::into),
         store: replica.store().0,
         applied: Some(replica.applied.into()),
         replayed_from: Some(replica.replayed_from().into()),
-        writes_interleaved: cluster <= ClusterVersion::MIGRATION
-            && replica.may_write(is_interleaved),
     })
 }
 

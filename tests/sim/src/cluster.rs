@@ -265,8 +265,6 @@ pub struct Counts {
     pub metadata_changes: u64,
     /// Restores that have gone on where another had ended.
     pub resumed: u64,
-    /// Migrations that have reached a pause while the faults lasted.
-    pub migrations: u64,
     /// Commands of `rangekv ctl`.
     pub commands: u64,
     /// Bytes that the last processes have read for checksums.

@@ -6,7 +6,6 @@
 use crate::world::random::{log_uniform, stream};
 use crate::world::schedule::{Time, MS, SEC};
 use rand::Rng;
-use rangekv_proto::ClusterVersion;
 use std::fmt;
 use std::str::FromStr;
 
@@ -147,10 +146,6 @@ pub struct Faults {
     pub duration: Time,
     /// The nemesis begins after this time.
     pub calm: Time,
-    /// It spares machines and links until a migration reaches this phase, and then strikes at once.
-    pub spared_until: Option<rangekv_proto::migration::Phase>,
-    /// The first version of a cluster whose directories are prepared.
-    pub founded_at: ClusterVersion,
     /// Share of messages lost.
     pub loss: f64,
     /// Share of messages duplicated.
@@ -300,8 +295,6 @@ impl Faults {
             stores,
             duration,
             calm: 0,
-            spared_until: None,
-            founded_at: ClusterVersion::CURRENT,
             loss: share(on(Class::Loss), loss),
             duplicate: share(on(Class::Duplicate), duplicate),
             delay_mean: [200_000, delay_mean][usize::from(on(Class::Delay))],

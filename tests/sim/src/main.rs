@@ -71,9 +71,6 @@ struct Args {
     /// Let the nodes run the continuous backup, and back up, restore, import and export tables.
     #[arg(long, group = "clients", conflicts_with = "backup")]
     table_jobs: bool,
-    /// Begin with the interleaved databases of release 0.1, and let clients use them while they migrate.
-    #[arg(long, group = "clients", conflicts_with = "backup")]
-    migration: bool,
     /// Run a continuous backup beside the clients, and judge each restore point as a read of all keys.
     #[arg(long)]
     backup: bool,
@@ -108,7 +105,6 @@ impl Args {
             (self.cache, Clients::Cache),
             (self.restore, Clients::Restore),
             (self.table_jobs, Clients::TableJobs),
-            (self.migration, Clients::Migration),
         ];
         RunParameters {
             seed,

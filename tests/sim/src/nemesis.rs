@@ -165,16 +165,6 @@ impl Cluster {
         }
     }
 
-    /// Whether this fault must wait until a migration has reached its phase.
-    fn spares_migration(&self, trouble: &Trouble) -> bool {
-        use Trouble::{Amnesia, Clog, Crash, Deafen, DiskFull, Partition, Pause, SlowDisk};
-        self.faults.spared_until.is_some()
-            && matches!(
-                trouble,
-                Partition | Clog | Crash | Pause | Deafen | Amnesia | SlowDisk | DiskFull
-            )
-    }
-
     /// Starts or ends a fault.
     pub(crate) fn trouble(&mut self, trouble: Trouble) -> Result<(), String> {
         match &trouble {
@@ -190,10 +180,6 @@ impl Cluster {
             | Trouble::FastDisk(_)
             | Trouble::DiskFree(_) => {}
             _ if self.healed => return Ok(()),
-            _ if self.spares_migration(&trouble) => {
-                self.come_again(trouble);
-                return Ok(());
-            }
             _ => self.note(9, self.nodes.len(), self.interval(&trouble)),
         }
         match trouble.clone() {

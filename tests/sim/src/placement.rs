@@ -97,7 +97,7 @@ impl Cluster {
         // Heartbeats bring the stores the same timeout as `crate::timing` does in the end.
         let timeout = self.timeouts.setting_ms.map(|ms| ms.to_string());
         let timeout = timeout.as_deref().map(|ms| ("election-timeout", ms));
-        let is_upgraded = self.faults.founded_at < self.newest();
+        let is_upgraded = ClusterVersion::CURRENT < self.newest();
         for (name, value) in SETTINGS
             .into_iter()
             .chain([("range-merge", merges)])
@@ -116,11 +116,11 @@ impl Cluster {
         }
         self.commands.iter().for_each(|command| command.abort());
         self.begin_placement();
-        // A restore or a migration waits for all stores that are not removed.
+        // A restore waits for all stores that are not removed.
         let restores = self
             .tasks
             .as_ref()
-            .is_some_and(|it| [Clients::Restore, Clients::Migration].contains(&it.clients));
+            .is_some_and(|it| it.clients == Clients::Restore);
         if let Some(lost) = self.nodes.iter().find(|it| it.wiped && restores) {
             self.set_store_state(lost.store, 2);
         }

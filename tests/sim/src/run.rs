@@ -4,8 +4,6 @@ use crate::cluster::{Cluster, Counts};
 use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
-use rangekv_proto::migration::Phase;
-use rangekv_proto::ClusterVersion;
 use std::any::Any;
 use std::cell::RefCell;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -24,7 +22,6 @@ pub enum Clients {
     Cache,
     Restore,
     TableJobs,
-    Migration,
 }
 
 impl Clients {
@@ -51,7 +48,6 @@ impl Clients {
             Clients::Cache => "cache",
             Clients::Restore => "restore",
             Clients::TableJobs => "table-jobs",
-            Clients::Migration => "migration",
         })
     }
 
@@ -64,7 +60,6 @@ impl Clients {
                 | Clients::Cache
                 | Clients::Restore
                 | Clients::TableJobs
-                | Clients::Migration
         )
     }
 }
@@ -108,12 +103,8 @@ impl RunParameters {
             // The plain workload covers upgrades.
             without.push(Class::Upgrade);
         }
-        let migrates = self.clients == Clients::Migration;
-        // Programs that found a cluster give it their own version.
-        without.extend(migrates.then_some(Class::Bootstrap));
         // Heartbeats bring the list of stores. These report to each other for eviction, and their majority keeps the metadata.
-        let needs_heartbeats = migrates
-            || [Clients::Cache, Clients::Restore, Clients::TableJobs].contains(&self.clients);
+        let needs_heartbeats = [Clients::Cache, Clients::Restore, Clients::TableJobs].contains(&self.clients);
         let mut faults = Faults::draw_with(
             self.seed,
             needs_heartbeats.then_some(Class::Placement),
@@ -123,14 +114,8 @@ impl RunParameters {
             // In one range, no write is a transaction and no shard closes.
             faults.split_every = SEC;
         }
-        if migrates {
-            faults.founded_at = ClusterVersion::BACKUPS;
-            // The switch needs all stores, so under steady faults it comes only after them.
-            let phases = [Phase::Paused, Phase::Frozen, Phase::Switched];
-            faults.spared_until = phases.get((self.seed % 5) as usize).copied();
-        }
-        if migrates || [Clients::Restore, Clients::TableJobs].contains(&self.clients) {
-            // A restore or a migration begins only when all stores answer. Most seeds let it, so that their faults meet its loads.
+        if [Clients::Restore, Clients::TableJobs].contains(&self.clients) {
+            // A restore begins only when all stores answer. Most seeds let it, so that their faults meet its loads.
             faults.calm = self.seed % 4 * SEC;
             faults.duration += 10 * SEC;
         }

@@ -105,7 +105,7 @@ impl Cluster {
             .map_err(|e| e.to_string())?;
         for node in all {
             let offer =
-                plan.initialise(PREPARED, self.faults.founded_at, self.nodes[node].store, 0);
+                plan.initialise(PREPARED, ClusterVersion::CURRENT, self.nodes[node].store, 0);
             self.prepare_and_start(node, offer.expect("it is in the plan"))?;
         }
         Ok(())

@@ -339,18 +339,6 @@ fn fixed_seeds_of_restores() {
     ]);
 }
 
-/// The migration of the databases ends, and loses no write.
-#[test]
-fn fixed_seeds_of_migrations() {
-    let sum = sums(12, |seed| Clients::Migration.run(seed));
-    at_least(&[
-        ("writes", sum(|r| r.counts.entries), 1_000),
-        ("writes during a pause", sum(|r| r.counts.changes), 30),
-        ("pauses under faults", sum(|r| r.counts.migrations), 3),
-        ("crashes", sum(|r| r.counts.crashes), 6),
-    ]);
-}
-
 /// Backups, restores, imports and exports of tables end, and their tables are complete.
 #[test]
 fn fixed_seeds_of_table_jobs() {
@@ -433,7 +421,6 @@ fn a_seed_does_the_same_each_time() {
         // Some seeds run with items, some with queues, some with scripts.
         12 => run(&Clients::TableJobs.run(seed)),
         11 => run(&Clients::CrossRange.run(seed)),
-        10 => run(&Clients::Migration.run(seed)),
         9.. => run(&Clients::Items.run(seed)),
         7.. => run(&Clients::Queues.run(seed)),
         6 => run(&Clients::Tables.run(seed)),
@@ -620,7 +607,6 @@ mod seeds {
         cache: 2_500 of |seed| Clients::Cache.run(seed),
         restore: 3_000 of |seed| Clients::Restore.run(seed),
         table_jobs: 2_000 of |seed| Clients::TableJobs.run(seed),
-        migration: 1_600 of |seed| Clients::Migration.run(seed),
         backups: 3_000 of RunParameters::of_backups,
     }
 

@@ -131,9 +131,8 @@ impl Cluster {
             let stored = archive.read(number).await?;
             for point in &stored.object.points {
                 let point = archive.complete(&stored, *point).await?;
-                let base = (point.start, point.catalog.has_separate_databases);
-                let from = match replayed.replace((base, point.end)) {
-                    Some((earlier, end)) if earlier == base => end,
+                let from = match replayed.replace((point.start, point.end)) {
+                    Some((earlier, end)) if earlier == point.start => end,
                     _ => {
                         (state, self.counts.full_backups) =
                             (MemEngine::new(), self.counts.full_backups + 1);
@@ -169,7 +168,6 @@ impl Cluster {
         }
         let catalog = Catalog {
             tables: cut.table.iter().cloned().collect(),
-            has_separate_databases: true,
             ..Catalog::default()
         };
         self.counts.entries += verify::check(state, &catalog, &table::layout)?.entries;

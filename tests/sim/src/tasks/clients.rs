@@ -46,8 +46,6 @@ pub(super) struct Notes {
     pub metadata_changes: Cell<u64>,
     /// Restores that were taken up.
     pub resumed: Cell<u64>,
-    /// How far the migration of the databases is.
-    pub phase: Cell<rangekv_proto::migration::Phase>,
     /// By their numbers.
     pub writes: RefCell<Vec<Write>>,
 }

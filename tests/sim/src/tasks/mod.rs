@@ -3,14 +3,12 @@
 //! Their tasks run here, in the simulation's thread, whenever one of their calls is answered. `door.rs` is the backend that makes these
 //! calls. `clients.rs` and `consumer.rs` have the table's tasks and what they check, `search.rs` those of search. `cache.rs` checks the
 //! sweep and eviction, `restore.rs` restores and standbys, `table_jobs.rs` external jobs, and `metadata.rs` the nodes' copies of the metadata.
-//! `migration.rs` checks the migration of the databases.
 
 mod cache;
 mod clients;
 mod consumer;
 mod door;
 mod metadata;
-mod migration;
 mod restore;
 mod restore_keys;
 mod search;
@@ -70,7 +68,6 @@ async fn run(clients: Clients, door: Door, notes: Rc<Notes>) {
         Clients::Search => search::run(door.clone(), notes.clone()).await,
         Clients::Cache => join!(cache::run(&door, &notes), change(), change()).0,
         Clients::Restore => join!(restore::run(&door, &notes), change()).0,
-        Clients::Migration => join!(migration::run(&door, &notes), change()).0,
         other => unreachable!("{other:?} has no tasks"),
     }
     notes.done.set(true);
@@ -224,9 +221,6 @@ impl Cluster {
                 Some((node.store, std::sync::Arc::downgrade(indexes)))
             });
             tasks.door.world().indexes = running.collect();
-        }
-        if tasks.clients == Clients::Migration {
-            self.watch_migration(&tasks);
         }
         tasks.door.world().now = self.schedule.now();
         tasks.door.world().is_healed = self.healed;

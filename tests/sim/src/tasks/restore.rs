@@ -270,7 +270,7 @@ impl Scenario<'_> {
             ClusterVersion::CURRENT.0,
             Catalog {
                 closed_databases: (number == 0).into(),
-                // The source migrates on the way.
+                // A change of this makes a standby load everything again.
                 has_separate_databases: number > 3,
                 ..Catalog::default()
             },

@@ -5,9 +5,7 @@
 //! databases 1 to 255   20 | bits 01 | database, 8 bits | slot, 14 bits
 //! ```
 //!
-//! So each database is one span, in the order of its slots, and all of them lie in [`all_databases`]. Release 0.1 kept databases 1 to 15
-//! inside the slots of database 0, with their number in place of the `00`. That is [`Layout::Interleaved`], from which a cluster
-//! migrates once (`docs/design/databases.md`). It can go when the oldest supported cluster version has migrated.
+//! So each database is one span, in the order of its slots, and all of them lie in [`all_databases`]. `docs/design/databases.md` has the design.
 
 use crate::slots::{self, SLOTS, TAG};
 use bytes::Bytes;
@@ -16,41 +14,45 @@ use std::ops::Range;
 /// Bytes of the header.
 pub const HEADER_BYTES: usize = 4;
 
-/// The number of databases unless `databases` is raised, and always in [`Layout::Interleaved`].
+/// The number of databases unless `databases` is raised.
 pub const DATABASES_DEFAULT: u8 = 16;
 
 /// The least header of the second form, as a number.
 const SEPARATE_START: u32 = u32::from_be_bytes([TAG, 0x40, 0, 0]);
 
-/// The span with the records of all databases, in both layouts.
+/// The span with the records of all databases.
 pub fn all_databases() -> Range<Bytes> {
     Bytes::from_static(&[TAG, 0, 0])..Bytes::from_static(&[TAG, 0x80])
 }
 
-/// Which databases a cluster has, and where they lie.
+/// Whether `key` lies where release 0.1 kept databases 1 to 15: in the slots of database 0, with their number in place of the `00`.
+///
+/// No leader has such records. But an archive, or the log of a replica that lags, may still write and then remove them.
+#[inline]
+pub fn is_interleaved(key: &[u8]) -> bool {
+    matches!(*key, [TAG, ..0x40, _, 1..DATABASES_DEFAULT, ..])
+}
+
+/// The databases that a cluster has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Layout {
-    /// 16 databases share each slot. The cluster was founded by release 0.1, and has not migrated yet.
-    Interleaved,
-    /// Each database is a span of its own.
-    Separate {
-        /// The highest number that clients may select: the setting `databases`, less one.
-        last: u8,
-    },
+pub struct Layout {
+    last: u8,
 }
 
 impl Layout {
     /// That of a new cluster.
-    pub const DEFAULT: Layout = Layout::Separate {
-        last: DATABASES_DEFAULT - 1,
-    };
+    pub const DEFAULT: Layout = Layout::up_to(DATABASES_DEFAULT - 1);
+    /// Every number is a database.
+    pub const WIDEST: Layout = Layout::up_to(u8::MAX);
 
-    /// The highest number of a database.
+    /// The databases from 0 to `last`.
+    pub const fn up_to(last: u8) -> Layout {
+        Layout { last }
+    }
+
+    /// The highest number that clients may select: the setting `databases`, less one.
     pub fn last(self) -> u8 {
-        match self {
-            Layout::Interleaved => DATABASES_DEFAULT - 1,
-            Layout::Separate { last } => last,
-        }
+        self.last
     }
 
     /// Database 0.
@@ -74,58 +76,37 @@ impl Layout {
     pub fn databases(self) -> impl Iterator<Item = Database> {
         (0..=self.last()).filter_map(move |number| self.database(number))
     }
-
-    /// Whether the records of `db` are those that clients see in this layout. The others are a migration's copies or leftovers.
-    pub fn serves(self, db: Database) -> bool {
-        db.number == 0 || db.is_interleaved() == (self == Layout::Interleaved)
-    }
-
-    /// The span with the records of all databases in this layout.
-    pub fn span(self) -> Range<Bytes> {
-        match self {
-            Layout::Interleaved => self.first().span(),
-            Layout::Separate { .. } => all_databases(),
-        }
-    }
 }
 
-/// A database in a layout. A command keeps the one with which it began, so all its keys lie in one layout.
-///
-/// Two are equal if they have the same records. Database 0 has the same ones in each layout.
+/// One database of a cluster. Two are equal if their numbers are.
 #[derive(Clone, Copy, Debug)]
 pub struct Database {
     /// The number that `SELECT` takes.
     pub number: u8,
-    /// Also that of the databases which `MOVE`, `COPY` and a script's `SELECT` reach from here.
+    /// The databases which `MOVE`, `COPY` and a script's `SELECT` reach from here.
     pub layout: Layout,
 }
 
 impl Database {
-    /// Database 0, for the cluster's own commands that reach no other database. Every leader takes them, also one of release 0.1.
-    pub const ZERO: Database = Layout::Interleaved.first();
+    /// Database 0, for the cluster's own commands that reach no other database.
+    pub const ZERO: Database = Layout::DEFAULT.first();
 
     /// A database of a new cluster. A running node must ask for its layout instead.
     pub const fn new(number: u8) -> Database {
-        let last = if number < DATABASES_DEFAULT {
-            DATABASES_DEFAULT - 1
+        let layout = if number < DATABASES_DEFAULT {
+            Layout::DEFAULT
         } else {
-            u8::MAX
+            Layout::WIDEST
         };
-        Database {
-            number,
-            layout: Layout::Separate { last },
-        }
+        Database { number, layout }
     }
 
-    /// The slot and the database that a key's header names; `None` if it has no such header. The layout tells only where these
-    /// records lie, so it is no way to other databases.
+    /// The slot and the database that a key's header names; `None` if it has no such header. The layout is not the
+    /// cluster's, so it is no way to other databases.
     #[inline]
     pub fn of_key(key: &[u8]) -> Option<(u16, Database)> {
         match *key.first_chunk()? {
-            [TAG, high @ ..0x40, low, number] => Some((
-                u16::from_be_bytes([high, low]),
-                Layout::Interleaved.database(number)?,
-            )),
+            [TAG, high @ ..0x40, low, 0] => Some((u16::from_be_bytes([high, low]), Database::ZERO)),
             header @ [TAG, 0x40..0x80, ..] => {
                 let place = u32::from_be_bytes(header) - SEPARATE_START;
                 let (number, slot) = (place / u32::from(SLOTS), place % u32::from(SLOTS));
@@ -135,25 +116,15 @@ impl Database {
         }
     }
 
-    /// Whether it lies inside the slots of database 0, and so must migrate.
-    #[inline]
-    pub fn is_interleaved(self) -> bool {
-        self.number > 0 && self.layout == Layout::Interleaved
-    }
-
-    fn has_own_span(self) -> bool {
-        self.number > 0 && self.layout != Layout::Interleaved
-    }
-
     /// The first bytes of all its records in a slot.
     #[inline]
     pub fn header(self, slot: u16) -> [u8; HEADER_BYTES] {
-        if self.has_own_span() {
+        if self.number > 0 {
             let place = u32::from(self.number) * u32::from(SLOTS) + u32::from(slot);
             return (SEPARATE_START + place).to_be_bytes();
         }
         let [high, low] = slot.to_be_bytes();
-        [TAG, high, low, self.number]
+        [TAG, high, low, 0]
     }
 
     /// The span of exactly its records in a slot.
@@ -165,20 +136,20 @@ impl Database {
 
     /// The key at which ranges are cut before a slot. `slot` is at most [`SLOTS`], whose start ends the database.
     pub fn slot_start(self, slot: u16) -> Bytes {
-        if self.has_own_span() {
+        if self.number > 0 {
             return Bytes::copy_from_slice(&self.header(slot)).min(all_databases().end);
         }
         slots::slot_start(slot)
     }
 
-    /// The span with all its records. Until a migration has ended, that of database 0 has others too: see [`skip`](Self::skip).
+    /// The span with all its records.
     pub fn span(self) -> Range<Bytes> {
         self.slot_start(0)..self.slot_start(SLOTS)
     }
 
     /// The slot in which a record key or a range's bound lies: 0 before the [span](Self::span), and [`SLOTS`] behind it.
     pub fn slot_at(self, key: &[u8]) -> u16 {
-        if !self.has_own_span() {
+        if self.number == 0 {
             return slots::slot_at(key);
         }
         let header = std::array::from_fn(|at| key.get(at).copied().unwrap_or(0));
@@ -189,13 +160,6 @@ impl Database {
     /// Whether `key` is one of its records.
     pub fn contains(self, key: &[u8]) -> bool {
         Database::of_key(key).is_some_and(|(_, db)| db == self)
-    }
-
-    /// For a scan of its [span](Self::span): where to go on if `key` is another database's record. `None` if it is its own.
-    pub fn skip(self, key: &[u8]) -> Option<Bytes> {
-        let (slot, other) = Database::of_key(key).filter(|(_, db)| *db != self)?;
-        let slot = slot + u16::from(other.number > self.number);
-        Some(Bytes::copy_from_slice(&self.header(slot)))
     }
 
     /// The key that has the same place among the records of `to` as `key` has among its own. `key` is a record key, or any bound of a span.
@@ -209,15 +173,11 @@ impl Database {
             None => to.slot_span(slot).end,
         }
     }
-
-    fn identity(self) -> (u8, bool) {
-        (self.number, self.is_interleaved())
-    }
 }
 
 impl PartialEq for Database {
     fn eq(&self, other: &Self) -> bool {
-        self.identity() == other.identity()
+        self.number == other.number
     }
 }
 
@@ -231,13 +191,13 @@ impl PartialOrd for Database {
 
 impl Ord for Database {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.identity().cmp(&other.identity())
+        self.number.cmp(&other.number)
     }
 }
 
 impl std::hash::Hash for Database {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        self.identity().hash(state);
+        self.number.hash(state);
     }
 }
 
@@ -305,15 +265,13 @@ pub struct ClosedDatabases {
     pub loading: DatabaseSet,
     /// It loads the libraries of functions.
     pub functions: bool,
-    /// The [interleaved](Database::is_interleaved) databases are frozen for their migration, or have migrated.
-    pub interleaved: bool,
 }
 
 impl ClosedDatabases {
     /// Whether `db` is closed.
     #[inline]
     pub fn contains(&self, db: Database) -> bool {
-        self.loading.contains(db.number) || self.interleaved && db.is_interleaved()
+        self.loading.contains(db.number)
     }
 }
 
@@ -323,11 +281,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn database() -> impl Strategy<Value = Database> {
-        let interleaved = (0..16u8).prop_map(|it| Layout::Interleaved.database(it).unwrap());
-        prop_oneof![
-            interleaved,
-            prop_oneof![0..3u8, 254..=255u8].prop_map(Database::new)
-        ]
+        prop_oneof![0..3u8, 254..=255u8].prop_map(Database::new)
     }
 
     fn slot() -> impl Strategy<Value = u16> {
@@ -342,8 +296,8 @@ mod tests {
             Database::new(255).header(SLOTS - 1),
             [0x20, 0x7F, 0xFF, 0xFF]
         );
-        let old = Layout::Interleaved.database(3).unwrap();
-        assert_eq!(old.header(0x1234), [0x20, 0x12, 0x34, 3]);
+        let old = [0x20, 0x12, 0x34, 3];
+        assert!(is_interleaved(&old) && Database::of_key(&old).is_none());
     }
 
     proptest! {
@@ -353,12 +307,9 @@ mod tests {
             prop_assert_eq!(Database::of_key(&key), Some((slot, db)));
             prop_assert_eq!(db.slot_at(&key), slot);
             prop_assert_eq!(db.slot_at(&db.span().end), SLOTS);
-            prop_assert!(db.span().contains(&key) && db.layout.span().contains(&key));
+            prop_assert!(db.span().contains(&key) && all_databases().contains(&key) && !is_interleaved(&key));
             prop_assert_eq!(other.slot_span(slot).contains(&key), other == db);
-            if other != db && other.span().contains(&key) {
-                prop_assert!(db.is_interleaved() || other.is_interleaved());
-                prop_assert!(other.skip(&key).unwrap() > key);
-            }
+            prop_assert_eq!(other.span().contains(&key), other == db);
         }
 
         #[test]

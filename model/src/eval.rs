@@ -500,7 +500,7 @@ impl<'a> Txn<'a> {
         Txn { clearing, ..self }
     }
 
-    /// Says which databases a restore or a migration has closed. The evaluation then removes
+    /// Says which databases a restore or an import has closed. The evaluation then removes
     /// records one by one, so that [`written`](Self::written) names all of them.
     pub fn close(&mut self, closed: ClosedDatabases) {
         (self.closed, self.clearing) = (closed, None);

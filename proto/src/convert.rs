@@ -157,7 +157,7 @@ impl From<&RequestError> for pb::Error {
                     retry_after_ms,
                 } => Kind::Busy(pb::error::Busy {
                     reason: reason.to_string(),
-                    is_key_locked: Some(*reason == BusyReason::KeyLocked),
+                    is_key_locked: *reason == BusyReason::KeyLocked,
                     is_backpressure: matches!(reason, BusyReason::Backpressure(_)),
                     retry_after_ms: *retry_after_ms,
                 }),
@@ -172,11 +172,9 @@ impl From<&RequestError> for pb::Error {
 
 impl From<pb::error::Busy> for BusyReason {
     fn from(busy: pb::error::Busy) -> Self {
-        match busy.is_key_locked {
-            Some(true) => BusyReason::KeyLocked,
-            // Release 0.1.0 sends only the text. This arm can go when `ClusterVersion::OLDEST` is 9.
-            None if busy.reason == BusyReason::KeyLocked.to_string() => BusyReason::KeyLocked,
-            _ if busy.is_backpressure => BusyReason::Backpressure(busy.reason),
+        match (busy.is_key_locked, busy.is_backpressure) {
+            (true, _) => BusyReason::KeyLocked,
+            (_, true) => BusyReason::Backpressure(busy.reason),
             _ => BusyReason::Other(busy.reason),
         }
     }

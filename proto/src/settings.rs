@@ -3,7 +3,6 @@
 //! Values are stored in canonical form (`64MiB` as `67108864`, `30s` as `30000`). A setting without a record has its default, so a
 //! later version can change the default. A value that this version does not understand counts as not set.
 
-use crate::ClusterVersion;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -377,6 +376,11 @@ fn check_events(typed: &str) -> Result<String, String> {
             Ok(kept)
         }),
     }
+}
+
+/// The highest number of a database, by these records of the cluster metadata.
+pub fn last_database(records: &BTreeMap<String, Bytes>) -> u8 {
+    (Values::new(records).number(&DATABASES) - 1) as u8
 }
 
 #[cfg(test)]

@@ -191,8 +191,7 @@ impl Mark {
     }
 }
 
-/// Names the connection of a request that must not overtake the connection's earlier ones (pipeline-in-order). Sent from
-/// [`ClusterVersion::LANES`](crate::ClusterVersion::LANES) on.
+/// Names the connection of a request that must not overtake the connection's earlier ones (pipeline-in-order).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LaneTag(pub u64);
 
@@ -499,7 +498,6 @@ impl From<&str> for BusyReason {
 impl fmt::Display for BusyReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            // Release 0.1.0 recognises the cause by this text.
             Self::KeyLocked => "a transaction holds a key of the command",
             Self::Backpressure(text) | Self::Other(text) => text,
         })

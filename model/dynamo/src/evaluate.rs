@@ -25,7 +25,6 @@ use super::value::{item_size, Item, DEPTH_MAX, ITEM_BYTES_MAX};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View, Visitor};
 use rangekv_model::quarantine;
-use rangekv_proto::ClusterVersion;
 use std::ops::{ControlFlow, Range};
 
 /// How long after its expiry an item can still expire. An attribute that is further in the past
@@ -367,7 +366,7 @@ fn operate(
         _ => Ok(()),
     });
     if let Err(why) = checked {
-        return Ok(invalid(context, why));
+        return Ok(Ended::Invalid(why));
     }
     if let Some(text) = &e.condition {
         let wanted = parse_condition(ExpressionKind::Condition, text, &placeholders)
@@ -404,7 +403,7 @@ fn operate(
         Verb::Put => new = Some(one.item.clone()),
         Verb::Update => match updated(one, changes.as_ref(), old.as_ref(), effects) {
             Ok(updated) => new = updated,
-            Err(why) => return Ok(invalid(context, why)),
+            Err(why) => return Ok(Ended::Invalid(why)),
         },
     }
     let new_bytes = new.as_ref().map_or(0, item_size);
@@ -426,16 +425,6 @@ fn operate(
         old: old.filter(|_| one.want_old),
         new: new.filter(|_| one.want_new),
     }))
-}
-
-/// The result of an invalid operation, in a form that all doors can decode.
-fn invalid(context: &Context<'_>, why: Invalid) -> Ended {
-    Ended::Invalid(match why {
-        Invalid::EmptyKey(why) if context.cluster < ClusterVersion::EMPTY_KEYS => {
-            Invalid::Other(why)
-        }
-        why => why,
-    })
 }
 
 fn too_large() -> Ended {

@@ -562,28 +562,3 @@ fn transactions_and_effects_use_several_keys_and_batches_do_not() {
         &Command::One(operation(Verb::Get, item("a", 1, &[])))
     ));
 }
-
-#[test]
-fn an_empty_key_has_its_own_result_only_if_all_doors_know_it() {
-    let at = |cluster| {
-        let (start, end) = (&[][..], &[][..]);
-        let context = Context {
-            now_ms: 0,
-            latest_ms: 0,
-            seed: 0,
-            start,
-            end,
-            cluster,
-            cache: None,
-        };
-        invalid(&context, Invalid::EmptyKey("why".into()))
-    };
-    assert_eq!(
-        at(ClusterVersion::OLDEST),
-        Ended::Invalid(Invalid::Other("why".into()))
-    );
-    assert_eq!(
-        at(ClusterVersion::CURRENT),
-        Ended::Invalid(Invalid::EmptyKey("why".into()))
-    );
-}

@@ -140,9 +140,6 @@ impl Evicted {
 pub(crate) fn evict(call: &mut Call<'_, '_>) -> Outcome {
     let (is_volatile, mut evicted) = (call.args[1] == "volatile", 0);
     for key in &call.args[2..] {
-        if keys::slot_and_database(key).is_some_and(|(_, db)| !call.db.layout.serves(db)) {
-            continue;
-        }
         let value = call
             .contains(key)
             .then(|| call.txn.get(key))

@@ -3,9 +3,10 @@
 //! ```text
 //! header | argc, varint | (length, varint | bytes) × argc
 //!
-//! header, a byte each:        10 + protocol (2 or 3) | database | last database
-//! in the interleaved layout:  protocol | database
+//! header, a byte each: 10 + protocol (2 or 3) | database | last database
 //! ```
+//!
+//! The *short header*, `protocol | 00`, is only read. Release 0.2.0 sends it with its own commands, and has stored it in the records of users.
 //!
 //! A client that is not to hear of its own writes is named in front of the command: `A0 | its number, 8 bytes`.
 //!
@@ -143,12 +144,12 @@ pub fn encode_slices(protocol: Protocol, db: Database, args: &[&[u8]]) -> Bytes 
 
 fn encode(protocol: Protocol, db: Database, args: &[impl AsRef<[u8]>]) -> Bytes {
     debug_assert!(!args.is_empty());
-    let (header, header_bytes) = header(protocol, db);
+    let header = header(protocol, db);
     let args = args.iter().map(AsRef::as_ref);
     let sizes = args.clone().map(|a| varint::size(a.len() as u64) + a.len());
-    let size = header_bytes + varint::size(args.len() as u64) + sizes.sum::<usize>();
+    let size = header.len() + varint::size(args.len() as u64) + sizes.sum::<usize>();
     let mut out = Vec::with_capacity(size);
-    out.extend_from_slice(&header[..header_bytes]);
+    out.extend_from_slice(&header);
     varint::put(&mut out, args.len() as u64);
     for arg in args {
         varint::put(&mut out, arg.len() as u64);
@@ -158,27 +159,28 @@ fn encode(protocol: Protocol, db: Database, args: &[impl AsRef<[u8]>]) -> Bytes 
     out.into()
 }
 
-/// Added to the protocol's version in [`Layout::Separate`].
-const SEPARATE: u8 = 0x10;
+/// Added to the protocol's version in all headers but the short one.
+const LONG: u8 = 0x10;
 
-/// The header of a command, and how many of these bytes it has.
+/// The layout of a command with the short header. It reaches no database but 0: a door of release 0.2.0 that has missed the end of
+/// its migration sends that header for its clients, too, and looks for the other databases in the wrong ranges.
+pub(crate) const SHORT_HEADER_LAYOUT: Layout = Layout::up_to(0);
+
+/// The header of a command.
 #[inline]
-pub(crate) fn header(protocol: Protocol, db: Database) -> ([u8; 3], usize) {
-    match db.layout {
-        Layout::Interleaved => ([protocol.version(), db.number, 0], 2),
-        Layout::Separate { last } => ([SEPARATE | protocol.version(), db.number, last], 3),
-    }
+pub(crate) fn header(protocol: Protocol, db: Database) -> [u8; 3] {
+    [LONG | protocol.version(), db.number, db.layout.last()]
 }
 
 /// What the [`header`] of a command without an author says, and its length.
 #[inline]
 pub(crate) fn read_header(bytes: &[u8]) -> Result<(Protocol, Database, usize), CodecError> {
     let (first, number, layout, length) = match *bytes {
-        [first, number, ..] if first & SEPARATE == 0 => (first, number, Layout::Interleaved, 2),
-        [first, number, last, ..] => (first, number, Layout::Separate { last }, 3),
+        [first, number, ..] if first & LONG == 0 => (first, number, SHORT_HEADER_LAYOUT, 2),
+        [first, number, last, ..] => (first, number, Layout::up_to(last), 3),
         _ => return Err(CodecError::Truncated { at: bytes.len() }),
     };
-    let protocol = match first & !SEPARATE {
+    let protocol = match first & !LONG {
         2 => Protocol::Resp2,
         3 => Protocol::Resp3,
         _ => return Err(CodecError::Protocol(first)),
@@ -187,12 +189,6 @@ pub(crate) fn read_header(bytes: &[u8]) -> Result<(Protocol, Database, usize), C
         .database(number)
         .ok_or(CodecError::Database(number))?;
     Ok((protocol, db, length))
-}
-
-/// Whether the header of an encoded command, which may have an author, says [`Layout::Separate`].
-#[inline]
-pub(crate) fn is_separate(command: &[u8]) -> bool {
-    matches!(split_author(command).1, [first, ..] if first & SEPARATE != 0)
 }
 
 /// First byte of a command that names its author.
@@ -279,11 +275,18 @@ mod tests {
     fn layout_is_as_documented() {
         let args = [Bytes::from("GET"), Bytes::from(vec![b'k'; 200])];
         let encoded = encode_command(Protocol::Resp3, Database::new(7), &args);
-        assert_eq!(&encoded[..8], b"\x13\x07\x0F\x02\x03GET");
-        let interleaved = Layout::Interleaved.database(7).unwrap();
-        let encoded = encode_command(Protocol::Resp3, interleaved, &args);
-        assert_eq!(&encoded[..9], b"\x03\x07\x02\x03GET\xC8\x01");
-        assert_eq!(encoded.len(), 9 + 200);
+        assert_eq!(&encoded[..10], b"\x13\x07\x0F\x02\x03GET\xC8\x01");
+        assert_eq!(encoded.len(), 10 + 200);
+    }
+
+    #[test]
+    fn the_short_header_names_database_0_alone() {
+        let command = decode_command(&Bytes::from_static(b"\x03\x00\x01\x04PING")).unwrap();
+        assert_eq!(
+            (command.protocol, command.db),
+            (Protocol::Resp3, Database::ZERO)
+        );
+        assert_eq!(command.db.layout.database(1), None);
     }
 
     #[test]
@@ -292,7 +295,7 @@ mod tests {
             (&b""[..], CodecError::Truncated { at: 0 }),
             (b"\x02\x00", CodecError::Truncated { at: 2 }),
             (b"\x04\x00\x01\x00", CodecError::Protocol(4)),
-            (b"\x02\x10\x01\x00", CodecError::Database(16)),
+            (b"\x02\x01\x01\x00", CodecError::Database(1)),
             (b"\x12\x20\x1F\x01\x00", CodecError::Database(32)),
             (b"\x02\x00\x00", CodecError::Empty),
             (b"\x02\x00\x01\x03GE", CodecError::Truncated { at: 6 }),

@@ -152,8 +152,7 @@ impl Prefixes {
     /// The first place behind `record` at which one of its keys may begin.
     fn after(&self, record: &[u8]) -> Option<Bytes> {
         if self.has(record) || !self.db.contains(record) {
-            let next = self.db.skip(record);
-            let next = next.or_else(|| keys::next_user_key_prefix(record));
+            let next = keys::next_user_key_prefix(record);
             return Some(next.unwrap_or_else(|| [record, &[0]].concat().into()));
         }
         let (slot, _) = keys::slot_and_database(record)?;

@@ -38,7 +38,7 @@
 //!      a new value is a conflict, and so is a write of the same connection before `MULTI`.
 //!   3. `WATCH` removes an expired record as part of its own evaluation. So an expired record that
 //!      `EXEC` meets has expired after the `WATCH`. No write reports this; it is a conflict.
-//! - False conflicts are possible: after a change of leader, a split, a merge or a migration, when a leader has
+//! - False conflicts are possible: after a change of leader, a split or a merge, when a leader has
 //!   too many keys to remember, when garbage below the key was swept, or while a large value arrives
 //!   for the key. A real conflict is never missed.
 //!
@@ -52,7 +52,7 @@ use super::reply::{self, Reply};
 use super::{Ran, WRITTEN_BYTES_MAX};
 use crate::closed;
 use crate::internal::Internal;
-use crate::layout::keys::{Database, Layout};
+use crate::layout::keys::Database;
 use crate::layout::value::Value;
 use crate::table::action::{Action, Multi};
 use crate::table::key_specs::{Movable, Uses, CHANGES};
@@ -171,7 +171,7 @@ pub fn has(args: &[Bytes], kind: impl Fn(&'static Spec, &[u8]) -> bool) -> bool 
 /// The record keys that a transaction reads or writes, watched ones included. Of several commands in a row that use the
 /// same key, one counts. A worker and a door go through 100,000 commands here while others wait, so commands with one
 /// key, which most are, are not decoded.
-pub(crate) fn record_keys(outer: Database, args: &[Bytes]) -> Vec<Bytes> {
+pub(crate) fn record_keys(_: Database, args: &[Bytes]) -> Vec<Bytes> {
     let Some((watched, commands)) = parts(args) else {
         return Vec::new();
     };
@@ -189,22 +189,11 @@ pub(crate) fn record_keys(outer: Database, args: &[Bytes]) -> Vec<Bytes> {
             return Vec::new();
         };
         if !is_answered_by_router(&command.args) {
-            keys.extend(super::record_keys(
-                carried_by(outer, command.db),
-                &command.args,
-            ));
+            keys.extend(super::record_keys(command.db, &command.args));
             last = None;
         }
     }
     keys
-}
-
-/// The database of a command in a transaction. One that was queued for database 0 before a migration ended follows it.
-fn carried_by(outer: Database, db: Database) -> Database {
-    match (db.number, db.layout) {
-        (0, Layout::Interleaved) => outer.layout.first(),
-        _ => db,
-    }
 }
 
 /// Database and name of the key, if a range evaluates the command, and it has no other key.
@@ -245,7 +234,6 @@ pub(crate) fn optimistic_read(call: &mut Call<'_, '_>) -> Outcome {
     let (units, _) = parts(call.args).ok_or(CommandError::Of("ERR malformed transaction"))?;
     let mut stamp = None;
     for pair in units.chunks_exact(2).filter(|pair| pair[1].is_empty()) {
-        call.refuse_frozen(&pair[0])?;
         call.read(&pair[0]);
         stamp = call.txn.watch(pair[0].clone());
     }
@@ -285,7 +273,10 @@ fn execute(call: &mut Call<'_, '_>) -> Outcome {
         if stamp.is_empty() {
             continue;
         }
-        if call.is_frozen(key) || !call.txn.is_unchanged(key, stamp) || has_expired(call, key) {
+        if crate::layout::keys::is_interleaved(key)
+            || !call.txn.is_unchanged(key, stamp)
+            || has_expired(call, key)
+        {
             call.txn.refuse();
             return Ok(reply::nil_array(call.protocol));
         }
@@ -296,14 +287,10 @@ fn execute(call: &mut Call<'_, '_>) -> Outcome {
     let mut bytes = 0;
     // Decoded one by one: a worker that gives up a large transaction has not looked at all of it.
     for command in commands {
-        let Ok(mut command) = codec::decode_command(command) else {
+        let Ok(command) = codec::decode_command(command) else {
             call.txn.clear();
             return Err(malformed);
         };
-        if command.db.is_interleaved() && call.db.layout != Layout::Interleaved {
-            return Err(closed::refuse(call.txn));
-        }
-        command.db = carried_by(call.db, command.db);
         if is_answered_by_router(&command.args) {
             replies.nil();
             continue;

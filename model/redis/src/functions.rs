@@ -24,7 +24,6 @@ use super::script::{Registered, Source, FLAGS};
 use crate::layout::keys;
 use bytes::Bytes;
 use rangekv_model::eval::View;
-use rangekv_proto::ClusterVersion;
 
 /// Type byte of a library before Redis 7.0 was released.
 const OLD_LIBRARY: u8 = 0xF6;
@@ -114,7 +113,6 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
             "ERR the functions were written by another version",
         ))?,
         steps: call.txn.steps_left(),
-        cluster: call.context.cluster,
     };
     let reply = match libraries.run(&call.args[1..], call.protocol) {
         Ok(reply) => reply,
@@ -141,7 +139,6 @@ struct Libraries {
     all: Vec<Library>,
     /// Steps that a library may take while it is loaded.
     steps: u64,
-    cluster: ClusterVersion,
 }
 
 fn refuse<T>(why: impl AsRef<str>) -> Result<T, Bytes> {
@@ -214,11 +211,6 @@ impl Libraries {
 
     fn load(&self, code: Bytes) -> Result<Library, Bytes> {
         let source = Source::of_library(code.clone())?;
-        // An older node would fail to read this header, and with it all libraries.
-        let mut header = code.iter().take_while(|byte| **byte != b'\n');
-        if self.cluster < ClusterVersion::QUOTED_HEADERS && header.any(|it| b"\"'".contains(it)) {
-            return refuse("Quotes in a library's first line need cluster version 9: upgrade all nodes, then run `rangekv ctl upgrade finalize`");
-        }
         let functions = source.load(self.steps)?;
         if functions.is_empty() {
             return refuse("No functions registered");

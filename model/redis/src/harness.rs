@@ -21,9 +21,9 @@ pub(crate) struct Keyspace {
     pub start: Bytes,
     pub end: Bytes,
     pub db: u8,
-    pub is_interleaved: bool,
+    /// `None` = that of a new cluster.
+    pub layout: Option<keys::Layout>,
     pub closed: keys::ClosedDatabases,
-    pub cluster: ClusterVersion,
     /// Whether the disk has free space.
     pub has_disk_space: bool,
     /// Steps after which a command is given up.
@@ -52,7 +52,6 @@ impl Keyspace {
             now_ms: 1_000_000,
             start: keys::slot_start(0),
             end: keys::all_databases().end,
-            cluster: ClusterVersion::CURRENT,
             has_disk_space: true,
             steps: u64::MAX,
             ..Keyspace::default()
@@ -139,9 +138,7 @@ impl Keyspace {
 
     fn database(&self) -> keys::Database {
         let mut db = keys::Database::new(self.db);
-        if self.is_interleaved {
-            db.layout = keys::Layout::Interleaved;
-        }
+        db.layout = self.layout.unwrap_or(db.layout);
         db
     }
 
@@ -152,7 +149,7 @@ impl Keyspace {
             seed: self.seed,
             start: &self.start,
             end: &self.end,
-            cluster: self.cluster,
+            cluster: ClusterVersion::CURRENT,
             cache: None,
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! The importer is a replica of its source. It evaluates over records of its own, which are the whole keyspace, and sends the
 //! writes to the cluster. So no command needs a transaction across ranges, and none runs twice.
-//! Its records are in the separate layout, with all 256 databases.
+//! It has all 256 databases.
 //!
 //! Invariant (source-decides-expiry): expiry times are stored and not heeded. Only the source's `DEL` removes a key. Otherwise a key
 //! whose renewal is still on its way would be lost for good.
@@ -11,7 +11,7 @@ use crate::call::{Call, Outcome};
 use crate::codec::Protocol;
 use crate::error::CommandError;
 use crate::internal::{sweep, Internal};
-use crate::layout::keys::{self, ClosedDatabases, Database, DatabaseSet, WIDEST};
+use crate::layout::keys::{self, ClosedDatabases, Database, DatabaseSet, Layout};
 use crate::number::parse_int;
 use crate::rdb::file::Piece;
 use crate::table::action::{Action, Broadcast, KeyspaceCommand, Local, NodeCommand, Upkeep};
@@ -56,7 +56,7 @@ pub fn meaning(args: &[Bytes]) -> Meaning {
         Action::Forward | Action::Get => {
             let name = |key: &Bytes| Some(keys::decode(key)?.2.into_owned().into());
             Meaning::Keys(
-                spec::record_keys(spec, WIDEST.first(), args)
+                spec::record_keys(spec, Layout::WIDEST.first(), args)
                     .iter()
                     .filter_map(name)
                     .collect(),
@@ -125,7 +125,7 @@ fn evaluate(
     handler: impl FnOnce(&mut Call<'_, '_>) -> Outcome,
 ) -> Result<(), String> {
     let db = Database {
-        layout: WIDEST,
+        layout: Layout::WIDEST,
         ..db
     };
     txn.close(ClosedDatabases {
@@ -194,7 +194,11 @@ pub fn sweep(context: &Context<'_>, start: &Bytes, records: u32, txn: &mut Txn<'
         now_ms: 0,
         ..*context
     };
-    let reply = crate::RedisModel.evaluate(&context, &sweep::command(WIDEST, start, records), txn);
+    let reply = crate::RedisModel.evaluate(
+        &context,
+        &sweep::command(Layout::WIDEST, start, records),
+        txn,
+    );
     sweep::Page::parse(&reply)
         .expect("a sweep has no errors")
         .next

@@ -45,8 +45,8 @@ impl Writer {
         key: &[u8],
         whole_max: [u8; 4],
     ) -> Option<Bytes> {
-        let ((head, head_bytes), length) = (codec::header(protocol, db), [key.len() as u8]);
-        let parts = [&head[..head_bytes], &NAME, &length, key, &[4], &whole_max];
+        let (head, length) = (codec::header(protocol, db), [key.len() as u8]);
+        let parts = [&head[..], &NAME, &length, key, &[4], &whole_max];
         (key.len() <= KEY_BYTES_MAX).then(|| self.write(parts))
     }
 

@@ -13,7 +13,6 @@ use rangekv_model::eval::{Context, Txn, View};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::table::action::{Action, NodeCommand, Search};
 use rangekv_model_redis::table::spec;
-use rangekv_proto::ClusterVersion;
 
 /// Each search reads the record.
 const BYTES_MAX: usize = 1 << 20;
@@ -88,9 +87,6 @@ impl Catalog {
             Search::Create => Options::parse(rest.0)?.skips_initial_scan,
             _ => command == Search::Alter && rest.take("SKIPINITIALSCAN"),
         };
-        if skips_initial_scan && context.cluster < ClusterVersion::SKIP_INITIAL_SCAN {
-            return Err("ERR SKIPINITIALSCAN needs cluster version 12: upgrade all nodes, then run `rangekv ctl upgrade finalize`".into());
-        }
         let mut response = Response::default();
         let changed: Result<Option<Entry>> = match command {
             Search::Create if self.find(name).is_ok() => Err("Index already exists".into()),

@@ -7,7 +7,7 @@ use crate::hits::RangeSearch;
 use crate::index::corpus::Corpus;
 use crate::index::Indexes;
 use crate::plan::Plan;
-use crate::schema::{authorize, Access, Schema};
+use crate::schema::Schema;
 use crate::source::BYTES_PER_STEP;
 use crate::wire::{Catalog, Request, Response, Task};
 use bytes::Bytes;
@@ -17,7 +17,6 @@ use rangekv_model::{quarantine, time_budget};
 use rangekv_model_redis::layout::keys::{ClosedDatabases, Database};
 use rangekv_model_redis::table::action::Search;
 use rangekv_model_redis::{closed, reply, RedisModel};
-use rangekv_proto::ClusterVersion;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -31,8 +30,8 @@ const OTHER_RANGES_NS: u64 = 10_000_000;
 pub struct SearchModel {
     /// The store's shards.
     pub indexes: Arc<Indexes>,
-    /// The databases that are [closed] now, in a cluster of this version.
-    pub closed: Box<dyn Fn(ClusterVersion) -> ClosedDatabases + Send + Sync>,
+    /// The databases that are [closed] now.
+    pub closed: Box<dyn Fn() -> ClosedDatabases + Send + Sync>,
 }
 
 impl Evaluator for SearchModel {
@@ -87,7 +86,7 @@ impl SearchModel {
         let malformed = "ERR a range was sent a search that it can't read";
         let request = Request::decode(command.clone()).map_err(|_| malformed)?;
         let db = request.database().ok_or(malformed)?;
-        if (self.closed)(context.cluster).contains(db) {
+        if (self.closed)().contains(db) {
             return Ok(Response {
                 error: closed::refusal(),
                 ..Response::default()
@@ -100,12 +99,6 @@ impl SearchModel {
         if task == Task::Mark {
             return crate::skip::mark_page(context, db, &request, txn);
         }
-        // A door of release 0.1.0 leaves this check to the ranges.
-        authorize(
-            request.rights()?.as_ref(),
-            &request.definition,
-            Access::Read,
-        )?;
         let index = self.indexes.index(db, &request.definition)?;
         let schema = &index.schema;
         let mut plan = match task {
@@ -170,9 +163,6 @@ fn catalog(
         (Task::Look, [name, ..]) => Ok(found(vec![catalog
             .entries
             .swap_remove(catalog.find(name)?)])),
-        _ if context.cluster < ClusterVersion::SEARCH => {
-            Err("ERR indexes need cluster version 9: upgrade all nodes, then run `rangekv ctl upgrade finalize`".into())
-        }
         _ => {
             let changed = catalog.change(context, request)?;
             catalog.write(txn, db).map(|()| changed)

@@ -24,7 +24,7 @@ pub(crate) enum Task {
     Search = 5,
     /// Answer the tags of the field that `args` names.
     Tags = 7,
-    /// As `Search`, for the rows up to the first limit of an aggregation. Release 0.1.0 refuses it.
+    /// As `Search`, for the rows up to the first limit of an aggregation.
     First = 9,
     /// Add a [skip mark](crate::skip) to one page of keys.
     Mark = 12,
@@ -47,8 +47,7 @@ pub(crate) struct Request {
     pub start: Bytes,
     #[prost(bytes = "bytes", tag = "6")]
     pub end: Bytes,
-    /// The rules of a user whose rights are limited, which are never none. Only doors of release 0.1.0 send them with other tasks than
-    /// [`Task::Change`].
+    /// The rules of a user whose rights are limited, which are never none. Only [`Task::Change`] needs them.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub rules: Vec<Bytes>,
     /// Of all ranges, if scores are needed.
@@ -57,7 +56,7 @@ pub(crate) struct Request {
     /// Keys of other ranges that the same store seems to lead. The response may cover them too.
     #[prost(message, repeated, tag = "9")]
     pub others: Vec<Span>,
-    /// Whether the door's layout is [`Layout::Separate`].
+    /// Always set. Without it, release 0.2.0 means the interleaved layout.
     #[prost(bool, tag = "10")]
     pub is_separate: bool,
     /// A change is made only if its index is still this one.
@@ -75,7 +74,7 @@ impl Request {
         Request {
             task: task.into(),
             db: db.number.into(),
-            is_separate: db.layout != Layout::Interleaved,
+            is_separate: true,
             args: args.to_vec(),
             start: span.start,
             end: span.end,
@@ -99,12 +98,10 @@ impl Request {
         Ok((!self.rules.is_empty()).then_some(rights))
     }
 
-    /// `None` if its layout can have no such database.
+    /// `None` if there is no such database.
     pub fn database(&self) -> Option<Database> {
-        if self.is_separate {
-            return Layout::Separate { last: u8::MAX }.database(self.db);
-        }
-        Layout::Interleaved.database(self.db)
+        let db = Layout::WIDEST.database(self.db);
+        db.filter(|db| self.is_separate || db.number == 0)
     }
 }
 
@@ -177,7 +174,7 @@ pub(crate) struct Entry {
     /// The arguments of `FT.CREATE` behind the name, and then the fields of each `FT.ALTER`.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub definition: Vec<Bytes>,
-    /// Random: tells the index from an earlier one with the same name. A leader of release 0.1.0 resets it to 0.
+    /// Random: tells the index from an earlier one with the same name.
     #[prost(fixed64, tag = "4")]
     pub id: u64,
 }

@@ -224,7 +224,7 @@ impl Cluster {
         let indexes = Arc::new(Indexes::new(Box::new(store.clone()), None, memory_bytes));
         let model = SearchModel {
             indexes,
-            closed: Box::new(|_| ClosedDatabases::default()),
+            closed: Box::new(ClosedDatabases::default),
         };
         Cluster {
             store,

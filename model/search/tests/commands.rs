@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::layout::keys::{ClosedDatabases, Database, Layout};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_search::door::Door;
 use rangekv_proto::RangeId;
 use std::mem::take;
@@ -137,7 +137,7 @@ fn definitions_change() {
     assert!(cluster.run("FT.INFO shop").ends_with("[indexing failures 1 last indexing error field 'price': it can't take 'cheap' last indexing error key p:4]]"));
     assert!(cluster.model.indexes.memory_bytes() > 0);
     cluster.run_args(["\0FLUSH", "", "100"].map(Into::into).into());
-    follow_catalogs(&cluster, Layout::DEFAULT);
+    follow_catalogs(&cluster);
     assert_eq!(
         (
             cluster.run("FT._LIST"),
@@ -360,9 +360,9 @@ fn tags_and_queries_are_shown() {
     }
 }
 
-fn follow_catalogs(cluster: &Cluster, layout: Layout) {
+fn follow_catalogs(cluster: &Cluster) {
     let indexes = &cluster.model.indexes;
-    futures::executor::block_on(indexes.follow_catalogs(cluster, layout, &[]));
+    futures::executor::block_on(indexes.follow_catalogs(cluster, &[]));
     indexes.tick();
 }
 
@@ -383,28 +383,4 @@ fn only_the_ranges_of_its_database_work_for_an_index() {
     let state = cluster.store.0.lock();
     // Each of the two commands asks the catalog and one range.
     assert_eq!((state.requests, state.journals.len()), (4, 1));
-}
-
-#[test]
-fn a_migration_closes_the_old_index_and_frees_its_shards() {
-    let (mut cluster, new) = (Cluster::new(1 << 20), Database::new(3));
-    index_one(&mut cluster, new, "new");
-    let bytes = cluster.model.indexes.memory_bytes();
-    index_one(
-        &mut cluster,
-        Layout::Interleaved.database(3).unwrap(),
-        "old",
-    );
-    cluster.model.closed = Box::new(|_| ClosedDatabases {
-        interleaved: true,
-        ..ClosedDatabases::default()
-    });
-    for line in ["FT.SEARCH i *", "FT.DROPINDEX i"] {
-        assert!(cluster.run(line).starts_with("-LOADING"), "{line}");
-    }
-    follow_catalogs(&cluster, new.layout);
-    assert_eq!(cluster.model.indexes.memory_bytes(), bytes);
-    index_one(&mut cluster, Database::new(0), "zero");
-    cluster.db = new;
-    assert_eq!(cluster.run("FT.SEARCH i * NOCONTENT"), "[1 new]");
 }

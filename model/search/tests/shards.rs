@@ -1,7 +1,6 @@
 //! The life of shards: they are there before the first query, and read no record without need.
 
 use crate::cluster::Cluster;
-use rangekv_model_redis::layout::keys::Layout;
 use rangekv_model_search::Indexes;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
@@ -21,7 +20,7 @@ fn restart(cluster: &mut Cluster, memory_bytes: usize) -> Arc<Indexes> {
     let journals = Box::new(cluster.store.clone());
     let indexes = Arc::new(Indexes::new(journals, None, memory_bytes));
     cluster.model.indexes = indexes.clone();
-    futures::executor::block_on(indexes.follow_catalogs(&*cluster, Layout::DEFAULT, &[cluster.db]));
+    futures::executor::block_on(indexes.follow_catalogs(&*cluster, &[cluster.db]));
     indexes.tick();
     indexes
 }

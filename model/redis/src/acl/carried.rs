@@ -4,8 +4,8 @@
 //! \0\0rights\0 | the user's name and rules, encoded as the arguments of a command
 //! ```
 //!
-//! The database of that encoding is 1 if the client tracks keys, else 0. Version 0.1.0 ignores it. While databases are full, the last rules are
-//! each a zero byte and the bits of 32 databases, the lowest last. Nodes that know only 16 databases heed only that one.
+//! The database of that encoding is 1 if the client tracks keys, else 0. While databases are full, the last rules are
+//! each a zero byte and the bits of 32 databases, the lowest last.
 //!
 //! A script without such an argument may do everything. Invariant: a client can't forge the argument. Only the last
 //! argument counts, and the door appends one whenever the user is restricted or the client's last argument looks like one.
@@ -50,10 +50,7 @@ pub fn attach(
         for bits in halves.rev().skip_while(|bits| *bits == 0) {
             words.push([&[0][..], &bits.to_be_bytes()].concat().into());
         }
-        let flag = Database {
-            number: is_tracking.into(),
-            ..Database::ZERO
-        };
+        let flag = Database::new(is_tracking.into());
         args.push(
             [MARK, &encode_command(Protocol::Resp2, flag, &words)]
                 .concat()
@@ -71,8 +68,10 @@ pub fn typed(args: &[Bytes]) -> &[Bytes] {
 pub fn caller(args: &[Bytes]) -> Option<Caller> {
     let attached = args.get(typed(args).len())?;
     let read = || {
-        let command = decode_command(&attached.slice(MARK.len()..)).ok()?;
-        let (words, is_tracking) = (command.args, command.db.number == 1);
+        // The flag is taken out, because release 0.2.0 sets it in the short header, which has no database 1.
+        let mut encoded = attached[MARK.len()..].to_vec();
+        let is_tracking = std::mem::take(encoded.get_mut(1)?) == 1;
+        let words = decode_command(&encoded.into()).ok()?.args;
         let (name, mut rights) = (words[0].clone(), Rights::default());
         let mut full = DatabaseSet::NONE;
         for (behind, rule) in words[1..].iter().rev().enumerate().rev() {
@@ -105,6 +104,16 @@ fn runs_script(args: &[Bytes]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn both_headers_carry_the_flag_of_tracking() {
+        for header in [&b"\x02\x01"[..], b"\x12\x01\x0F"] {
+            let mut args = ["EVAL", "", "0"].map(Bytes::from).to_vec();
+            args.push([MARK, header, b"\x01\x03ada"].concat().into());
+            let caller = caller(&args).unwrap();
+            assert!(caller.is_tracking && caller.name == "ada");
+        }
+    }
 
     #[test]
     fn full_databases_round_trip() {

@@ -37,7 +37,7 @@ impl Databases {
         db.map_or(self == Databases::ALL, |db| self.contains(db))
     }
 
-    /// The rule that gives this set. `None` for all databases, since Redis and release 0.1.0 don't know `alldbs`.
+    /// The rule that gives this set. `None` for all databases, since Redis does not know `alldbs`.
     pub fn rule(self) -> Option<Vec<u8>> {
         match self {
             Databases::ALL => None,

@@ -3,7 +3,7 @@
 //! Invariant: every key that the command's arguments name is checked. They are found as for routing.
 
 use super::Databases;
-use crate::layout::keys::WIDEST;
+use crate::layout::keys::Layout;
 use crate::number;
 use crate::table::action::{Action, Broadcast, Local};
 use crate::table::key_specs::{self, Movable};
@@ -56,11 +56,12 @@ impl<'a> Needs<'a> {
         }
         // A number that no cluster has as a database gets the command's own error.
         let (at, named) = match (spec.action, spec.movable) {
-            (Action::Local(Local::Select), _) => {
-                (1, keyspace::parse_database(WIDEST, args.get(1)?).ok()?)
-            }
-            (_, Movable::SameInDatabase) => (2, keyspace::move_destination(WIDEST, args)?),
-            (_, Movable::DatabaseOption) => (0, keyspace::copy_destination(WIDEST, args)?),
+            (Action::Local(Local::Select), _) => (
+                1,
+                keyspace::parse_database(Layout::WIDEST, args.get(1)?).ok()?,
+            ),
+            (_, Movable::SameInDatabase) => (2, keyspace::move_destination(Layout::WIDEST, args)?),
+            (_, Movable::DatabaseOption) => (0, keyspace::copy_destination(Layout::WIDEST, args)?),
             (Action::Broadcast(Broadcast::Subscribers), _) => {
                 return args.iter().position(|arg| !allowed.cover_channel(arg));
             }

@@ -204,8 +204,10 @@ impl Internal {
             return Err(CommandError::Arity(name.to_ascii_lowercase()));
         }
         if let Keys::Records(first, step) = row.keys {
-            for key in call.args.iter().skip(first).step_by(step) {
-                call.refuse_frozen(key)?;
+            // As for `SHORT_HEADER_LAYOUT`, the sender has missed the end of the migration.
+            let mut named = call.args.iter().skip(first).step_by(step);
+            if named.any(|key| crate::layout::keys::is_interleaved(key)) {
+                return Err(crate::closed::refuse(call.txn));
             }
         }
         (row.evaluate)(call)

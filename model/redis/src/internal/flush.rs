@@ -1,8 +1,7 @@
 //! `\0FLUSH`: removes the keys of one database or of all, for `FLUSHDB` and `FLUSHALL`. As in Redis, search indexes go with them.
 //!
-//! Where much lies ahead, a page [clears](rangekv_model::eval::Txn::clear_span) the rest of its span in the range. Only
-//! `FLUSHDB` in the interleaved layout clears the database's part of each slot. Otherwise it removes key by
-//! key, as `DEL` does. It also does so in scripts and transactions, and where others hold keys: it then waits for them.
+//! Where much lies ahead, a page [clears](rangekv_model::eval::Txn::clear_span) the rest of its span in the range.
+//! Otherwise it removes key by key, as `DEL` does. It also does so in scripts and transactions, and where others hold keys: it then waits for them.
 //!
 //! Invariants:
 //! - A page ends at a key that it has not removed, or at the end of the range, or at the end that it names. So pages
@@ -12,19 +11,14 @@
 //! - Elements without a key stay for the [`sweep`](super::sweep), unless a span covers them. A span also covers values
 //!   that are still [arriving](super::upload): their marks and their pieces go together.
 
-use super::paging::{bounds, limit, page_of_number, skip};
+use super::paging::{bounds, limit, page_of_number};
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::layout::keys::{self, Database, Layout};
+use crate::layout::keys;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
-
-/// Slots that a page of `FLUSHDB` clears at most in the interleaved layout.
-const SLOTS_MAX: usize = 500;
-/// A database is cleared in spans if they have so many records on average.
-const SPAN_RECORDS: usize = 8;
 
 /// Whether a page with these arguments removes the keys of all databases.
 pub(crate) fn is_of_all(args: &[Bytes]) -> bool {
@@ -39,23 +33,20 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         Some(option) if option.eq_ignore_ascii_case(b"ONE") => false,
         Some(_) => return Err(CommandError::Syntax),
     };
+    if all && call.db.layout == crate::codec::SHORT_HEADER_LAYOUT {
+        return Err(crate::closed::refuse(call.txn));
+    }
     let limit = limit(call)?;
     let (cursor, end) = bounds(call, all, &call.args[1]);
     let named_end = call.args.get(4).filter(|named| **named < end);
     let end = named_end.cloned().unwrap_or(end);
     let (next, deleted) =
-        clear(call, all, &cursor, &end).unwrap_or_else(|| delete(call, all, limit, cursor, &end));
+        clear(call, &cursor, &end).unwrap_or_else(|| delete(call, limit, cursor, &end));
     Ok(page_of_number(&next, deleted))
 }
 
 /// Removes key by key. Returns where to continue (empty = finished), and how many keys were removed.
-fn delete(
-    call: &mut Call<'_, '_>,
-    all: bool,
-    limit: usize,
-    mut cursor: Bytes,
-    end: &Bytes,
-) -> (Bytes, usize) {
+fn delete(call: &mut Call<'_, '_>, limit: usize, mut cursor: Bytes, end: &Bytes) -> (Bytes, usize) {
     let mut doomed = Vec::new();
     let mut visited = 0;
     let next = loop {
@@ -69,10 +60,6 @@ fn delete(
                     return ControlFlow::Break(());
                 }
                 visited += 1;
-                resume = skip(call, all, key);
-                if resume.is_some() {
-                    return ControlFlow::Break(());
-                }
                 match keys::slot_and_database(key) {
                     found
                         if keys::is_metadata(key)
@@ -106,49 +93,11 @@ fn delete(
 
 /// Removes everything at once. Returns where to continue (empty = finished), and how many records were seen. `None` if
 /// little lies ahead, or if spans can't be cleared here and now.
-fn clear(
-    call: &mut Call<'_, '_>,
-    all: bool,
-    cursor: &Bytes,
-    end: &Bytes,
-) -> Option<(Bytes, usize)> {
+fn clear(call: &mut Call<'_, '_>, cursor: &Bytes, end: &Bytes) -> Option<(Bytes, usize)> {
     let least = call.txn.clears_from()?;
-    let (first, seen) = look_ahead(call, all, cursor, end, least)?;
-    let (spans, next) = if all || call.db.layout != Layout::Interleaved {
-        (vec![(first, end.clone())], Bytes::new())
-    } else {
-        let (slot, _) = keys::slot_and_database(&first)?;
-        spans_of_slots(call.db, slot, first, end)
-    };
-    let mut begun = false;
-    for (start, end) in spans {
-        let stopped = call.txn.clear_span(start.clone(), end.clone());
-        begun |= stopped > start;
-        if stopped < end {
-            return begun.then_some((stopped, seen));
-        }
-    }
-    Some((next, seen))
-}
-
-/// If `least` records or more are to be removed: where the first key of them begins, and their number so far.
-fn look_ahead(
-    call: &Call<'_, '_>,
-    all: bool,
-    cursor: &Bytes,
-    end: &Bytes,
-    least: usize,
-) -> Option<(Bytes, usize)> {
-    let (mut first, mut seen, mut jumps) = (None, 0, 0);
-    let mut cursor = cursor.clone();
-    while seen < least && cursor < *end {
-        let mut resume = None;
-        call.txn.scan(&cursor, end, &mut |key, _| {
-            resume = skip(call, all, key);
-            if resume.is_some() {
-                jumps += 1;
-                return ControlFlow::Break(());
-            }
+    let (mut first, mut seen) = (None, 0);
+    if cursor < end {
+        call.txn.scan(cursor, end, &mut |key, _| {
             if first.is_none() {
                 let is_own = keys::is_metadata(key);
                 let behind = keys::next_user_key_prefix(key).filter(|_| !is_own);
@@ -157,31 +106,13 @@ fn look_ahead(
             seen += 1;
             continue_if(seen < least)
         });
-        match resume {
-            Some(next) if jumps * SPAN_RECORDS <= least => cursor = next,
-            _ => break,
-        }
     }
-    first.filter(|_| seen >= least).map(|first| (first, seen))
-}
-
-/// A span for each slot from `at` on, which lies in the database's part of the slot `first`. Also returns where to continue
-/// (empty = finished).
-fn spans_of_slots(
-    db: Database,
-    first: u16,
-    mut at: Bytes,
-    end: &Bytes,
-) -> (Vec<(Bytes, Bytes)>, Bytes) {
-    let mut spans = Vec::new();
-    for slot in (first..keys::SLOTS).take(SLOTS_MAX) {
-        spans.push((at, db.slot_span(slot).end.min(end.clone())));
-        at = db.slot_span(slot + 1).start;
-        if at >= *end {
-            return (spans, Bytes::new());
-        }
+    let first = first.filter(|_| seen >= least)?;
+    let stopped = call.txn.clear_span(first.clone(), end.clone());
+    if stopped < *end {
+        return (stopped > first).then_some((stopped, seen));
     }
-    (spans, at)
+    Some((Bytes::new(), seen))
 }
 
 #[cfg(test)]
@@ -189,26 +120,19 @@ mod tests {
     use super::*;
     use crate::harness::Keyspace;
     use crate::internal::Internal;
+    use crate::layout::keys::Database;
     use std::collections::BTreeMap;
 
     type Records = BTreeMap<Bytes, Bytes>;
 
     /// 200 keys in each of these databases. Some have elements, and some elements have no key.
     fn filled(databases: &[u8]) -> Keyspace {
-        filled_in(Layout::DEFAULT, databases)
-    }
-
-    fn filled_in(layout: Layout, databases: &[u8]) -> Keyspace {
         let mut keyspace = Keyspace::new();
-        keyspace.is_interleaved = layout == Layout::Interleaved;
         for db in databases {
             for n in 0..200 {
                 // `{t}` puts many keys into one slot.
                 let tag = if n % 2 == 0 { "{t}" } else { "" };
-                let key = keys::record_key(
-                    layout.database(*db).unwrap(),
-                    format!("{tag}key:{n}").as_bytes(),
-                );
+                let key = keys::record_key(Database::new(*db), format!("{tag}key:{n}").as_bytes());
                 let element = [&key[..], &[0; 9]].concat();
                 if n % 3 == 0 {
                     keyspace
@@ -276,30 +200,6 @@ mod tests {
             let others = of_others(&keyspace.records, db);
             assert_eq!((flush(&mut keyspace, false), keyspace.cleared), (1, 1));
             assert_eq!(keyspace.records, others);
-        }
-    }
-
-    #[test]
-    fn the_copies_of_a_migration_stay() {
-        let mut keyspace = filled_in(Layout::Interleaved, &[0, 1]);
-        let copies = filled(&[1]).records;
-        keyspace.records.extend(copies.clone());
-        flush(&mut keyspace, true);
-        assert_eq!(keyspace.records, copies);
-    }
-
-    #[test]
-    fn other_interleaved_databases_stay() {
-        for (least, db) in [(1, 3), (20, 3), (1_000, 3), (1, 0)] {
-            let mut keyspace = filled_in(Layout::Interleaved, &[0, 3, 9]);
-            keyspace.clears_from = Some(least);
-            keyspace.db = db;
-            let others = of_others(&keyspace.records, db);
-            flush(&mut keyspace, false);
-            assert_eq!(of_others(&keyspace.records, db), others);
-            let mut left = keyspace.records.keys().filter(|key| keys::is_metadata(key));
-            assert!(left.all(|key| keys::slot_and_database(key).unwrap().1.number != db));
-            assert!(keyspace.cleared == 0 || least < 1_000);
         }
     }
 

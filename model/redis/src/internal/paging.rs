@@ -1,12 +1,12 @@
 //! The commands by which the router scans a keyspace, range by range and page by page.
 //!
-//! Each command works on the span of its own database, or of its whole layout, inside the range that evaluates it:
+//! Each command works on the span of its own database, or of all databases, inside the range that evaluates it:
 //!
 //! | arguments after the name | reply |
 //! |---|---|
 //! | `\0KEYS` start, limit, [pattern], type (empty = any) | `[next, [user key, …]]` |
 //! | `\0COUNT` start, limit | `[next, number of keys]` |
-//! | `\0FIGURES` start, limit, optionally `HASHES` | `[next, [records visited, then of each database with keys: its number, keys, those with an expiry, sum of their milliseconds, and with `HASHES` the hashes with fields that expire]]` |
+//! | `\0FIGURES` start, limit, `HASHES` | `[next, [records visited, then of each database with keys: its number, keys, those with an expiry, sum of their milliseconds, and the hashes with fields that expire]]` |
 //! | `\0FLUSH` start, limit, optionally `ALL` databases or `ONE`, then optionally an end | `[next, number of keys deleted]`, see [`flush`](super::flush) |
 //! | `\0RANDOM` start | a user key, or nil |
 //! | `\0SWEEP` start, limit | see [`sweep`](super::sweep): of all databases |
@@ -102,8 +102,7 @@ fn count_page(
     let mut databases = vec![Counts::default(); usize::from(layout.last()) + 1];
     let database = |key: &[u8]| {
         let (_, db) = keys::slot_and_database(key)?;
-        (db == call.db || all && layout.serves(db) && db.number <= layout.last())
-            .then_some(usize::from(db.number))
+        (db == call.db || all && db.number <= layout.last()).then_some(usize::from(db.number))
     };
     let live = |record: &Option<Bytes>| {
         let counts = record
@@ -142,7 +141,7 @@ fn count_page(
                 }
             });
         }
-        let (next, visited) = visit(call, all, rest.clone(), limit, &mut |db, _, value| {
+        let (next, visited) = visit(call, rest.clone(), limit, &mut |db, _, value| {
             if let Some(counts) = databases.get_mut(usize::from(db)) {
                 *counts += value.summary().counts;
             }
@@ -162,26 +161,20 @@ pub(super) fn metrics(call: &mut Call<'_, '_>) -> Outcome {
     let (next, visited, databases) = count_page(call, true, 0)?;
     let databases = Vec::from_iter((0..).zip(databases).filter(|it| it.1.keys > 0));
     let mut reply = Reply::with_capacity(Protocol::Resp2, next.len() + 32 + 64 * databases.len());
-    // Doors of release 0.1 don't ask for the last metric, and can't read it.
-    let each = if call.args.len() > 3 { 4 } else { 3 };
-    reply
-        .array(2)
-        .bulk(&next)
-        .array(1 + (1 + each) * databases.len());
+    reply.array(2).bulk(&next).array(1 + 5 * databases.len());
     reply.int(visited as i64);
     for (db, it) in databases {
         let left_ms = it
             .expiry_sum_ms
             .wrapping_sub(it.expiring.wrapping_mul(call.context.now_ms as i64));
-        for number in &[
+        for number in [
             db,
             it.keys,
             it.expiring,
             left_ms.max(0),
             it.with_expiring_fields,
-        ][..=each]
-        {
-            reply.int(*number);
+        ] {
+            reply.int(number);
         }
     }
     Ok(reply.finish())
@@ -254,15 +247,14 @@ type KeyVisitor<'a> = &'a mut dyn FnMut(u8, Cow<'_, [u8]>, &Value<&[u8]>) -> Con
 /// Visits the unexpired keys of the command's database from `from` on, as [`visit`] does. Returns
 /// where to continue; empty = finished.
 fn scan_page(call: &Call<'_, '_>, from: &[u8], limit: usize, each: KeyVisitor<'_>) -> Bytes {
-    visit(call, false, bounds(call, false, from), limit, each).0
+    visit(call, bounds(call, false, from), limit, each).0
 }
 
-/// Visits the unexpired keys of one database, or of all, in a span, until `each` breaks or `limit`
-/// records were looked at. It jumps over elements of collections and records of other databases; each jump
+/// Visits the unexpired keys in a span, until `each` breaks or `limit`
+/// records were looked at. It jumps over elements of collections; each jump
 /// counts as one record. Returns where to continue (empty = finished), and how many records were looked at.
 fn visit(
     call: &Call<'_, '_>,
-    all: bool,
     (mut cursor, end): (Bytes, Bytes),
     limit: usize,
     each: KeyVisitor<'_>,
@@ -281,10 +273,6 @@ fn visit(
             let Some((_, db, user_key)) = keys::decode(key) else {
                 return ControlFlow::Continue(());
             };
-            if let Some(next) = skip(call, all, key) {
-                resume = Some(next);
-                return ControlFlow::Break(());
-            }
             if !keys::is_metadata(key) {
                 resume = keys::next_user_key_prefix(key);
                 return ControlFlow::Break(());
@@ -309,19 +297,10 @@ fn visit(
     (Bytes::new(), visited)
 }
 
-/// Where to go on if `key` is not of the command's database or, with `all`, of none that its layout serves.
-pub(super) fn skip(call: &Call<'_, '_>, all: bool, key: &[u8]) -> Option<Bytes> {
-    if !all {
-        return call.db.skip(key);
-    }
-    let (slot, db) = keys::slot_and_database(key)?;
-    (!call.db.layout.serves(db)).then(|| db.slot_span(slot).end)
-}
-
 /// `[start, end)`: the part of the range that lies in the span of the command's database, or of `all`, and is not before `from`.
 pub(super) fn bounds(call: &Call<'_, '_>, all: bool, from: &[u8]) -> (Bytes, Bytes) {
     let Range { start: first, end } = if all {
-        call.db.layout.span()
+        keys::all_databases()
     } else {
         call.db.span()
     };
@@ -519,13 +498,18 @@ mod tests {
         for limit in ["1", "17", "100000"] {
             let (mut start, mut sums, mut visits) = (Bytes::new(), BTreeMap::new(), 0);
             loop {
-                let args = [Internal::Metrics.name(), &start, limit.as_bytes()];
+                let args = [
+                    Internal::Metrics.name(),
+                    &start,
+                    limit.as_bytes(),
+                    b"HASHES",
+                ];
                 let (next, numbers) = page(&mut keyspace, &args);
                 let number = |n: &Bytes| std::str::from_utf8(&n[1..]).unwrap().parse().unwrap();
                 let numbers: Vec<u64> = numbers[1..].iter().map(number).collect();
                 visits += numbers[0];
                 assert!(numbers[0] <= limit.parse().unwrap());
-                for of_one in numbers[1..].chunks(4) {
+                for of_one in numbers[1..].chunks(5) {
                     let sum: &mut [u64; 3] = sums.entry(of_one[0]).or_default();
                     (0..3).for_each(|i| sum[i] += of_one[1 + i]);
                 }

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Each of the `n` keys gets the event if it is missing. The command itself reports none. Routers send this only while somebody
-//! listens for `keymiss`, and from [`ClusterVersion::PIECES`](rangekv_proto::ClusterVersion::PIECES) on.
+//! listens for `keymiss`.
 
 use super::Internal;
 use crate::call::{Call, Outcome};
@@ -46,7 +46,6 @@ pub(super) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     // Only the command's own reads count as lookups.
     call.writes = true;
     for key in read {
-        call.refuse_frozen(key)?;
         call.reported_if_missing = vec![key.clone()];
         call.read(key);
     }

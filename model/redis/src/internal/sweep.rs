@@ -97,8 +97,6 @@ struct Sweeper {
     now_ms: u64,
     /// The databases that are [closed](crate::closed).
     closed: ClosedDatabases,
-    /// Only the databases that it serves are swept; `None` = all.
-    layout: Option<Layout>,
     /// Those that refuse writes for `maxmemory`.
     full: DatabaseSet,
     owner: Owner,
@@ -120,8 +118,7 @@ impl Sweeper {
     /// Where to go on if `key` lies in a database that is not swept.
     fn skip(&self, key: &[u8]) -> Option<Bytes> {
         let (slot, db) = keys::slot_and_database(key)?;
-        let is_swept = !self.closed.contains(db) && self.layout.is_none_or(|it| it.serves(db));
-        (!is_swept).then(|| db.slot_span(slot).end)
+        self.closed.contains(db).then(|| db.slot_span(slot).end)
     }
 
     /// Looks at a record. Returns where to continue if not with the next record.
@@ -245,7 +242,6 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     let mut page = Sweeper {
         now_ms: call.context.now_ms,
         closed: call.txn.closed(),
-        layout: Some(call.db.layout),
         full: call
             .context
             .cache

@@ -1,21 +1,21 @@
 //! Checks stored records without a command, for `rangekv backup verify --deep`.
 
 use super::collection::Collection;
-use super::keys::{self, DatabaseSet, Layout};
+use super::keys::{self, DatabaseSet};
 use super::meta::Meta;
 use super::value::{Value, ValueKind};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
-/// Counts the keys of all databases of `layout` that are not `closed`, expired ones included. The error names the first key whose own record does not
+/// Counts the keys of all databases that are not `closed`, expired ones included. The error names the first key whose own record does not
 /// decode, or whose collection has another number of elements than that record says.
-pub fn check_all(view: &dyn View, layout: Layout, closed: DatabaseSet) -> Result<u64, String> {
+pub fn check_all(view: &dyn View, closed: DatabaseSet) -> Result<u64, String> {
     let (mut count, mut result) = (0, Ok(()));
-    let span = layout.span();
+    let span = keys::all_databases();
     view.scan(&span.start, &span.end, &mut |key, record| {
-        let is_open = keys::slot_and_database(key)
-            .is_some_and(|(_, db)| layout.serves(db) && !closed.contains(db.number));
+        let is_open =
+            keys::slot_and_database(key).is_some_and(|(_, db)| !closed.contains(db.number));
         if is_open && keys::is_metadata(key) {
             count += 1;
             result = check(view, key, record).map_err(|why| {
@@ -73,9 +73,6 @@ mod tests {
         keyspace.run(&format!("RPUSH l{}", " x".repeat(5_000)));
         keyspace.run("LTRIM l 4000 4001");
         assert!(keyspace.records.len() > 3);
-        assert_eq!(
-            check_all(&keyspace.records, Layout::DEFAULT, DatabaseSet::NONE),
-            Ok(1)
-        );
+        assert_eq!(check_all(&keyspace.records, DatabaseSet::NONE), Ok(1));
     }
 }

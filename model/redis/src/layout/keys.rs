@@ -57,7 +57,8 @@ use rangekv_model::database::HEADER_BYTES;
 use std::borrow::Cow;
 
 pub use rangekv_model::database::{
-    all_databases, ClosedDatabases, Database, DatabaseSet, Layout, DATABASES_DEFAULT,
+    all_databases, is_interleaved, ClosedDatabases, Database, DatabaseSet, Layout,
+    DATABASES_DEFAULT,
 };
 pub use rangekv_model::slots::{hash_tag, slot, slot_at, slot_start, SLOTS, TAG};
 
@@ -69,9 +70,6 @@ pub const FUNCTIONS: &[u8] = b"\x20\xFFfunctions";
 pub fn indexes(db: Database) -> Bytes {
     [&db.header(0)[..], b"\0\x02indexes"].concat().into()
 }
-
-/// The layout in which every number is a database.
-pub(crate) const WIDEST: Layout = Layout::Separate { last: u8::MAX };
 
 const TERMINATOR: [u8; 2] = [0x00, 0x01];
 /// Replaces the terminator's last byte in the first key after all records of a user key.
@@ -131,7 +129,10 @@ pub fn slot_and_database(key: &[u8]) -> Option<(u16, Database)> {
 /// The part of a record key that all records of its user key share: up to and including the
 /// terminator. `None` if `key` is not a Redis record.
 pub fn user_key_prefix(key: &[u8]) -> Option<&[u8]> {
-    slot_and_database(key)?;
+    // The statistics must subtract an interleaved record as they have added it.
+    if slot_and_database(key).is_none() && !is_interleaved(key) {
+        return None;
+    }
     let mut at = HEADER_BYTES;
     loop {
         at += key[at..].iter().position(|&b| b == 0)?;
@@ -318,11 +319,11 @@ mod tests {
     #[test]
     fn layout_is_as_documented() {
         assert_eq!(
-            &record_key(Layout::Interleaved.database(3).unwrap(), b"f\0o")[..],
+            &record_key(Database::ZERO, b"f\0o")[..],
             [
                 &[TAG][..],
                 &slot(b"f\0o").to_be_bytes(),
-                &[3, b'f', 0, 0xFF, b'o', 0, 1]
+                &[0, b'f', 0, 0xFF, b'o', 0, 1]
             ]
             .concat()
         );

@@ -477,7 +477,7 @@ impl FileWriter<'_> {
             Value::parse(Bytes::copy_from_slice(record)),
         );
         let (slot, db, name) = keys::decode(&key).expect("it is a key's own record");
-        if db.is_interleaved() || value.is_expired(self.selection.now_ms) {
+        if value.is_expired(self.selection.now_ms) {
             return Ok(());
         }
         let db = db.number;

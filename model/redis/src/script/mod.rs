@@ -563,8 +563,6 @@ struct InRange<'e, 'v> {
     is_outside: bool,
     /// The script has called a command that the disk has no space for.
     is_refused: bool,
-    /// The script has reached for a database that is frozen for its migration.
-    is_frozen: bool,
 }
 
 impl Host for InRange<'_, '_> {
@@ -605,10 +603,6 @@ impl Host for InRange<'_, '_> {
             db: self.own.db,
             args: Args::from(args),
         };
-        if self.txn.closed().interleaved && crate::closed::touches(self.txn.closed(), &command) {
-            self.is_frozen = true;
-            interpreter::abandon();
-        }
         let mut part = self.txn.nested();
         let ran = super::run(&context, &command, &mut part);
         let super::Ran::Done(reply) = ran else {
@@ -657,7 +651,6 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
         commands: 0,
         is_outside: false,
         is_refused: false,
-        is_frozen: false,
     };
     let slow = (steps > u64::MAX / 2).then(Slow::new);
     let start = Start {
@@ -676,7 +669,6 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
         commands,
         is_outside,
         is_refused,
-        is_frozen,
         ..
     } = host;
     call.txn.take_seeds(1 + commands as u32);
@@ -691,7 +683,6 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
             call.txn.clear();
             Err(CommandError::Of(KILLED))
         }
-        Ended::Abandoned if is_frozen => Err(crate::closed::refuse(call.txn)),
         Ended::Abandoned if is_refused => {
             call.txn.clear();
             Err(CommandError::Of(

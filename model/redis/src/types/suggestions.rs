@@ -23,7 +23,6 @@ use crate::{continue_if, float};
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View};
 use rangekv_model::memory::make;
-use rangekv_proto::ClusterVersion;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -228,13 +227,8 @@ fn parse_record(record: &[u8]) -> (f32, &[u8]) {
     (f32::from_be_bytes(*score), payload)
 }
 
-/// Writes a suggestion, unless a node would misread its dictionary.
+/// Writes a suggestion.
 fn put(call: &mut Call<'_, '_>, entry: Vec<u8>, score: f32, payload: &[u8]) -> Checked {
-    if call.context.cluster < ClusterVersion::SEPARATE_DATABASES {
-        return Err(CommandError::Of(
-            "ERR suggestions need cluster version 13: upgrade all nodes, then run `rangekv ctl upgrade finalize`",
-        ));
-    }
     if score.is_nan() {
         return Err(CommandError::NotFinite);
     }
@@ -278,10 +272,9 @@ impl CollectionType for Dictionaries {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::harness::Keyspace;
     use crate::layout::check::check_all;
-    use crate::layout::keys::{DatabaseSet, Layout};
+    use crate::layout::keys::DatabaseSet;
 
     /// An error is given by its beginning.
     fn check(keyspace: &mut Keyspace, script: &str) {
@@ -338,11 +331,8 @@ mod tests {
             FT.SUGADD k other 1 → :1
             FT.SUGGET k w → *0";
         check(&mut keyspace, script);
-        let checked = check_all(&keyspace.records, Layout::DEFAULT, DatabaseSet::NONE);
+        let checked = check_all(&keyspace.records, DatabaseSet::NONE);
         assert_eq!(checked, Ok(2));
-        keyspace.cluster = ClusterVersion::OLDEST;
-        check(&mut keyspace, "FT.SUGADD old a 1 → -ERR suggestions need");
-        assert_eq!(keyspace.writes, 0);
     }
 
     fn completes(word: &[char], prefix: &[char], edits: u8) -> bool {

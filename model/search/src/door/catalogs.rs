@@ -3,27 +3,17 @@
 use super::{catalog, SearchNode};
 use crate::index::Indexes;
 use futures::future::join_all;
-use rangekv_model_redis::layout::keys::{Database, Layout};
+use rangekv_model_redis::layout::keys::Database;
 
 impl Indexes {
     /// Reads the definitions of the `indexed` databases, and of those in which the store knows an index. Then it keeps exactly these
-    /// indexes, and none of a database that has migrated to the node's `layout`. Without any index it asks nobody.
-    pub async fn follow_catalogs(
-        &self,
-        cluster: &impl SearchNode,
-        layout: Layout,
-        indexed: &[Database],
-    ) {
+    /// indexes. Without any index it asks nobody.
+    pub async fn follow_catalogs(&self, cluster: &impl SearchNode, indexed: &[Database]) {
         let mut databases = self.databases();
         databases.extend(indexed);
         let follow = |db: Database| async move {
-            let entries = if db.is_interleaved() && !layout.serves(db) {
-                Ok(Vec::new())
-            } else {
-                catalog(cluster, db, &[]).await
-            };
             // After a failure, the next call tries again.
-            if let Ok(entries) = entries {
+            if let Ok(entries) = catalog(cluster, db, &[]).await {
                 self.define(db, entries.into_iter().map(|it| it.definition).collect());
             }
         };

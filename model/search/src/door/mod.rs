@@ -422,7 +422,7 @@ impl<C: SearchNode> Running<'_, C> {
                 Ok(Response { total, hits, .. }) => {
                     return at_once(&hits, total as usize - hits.len())
                 }
-                // Pages need less memory, and older stores know nothing else. Any other error recurs with them.
+                // Pages need less memory. Any other error recurs with them.
                 Err(Failure::Reply(_)) => memory.release(),
                 Err(other) => return Err(other),
             }

@@ -38,7 +38,8 @@ impl DataType for Documents {
         };
         let work = Work::of(call.txn);
         let text = Output::document(&work, &Input::read(&work, &text)?.json)?;
-        call.put_document(key.clone(), expires_at_ms, &text)
+        call.put_document(key.clone(), expires_at_ms, &text);
+        Ok(())
     }
 
     fn extend(&self, _: &mut Call<'_, '_>, _: &Bytes, _: Content) -> Checked {

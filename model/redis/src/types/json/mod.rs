@@ -38,7 +38,6 @@ use crate::number::parse_int;
 use crate::types::data_type::Checked;
 use bytes::Bytes;
 use input::Input;
-use rangekv_proto::ClusterVersion;
 use work::Work;
 
 /// The most bytes of a document's compact text.
@@ -73,22 +72,15 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Writes a text of [`Output::document`](output::Output::document), unless a node would misread the record.
-    fn put_document(&mut self, key: Bytes, expires_at_ms: Option<u64>, text: &[u8]) -> Checked {
-        if self.context.cluster < ClusterVersion::SEARCH {
-            return Err(CommandError::Of(
-                "ERR JSON documents need cluster version 9: upgrade all nodes, then run `rangekv ctl upgrade finalize`",
-            ));
-        }
+    /// Writes a text of [`Output::document`](output::Output::document).
+    fn put_document(&mut self, key: Bytes, expires_at_ms: Option<u64>, text: &[u8]) {
         self.put(key, value::json(expires_at_ms, text));
-        Ok(())
     }
 
     /// Writes the document of the first key, and emits the event that is named after the command.
-    fn save_document(&mut self, expires_at_ms: Option<u64>, text: &[u8]) -> Checked {
-        self.put_document(self.key(1), expires_at_ms, text)?;
+    fn save_document(&mut self, expires_at_ms: Option<u64>, text: &[u8]) {
+        self.put_document(self.key(1), expires_at_ms, text);
         self.notify(Classes::MODULE, self.name, 1);
-        Ok(())
     }
 
     /// Refuses more than so many arguments, including the name.

@@ -85,7 +85,7 @@ pub(crate) fn mset(call: &mut Call<'_, '_>) -> Outcome {
     for at in changes {
         if let Some(text) = texts.remove(&args[at]) {
             let expires_at_ms = stored[&args[at]].as_ref().and_then(|it| it.expires_at_ms);
-            call.put_document(call.key(at), expires_at_ms, &text)?;
+            call.put_document(call.key(at), expires_at_ms, &text);
         }
         call.notify(Classes::MODULE, "json.mset", at);
     }
@@ -112,7 +112,7 @@ pub(crate) fn del(call: &mut Call<'_, '_>) -> Outcome {
         (removed, Some(Output::document(&work, &document)?))
     };
     match rest.filter(|text| text != b"{}" && text != b"[]") {
-        Some(text) => call.put_document(call.key(1), stored.expires_at_ms, &text)?,
+        Some(text) => call.put_document(call.key(1), stored.expires_at_ms, &text),
         None => call.delete(call.key(1)),
     }
     call.notify(Classes::MODULE, "json.del", 1);
@@ -139,7 +139,7 @@ pub(crate) fn clear(call: &mut Call<'_, '_>) -> Outcome {
     })?;
     if cleared > 0 {
         let text = Output::document(&work, &document)?;
-        call.save_document(stored.expires_at_ms, &text)?;
+        call.save_document(stored.expires_at_ms, &text);
     }
     Ok(reply::int(cleared))
 }
@@ -153,7 +153,7 @@ fn write_one(call: &mut Call<'_, '_>, mode: Mode, precision: Option<Precision>) 
     let Some(text) = written(&work, old, &path, value, mode)? else {
         return Ok(reply::nil(call.protocol));
     };
-    call.save_document(stored.and_then(|it| it.expires_at_ms), &text)?;
+    call.save_document(stored.and_then(|it| it.expires_at_ms), &text);
     Ok(reply::ok())
 }
 

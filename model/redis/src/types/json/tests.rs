@@ -59,7 +59,7 @@ fn resp3_differs_in_types_and_numbers() {
         seed: 0,
         start: &[],
         end: &[],
-        cluster: ClusterVersion::CURRENT,
+        cluster: rangekv_proto::ClusterVersion::CURRENT,
         cache: None,
     };
     for (line, expected) in [
@@ -102,17 +102,6 @@ fn changes_have_events_and_dry_runs_have_no_effect() {
             (event.is_empty(), event.is_empty())
         );
     }
-}
-
-#[test]
-fn an_older_cluster_gets_no_documents() {
-    let mut keyspace = Keyspace::new();
-    keyspace.cluster = ClusterVersion::OLDEST;
-    assert!(keyspace.run("JSON.SET k $ 1").contains("cluster version 9"));
-    assert!(keyspace
-        .run("JSON.MSET k $ 1")
-        .contains("cluster version 9"));
-    assert!(keyspace.records.is_empty());
 }
 
 #[test]

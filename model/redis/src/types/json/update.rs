@@ -41,7 +41,7 @@ pub(super) fn update<T>(
     })?;
     if answers.iter().flatten().any(is_change) {
         let text = Output::document(&work, &document)?;
-        call.save_document(stored.expires_at_ms, &text)?;
+        call.save_document(stored.expires_at_ms, &text);
     }
     Ok(Updated { path, answers })
 }

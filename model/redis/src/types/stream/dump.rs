@@ -411,10 +411,7 @@ impl Saved {
 
     /// Adds it to a stream that has only the entries of earlier pieces, and saves that stream.
     pub fn store(self, call: &mut Call<'_, '_>, mut stream: Stream) -> Read<()> {
-        if self.groups.iter().any(|group| !group.released.is_empty()) {
-            call.check_stream_formats()?;
-        }
-        self.producers.store(call, &mut stream)?;
+        self.producers.store(call, &mut stream);
         if stream.length == 0 {
             stream.first = self.entries.first().map_or(Id::ZERO, |(id, _)| *id);
         }

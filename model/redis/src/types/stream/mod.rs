@@ -62,7 +62,7 @@ use bytes::Bytes;
 pub(crate) use id::Id;
 use producers::Idempotence;
 use rangekv_model::eval::{View, Visitor};
-use rangekv_proto::{varint, ClusterVersion};
+use rangekv_proto::varint;
 pub use read::reply_streams;
 use std::ops::{ControlFlow, Range};
 pub(super) use stream_type::Streams;
@@ -117,16 +117,6 @@ impl Call<'_, '_> {
     /// Writes the key's own record.
     pub fn save_stream(&mut self, stream: &Stream) {
         self.put(stream.key.clone(), stream.record());
-    }
-
-    /// Refuses to write idempotent ids and released entries while a node would misread them.
-    fn check_stream_formats(&self) -> Result<(), CommandError> {
-        if self.context.cluster < ClusterVersion::IMPORTS {
-            return Err(CommandError::Of(
-                "ERR idempotent ids and released entries of streams need cluster version 9: upgrade all nodes, then run `rangekv ctl upgrade finalize`",
-            ));
-        }
-        Ok(())
     }
 }
 

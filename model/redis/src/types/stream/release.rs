@@ -29,7 +29,6 @@ pub(crate) fn xnack(call: &mut Call<'_, '_>) -> Outcome {
         _ => return Err(CommandError::Of("ERR mode must be SILENT, FAIL, or FATAL")),
     };
     let options = Options::parse(&call.args[4..])?;
-    call.check_stream_formats()?;
     let mut count = 0;
     for id in options.ids {
         let before = group.pending_at(&*call.txn, &stream, id);

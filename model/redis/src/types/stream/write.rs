@@ -183,7 +183,6 @@ pub(crate) fn xadd(call: &mut Call<'_, '_>) -> Outcome {
     };
     let id = new_id(&stream, wanted, call.context.latest_ms)?;
     if let Some(idempotent) = options.idempotent {
-        call.check_stream_formats()?;
         let name = idempotent.id_for(fields);
         let mut producer = Producer::open(call, &stream, idempotent.producer);
         let known = producer.entry_of(&*call.txn, &stream, &name);

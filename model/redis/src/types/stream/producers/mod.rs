@@ -351,7 +351,6 @@ pub(crate) fn xcfgset(call: &mut Call<'_, '_>) -> Outcome {
         ..before
     };
     if after != before {
-        call.check_stream_formats()?;
         for mut producer in stream.all_producers(&*call.txn) {
             producer.remove_before(call, &stream, producer.numbers.end);
             producer.save(call, &stream);
@@ -377,7 +376,6 @@ pub(crate) fn xidmprecord(call: &mut Call<'_, '_>) -> Outcome {
     if stream.entry(&*call.txn, entry).is_none() {
         return Err(CommandError::Of("ERR No such message in stream"));
     }
-    call.check_stream_formats()?;
     // Whoever has made the entry may have a later clock than this range.
     let now_ms = call.context.now_ms;
     let later_ms = now_ms.max(entry.ms);

@@ -74,10 +74,7 @@ impl SavedProducers {
     }
 
     /// Gives them to a new stream, without the ids that have expired. The caller saves the stream.
-    pub fn store(self, call: &mut Call<'_, '_>, stream: &mut Stream) -> Result<(), CommandError> {
-        if self.idempotence.is_used() {
-            call.check_stream_formats()?;
-        }
+    pub fn store(self, call: &mut Call<'_, '_>, stream: &mut Stream) {
         stream.idempotence = self.idempotence;
         let now_ms = call.context.now_ms;
         let has_expired = |(_, entry): &(Bytes, Id)| self.idempotence.has_expired(*entry, now_ms);
@@ -91,7 +88,6 @@ impl SavedProducers {
         }
         // The counters include these ids already.
         stream.idempotence = self.idempotence;
-        Ok(())
     }
 }
 

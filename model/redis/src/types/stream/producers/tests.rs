@@ -3,7 +3,6 @@
 use super::content_id;
 use crate::harness::Keyspace;
 use bytes::Bytes;
-use rangekv_proto::ClusterVersion;
 
 /// The expected ids are from dumps of Redis 8.8.
 #[test]
@@ -59,35 +58,4 @@ fn an_id_can_be_recorded_again_for_an_entry_that_is_a_duration_later() {
         assert_eq!(reply == "+OK ", is_taken, "{entry}: {reply}");
     }
     assert_eq!(keyspace.run("XADD s IDMP p i * f v"), "$9 2100000-0 ");
-}
-
-#[test]
-fn new_records_wait_for_the_cluster_version() {
-    let mut keyspace = Keyspace::new();
-    let mut payloads = Vec::new();
-    for line in ["XNACK s g FAIL IDS 1 1 FORCE", "XADD s IDMP p i * f v"] {
-        for line in ["DEL s", "XADD s 1 f v", "XGROUP CREATE s g 0", line] {
-            keyspace.run(line);
-        }
-        let reply = keyspace.run_args(&["DUMP", "s"].map(Bytes::from));
-        let at = reply.iter().position(|byte| *byte == b'\n').unwrap();
-        payloads.push(reply.slice(at + 1..reply.len() - 2));
-    }
-    keyspace = Keyspace::new();
-    keyspace.cluster = ClusterVersion::OLDEST;
-    keyspace.run("XADD s 1 f v");
-    keyspace.run("XGROUP CREATE s g 0");
-    let lines = [
-        "XADD s IDMP p i * f v",
-        "XIDMPRECORD s p i 1",
-        "XCFGSET s IDMP-MAXSIZE 5",
-        "XNACK s g FAIL IDS 1 1 FORCE",
-    ];
-    let typed = lines.map(|line| line.split(' ').map(Bytes::from).collect::<Vec<_>>());
-    let restore = |payload| vec!["RESTORE".into(), "t".into(), "0".into(), payload];
-    for args in typed.into_iter().chain(payloads.into_iter().map(restore)) {
-        let reply = keyspace.run_args(&args);
-        assert!(reply.ends_with(b"upgrade finalize`\r\n"), "{reply:?}");
-        assert_eq!(keyspace.writes, 0, "{args:?}");
-    }
 }

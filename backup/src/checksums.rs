@@ -40,7 +40,7 @@ fn bucket(hash: u128) -> usize {
     (hash >> 120) as usize
 }
 
-/// Adds a record, if it is data of clients. A migration's copies and leftovers count too.
+/// Adds a record, if it is data of clients. Interleaved records count too, as in the proofs that release 0.2.0 has stored.
 fn add(checksums: &mut Checksums, key: &[u8], value: &[u8]) {
     let hash = xxh3_128(key);
     if is_data(key) && checksums.left_out.binary_search(&(hash as u64)).is_err() {

@@ -18,10 +18,10 @@ use rangekv_model::eval::{Context, Evaluator, Txn, UnitChange};
 use rangekv_model::keyspace::TABLE_TAG;
 use rangekv_model_dynamo::keys as items;
 use rangekv_model_redis::closed as redis;
-use rangekv_model_redis::layout::keys::{self, FUNCTIONS, SLOTS};
+use rangekv_model_redis::layout::keys::{self, FUNCTIONS};
 use rangekv_model_redis::RedisModel;
-use rangekv_proto::migration::{self, Phase};
-use rangekv_proto::{ClusterVersion, StoreId};
+use rangekv_proto::settings::last_database;
+use rangekv_proto::StoreId;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::Arc;
@@ -49,9 +49,6 @@ const USER_PREFIXES: [&str; 2] = ["redis/", "dynamo/"];
 
 /// The name of the restore of a whole cluster.
 pub const CLUSTER: &str = "cluster";
-
-/// The name of the record by which the [migration](crate::migration) loads. It closes no database to clients.
-pub const MIGRATION: &str = "migration";
 
 /// Whether the record `name` is that of a Redis user or of an access key.
 pub fn is_user(name: &str) -> bool {
@@ -101,19 +98,6 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
             "another process has taken over the loading of the {}",
             set.name
         ));
-    }
-    if set.name == MIGRATION {
-        // switched-for-good
-        let phase = migration::phase(records, ClusterVersion::MIGRATION);
-        let next = set.restore.as_ref().map_or(Phase::Done, Restore::migration);
-        if phase >= Phase::Switched && next < phase
-            || next == Phase::Done && phase < Phase::Switched
-        {
-            return Err(format!("the migration can't go from {phase:?} to {next:?}"));
-        }
-        if next == Phase::Done {
-            records.insert(migration::DONE.into(), Bytes::new());
-        }
     }
     let Some(mut restore) = set.restore.clone() else {
         if let Some(record) = records.remove(&name) {
@@ -225,13 +209,6 @@ pub fn databases(scope: &Scope) -> DatabaseSet {
     DatabaseSet([scope.databases.into(), 0, 0, 0]).union(listed.collect())
 }
 
-fn has_database(scope: &Scope, db: Database) -> bool {
-    databases(scope).contains(db.number)
-        && scope
-            .is_interleaved
-            .is_none_or(|it| it == db.is_interleaved())
-}
-
 fn has_functions(scope: &Scope) -> bool {
     scope.is_cluster || scope.functions
 }
@@ -239,25 +216,16 @@ fn has_functions(scope: &Scope) -> bool {
 /// Whether `scope` has the record at `key`.
 pub fn contains(scope: &Scope, key: &[u8]) -> bool {
     match (keys::slot_and_database(key), items::table_of(key)) {
-        (Some((_, db)), _) => has_database(scope, db),
+        (Some((_, db)), _) => databases(scope).contains(db.number),
         (_, Some(table)) => scope.is_cluster || scope.tables.contains(&table),
         _ => has_functions(scope) && key == FUNCTIONS,
     }
 }
 
-/// The first key behind `key` at which a part of `scope` begins. Interleaved databases alternate slot by slot.
+/// The first key behind `key` at which a part of `scope` begins.
 pub fn next_part(scope: &Scope, key: &[u8]) -> Option<Bytes> {
-    let slots = (keys::slot_at(key)..SLOTS).take(2);
-    let in_slots = slots.flat_map(|slot| {
-        let wanted = Layout::Interleaved
-            .databases()
-            .filter(|db| has_database(scope, *db));
-        wanted.map(move |db| db.slot_span(slot).start)
-    });
-    let separate = (1..=u8::MAX)
-        .map(Database::new)
-        .filter(|db| has_database(scope, *db));
-    let databases = in_slots.chain(separate.map(|db| db.span().start));
+    let set = databases(scope);
+    let databases = set.iter().map(|db| Database::new(db).span().start);
     let functions = has_functions(scope).then_some(FUNCTIONS);
     let all_tables = scope.is_cluster.then_some(&[TABLE_TAG][..]);
     let rest = functions
@@ -277,8 +245,6 @@ pub struct Closed {
     /// Whether `loading` has anything. Commands take no lock otherwise.
     is_loading: AtomicBool,
     loading: RwLock<ClosedDatabases>,
-    /// The migration's [`Phase`], by the metadata alone.
-    phase: AtomicU8,
     /// How many databases there are beyond the default.
     more_databases: AtomicU8,
     cluster: AtomicBool,
@@ -293,16 +259,14 @@ impl Closed {
         *known = restores(records);
         let mut loading = ClosedDatabases::default();
         let scopes = known.values().filter_map(|restore| restore.scope.as_ref());
-        for scope in scopes.filter(|it| it.is_interleaved.is_none()) {
+        for scope in scopes {
             loading.loading = loading.loading.union(databases(scope));
             loading.functions |= has_functions(scope);
         }
         *self.loading.write() = loading;
         self.is_loading
             .store(loading != ClosedDatabases::default(), Ordering::SeqCst);
-        let phase = migration::phase(records, ClusterVersion::OLDEST);
-        self.phase.store(phase as u8, Ordering::SeqCst);
-        let more = migration::last_database(records).saturating_sub(Layout::DEFAULT.last());
+        let more = last_database(records).saturating_sub(Layout::DEFAULT.last());
         self.more_databases.store(more, Ordering::SeqCst);
         self.cluster
             .store(known.contains_key(CLUSTER), Ordering::SeqCst);
@@ -310,43 +274,21 @@ impl Closed {
 
     /// The restores that are heeded, by name.
     pub fn restores(&self) -> BTreeMap<String, Restore> {
-        let mut all = self.restores.read().clone();
-        all.remove(MIGRATION);
-        all
+        self.restores.read().clone()
     }
 
-    /// Why the migration does not get on.
-    pub fn migration_trouble(&self) -> Option<String> {
-        let trouble = self.restores.read().get(MIGRATION)?.what.clone();
-        Some(trouble).filter(|it| !it.is_empty())
+    /// The Redis databases that the cluster has.
+    pub fn layout(&self) -> Layout {
+        Layout::up_to(Layout::DEFAULT.last() + self.more_databases.load(Ordering::Relaxed))
     }
 
+    /// What is closed of Redis's data.
     #[inline]
-    fn has_reached(&self, phase: Phase, cluster: ClusterVersion) -> bool {
-        cluster >= ClusterVersion::SEPARATE_DATABASES
-            || self.phase.load(Ordering::SeqCst) >= phase as u8
-    }
-
-    /// The layout of Redis's databases, for a store that knows this version of its cluster.
-    pub fn layout(&self, cluster: ClusterVersion) -> Layout {
-        if !self.has_reached(Phase::Switched, cluster) {
-            return Layout::Interleaved;
+    pub fn redis(&self) -> ClosedDatabases {
+        if self.is_loading.load(Ordering::SeqCst) {
+            return *self.loading.read();
         }
-        let last = Layout::DEFAULT.last() + self.more_databases.load(Ordering::Relaxed);
-        Layout::Separate { last }
-    }
-
-    /// What is closed of Redis's data, for such a store.
-    #[inline]
-    pub fn redis(&self, cluster: ClusterVersion) -> ClosedDatabases {
-        let is_loading = self.is_loading.load(Ordering::SeqCst);
-        let mut closed = if is_loading {
-            *self.loading.read()
-        } else {
-            ClosedDatabases::default()
-        };
-        closed.interleaved = self.has_reached(Phase::Frozen, cluster);
-        closed
+        ClosedDatabases::default()
     }
 
     /// Whether the whole cluster is closed.
@@ -356,7 +298,7 @@ impl Closed {
 
     /// Whether all Redis databases are closed.
     pub fn has_all_databases(&self) -> bool {
-        self.redis(ClusterVersion::CURRENT).loading == DatabaseSet::ALL
+        self.redis().loading == DatabaseSet::ALL
     }
 
     /// What this owner may load.
@@ -382,7 +324,7 @@ impl Evaluator for GuardedRedis {
             cache: self.1.as_deref(),
             ..*context
         };
-        redis::evaluate(self.0.redis(context.cluster), context, command, txn)
+        redis::evaluate(self.0.redis(), context, command, txn)
     }
 
     fn split_key(&self, start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {

@@ -11,7 +11,7 @@ use crate::writes;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
-use rangekv_model_redis::layout::keys::{self, Database, Layout};
+use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::Value;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -73,21 +73,12 @@ impl LoadModel {
         loaded.end = match load.kind.ok_or("a load of a newer version")? {
             Kind::Put(records) => {
                 let is_here = |key: &Bytes| span.start <= *key && *key < span.end;
-                let layout = self.0.layout(context.cluster);
                 let decoded = writes::decode(records, |write| match write {
                     (key, _) if !is_here(&key) => {}
                     (key, Some(value)) => txn.put(key, value),
                     (key, None) => txn.delete(key),
                 });
                 decoded.ok_or("the writes of a load are cut short")?;
-                let is_old =
-                    |key: &Bytes| Database::of_key(key).is_some_and(|(_, db)| db.is_interleaved());
-                if layout != Layout::Interleaved && txn.written().any(is_old) {
-                    return Err(
-                        "the databases of this cluster have a new layout: use a newer rangekv"
-                            .into(),
-                    );
-                }
                 span.end
             }
             Kind::Clear(scope) => {

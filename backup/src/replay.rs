@@ -3,20 +3,20 @@
 //! Batches are blind writes, and a full backup clears all keys. So any stretch can be replayed again, and a replay from the start of a
 //! full backup gives the same state whatever was there before.
 //!
-//! Invariant (replayed-in-one-layout): an archive has the records as its cluster had them, during a migration in both layouts. The replay
-//! [of a point](Replay::of_point) takes those that clients saw at that point, and gives them the keys of the separate layout.
+//! Invariant (old-records-are-left-out): a full backup of release 0.2.0 may have begun before the databases migrated, and then has
+//! [interleaved](keys::is_interleaved) records. The replay [of a point](Replay::of_point) leaves them out. It refuses a point that needs them.
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, Fetched};
 use crate::closed;
-use crate::pb::{ArchivePosition, Batch, Catalog, Scope, Span};
+use crate::pb::{ArchivePosition, Batch, Scope, Span};
 use crate::spans::{intersection, span, Spans};
 use crate::writes::{self, Write};
 use crate::Error;
 use bytes::Bytes;
 use futures::stream::{self, LocalBoxStream, StreamExt};
 use rangekv_model_dynamo::keys as items;
-use rangekv_model_redis::layout::keys::{self, Database, DatabaseSet, Layout};
+use rangekv_model_redis::layout::keys::{self, Database, DatabaseSet};
 
 /// Changes end with the object that exceeds so many bytes of batches.
 pub(crate) const BYTES_MAX: usize = 6 << 20;
@@ -55,53 +55,12 @@ fn in_table(key: &[u8], id: u32) -> Bytes {
 }
 
 fn is_redis(key: &[u8]) -> bool {
-    Database::of_key(key).is_some() || key == keys::FUNCTIONS
+    Database::of_key(key).is_some() || keys::is_interleaved(key) || key == keys::FUNCTIONS
 }
 
-/// Whether the record is data of clients, in either layout. Plans are not (plans-are-made-anew).
+/// Whether the record is data of clients. Plans are not (plans-are-made-anew).
 pub(crate) fn is_data(key: &[u8]) -> bool {
     is_redis(key) || items::table_of(key).is_some() && !items::is_plan(key)
-}
-
-/// The layout that clients saw at the point of `catalog`.
-pub(crate) fn layout_at(catalog: &Catalog) -> Layout {
-    if catalog.has_separate_databases {
-        return Layout::Separate { last: u8::MAX };
-    }
-    Layout::Interleaved
-}
-
-/// The keys of `to` that correspond to those of `from` in `part`.
-fn translated(part: &Span, from: Database, to: Database) -> Span {
-    span(
-        from.translate(&part.start, to),
-        from.translate(&part.end, to),
-    )
-}
-
-/// The key that a record of a point in `layout` has in the separate layout; `None` for a migration's copy or leftover.
-fn separate_key(key: Bytes, layout: Option<Layout>) -> Option<Bytes> {
-    match layout.zip(Database::of_key(&key)) {
-        Some((layout, (_, db))) if !layout.serves(db) => None,
-        Some((_, (_, db))) if db.is_interleaved() => {
-            Some(db.translate(&key, Database::new(db.number)))
-        }
-        _ => Some(key),
-    }
-}
-
-/// As [`separate_key`], for a cleared span. Its part in databases above 15 stays, so that a full backup still clears all keys.
-fn separate_spans(cleared: &Span, layout: Option<Layout>) -> Spans {
-    let mut spans = Spans::from_iter([cleared.clone()]);
-    if layout == Some(Layout::Interleaved) {
-        for old in Layout::Interleaved.databases().skip(1) {
-            let new = Database::new(old.number);
-            let copies = new.span();
-            spans.remove(&span(copies.start, copies.end));
-            spans.add(translated(cleared, old, new));
-        }
-    }
-    spans
 }
 
 impl Mapping {
@@ -147,11 +106,9 @@ impl Mapping {
         match self {
             Mapping::Cluster | Mapping::Redis => spans.add(cleared.clone()),
             Mapping::Database { from, to } => {
-                spans.add(translated(
-                    cleared,
-                    Database::new(*from),
-                    Database::new(*to),
-                ));
+                let [from, to] = [*from, *to].map(Database::new);
+                let [start, end] = [&cleared.start, &cleared.end].map(|it| from.translate(it, to));
+                spans.add(span(start, end));
             }
             Mapping::Tables(ids) => {
                 for (from, to) in ids {
@@ -184,26 +141,17 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// `layout` is as in [`Replay`].
-    pub(crate) fn add(
-        &mut self,
-        batch: &Batch,
-        layout: Option<Layout>,
-        mapping: &Mapping,
-    ) -> Option<()> {
+    pub(crate) fn add(&mut self, batch: &Batch, mapping: &Mapping) -> Option<()> {
         let mut cleared = Spans::default();
-        for spans in batch.cleared.iter().map(|it| separate_spans(it, layout)) {
-            spans
-                .iter()
-                .for_each(|it| mapping.add_spans(&it, &mut cleared));
+        for span in &batch.cleared {
+            mapping.add_spans(span, &mut cleared);
         }
         if !cleared.is_empty() {
             self.writes.retain(|(key, _)| !cleared.contains(key));
             self.cleared.extend(cleared.iter());
         }
         writes::decode(batch.writes.clone(), |(key, value)| {
-            let key = separate_key(key, layout).and_then(|key| mapping.key(key));
-            self.writes.extend(key.map(|key| (key, value)));
+            self.writes.extend(mapping.key(key).map(|key| (key, value)));
         })
     }
 
@@ -229,8 +177,8 @@ pub fn order(position: ArchivePosition) -> (u64, u32) {
 pub struct Replay<'a> {
     archive: &'a Archive,
     mapping: &'a Mapping,
-    /// That of the point to which it leads; `None` = records stay as they are.
-    layout: Option<Layout>,
+    /// Whether interleaved records stay. Only a comparison with checksums needs them.
+    is_raw: bool,
     fetched: LocalBoxStream<'a, (u64, Result<Fetched, Error>)>,
     /// The archive's random number.
     id: u64,
@@ -245,20 +193,21 @@ pub struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    /// Replays what clients saw at `point`. `from` is its start, or a place that a replay of a point in the same layout has reached.
+    /// Replays what clients saw at `point`. `from` is its start, or a place that a replay of an earlier point has reached.
     pub fn of_point(
         archive: &'a Archive,
         point: &RestorePoint,
         mapping: &'a Mapping,
         from: ArchivePosition,
-    ) -> Replay<'a> {
-        Replay {
-            layout: Some(layout_at(&point.catalog)),
+    ) -> Result<Replay<'a>, Error> {
+        point.check_age()?;
+        Ok(Replay {
+            is_raw: false,
             ..Replay::raw(archive, point.archive, mapping, from, point.end)
-        }
+        })
     }
 
-    /// Replays the batches from `from` up to `to` of the archive with the random number `id`, with the records of both layouts.
+    /// Replays the batches from `from` up to `to` of the archive with the random number `id`.
     pub(crate) fn raw(
         archive: &'a Archive,
         id: u64,
@@ -271,7 +220,7 @@ impl<'a> Replay<'a> {
         Replay {
             archive,
             mapping,
-            layout: None,
+            is_raw: true,
             fetched: numbers.map(fetch).buffered(AHEAD).boxed_local(),
             id,
             from,
@@ -302,7 +251,12 @@ impl<'a> Replay<'a> {
                 Err(fault) => return Err(self.archive.fault(number, fault).await),
             }
         }
-        changes.iter_mut().for_each(Changes::sort);
+        if let Some(changes) = &mut changes {
+            changes
+                .writes
+                .retain(|(key, _)| self.is_raw || !keys::is_interleaved(key));
+            changes.sort();
+        }
         Ok(changes)
     }
 
@@ -332,9 +286,7 @@ impl<'a> Replay<'a> {
             .iter()
             .filter(|batch| batch.of_full_backup <= self.full_backup_max)
         {
-            changes
-                .add(batch, self.layout, self.mapping)
-                .ok_or_else(damaged)?;
+            changes.add(batch, self.mapping).ok_or_else(damaged)?;
         }
         changes.stored_bytes += stored.bytes;
         changes.end = ArchivePosition {

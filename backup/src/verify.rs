@@ -11,7 +11,7 @@ use crate::archive::contents::{is_sound, Contents};
 use crate::archive::{bytes_of, Archive};
 use crate::outside::Progress;
 use crate::pb::{ArchivePosition, Catalog, Checksums};
-use crate::replay::{layout_at, Changes, Mapping, Replay};
+use crate::replay::{Changes, Mapping, Replay};
 use crate::restore::{closed_databases, everything, is_whole};
 use crate::{checksums, time_text, Error};
 use rangekv_model::eval::View;
@@ -238,6 +238,7 @@ async fn replay_newest(
     progress: Progress<'_>,
 ) -> Result<Checked, Error> {
     let point = archive.point(&contents.listing, None).await?;
+    point.check_age()?;
     let proven = archive.checksums(&contents.newest.object, &point).await?;
     let earlier = contents
         .windows
@@ -299,7 +300,7 @@ fn digest(view: &dyn View, left_out: &[u64]) -> Result<Checksums, Error> {
     Ok(sums)
 }
 
-/// Checks the records of a restore point, in the layout that `catalog` names. The error names the first that is wrong.
+/// Checks the records of a restore point. The error names the first that is wrong.
 pub fn check(
     view: &dyn View,
     catalog: &Catalog,
@@ -307,7 +308,7 @@ pub fn check(
 ) -> Result<Checked, String> {
     let mut checked = Checked {
         // Half a restore has half collections.
-        keys: check_all(view, layout_at(catalog), closed_databases(catalog))?,
+        keys: check_all(view, closed_databases(catalog))?,
         left_out: crate::restore::left_out(catalog, &Mapping::Cluster.scope()),
         ..Checked::default()
     };

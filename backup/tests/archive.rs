@@ -9,7 +9,7 @@ use rangekv_backup::replay::Mapping;
 use rangekv_backup::restore::everything;
 use rangekv_backup::spans::span;
 use rangekv_backup::{checksums, verify, Error};
-use rangekv_model_redis::layout::keys::{self, Database, Layout};
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::layout::value;
 use rangekv_proto::backup::{Catalog, Checksums, Proof};
 use rangekv_store::engine::mem::MemEngine;
@@ -105,7 +105,7 @@ fn checks_beside_removal<T>(
     let mut writer = writer(&target, "", 1, "").unwrap();
     for n in 1..=12 {
         let full_backup = n - (n - 1) % 4;
-        writer.point(n * 10_000, full_backup, 10, Catalog::default());
+        writer.point(n * 10_000, full_backup, 13, Catalog::default());
         if n == full_backup + 1 {
             let proof = Proof {
                 full_backup,
@@ -179,7 +179,7 @@ fn a_check_waits_for_a_slow_removal_that_is_not_announced() {
     let mut writer = writer(&target, "", 1, "").unwrap();
     for n in 1..=60 {
         let full_backup = if n < 50 { 1 } else { 50 };
-        writer.point(n * 10_000, full_backup, 10, Catalog::default());
+        writer.point(n * 10_000, full_backup, 13, Catalog::default());
         block_on(writer.store(None)).unwrap();
     }
     let mut objects = target.objects.borrow().clone();
@@ -250,7 +250,7 @@ fn a_key_is_changed_by_putting_the_new_one_first() {
         format!("{NEW_KEY}\n# until March\n{KEY}\n"),
     );
     let mut writer = writer(&target, &both, 1, "second").unwrap();
-    writer.point(90_000, 5, 10, Catalog::default());
+    writer.point(90_000, 5, 13, Catalog::default());
     block_on(writer.store(None)).unwrap();
     assert_eq!(restored(&target, &both, 90), Ok(8));
     for (keys, words) in [
@@ -305,7 +305,7 @@ fn clocks_that_were_wrong_misdate_only_their_own_points() {
         let mut writer = writer(&target, "", 1, "").unwrap();
         for (n, second) in (1..).zip([1_000, 1_025, 1_050, wrong, 1_052, 1_060]) {
             writer.write(&keys::record_key(Database::new(0), b"key"), Some(&[n]));
-            writer.point(second * 1_000, 1, 10, Catalog::default());
+            writer.point(second * 1_000, 1, 13, Catalog::default());
             block_on(writer.store(None)).unwrap();
         }
         let found = [1_005, 1_030, 1_051, 1_055, 1_070].map(|second| restored(&target, "", second));
@@ -351,7 +351,7 @@ fn of_very_many_changed_keys_a_share_is_compared() {
         writer.write(&key, is_kept.then_some(&value));
         records.extend((n % 1_000 == 0).then(|| (key, value.to_vec().into())));
     }
-    writer.point(77, 1, 10, Catalog::default());
+    writer.point(77, 1, 13, Catalog::default());
     block_on(writer.store(None)).unwrap();
     let proof = prove(&target, 77, &checksums_of(&records));
     assert!(
@@ -388,26 +388,30 @@ fn a_restore_and_a_deep_check_compare_the_checksums_themselves() {
     }
 }
 
+/// The key that release 0.1 gave a record of the databases 0 to 15.
+fn interleaved(number: u8, name: &[u8]) -> Bytes {
+    let mut key = keys::record_key(Database::ZERO, name).to_vec();
+    key[3] = number;
+    key.into()
+}
+
 #[test]
-fn a_deep_check_during_a_migration_sums_both_layouts_and_counts_one() {
-    let (old, new) = (Layout::Interleaved, Layout::DEFAULT);
-    let record = |(layout, number): (Layout, u8)| {
-        let key = keys::record_key(Database { number, layout }, b"key");
-        (key, value::string(0, None, &[&b"value"[..]]))
-    };
-    let records = Records::from([(old, 0), (old, 1), (old, 15), (new, 2)].map(record));
-    for (has_separate_databases, count) in [(false, 3), (true, 2)] {
+fn a_deep_check_sums_interleaved_records_but_counts_none_and_refuses_an_old_point() {
+    let separate = keys::record_key(Database::new(2), b"key");
+    let all = [0, 1, 15]
+        .map(|db| interleaved(db, b"key"))
+        .into_iter()
+        .chain([separate]);
+    let records =
+        Records::from_iter(all.map(|key| (key, value::string(0, None, &[&b"value"[..]]))));
+    for version in [12, 13] {
         let target = Rc::default();
         let mut writer = writer(&target, "", 1, "").unwrap();
         writer.clear(everything());
         for (key, value) in &records {
             writer.write(key, Some(&value[..]));
         }
-        let catalog = Catalog {
-            has_separate_databases,
-            ..Catalog::default()
-        };
-        writer.point(77, 1, 10, catalog);
+        writer.point(77, 1, version, Catalog::default());
         block_on(writer.store(None)).unwrap();
         let sums = checksums_of(&records);
         writer.proof(prove(&target, 77, &sums), sums);
@@ -420,10 +424,10 @@ fn a_deep_check_during_a_migration_sums_both_layouts_and_counts_one() {
             (&scratch, &|_| unreachable!()),
             &|_, _| {},
         ));
-        assert_eq!(
-            deep.map(|it| (it.keys, it.checksums_ms)),
-            Ok((count, Some(77)))
-        );
+        match deep {
+            Ok(it) => assert_eq!((version, it.keys, it.checksums_ms), (13, 2, Some(77))),
+            Err(why) => assert!(why.to_string().contains("cluster version 12"), "{why}"),
+        }
     }
 }
 
@@ -431,20 +435,21 @@ fn a_deep_check_during_a_migration_sums_both_layouts_and_counts_one() {
 enum Step {
     Write(Bytes, Option<u8>),
     Clear(Bytes, Bytes),
-    /// So many ms later, and whether the databases are separate.
-    Point(u64, bool),
+    /// So many ms later.
+    Point(u64),
     Store,
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let layout = || prop_oneof![Just(Layout::Interleaved), Just(Layout::DEFAULT)];
-    let record =
-        |(layout, number, n): (Layout, u8, u8)| keys::record_key(Database { number, layout }, &[n]);
-    let key = || (layout(), 0..3_u8, 0..6_u8).prop_map(record);
+    let record = |(is_interleaved, db, n): (bool, u8, u8)| match is_interleaved {
+        true => interleaved(db, &[n]),
+        false => keys::record_key(Database::new(db), &[n]),
+    };
+    let key = || (any::<bool>(), 0..3_u8, 0..6_u8).prop_map(record);
     let step = prop_oneof![
         4 => (key(), any::<Option<u8>>()).prop_map(|(key, value)| Step::Write(key, value)),
         1 => (key(), key()).prop_map(|(a, b)| Step::Clear(a.clone().min(b.clone()), a.max(b))),
-        2 => (prop_oneof![1..2_000_u64, Just(100_000)], any::<bool>()).prop_map(|(ms, is_separate)| Step::Point(ms, is_separate)),
+        2 => prop_oneof![1..2_000_u64, Just(100_000)].prop_map(Step::Point),
         1 => Just(Step::Store),
     ];
     prop::collection::vec(step, 0..80)
@@ -466,19 +471,18 @@ proptest! {
                     state.retain(|key, _| !(&start..&end).contains(&key));
                     writer.clear(span(start, end));
                 }
-                Step::Point(later_ms, has_separate_databases) => {
-                    writer.point(writer.newest_ms() + later_ms, 1, 10, Catalog { has_separate_databases, ..Catalog::default() });
-                    let layout = if has_separate_databases { Layout::DEFAULT } else { Layout::Interleaved };
-                    points.push((writer.newest_ms(), state.clone(), layout));
+                Step::Point(later_ms) => {
+                    writer.point(writer.newest_ms() + later_ms, 1, 13, Catalog::default());
+                    points.push((writer.newest_ms(), state.clone()));
                 }
                 Step::Store => block_on(writer.store(None)).unwrap(),
             }
         }
         let archive = archive(&target, "");
-        for (n, (time_ms, state, layout)) in points.iter().enumerate() {
+        for (n, (time_ms, state)) in points.iter().enumerate() {
             let last_ms = points.get(n + 1).map_or(u64::MAX, |(next_ms, ..)| next_ms - 1);
             let seen = |to: &dyn Fn(u8) -> Option<u8>| Records::from_iter(state.iter().filter_map(|(key, value)| {
-                let (_, db, name) = keys::decode(key).filter(|it| layout.serves(it.1))?;
+                let (_, db, name) = keys::decode(key)?;
                 Some((keys::record_key(Database::new(to(db.number)?), &name), value.clone()))
             }));
             prop_assert_eq!(replay(&archive, Some(last_ms), &Mapping::Cluster).unwrap(), (*time_ms, seen(&Some)));

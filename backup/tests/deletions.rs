@@ -78,7 +78,7 @@ fn the_announced_point_counts_and_not_the_clocks() {
         &[100_000, 101_000, 102_000, 103_000],
     ] {
         for time_ms in times {
-            writer.point(*time_ms, 1, 9, Catalog::default());
+            writer.point(*time_ms, 1, 13, Catalog::default());
         }
         block_on(writer.store(None)).unwrap();
     }

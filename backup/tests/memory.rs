@@ -128,7 +128,7 @@ pub fn replay(
     let (engine, mut records) = (MemEngine::new(), Records::new());
     let time_ms = block_on(async {
         let point = archive.point(&archive.list(0).await?, at_ms).await?;
-        let mut replay = Replay::of_point(archive, &point, mapping, point.start);
+        let mut replay = Replay::of_point(archive, &point, mapping, point.start)?;
         while let Some(changes) = replay.next().await? {
             verify::apply(changes, &engine);
         }

@@ -6,9 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::memory::Guard;
 use rangekv_proto::internal::{Reads, ReadsReply};
-use rangekv_proto::{
-    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId, UserTag,
-};
+use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId, UserTag};
 use std::sync::Arc;
 
 /// [`Stores`] for one thread: keeps its requests until [`flush`](Self::flush).
@@ -56,8 +54,8 @@ impl Stores for Outgoing {
         self.stores.others()
     }
 
-    fn cluster_version(&self) -> ClusterVersion {
-        self.stores.cluster_version()
+    fn reaches_nodes(&self) -> bool {
+        self.stores.reaches_nodes()
     }
 
     fn is_silent(&self, store: StoreId) -> bool {

@@ -5,8 +5,7 @@ use bytes::Bytes;
 use rangekv_model::memory::Guard;
 use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{
-    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route,
-    StoreId, UserTag,
+    EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId, UserTag,
 };
 use std::sync::Arc;
 
@@ -23,9 +22,9 @@ pub trait Stores: Send + Sync {
         Vec::new()
     }
 
-    /// The version that all nodes understand. An implementation that knows no other nodes says the oldest.
-    fn cluster_version(&self) -> ClusterVersion {
-        ClusterVersion::default()
+    /// Whether [`call`](Self::call) reaches the nodes, and not only their ranges. Sequencers and snapshot reads need that.
+    fn reaches_nodes(&self) -> bool {
+        false
     }
 
     /// Whether `store` has stopped working although its connection lasts, as when its disk hangs. Responses may then never come.

@@ -8,6 +8,7 @@ use super::{Archive, Listing, Stored, SEARCH_READS_MAX};
 use crate::pb::{ArchivePosition, Catalog, Checksums, Object, Point, Proof, Window};
 use crate::replay::order;
 use crate::{checksums, time_text, Error};
+use rangekv_proto::ClusterVersion;
 use std::rc::Rc;
 
 /// Points are a second apart. So no unreadable object hides a better point for a time than one that is this near, ms.
@@ -35,6 +36,23 @@ pub struct RestorePoint {
     pub catalog: Catalog,
 }
 
+impl RestorePoint {
+    /// Fails if this program can't read the point's records (old-archives-restore).
+    pub fn check_age(&self) -> Result<(), Error> {
+        let (version, oldest) = (
+            ClusterVersion(self.cluster_version),
+            ClusterVersion::OLDEST_RESTORED,
+        );
+        if version < oldest {
+            return Err(Error::Refused(format!(
+                "the point of {} is of cluster version {version}, and this program reads points from version {oldest} on: use release 0.2.0 for it",
+                time_text(self.time_ms)
+            )));
+        }
+        Ok(())
+    }
+}
+
 /// An object that can't be read: its number and its fault.
 type Unreadable = Option<(u64, String)>;
 
@@ -48,6 +66,7 @@ impl Archive {
         let listing = self.list(0).await?;
         let (newest, _) = self.newest_readable(&listing).await?;
         let (index, point) = (&newest.object, self.point(&listing, at_ms).await?);
+        point.check_age()?;
         let (first, last, time) = (
             point.start.object,
             point.end.object,

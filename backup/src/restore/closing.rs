@@ -10,9 +10,8 @@ use crate::restore::{self, everything, table, Loader, Site};
 use crate::{tailer, Error};
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::backup::import::Phase;
-use rangekv_proto::backup::{Description, Import, Restore, Scope};
+use rangekv_proto::backup::{Import, Restore, Scope};
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
 
 type Result<T> = std::result::Result<T, Error>;
@@ -38,22 +37,9 @@ pub enum Chosen {
     Table(String),
 }
 
-/// The time of the cluster, ms since the Unix epoch. Fails if it can't take imports yet.
+/// The time of the cluster, ms since the Unix epoch.
 pub async fn time_ms(site: Site<'_>) -> Result<u64> {
-    Ok(describe(site).await?.time_ms)
-}
-
-/// Describes the cluster. Fails if it can't take imports yet.
-pub async fn describe(site: Site<'_>) -> Result<Description> {
-    let description = tailer::describe(site.destination).await?;
-    let version = ClusterVersion(description.cluster_version);
-    let least = ClusterVersion::IMPORTS;
-    if version < least {
-        return Err(Error::Cluster(format!(
-            "the cluster has version {version}, and imports need version {least}: upgrade all nodes, then run `rangekv ctl upgrade finalize`"
-        )));
-    }
-    Ok(description)
+    Ok(tailer::describe(site.destination).await?.time_ms)
 }
 
 /// The records of the chosen imports, by name. Fails if there is none.
@@ -177,7 +163,7 @@ pub async fn close_databases<'a>(
         Mapping::Database { to, .. } => format!("Redis database {to}"),
         _ => "Redis keyspace".to_owned(),
     };
-    restore::check_layout(&describe(site).await?, mapping)?;
+    restore::check_layout(&tailer::describe(site.destination).await?, mapping)?;
     let all = site.records().await?;
     let overlaps = |it: &Restore| {
         it.scope

@@ -76,7 +76,7 @@ impl KeyRestore<'_> {
         check_whole(&point, &Mapping::Database { from, to: from }.scope())?;
         observer.chosen(point.time_ms, false);
         let mapping = Mapping::Database { from, to };
-        let mut replay = Replay::of_point(archive, &point, &mapping, point.start);
+        let mut replay = Replay::of_point(archive, &point, &mapping, point.start)?;
         let (mut done, total) = (0, bytes_of(&listing, point.start.object..=point.end.object));
         while let Some(mut changes) = replay.next().await? {
             changes.writes.retain(|(key, _)| self.matches(key));

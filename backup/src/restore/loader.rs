@@ -13,7 +13,7 @@
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{bytes_of, Archive, Listing};
-use crate::closed::{whole_cluster, MIGRATION, STAGING_TABLE};
+use crate::closed::{whole_cluster, STAGING_TABLE};
 use crate::load::{BYTES_MAX, RECORDS_MAX};
 use crate::outside::{Destination, Progress, World};
 use crate::pb::load::Kind;
@@ -180,11 +180,9 @@ impl Site<'_> {
         Ok(all.remove(name))
     }
 
-    /// The records of all restores and imports, by name. The migration's is not among them.
+    /// The records of all restores and imports, by name.
     pub async fn records(self) -> Result<BTreeMap<String, Restore>, Error> {
-        let mut all = self.order(order::Kind::ReadRestores(true)).await?.restores;
-        all.remove(MIGRATION);
-        Ok(all)
+        Ok(self.order(order::Kind::ReadRestores(true)).await?.restores)
     }
 
     /// The catalog of the point that a cluster has loaded. It is empty once its tables and users are added.
@@ -439,7 +437,7 @@ impl<'a> Loader<'a> {
         expected.push((point.end.object, holder.checksum.clone()));
         (record.loaded, record.point_ms) = (Some(from), point.time_ms);
         (record.end, record.end_checksum) = (Some(point.end), holder.checksum.clone());
-        let mut replay = Replay::of_point(archive, point, mapping, from);
+        let mut replay = Replay::of_point(archive, point, mapping, from)?;
         replay.expected = expected;
         Ok((replay, record))
     }
@@ -517,8 +515,7 @@ impl<'a> Loader<'a> {
                 for (_, record) in self.site.read(&mut ranges, &read).await? {
                     let batch = record.and_then(|it| Batch::decode(it).ok());
                     bytes += batch.as_ref().map_or(0, Batch::encoded_len);
-                    // They were staged under the keys of this cluster.
-                    let added = batch.and_then(|it| changes.add(&it, None, &Mapping::Cluster));
+                    let added = batch.and_then(|it| changes.add(&it, &Mapping::Cluster));
                     added.ok_or_else(undecodable)?;
                 }
             }

@@ -26,7 +26,6 @@ use crate::pb::{order, ArchivePosition, Catalog, Description, Point, Restore, Sc
 use crate::replay::{self, table_span, Mapping};
 use crate::{tailer, time_text, Error};
 use rangekv_model_redis::layout::keys::DATABASES_DEFAULT;
-use rangekv_proto::ClusterVersion;
 use std::rc::Rc;
 
 /// What is restored.
@@ -146,27 +145,20 @@ async fn find_again(
 }
 
 /// old-archives-restore
-async fn check_version(site: Site<'_>, point: &RestorePoint) -> Result<Description, Error> {
-    let destination = tailer::describe(site.destination).await?;
-    let version = destination.cluster_version;
-    if ClusterVersion(point.cluster_version).is_of_development_build() {
-        return Err(Error::Refused(format!(
-            "the backup is of cluster version {}, which only development builds have had",
-            point.cluster_version
-        )));
-    }
+async fn check_version(site: Site<'_>, point: &RestorePoint) -> Result<(), Error> {
+    let version = tailer::describe(site.destination).await?.cluster_version;
+    point.check_age()?;
     if version < point.cluster_version {
         return Err(Error::Refused(format!(
             "the backup is of cluster version {}, and this cluster has version {version}: upgrade all nodes, then run `rangekv ctl upgrade finalize`",
             point.cluster_version
         )));
     }
-    Ok(destination)
+    Ok(())
 }
 
 /// The highest Redis database that the clients of a cluster may select.
 pub fn last_database(cluster: &Description) -> u8 {
-    // An older node does not tell.
     u8::try_from(cluster.databases.max(DATABASES_DEFAULT.into()) - 1).unwrap_or(u8::MAX)
 }
 
@@ -181,15 +173,8 @@ fn check_database(destination: &Description, to: u8) -> Result<(), Error> {
     Ok(())
 }
 
-/// Fails unless the clients of `destination` would see the Redis records of `mapping`.
+/// Fails unless the clients of `destination` may select the database that `mapping` writes.
 pub fn check_layout(destination: &Description, mapping: &Mapping) -> Result<(), Error> {
-    if ClusterVersion(destination.cluster_version) < ClusterVersion::SEPARATE_DATABASES {
-        return Err(Error::Refused(
-            "this cluster's Redis databases have not migrated to their own keyspaces yet: run `rangekv ctl upgrade finalize`, and see \
-             `rangekv ctl jobs`. A standby of an older version must be promoted or aborted first, and its restore or import aborted"
-                .into(),
-        ));
-    }
     match mapping {
         Mapping::Database { to, .. } => check_database(destination, *to),
         _ => Ok(()),
@@ -203,13 +188,11 @@ pub async fn restore(
     (part, when): (Part, When),
     observer: &dyn Observer,
 ) -> Result<Restored, Error> {
-    let fits = check_layout(&tailer::describe(site.destination).await?, &part.mapping());
+    check_layout(&tailer::describe(site.destination).await?, &part.mapping())?;
     let earlier = site.record(&part.name()).await?;
-    let found = match (fits, when, &earlier) {
-        // A point that an older version has loaded is still opened below.
-        (Err(refusal), ..) => Err(refusal),
-        (_, When::At(at_ms), _) => find(site, archive, Some(at_ms)).await,
-        (.., Some(it)) if it.standby.is_none() || it.is_loaded => {
+    let found = match (when, &earlier) {
+        (When::At(at_ms), _) => find(site, archive, Some(at_ms)).await,
+        (_, Some(it)) if it.standby.is_none() || it.is_loaded => {
             find_again(site, archive, it).await
         }
         _ => find(site, archive, None).await,

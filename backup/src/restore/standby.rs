@@ -4,13 +4,13 @@
 //! that has one point can always reach a whole point by itself (whole-stays-whole, in `loader.rs`).
 
 use super::loader::{Loader, Site, PAUSE_US};
-use super::{check_layout, check_version, close, find, finish, left_out, Observer, Part};
+use super::{check_version, close, find, finish, left_out, Observer, Part};
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, Listing};
 use crate::closed::{whole_cluster, CLUSTER};
 use crate::pb::{Restore, Standby};
 use crate::replay::Mapping;
-use crate::{tailer, time_text, Error};
+use crate::{time_text, Error};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A standby looks for a new restore point this often, µs.
@@ -33,10 +33,6 @@ pub async fn begin(
     standby: Standby,
     observer: &dyn Observer,
 ) -> Result<u64, Error> {
-    check_layout(
-        &tailer::describe(site.destination).await?,
-        &Mapping::Cluster,
-    )?;
     let (point, _) = find(site, archive, None).await?;
     let users = standby.users;
     // The first try may only stop a job that runs (record-never-goes-back).
@@ -199,7 +195,7 @@ async fn advance(
         let time = time_text(point.time_ms);
         return refused(&format!("has lost its restore points after {time}"));
     }
-    check_layout(&check_version(site, &point).await?, &Mapping::Cluster)?;
+    check_version(site, &point).await?;
     let lacking = |it| format!("it lacks what its source is still importing or restoring: {it}");
     let lacking = left_out(&point.catalog, &whole_cluster()).map(lacking);
     loader

@@ -277,7 +277,7 @@ pub async fn copy(
         Mapping::Tables(ids(table).map(|id| (id, id)).collect()),
     );
     ids(table).for_each(|id| writer.clear(table_span(id)));
-    let mut replay = Replay::of_point(from, &point, &mapping, point.start);
+    let mut replay = Replay::of_point(from, &point, &mapping, point.start)?;
     while let Some(changes) = replay.next().await? {
         changes.cleared.iter().for_each(|span| writer.clear(span));
         changes

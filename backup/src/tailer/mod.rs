@@ -196,14 +196,14 @@ fn failure(answer: Result<answer::Kind, String>) -> String {
         .unwrap_or_else(|| "an answer of another kind".into())
 }
 
-/// Describes a cluster. Fails unless both the cluster and this program understand backups of its version.
+/// Describes a cluster. Fails if its version is too old for this program.
 pub async fn describe(source: &dyn Source) -> Result<Description, Error> {
     let description = source.describe().await.map_err(Error::Cluster)?;
     let version = ClusterVersion(description.cluster_version);
-    let least = ClusterVersion::BACKUPS;
+    let least = ClusterVersion::OLDEST;
     if version < least {
         return Err(Error::Cluster(format!(
-            "the cluster has version {version}, and backups need version {least}: upgrade all nodes, then run `rangekv ctl upgrade finalize`"
+            "the cluster has version {version}, and this program needs version {least}: finalize its upgrade under release 0.2.0 first"
         )));
     }
     Ok(description)

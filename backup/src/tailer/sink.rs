@@ -18,8 +18,7 @@ use prost::Message;
 use rangekv_model::keyspace::STREAM_TAG;
 use rangekv_pd::keys::{METADATA, PLACEMENT_END, TABLES, TABLES_END};
 use rangekv_proto::internal::{LockRecord, MetadataSet, TableRecord};
-use rangekv_proto::migration::{self, Phase};
-use rangekv_proto::ClusterVersion;
+use rangekv_proto::settings::last_database;
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::locks::{self, Attempt};
 use rangekv_store::meta::{LOCKS_START, USER_END, USER_START};
@@ -112,7 +111,7 @@ impl Sink {
 
     /// Makes `cut` a restore point. All up to the cut has been written.
     pub fn point(&mut self, cut: &Cut, full_backup: u64) -> Result<(), Error> {
-        let catalog = self.catalog(ClusterVersion(cut.cluster_version))?;
+        let catalog = self.catalog()?;
         if !bugs::active(Bug::LocksNotSettled) {
             self.write_all(self.committed()?);
         }
@@ -121,7 +120,7 @@ impl Sink {
         Ok(())
     }
 
-    fn catalog(&self, cluster: ClusterVersion) -> Result<Catalog, Error> {
+    fn catalog(&self) -> Result<Catalog, Error> {
         let metadata = self.memory.get(METADATA).cloned().unwrap_or_default();
         let metadata = MetadataSet::decode(metadata);
         let mut records = metadata
@@ -130,7 +129,7 @@ impl Sink {
         let scopes = closed::restores(&records)
             .into_values()
             .filter_map(|it| it.scope);
-        let scopes: Vec<_> = scopes.filter(|it| it.is_interleaved.is_none()).collect();
+        let scopes: Vec<_> = scopes.collect();
         if scopes.iter().any(|scope| scope.is_cluster) {
             let why = "the cluster is being restored, so it has no restore points of its own";
             return Err(Error::Cluster(why.into()));
@@ -141,8 +140,7 @@ impl Sink {
                 .flat_map(|it| closed::databases(it).iter())
                 .collect(),
         );
-        let has_separate_databases = migration::phase(&records, cluster) >= Phase::Switched;
-        let databases = u32::from(migration::last_database(&records)) + 1;
+        let databases = u32::from(last_database(&records)) + 1;
         records.retain(|name, _| closed::is_user(name));
         let tables = self
             .memory
@@ -155,7 +153,7 @@ impl Sink {
             users: records,
             closed_databases: loading.databases,
             closed_listed_databases: loading.listed_databases,
-            has_separate_databases,
+            has_separate_databases: true,
             databases,
         })
     }

@@ -104,7 +104,7 @@ impl<'a> Export<'a> {
     ) -> Result<Self> {
         let (point, listing) = process.wait(archive.checked_point(at_ms))?;
         let version = ClusterVersion(point.cluster_version);
-        if version > ClusterVersion::CURRENT || version.is_of_development_build() {
+        if version > ClusterVersion::CURRENT {
             return Err(Error::Refused(format!(
                 "the data is of cluster version {}: export it with the rangekv that has written it",
                 point.cluster_version
@@ -127,7 +127,7 @@ impl<'a> Export<'a> {
 
     fn replay(&self, mapping: &Mapping) -> Result<()> {
         let (Export { point, process, .. }, mut done) = (self, 0);
-        let mut replay = Replay::of_point(self.archive, point, mapping, point.start);
+        let mut replay = Replay::of_point(self.archive, point, mapping, point.start)?;
         while let Some(changes) = process.wait(replay.next())? {
             process.stop.check()?;
             done += changes.stored_bytes;

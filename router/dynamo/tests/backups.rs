@@ -2,7 +2,6 @@
 
 use super::cluster::{create, Cluster};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables, UpdateTable};
-use rangekv_proto::ClusterVersion;
 use rangekv_router_dynamo::access::Access;
 use serde_json::{json, Value as Json};
 
@@ -257,9 +256,6 @@ fn encryption_needs_the_declaration_and_is_restored() {
     };
     assert!(refusal(&on).contains("encrypted-volumes on"));
     *c.encrypted_volumes.lock() = true;
-    *c.version.lock() = Some(ClusterVersion::OLDEST);
-    assert!(refusal(&on).contains("finalized"));
-    *c.version.lock() = None;
     assert!(refusal(&json!({ "Enabled": true, "KMSMasterKeyId": "k" })).contains("no KMS key"));
     assert!(described("tab").is_null());
 

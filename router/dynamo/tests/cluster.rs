@@ -38,8 +38,6 @@ pub struct Cluster {
     /// Whether all disks are almost full.
     pub full: Mutex<bool>,
     pub encrypted_volumes: Mutex<bool>,
-    /// The version that the door knows, if it is not the newest.
-    pub version: Mutex<Option<ClusterVersion>>,
     /// Whether leaders say once that what was read has changed.
     pub changed: Mutex<bool>,
     /// What requests may do, if that is less than everything.
@@ -410,7 +408,7 @@ impl Backend for Cluster {
     }
 
     fn cluster_version(&self) -> ClusterVersion {
-        self.version.lock().unwrap_or(ClusterVersion::CURRENT)
+        ClusterVersion::CURRENT
     }
 
     fn now_ms(&self) -> u64 {

@@ -94,8 +94,6 @@ pub struct Session {
     calls: Dispatcher,
     output: Output,
     ending: Ending,
-    /// The latest end of the [migration's pause](layout); `None` = there is none.
-    migration_pause_end_ms: Option<u64>,
 
     // What commands have set.
     state: ClientState,
@@ -152,7 +150,6 @@ impl Session {
             calls,
             output: Output::new(),
             ending: Ending::new(),
-            migration_pause_end_ms: None,
             state: ClientState::default(),
             login: Login::new(&door, client.id),
             throttle: None,
@@ -234,7 +231,7 @@ impl Session {
         now_ms: u64,
         stores: &dyn Stores,
     ) {
-        self.follow_layout(now_ms);
+        self.follow_layout();
         let context = self.context();
         self.state.skip_one = false;
         self.spend_caching(found);
@@ -421,7 +418,6 @@ impl Session {
             self.can_stream().then_some(0),
             self.next_pubsub_timer(),
             self.login.waits_until_ms,
-            self.migration_pause_end_ms,
             self.invalidations.next_timer(),
             self.throttle.as_ref().and_then(|it| it.due_ms),
         ];
@@ -433,7 +429,7 @@ impl Session {
     pub fn pump(&mut self, now_ms: u64, stores: &dyn Stores) {
         self.telemetry.lap_us = None;
         self.follow_users();
-        self.follow_layout(now_ms);
+        self.follow_layout();
         self.resume(now_ms, stores);
         self.expire_lookup(now_ms, stores);
         let commands = self.telemetry.tally.flush(&self.door.metrics);

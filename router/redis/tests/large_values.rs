@@ -7,7 +7,6 @@ use bytes::{Bytes, BytesMut};
 use common::{Faults, Rng, World};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::text::PIECE_BYTES;
-use rangekv_proto::migration::Phase;
 use rangekv_router_redis::resp::{Limits, Parser};
 use rangekv_router_redis::session::Config;
 use std::collections::{BTreeMap, VecDeque};
@@ -456,23 +455,6 @@ fn a_refused_chunk_goes_to_the_new_leader_at_once() {
     assert_eq!(client.ask(&[b"SET", b"k", &filling(5_000, 1)]), "+OK\r\n");
     let took_ms = client.world.now - began;
     assert!(took_ms < config.deadline_ms / 10, "{took_ms} ms");
-}
-
-#[test]
-fn a_refused_chunk_waits_for_the_end_of_a_migration() {
-    let world = crate::sessions::migration::interleaved();
-    let mut client = Client::of(world, Limits::default());
-    let value = filling(2 << 20, 1);
-    client.world.fake.set_down(true);
-    client.send(&[b"SET", b"k", &value]);
-    client.run(50, 100);
-    client.world.door.set_migration(Phase::Paused, 15);
-    client.world.fake.set_down(false);
-    // Nothing copies records here, so a chunk in the old layout would be lost.
-    client.run(0, 2_000);
-    client.world.door.set_migration(Phase::Switched, 15);
-    assert_eq!(client.replies(), ["+OK\r\n"]);
-    assert!(bulk(&client.ask(&[b"GET", b"k"])).is_some_and(|read| read == value));
 }
 
 #[test]

@@ -72,7 +72,7 @@ impl Options {
     /// The databases of the source that have a place if those of the destination end with `last`. A single one may have any number.
     fn layout(&self, last: u8) -> Layout {
         let last = self.database.map_or(last, |_| u8::MAX);
-        Layout::Separate { last }
+        Layout::up_to(last)
     }
 
     fn mapping(&self) -> Mapping {

@@ -115,7 +115,7 @@ impl<'a> Replica<'a> {
             seed: self.seed,
             start: &[keys::TAG],
             end: &[keys::TAG + 1],
-            cluster: ClusterVersion::SEPARATE_DATABASES,
+            cluster: ClusterVersion::OLDEST,
             cache: None,
         };
         let mut txn = Txn::new(&self.records);

@@ -39,7 +39,7 @@ impl<'a> Summarizer<'a> {
         Summarizer {
             summaries: Summaries::new(engine, side),
             mapping: Mapping::Redis,
-            layout: Layout::Separate { last: u8::MAX },
+            layout: Layout::WIDEST,
             now_ms,
             digest: Digest::default(),
         }

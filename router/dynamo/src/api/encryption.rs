@@ -7,7 +7,6 @@ use super::tables::INVALID;
 use crate::backend::Backend;
 use crate::error::{DynamoError, Result};
 use crate::request::Parameters;
-use rangekv_proto::ClusterVersion;
 
 /// Whether the request turns encryption on or off; `None` = it does not say. Fails if the cluster can't give what it asks for.
 pub(crate) async fn read<B: Backend>(
@@ -23,8 +22,6 @@ pub(crate) async fn read<B: Backend>(
         "can't have a KMSMasterKeyId: RangeKV uses no KMS key, and relies on encrypted volumes"
     } else if !wanted.flag("Enabled")? {
         return Ok(Some(false));
-    } else if backend.cluster_version() < ClusterVersion::ENCRYPTED_TABLES {
-        "needs a finalized upgrade: upgrade all nodes, then run `rangekv ctl upgrade finalize`"
     } else if !backend.has_encrypted_volumes().await? {
         "needs encrypted volumes: if all nodes have them, run `rangekv ctl config set encrypted-volumes on`"
     } else {

@@ -14,7 +14,6 @@ use crate::{upkeep, Caller};
 use rangekv_model_dynamo::restored::awaiting_import;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::ClusterVersion;
 use serde_json::{json, Value as Json};
 
 /// Most records of imports and exports. They are in range 1, and the oldest one that has ended makes room.
@@ -333,12 +332,6 @@ impl Direction {
         request: &Parameters<'_>,
         bucket: &str,
     ) -> Result<TableTransfer> {
-        if backend.cluster_version() < ClusterVersion::IMPORTS {
-            return Err(DynamoError::new(
-                Exception::Unavailable,
-                "This needs cluster version 9: upgrade all nodes, then run `rangekv ctl upgrade finalize`",
-            ));
-        }
         if !backend.has_bucket(bucket) {
             let why = format!("The bucket {bucket:.255} is not open to imports and exports: start the nodes with --dynamo-bucket {bucket:.255}");
             return Err(DynamoError::validation(why));

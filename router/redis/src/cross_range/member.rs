@@ -89,7 +89,7 @@ impl Commands {
             Ask {
                 command: encode_command(
                     Protocol::Resp2,
-                    self.envelope,
+                    Database::ZERO,
                     &exec::arguments(&watched, Vec::new()),
                 ),
                 units: watched.into_iter().map(|(key, _)| (key, false)).collect(),

@@ -31,7 +31,7 @@ use rangekv_model::eval::SEED_STEP;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, with_author, Command, Protocol};
 use rangekv_model_redis::exec;
-use rangekv_model_redis::layout::keys::{Database, Layout};
+use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::script::messages::{self, Message};
 use rangekv_model_redis::table::plan::Plan;
@@ -52,8 +52,6 @@ pub struct Commands {
     /// Record keys with the stamps of their `WATCH`.
     watched: Vec<(Bytes, Bytes)>,
     commands: Vec<One>,
-    /// The database of the transactions that ranges get. Its layout is separate only if that of all commands is.
-    envelope: Database,
     sent_as: SentAs,
     /// See [`Origin::author`].
     author: u64,
@@ -265,10 +263,7 @@ impl Commands {
         sent_as: SentAs,
         author: u64,
     ) -> Self {
-        let layouts = commands.iter().map(|one| one.db.layout);
-        let oldest = layouts.min_by_key(|it| *it != Layout::Interleaved);
         Commands {
-            envelope: oldest.map_or(Database::ZERO, Layout::first),
             door,
             protocol,
             watched,
@@ -497,7 +492,7 @@ impl Commands {
         let asks = self.round.iter_mut().map(|group| {
             let mut commands = std::mem::take(&mut group.commands);
             let mut watched = std::mem::take(&mut group.watched);
-            let encode = |args: Vec<Bytes>| encode_command(Protocol::Resp2, self.envelope, &args);
+            let encode = |args: Vec<Bytes>| encode_command(Protocol::Resp2, Database::ZERO, &args);
             let command = if self.is_member {
                 commands.swap_remove(0)
             } else if self.is_optimistic {
@@ -543,7 +538,7 @@ impl Commands {
                 .collect(),
             command: encode_command(
                 Protocol::Resp2,
-                self.envelope,
+                Database::ZERO,
                 &exec::arguments(units, Vec::new()),
             ),
         });

@@ -346,9 +346,8 @@ impl Cacher {
     }
 }
 
-/// The slots that a range has of each of `databases`, and of database 0, in which interleaved ones lie.
-fn slots_between(mut databases: DatabaseSet, start: &[u8], end: &[u8]) -> Vec<RangeInclusive<u16>> {
-    databases.insert(0);
+/// The slots that a range has of each of `databases`.
+fn slots_between(databases: DatabaseSet, start: &[u8], end: &[u8]) -> Vec<RangeInclusive<u16>> {
     let slots = databases.iter().map(Database::new).filter_map(|db| {
         let span = db.span();
         let end = if end.is_empty() { &span.end[..] } else { end };

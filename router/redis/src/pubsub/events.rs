@@ -43,7 +43,7 @@ pub struct Greeting {
     pub listens: u32,
 }
 
-/// Bytes behind the fields are zeros, and are ignored. Release 0.1 has its `notify-keyspace-events` there.
+/// Bytes behind the fields are zeros, and are ignored.
 const GREETING_BYTES: usize = 32;
 
 impl Greeting {

@@ -350,7 +350,7 @@ impl Pipeline {
         })
     }
 
-    /// Takes in that `CLIENT PAUSE` or the migration holds the next command until this time.
+    /// Takes in that `CLIENT PAUSE` holds the next command until this time.
     pub fn pause(&mut self, until_ms: u64) {
         self.paused_until_ms = Some(until_ms);
     }
@@ -508,18 +508,6 @@ impl Pipeline {
         self.entries.pop_front();
         self.first += 1;
         Some(done)
-    }
-
-    /// Moves the waiting commands from before the migration's switch to the new layout.
-    #[cold]
-    pub fn switch_waiting(&mut self, layout: keys::Layout) {
-        for number in &self.waiting {
-            let entry = &mut self.entries[(number - self.first) as usize];
-            if let Some(command) = entry.command.as_mut().filter(|it| it.predates(layout)) {
-                command.switch_to(layout);
-                entry.context.db = command.context.db;
-            }
-        }
     }
 
     /// An empty vector for the arguments of the next command.

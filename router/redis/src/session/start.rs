@@ -14,14 +14,11 @@ use super::pipeline::{Entry, Pending, Stage, WaitsFor};
 use super::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::reply;
 use rangekv_model_redis::table::action::Action;
 use rangekv_model_redis::table::spec::{Flags, Spec};
-use rangekv_proto::ClusterVersion;
 use rangekv_proto::Route;
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::{Call, Dispatcher, Outcome};
-use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use std::sync::Arc;
 
@@ -55,11 +52,8 @@ impl Session {
             return stage;
         }
         let spec = command.spec;
-        if self.is_held(spec, &command.args, now_ms) || self.awaits_migration(command) {
+        if self.is_held(spec, &command.args, now_ms) {
             return Stage::Waiting;
-        }
-        if command.watches_migrated_key() {
-            return Stage::Done(reply::nil_array(command.context.protocol));
         }
         if command.context.is_tracked {
             self.remember(command);
@@ -147,13 +141,11 @@ impl Session {
         self.may_start(command, waits_for)
     }
 
-    /// Gives the connection's calls a name that no other connection of the cluster has, if all leaders understand it.
+    /// Gives the connection's calls a name that no other connection of the cluster has.
     #[cold]
     fn name_lanes(&mut self) {
-        if self.door.node.cluster_version() >= ClusterVersion::LANES {
-            let id = self.door.transactions.next_id();
-            self.calls.keep_order(self.login.tag.lane_name(id));
-        }
+        let id = self.door.transactions.next_id();
+        self.calls.keep_order(self.login.tag.lane_name(id));
     }
 
     /// Starts the next waiting command. Returns whether that command waits no more.
@@ -162,14 +154,6 @@ impl Session {
         let Some(number) = next.filter(|number| !self.pipeline.holds_back(*number)) else {
             return false;
         };
-        let layout = self.state.db.layout;
-        if self
-            .pipeline
-            .command(number)
-            .is_some_and(|it| it.predates(layout))
-        {
-            self.pipeline.switch_waiting(layout);
-        }
         let batch = PipelineBatch::start(self, number, now_ms, stores);
         self.expects_batch = batch.is_some();
         if let Some(batch) = batch {
@@ -238,17 +222,7 @@ impl Session {
                 }
             },
             Some(Stage::Running(_)) => self.calls.lookup(&call.key),
-            None if self.is_arriving(number) => {
-                if self.migration_pause_end_ms.is_some() || !self.state.db.contains(&call.key) {
-                    // The upload sends it again after the pause, in the new layout.
-                    return Some(Outcome {
-                        id: call.id,
-                        result: Err(DoorError::Unavailable("its database migrates".into())),
-                        range_end: Bytes::new(),
-                    });
-                }
-                self.calls.lookup(&call.key)
-            }
+            None if self.is_arriving(number) => self.calls.lookup(&call.key),
             // It is a chunk of an upload that was given up.
             _ => return None,
         };

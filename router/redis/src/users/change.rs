@@ -14,10 +14,6 @@ const RULES_MAX: usize = 10_000;
 /// setting: they name all channels that their users have.
 const ALL_CHANNELS: &str = "allchannels";
 
-/// The beginnings of the rules that release 0.1.0 does not know, without their signs. It refuses the login of a user with such a rule.
-const NEW_RULES: &str = "@json @search client|capa commandlog db= delex delifeq digest ft. increx json. msetex resetdbs script|show \
-                         sentinel xcfgset xidmprecord xnack";
-
 /// A change that a client has asked for.
 #[derive(Clone)]
 pub struct Change(Kind);
@@ -31,8 +27,6 @@ enum Kind {
         incarnation: u64,
         /// The password that the node was started with, if the user is `default`.
         required: Option<PasswordHash>,
-        /// No node can run release 0.1.0 any more.
-        is_finalized: bool,
     },
     Delete(Vec<Bytes>),
 }
@@ -44,7 +38,6 @@ impl Change {
         name: &Bytes,
         words: &[Bytes],
         incarnation: u64,
-        is_finalized: bool,
     ) -> Result<Self, Bytes> {
         if has_blank(name) {
             return Err(reply::error(
@@ -62,7 +55,6 @@ impl Change {
             rules: join_selectors(words)?,
             incarnation,
             required: users.required.clone().filter(|_| name == DEFAULT),
-            is_finalized,
         }))
     }
 
@@ -72,7 +64,7 @@ impl Change {
             [] => "nopass".into(),
             _ => [b">", password].concat().into(),
         };
-        Change::set(users, &DEFAULT.into(), &["resetpass".into(), rule], 0, true)
+        Change::set(users, &DEFAULT.into(), &["resetpass".into(), rule], 0)
     }
 
     /// `ACL DELUSER`. The error is the reply.
@@ -86,7 +78,7 @@ impl Change {
     /// Changes the records, and returns the reply. After an error they are unchanged; its text is for the client alone,
     /// since it may quote a password.
     pub fn apply(&self, records: &mut Records) -> Result<Bytes, String> {
-        let (mut user, rules, required, is_finalized) = match &self.0 {
+        let (mut user, rules, required) = match &self.0 {
             Kind::Delete(names) => {
                 let removed = names
                     .iter()
@@ -98,13 +90,7 @@ impl Change {
                 rules,
                 incarnation,
                 required,
-                is_finalized,
-            } => (
-                stored(records, name, *incarnation),
-                rules,
-                required,
-                is_finalized,
-            ),
+            } => (stored(records, name, *incarnation), rules, required),
         };
         // Rules about passwords start from what the client sees. Other rules leave the node's password out of the record.
         let required = required
@@ -132,9 +118,6 @@ impl Change {
                 format!("Error in ACL SETUSER modifier '{rule}': {why}")
             })?;
         }
-        if !is_finalized {
-            check_old_release_reads(&user.rights.rules())?;
-        }
         if required.is_some() && user.takes_any_password {
             return Err(
                 "this node was started with a password, so the user 'default' must keep one".into(),
@@ -150,18 +133,6 @@ impl fmt::Debug for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Change").finish_non_exhaustive()
     }
-}
-
-/// Fails if a rollback would lock out the user with these stored rules (reversible-until-finalized).
-fn check_old_release_reads(rules: &[Bytes]) -> Result<(), String> {
-    let rules = String::from_utf8_lossy(&rules.join(&b' ')).into_owned();
-    for rule in rules.split(' ').map(|it| it.trim_matches(['(', ')'])) {
-        let name = rule.trim_start_matches(['+', '-']);
-        if NEW_RULES.split(' ').any(|new| name.starts_with(new)) {
-            return Err(format!("the rule '{rule}' needs cluster version 9: upgrade all nodes, then run `rangekv ctl upgrade finalize`"));
-        }
-    }
-    Ok(())
 }
 
 fn is_about_passwords(rule: &Bytes) -> bool {
@@ -182,34 +153,4 @@ fn join_selectors(mut words: &[Bytes]) -> Result<Vec<Bytes>, Bytes> {
         words = &words[last + 1..];
     }
     Ok(rules)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rules_that_the_old_release_lacks_wait_for_the_finalization() {
-        for (rules, is_new) in [
-            ("~json.* &sentinel +del +dbsize +@read alldbs", false),
-            ("+JSON.GET", true),
-            ("+@all -@search", true),
-            ("(~a +client|capa)", true),
-            ("(db=1 +get)", true),
-            ("resetdbs", true),
-        ] {
-            for is_finalized in [false, true] {
-                let words = Vec::from_iter(rules.split(' ').map(Bytes::from));
-                let change = Change(Kind::Set {
-                    name: "ada".into(),
-                    rules: join_selectors(&words).unwrap(),
-                    incarnation: 1,
-                    required: None,
-                    is_finalized,
-                });
-                let is_refused = change.apply(&mut Records::new()).is_err();
-                assert_eq!(is_refused, is_new && !is_finalized, "{rules}");
-            }
-        }
-    }
 }

@@ -8,9 +8,7 @@ use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::exec;
 use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_model_redis::table::spec;
-use rangekv_proto::{
-    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Response, Route, StoreId,
-};
+use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Response, Route, StoreId};
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::batch::Batch;
 use rangekv_router::txn::run::{Ended, Io};
@@ -159,8 +157,8 @@ impl Stores for WithSequencer {
     fn local(&self) -> StoreId {
         self.0.local()
     }
-    fn cluster_version(&self) -> ClusterVersion {
-        ClusterVersion::CURRENT
+    fn reaches_nodes(&self) -> bool {
+        true
     }
     fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {
         self.0.send(store, request, sink, token);

@@ -6,7 +6,6 @@ mod blocking;
 use crate::common;
 mod databases;
 mod keyspace;
-pub mod migration;
 mod pairs;
 mod ranges;
 mod rate_limits;

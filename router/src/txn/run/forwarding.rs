@@ -16,7 +16,7 @@ use crate::txn::{count, sequencer_hints, Transactions};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::{IdempotencyRecord, SequencerReply, SequencerRequest};
-use rangekv_proto::{ClusterVersion, PeerCall, RequestError, Response};
+use rangekv_proto::{PeerCall, RequestError, Response};
 use std::sync::Arc;
 
 /// A sequencer counts as lost after so many milliseconds without a word.
@@ -55,7 +55,7 @@ impl TxnRun {
         let (shared, name) = (self.shared.clone(), self.work.name());
         let may_forward = matches!(self.role, Role::Own { may_forward: true })
             && io.now_ms + SILENCE_MS < self.retries.deadline_ms
-            && io.stores.cluster_version() >= ClusterVersion::BATCHES
+            && io.stores.reaches_nodes()
             && name.is_none_or(|it| !shared.unpredictable.has(&it, io.now_ms));
         let forwarded = may_forward.then(|| self.work.for_sequencer())??;
         let is_calm = |unit: &Bytes| !shared.conflicts.has(unit, io.now_ms);
@@ -195,7 +195,7 @@ impl TxnRun {
     pub(super) fn rejoin_sequencer(&mut self, unit: Bytes, io: Io<'_>) -> Option<Flow> {
         let may = matches!(self.stage, Stage::Reserving { since_ms, .. } if io.now_ms >= since_ms + ALONE_MS)
             && self.retries.forwards + 1 < FORWARDS_MAX
-            && io.stores.cluster_version() >= ClusterVersion::BATCHES;
+            && io.stores.reaches_nodes();
         may.then(|| self.work.for_sequencer())??;
         self.forward_again(io);
         self.note_conflicts(std::slice::from_ref(&unit), None, io.now_ms);

@@ -12,7 +12,6 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::action::{Action, NodeCommand};
 use rangekv_model_redis::table::{command_docs, spec, subcommands};
-use rangekv_proto::ClusterVersion;
 use std::fmt::Write;
 
 const HELP: &[&str] = &[
@@ -117,8 +116,7 @@ impl Session {
             Change::delete(&args[2..])
         } else {
             let incarnation = self.seed.wrapping_mul(command.number + 1);
-            let is_finalized = self.door.node.cluster_version() >= ClusterVersion::TENANTS;
-            Change::set(users, &args[2], &args[3..], incarnation, is_finalized)
+            Change::set(users, &args[2], &args[3..], incarnation)
         };
         change.map(NodeRequest::Users)
     }

@@ -338,10 +338,6 @@ impl Session {
             values
                 .set(parameter, &pair[1])
                 .map_err(|why| failed(&why))?;
-            if name == settings::DATABASES.name {
-                let cluster = self.door.node.cluster_version();
-                values.check_version(cluster).map_err(|why| failed(&why))?;
-            }
             if name == CLIENTS_MAX.name && values.number(parameter) as usize > possible {
                 return Err(failed(&format!(
                     "The operating system is not able to handle the specified number of clients, try with {possible}"

@@ -45,7 +45,7 @@ struct Script {
     number: u64,
     /// When it began, by [the node's count of writes](crate::pubsub::caches::Caches::now).
     since: u64,
-    /// The keys that it names. They count as read if the reply says nothing, as that of version 0.1.0 does.
+    /// The keys that it names. They count as read if the reply says nothing.
     named: BTreeSet<Bytes>,
 }
 

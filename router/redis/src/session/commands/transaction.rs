@@ -391,7 +391,6 @@ impl Session {
         *args = exec::arguments(&transaction.watched, commands);
         // Only what is sent to a range can be held.
         to_range |= publishes && self.door.pubsub.pause.is_on();
-        to_range |= transaction.has_search && self.migration_pause_end_ms.is_some();
         if to_door {
             self.transaction.awaited = Some(number);
         }

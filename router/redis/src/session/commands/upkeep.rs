@@ -30,7 +30,7 @@ const MODULE_HELP: &[&str] = &[
 const SENTINEL_USER: &str = "sentinel";
 
 const NO_BACKUP: &str = "has nowhere to save to. All answered writes are on disk. For restore points, start the nodes with \
-                         --backup-to, or run `rangekv backup create`. An upgrade from 0.1.0 must be finalized first";
+                         --backup-to, or run `rangekv backup create`";
 
 impl Session {
     pub(crate) fn upkeep_command(&mut self, action: Upkeep, spec: &Spec, args: &[Bytes]) -> Bytes {

@@ -67,7 +67,6 @@ impl PipelineBatch {
             && session.calls.is_idle()
             && session.pipeline.waiting_from(first).nth(1).is_some()
             && first >= session.login.outdated_below
-            && session.migration_pause_end_ms.is_none()
             && !session.door.pubsub.pause.is_on();
         if !may_batch {
             return None;
@@ -193,7 +192,6 @@ fn candidates(session: &Session, first: u64) -> impl Iterator<Item = &Pending> {
             && !script::calls_function(&args[0])
             // Its value was uploaded ahead.
             && !Internal::is_reserved(&args[0])
-            && !command.predates(session.state.db.layout)
             && !command.context.is_tracked
         })
 }

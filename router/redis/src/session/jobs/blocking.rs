@@ -13,15 +13,11 @@
 //!
 //! As in Redis, a command that waits does not mind a key of another type. It gets `WRONGTYPE` only if there is something to
 //! take as well, as when the destination of a `BLMOVE` is a string.
-//!
-//! A wait outlasts the [migration](crate::session::layout) of its database. While leaders refuse the old record keys, it asks again
-//! at intervals. After the switch it wakes up, and tries the new ones.
 
 use super::wait_queue::Ticket;
 use super::{follow, gather, Job, JobContext, JobInput, Step};
 use crate::cross_range::Wait;
 use crate::session::commands::clients::{Client, Interruption, Waits};
-use crate::session::layout::LOOK_AGAIN_MS;
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
 use crate::session::pushed::Pushed;
 use crate::session::{LastWrite, Session};
@@ -31,8 +27,7 @@ use rangekv_model_redis::answer::Verdict;
 use rangekv_model_redis::blocking::{self, kind_of, may_block, sources};
 use rangekv_model_redis::internal::records;
 use rangekv_model_redis::layout::value::ValueKind;
-use rangekv_model_redis::{closed, reply};
-use rangekv_proto::ClusterVersion;
+use rangekv_model_redis::reply;
 use rangekv_router::txn::run::Ended;
 use rangekv_router::txn::TxnRun;
 use std::collections::BTreeMap;
@@ -88,9 +83,9 @@ fn ticket_of(command: &mut Pending) -> Option<&mut Ticket> {
     command.state.as_mut()?.ticket.as_mut()
 }
 
-/// Whether a leader may have given this reply because the command's database is frozen for its migration.
-fn is_frozen(command: &Pending, reply: &[u8]) -> bool {
-    command.context.db.is_interleaved() && closed::refusal() == reply
+/// No try begins before this time.
+fn paused_until_ms(cx: &mut JobContext<'_>) -> u64 {
+    ticket_of(cx.command).map_or(0, |ticket| ticket.paused_until_ms())
 }
 
 impl Blocked {
@@ -99,9 +94,6 @@ impl Blocked {
     pub(crate) fn follows(command: &mut Pending, reply: &[u8]) -> bool {
         if !may_block(command.spec, &command.args) {
             return false;
-        }
-        if is_frozen(command, reply) {
-            return blocking_of(command).is_some_and(|it| it.has_tried);
         }
         let verdict = Verdict::of(reply);
         match blocking_of(command) {
@@ -141,10 +133,7 @@ impl Blocked {
             Pushed::At(key) => keys.contains(key),
             Pushed::Anywhere => true,
         };
-        if session.last_write.as_ref().is_some_and(is_own)
-            && session.door.node.cluster_version() >= ClusterVersion::BATCHES
-            && is_valid(&command.args)
-        {
+        if session.last_write.as_ref().is_some_and(is_own) && is_valid(&command.args) {
             if !session.may_start(command, WaitsFor::AllCalls) {
                 return Some(Stage::Waiting);
             }
@@ -187,18 +176,13 @@ impl Blocked {
             let is_empty = Verdict::of(reply) == Verdict::Nothing;
             ticket.wait(client, since_ms, is_empty, now_ms);
         }
-        let is_refused = reply.is_some_and(|it| is_frozen(command, it));
         Stage::running(Blocked {
             since_ms,
             until_ms,
             has_tried: reply.is_some(),
             run: None,
             deferred: None,
-            timer_ms: if is_refused {
-                until_ms.min(now_ms + LOOK_AGAIN_MS)
-            } else {
-                0
-            },
+            timer_ms: 0,
         })
     }
 
@@ -229,11 +213,8 @@ impl Blocked {
         if self.has_tried && cx.now_ms >= self.until_ms {
             return Step::Reply(nothing(cx));
         }
-        let paused_until_ms = self.paused_until_ms(cx);
-        let is_refused = ended.as_ref().is_ok_and(|it| is_frozen(cx.command, it));
-        let (deferred, timer_ms) = if is_refused && self.has_tried {
-            (None, cx.now_ms + LOOK_AGAIN_MS)
-        } else if cx.now_ms < paused_until_ms {
+        let paused_until_ms = paused_until_ms(cx);
+        let (deferred, timer_ms) = if cx.now_ms < paused_until_ms {
             (Some(ended), paused_until_ms)
         } else {
             match ticket_of(cx.command).and_then(|ticket| ticket.pass_turn()) {
@@ -245,15 +226,6 @@ impl Blocked {
         (self.run, self.deferred) = (None, deferred);
         self.timer_ms = timer_ms.min(self.until_ms);
         Step::Running
-    }
-
-    /// No try begins before this time. A try that the migration's pause held could not end at the command's timeout.
-    fn paused_until_ms(&self, cx: &mut JobContext<'_>) -> u64 {
-        let (_, pause_end_ms) = cx.door.layout_and_pause(cx.now_ms);
-        if self.has_tried && pause_end_ms.is_some() {
-            return cx.now_ms + LOOK_AGAIN_MS;
-        }
-        ticket_of(cx.command).map_or(0, |ticket| ticket.paused_until_ms())
     }
 
     /// Ends the wait for another try. `has_seen_something`: a leader has seen something to take.
@@ -278,7 +250,7 @@ impl Blocked {
         let ticket = ticket_of(cx.command).expect("it stands by");
         let is_called = ticket.is_called();
         self.has_tried |= ticket.has_seen_empty();
-        let paused_until_ms = self.paused_until_ms(cx);
+        let paused_until_ms = paused_until_ms(cx);
         self.timer_ms = if self.has_tried {
             self.until_ms
         } else {
@@ -331,13 +303,6 @@ impl Job for Blocked {
             } else {
                 Step::Reply(reply)
             };
-        }
-        let (layout, _) = cx.door.layout_and_pause(cx.now_ms);
-        if !layout.serves(cx.command.context.db) {
-            if let Some(run) = &mut self.run {
-                run.abandon(cx.io());
-            }
-            return self.wake(false, cx);
         }
         if ticket_of(cx.command).is_some_and(|ticket| ticket.stands_by()) {
             return self.stand_by(cx);

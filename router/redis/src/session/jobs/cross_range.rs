@@ -18,7 +18,6 @@ use rangekv_model_redis::table::action::{Action, Multi};
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Group, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
-use rangekv_proto::ClusterVersion;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::batch::Batch;
 use rangekv_router::txn::run::{Ended, Io};
@@ -150,8 +149,7 @@ fn work(
 
 /// Whether a script of this name runs on predicted replies, and not step by step.
 pub(super) fn may_predict(session: &Session, name: &Name, now_ms: u64) -> bool {
-    session.door.node.cluster_version() >= ClusterVersion::BATCHES
-        && !session.door.transactions.unpredictable.has(name, now_ms)
+    !session.door.transactions.unpredictable.has(name, now_ms)
 }
 
 /// Whether a command is a script that needs a coordinator, although its declared keys may lie in one range: its range has said so,
@@ -182,8 +180,7 @@ pub(super) fn origin(session: &Session, number: u64) -> Origin {
         seed: session.seed.wrapping_mul(number | 1),
         author: session.tracking.author().unwrap_or(0),
         is_monitored: door.pubsub.news.is_monitored(),
-        reports_misses: door.pubsub.news.classes().has(Classes::MISS)
-            && door.node.cluster_version() >= ClusterVersion::PIECES,
+        reports_misses: door.pubsub.news.classes().has(Classes::MISS),
     }
 }
 

@@ -14,7 +14,6 @@
 //! - The bytes of such strings are bounded for all connections together ([`Config::downloads_bytes_max`]).
 
 use super::{Job, JobContext, JobInput, Step};
-use crate::session::layout::LOOK_AGAIN_MS;
 use crate::session::pipeline::{Access, Context, Holds, KeysUsed, Pending, Pipeline, Stage};
 use crate::session::{door_error, Config, Session};
 use bytes::{Bytes, BytesMut};
@@ -154,21 +153,6 @@ impl Download {
         }
         if !door.node.has_memory_for(0) {
             return busy("this node has too little memory for so long a string");
-        }
-        if cx.command.context.db.is_interleaved() && !self.overtaken {
-            let (layout, pause_end_ms) = door.layout_and_pause(now_ms);
-            if pause_end_ms.is_some() {
-                self.due_ms = Some(now_ms + LOOK_AGAIN_MS);
-                return Step::Running;
-            }
-            if cx.command.predates(layout) {
-                cx.command.switch_to(layout);
-                // The stamp says nothing about the new record key.
-                self.stamp = Bytes::new();
-                if self.next == Next::Seal {
-                    self.next = Next::Mend;
-                }
-            }
         }
         self.due_ms = None;
         let get = &*cx.command;

@@ -197,7 +197,13 @@ mod tests {
     #[test]
     fn only_flushall_leaves_the_span_of_its_database() {
         let db = Database::new(3);
-        for (name, span) in [("FLUSHDB", db.span()), ("FLUSHALL", db.layout.span())] {
+        for (name, span) in [
+            ("FLUSHDB", db.span()),
+            (
+                "FLUSHALL",
+                rangekv_model_redis::layout::keys::all_databases(),
+            ),
+        ] {
             let args = [Bytes::from(name)];
             let spec = spec::lookup(&args[0]).unwrap();
             let mut scan =

@@ -20,7 +20,7 @@ use rangekv_model_redis::reply::Reply;
 use rangekv_model_redis::table::action::Action;
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Flags, Spec};
-use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_proto::EvaluatorId;
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use rangekv_router::trace::Asked;
@@ -61,9 +61,8 @@ impl Pieces {
     /// `None` if this command can't begin such a job, whatever it is.
     pub fn new(session: &Session, first: &Pending, stores: &dyn Stores) -> Option<Pieces> {
         // A leader knows one author for a whole attempt.
-        let may = first.state.is_none()
-            && session.tracking.author().is_none()
-            && stores.cluster_version() >= ClusterVersion::GROUPS;
+        let may =
+            first.state.is_none() && session.tracking.author().is_none() && stores.reaches_nodes();
         may.then(Pieces::default)
     }
 

@@ -28,8 +28,6 @@ pub(crate) struct KeyspaceMetrics {
     /// The section was requested by name. Then the client waits for it, and gets an error if it
     /// fails.
     insists: bool,
-    /// Whether pages count the hashes with fields that expire. Leaders of release 0.1 refuse to.
-    pub has_subexpiry: bool,
     /// The databases that the reply shows.
     pub visible: Databases,
     /// For each database: keys, keys with an expiry, the sum of their remaining times, and hashes with fields that
@@ -47,7 +45,6 @@ impl KeyspaceMetrics {
         KeyspaceMetrics {
             before,
             insists,
-            has_subexpiry: true,
             visible: Databases::ALL,
             databases: BTreeMap::new(),
             sampled_slots: BTreeMap::new(),
@@ -71,9 +68,8 @@ impl KeyspaceMetrics {
         let (visited, databases) = numbers.split_first()?;
         self.pages += 1;
         self.records += u64::try_from(*visited).ok()?;
-        let each = 4 + usize::from(self.has_subexpiry);
-        for of_one in databases.chunks(each) {
-            let (db, counts) = of_one.get(..each)?.split_first()?;
+        for of_one in databases.chunks(5) {
+            let (db, counts) = of_one.get(..5)?.split_first()?;
             let sums = self.databases.entry(u8::try_from(*db).ok()?).or_default();
             for (sum, count) in sums.iter_mut().zip(counts) {
                 *sum = sum.saturating_add(u64::try_from(*count).ok()?);
@@ -115,15 +111,12 @@ impl KeyspaceMetrics {
                 u64::try_from(all).unwrap_or(u64::MAX)
             };
             lines.push_str(&format!(
-                "db{db}:keys={},expires={},avg_ttl={}",
+                "db{db}:keys={},expires={},avg_ttl={},subexpiry={}\r\n",
                 scaled(*keys),
                 scaled(*expiring),
                 left_ms.checked_div(*expiring).unwrap_or(0),
+                scaled(*hashes),
             ));
-            if self.has_subexpiry {
-                lines.push_str(&format!(",subexpiry={}", scaled(*hashes)));
-            }
-            lines.push_str("\r\n");
         }
         if let Some(slots) = self.sampled_slots.values().min() {
             lines.push_str(&format!("keyspace_sampled_slots:{slots}\r\n"));
@@ -179,25 +172,15 @@ mod tests {
     }
 
     #[test]
-    fn older_leaders_count_no_hashes() {
-        let mut metrics = KeyspaceMetrics::new(false, String::new());
-        metrics.has_subexpiry = false;
-        assert_eq!(metrics.add(&[5, 0, 3, 1, 1_000, 7, 2, 0, 0]), Some(()));
-        let expected =
-            "db0:keys=3,expires=1,avg_ttl=1000\r\ndb7:keys=2,expires=0,avg_ttl=0\r\n\r\n";
-        assert_eq!(shown(&metrics.reply(Protocol::Resp2)), expected);
-    }
-
-    #[test]
     fn what_was_not_counted_is_estimated_and_said_to_be() {
         let mut metrics = KeyspaceMetrics::new(false, String::new());
         metrics
             .add(&[RECORDS_MAX as i64, 0, 90_000, 10_000, 1_000_000, 5])
             .expect("numbers");
         assert!(metrics.is_enough());
-        let (layout, start) = (Layout::Interleaved, keys::slot_start(0));
+        let (layout, start) = (Layout::DEFAULT, keys::slot_start(0));
         let next = metrics.skip_rest(layout, &start, keys::slot_start(keys::SLOTS / 4));
-        assert_eq!(next, layout.span().end);
+        assert_eq!(next, layout.first().span().end);
         assert_eq!(
             shown(&metrics.reply(Protocol::Resp2)),
             "db0:keys=360000,expires=40000,avg_ttl=100,subexpiry=20\r\nkeyspace_sampled_slots:4096\r\n\r\n"
@@ -209,16 +192,17 @@ mod tests {
     }
 
     #[test]
-    fn each_separate_database_has_its_own_estimate() {
+    fn each_database_has_its_own_estimate() {
         let (one, two) = (keys::Database::new(1), keys::Database::new(2));
         let mut metrics = KeyspaceMetrics::new(false, String::new());
-        metrics.has_subexpiry = false;
-        metrics.add(&[8, 1, 3, 0, 0, 2, 5, 0, 0]).expect("numbers");
+        metrics
+            .add(&[8, 1, 3, 0, 0, 0, 2, 5, 0, 0, 0])
+            .expect("numbers");
         let next = metrics.skip_rest(one.layout, &one.slot_start(0), two.slot_start(1));
         assert_eq!(next, two.slot_start(1));
         let next = metrics.skip_rest(one.layout, &next, two.slot_start(8192));
         assert_eq!(next, two.span().end);
-        let expected = "db1:keys=3,expires=0,avg_ttl=0\r\ndb2:keys=10,expires=0,avg_ttl=0\r\n\
+        let expected = "db1:keys=3,expires=0,avg_ttl=0,subexpiry=0\r\ndb2:keys=10,expires=0,avg_ttl=0,subexpiry=0\r\n\
                         keyspace_sampled_slots:8192\r\n\r\n";
         assert_eq!(shown(&metrics.reply(Protocol::Resp2)), expected);
     }

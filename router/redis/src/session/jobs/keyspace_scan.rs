@@ -30,7 +30,7 @@ use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::action::{Action, KeyspaceCommand};
 use rangekv_model_redis::table::spec::{Scope, Spec};
-use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_proto::EvaluatorId;
 use rangekv_router::dispatch::{Call, CallId, Outcome};
 use rangekv_router::stores::Stores;
 use std::ops::Range;
@@ -136,7 +136,7 @@ impl KeyspaceScan {
                 }
                 let all = action == KeyspaceCommand::FlushAll;
                 if all {
-                    Range { start: at, end } = db.layout.span();
+                    Range { start: at, end } = keys::all_databases();
                 }
                 Kind::Flush {
                     all,
@@ -178,7 +178,7 @@ impl KeyspaceScan {
 
     /// An `INFO` command with the section `keyspace`.
     pub fn info(metrics: KeyspaceMetrics, layout: Layout, protocol: Protocol) -> Self {
-        let Range { start: at, end } = layout.span();
+        let Range { start: at, end } = keys::all_databases();
         KeyspaceScan {
             db: layout.first(),
             protocol,
@@ -254,11 +254,12 @@ impl KeyspaceScan {
         let start = self.at.clone();
         let args = match &self.kind {
             Kind::Count { .. } => vec![Internal::Count.arg(), start, number(PAGE_RECORDS)],
-            Kind::Info(metrics) => {
-                let mut args = vec![Internal::Metrics.arg(), start, number(PAGE_RECORDS)];
-                args.extend(metrics.has_subexpiry.then(|| word(b"HASHES")));
-                args
-            }
+            Kind::Info(_) => vec![
+                Internal::Metrics.arg(),
+                start,
+                number(PAGE_RECORDS),
+                word(b"HASHES"),
+            ],
             Kind::Keys { pattern, .. } => vec![
                 Internal::Keys.arg(),
                 start,
@@ -482,8 +483,6 @@ impl Scanning {
         } else {
             let insists = info::names(args, info::KEYSPACE);
             let mut metrics = KeyspaceMetrics::new(insists, session.info_text(args, db));
-            metrics.has_subexpiry =
-                session.door.node.cluster_version() >= ClusterVersion::SUBEXPIRY;
             metrics.visible = session.visible_databases(args);
             Ok(KeyspaceScan::info(metrics, db.layout, protocol))
         };

@@ -296,10 +296,9 @@ impl Session {
 
     /// Sends the chunks that have not been sent, or must be sent again.
     pub(crate) fn send_chunks(&mut self, now_ms: u64, stores: &dyn Stores) {
-        self.follow_layout(now_ms);
         // Otherwise the waiting commands would have to wait for the chunks, too.
         let number = self.pipeline.next_number();
-        if !self.pipeline.is_next(number) || self.migration_pause_end_ms.is_some() {
+        if !self.pipeline.is_next(number) {
             return;
         }
         let Some(uploads) = self
@@ -313,10 +312,6 @@ impl Session {
         let Some(arriving) = &mut uploads.arriving else {
             return;
         };
-        if !self.state.db.contains(&arriving.record) {
-            // The database has migrated, and the confirmed chunks with it.
-            arriving.record = keys::record_key(self.state.db, &arriving.key);
-        }
         while let Some(part) = arriving.chunks.get(arriving.sent).cloned() {
             // The answer to the first chunk gives the version for the chunks behind it.
             if arriving.upload.is_none() && arriving.in_flight > 0 {

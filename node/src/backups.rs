@@ -28,7 +28,6 @@ use rangekv_backup::closed::Closed;
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_proto::internal::PlacementReply;
-use rangekv_proto::ClusterVersion;
 use rangekv_router::retry::DoorError;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -151,9 +150,6 @@ fn records(reply: PlacementReply) -> Result<BTreeMap<String, Bytes>, DoorError> 
 }
 
 pub(crate) async fn read(node: &Node, prefix: &str) -> Result<BTreeMap<String, Bytes>, DoorError> {
-    if node.shared.cluster_version() < ClusterVersion::BACKUPS {
-        return Ok(BTreeMap::new());
-    }
     let prefix = prefix.to_owned();
     let read = Kind::ReadBackupRecords(ReadBackupRecords { prefix });
     records(node.client.read_placement(read, CALL_TIME_MAX).await?)

@@ -13,8 +13,8 @@ use rangekv_pd::state::encode;
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::{admin_command, AdminCommand, PlacementReply};
 use rangekv_proto::{
-    Body, ClusterVersion, EvaluatorId, LaneTag, Mark, PeerCall, RangeId, ReplySink, Request,
-    RequestError, Response, Route, StoreId, UserTag, PLACEMENT_RANGE,
+    Body, EvaluatorId, LaneTag, Mark, PeerCall, RangeId, ReplySink, Request, RequestError,
+    Response, Route, StoreId, UserTag, PLACEMENT_RANGE,
 };
 use rangekv_router::cache::{SentTo, SharedCache};
 use rangekv_router::client::ClusterClient;
@@ -138,7 +138,7 @@ impl Client {
     /// The same client, whose slow commands count towards the share of `user`. Dropping a read cancels it at its leader.
     pub fn for_user(&self, user: UserTag) -> Client {
         Client {
-            user: (self.stores.cluster_version() >= ClusterVersion::LANES).then_some(user),
+            user: Some(user),
             ..self.clone()
         }
     }

@@ -224,7 +224,7 @@ impl Node {
 
     /// Which Redis databases the cluster has, and where they lie.
     pub fn layout(&self) -> Layout {
-        self.backups.closed.layout(self.shared.cluster_version())
+        self.backups.closed.layout()
     }
 
     /// The ranges of data that this store leads, with its terms.

@@ -9,8 +9,8 @@ use crate::Node;
 use bytes::Bytes;
 use futures::future::{join4, join_all};
 use rangekv_model_redis::internal::sweep::{command_for, Page};
-use rangekv_model_redis::layout::keys::{self, ClosedDatabases, Layout};
-use rangekv_proto::{ClusterVersion, EvaluatorId, RangeDescriptor};
+use rangekv_model_redis::layout::keys::{self, ClosedDatabases};
+use rangekv_proto::{EvaluatorId, RangeDescriptor};
 use rangekv_store::engine::statistics::Found;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
@@ -95,24 +95,18 @@ struct Scope {
     led: Vec<(RangeDescriptor, u64)>,
     /// The databases that are left out (closed-while-loading).
     closed: ClosedDatabases,
-    layout: Layout,
 }
 
 impl Scope {
     fn of(node: &Arc<Node>) -> Arc<Scope> {
-        let closed = node.backups.closed.redis(node.shared.cluster_version());
-        let (mut led, layout) = (node.led_data(), node.layout());
+        let closed = node.backups.closed.redis();
+        let mut led = node.led_data();
         led.sort_unstable_by(|a, b| a.0.start.cmp(&b.0.start));
-        Arc::new(Scope {
-            led,
-            closed,
-            layout,
-        })
+        Arc::new(Scope { led, closed })
     }
 
     fn is_open(&self, key: &[u8]) -> bool {
-        keys::slot_and_database(key)
-            .is_some_and(|(_, db)| self.layout.serves(db) && !self.closed.contains(db))
+        keys::slot_and_database(key).is_some_and(|(_, db)| !self.closed.contains(db))
     }
 
     /// The position of the first range that may have an open key with this prefix.
@@ -144,15 +138,11 @@ async fn expire(node: &Arc<Node>) {
         .await;
         if node.world.since(tidied) >= FOLLOWER_EVERY && !pause.is_zero() {
             let then_ms = now_ms.saturating_sub(FOLLOWER_EVERY.as_millis() as u64);
-            // The records that a migration has deleted may have left entries, too.
-            let has_migrated = node.shared.cluster_version() >= ClusterVersion::SEPARATE_DATABASES;
+            // The records that the migration of release 0.2.0 has deleted may have left entries, too.
             pass(node, move |it, scope, start| {
                 it.statistics
                     .due(&*it.engine, start, then_ms, PAGE_RECORDS, &|key| {
-                        scope.is_open(key)
-                            || has_migrated
-                                && keys::slot_and_database(key)
-                                    .is_some_and(|(_, db)| db.is_interleaved())
+                        scope.is_open(key) || keys::is_interleaved(key)
                     })
             })
             .await;

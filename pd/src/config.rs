@@ -95,7 +95,7 @@ impl Config {
     pub fn from_pairs<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Config {
         let pairs = Vec::from_iter(pairs);
         let stored = |name: &str| pairs.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
-        // Release 0.1.0 had this second way to switch merges off.
+        // A cluster that release 0.1.0 has founded may have stored this second way to switch merges off.
         let never_merges =
             stored("range-merge-size") == Some("0") && stored(RANGE_MERGE.name).is_none();
         let values = Values::default().with(pairs);

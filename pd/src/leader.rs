@@ -371,7 +371,6 @@ impl Leader {
                 .collect(),
             config,
             is_partial: !self.knows_all_ranges(state),
-            is_upgrading: version::of(state) < ClusterVersion::STATISTICS,
         };
         self.undo.inform(now_ms, &mut view.ranges);
         hints::inform(state.hints.as_ref(), &mut view);

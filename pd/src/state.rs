@@ -33,7 +33,7 @@ use rangekv_proto::internal::{
     PlacementCommand, PlacementReply, PlacementState, RangeDescriptor, StoreRecord,
 };
 use rangekv_proto::settings::{self, Scope};
-use rangekv_proto::{ClusterVersion, StoreId};
+use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -352,9 +352,6 @@ fn check_successor(
     c: &command::SetStoreState,
 ) -> Result<(), Refused> {
     let name = &c.successor;
-    if version::of(state) < ClusterVersion::SUCCESSORS {
-        return refuse("a store can be replaced only after `rangekv ctl upgrade finalize`; until then use `rangekv ctl store drain`");
-    }
     if c.state != StoreState::Draining as u32 || name.len() > NAME_BYTES_MAX {
         return refuse(format!(
             "only a draining store has a successor, whose name has up to {NAME_BYTES_MAX} bytes"

@@ -165,7 +165,7 @@ impl Leader {
     }
 
     /// The command to send to range 1 if all stores are sealed for a later version than the
-    /// cluster's. 
+    /// cluster's.
     pub fn version_to_raise(&self, state: &PlacementState) -> Option<RaiseVersion> {
         let version = self.least(state, |versions| versions.sealed);
         (version > of(state)).then(|| RaiseVersion {

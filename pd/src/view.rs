@@ -23,8 +23,6 @@ pub struct ClusterView {
     pub config: Config,
     /// Some keys lie in no known range, as after a split or an election. Sums over all ranges are then too low.
     pub is_partial: bool,
-    /// The cluster version still allows a placement driver of release 0.1.0.
-    pub is_upgrading: bool,
 }
 
 /// A store as a scheduler sees it.

@@ -13,7 +13,6 @@
 //!     [size BYTES] [reads QPS] [writes QPS] [load-key KEY]
 //! leaving ID             (shows in this block why the store can't be emptied)
 //! cooled                 (ends the cooldown of all ranges)
-//! upgrading              (the cluster version is that of release 0.1.0)
 //! gone ID                (removes the store)
 //! ```
 //!
@@ -162,7 +161,6 @@ fn command(script: &mut Script, line: &str) {
             view.ranges.sort_by_key(|r| r.range.id);
         }
         Some("leaving") => script.leaving = Some(StoreId(words.next().unwrap().parse().unwrap())),
-        Some("upgrading") => view.is_upgrading = true,
         Some("cooled") => view.ranges.iter_mut().for_each(|r| r.cooling = false),
         Some(other) => panic!("unknown command {other}"),
     }

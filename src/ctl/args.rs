@@ -7,7 +7,7 @@ use crate::container::{check_only_local_node, local_node};
 use crate::terminal::Invalid;
 use clap::{ArgGroup, Args, Subcommand};
 use rangekv_bench::args::parse_duration;
-use rangekv_model_redis::layout::keys::{self, Database, Layout};
+use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_node::operator::wire::CtlCommand;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::PLACEMENT_RANGE;
@@ -660,11 +660,8 @@ impl SplitArgs {
                 "--db has a meaning with --key or --slot only".into(),
             ));
         }
-        // Nodes of every release understand the interleaved form. Those that have migrated translate it.
         let number = self.db.unwrap_or(0);
-        let db = Layout::Interleaved
-            .database(number)
-            .unwrap_or(Database::new(number));
+        let db = Database::new(number);
         if let Some(key) = &self.key {
             return Ok(hex(&keys::record_key(db, key.as_bytes())));
         }
@@ -730,7 +727,7 @@ mod tests {
                 "range split --key foo --db 3",
                 split(None, "202f9603666f6f0001"),
             ),
-            ("range split --db 3 --slot 1", split(None, "20000103")),
+            ("range split --db 3 --slot 1", split(None, "2040c001")),
             ("range split --db 16 --slot 0", split(None, "20440000")),
             ("range split --raw-key 20FF", split(None, "20ff")),
             (

@@ -74,7 +74,7 @@ impl Search {
     pub fn model(&self, closed: Arc<Closed>) -> SearchModel {
         SearchModel {
             indexes: self.indexes.clone(),
-            closed: Box::new(move |cluster| closed.redis(cluster)),
+            closed: Box::new(move || closed.redis()),
         }
     }
 }
@@ -132,9 +132,7 @@ pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
         standing.is_indexing.store(is_indexing, Relaxed);
         let searcher = Searcher::new(&node, Owner::patient(UserTag::default()));
         let indexed = indexed_databases(&node);
-        indexes
-            .follow_catalogs(&searcher, node.layout(), &indexed)
-            .await;
+        indexes.follow_catalogs(&searcher, &indexed).await;
         if !has_threads && indexes.is_used() {
             start_threads(indexes)?;
             has_threads = true;

@@ -15,8 +15,7 @@ use rangekv_node::sequencer::SequencerMailbox;
 use rangekv_proto::internal::{reads::Read, Reads, ReadsReply};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{
-    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route,
-    StoreId, UserTag,
+    EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId, UserTag,
 };
 use rangekv_router::stores::{SentCall, Stores};
 use rangekv_router::txn::snapshot_read;
@@ -62,8 +61,8 @@ impl Stores for NodeStores {
         self.transport.others()
     }
 
-    fn cluster_version(&self) -> ClusterVersion {
-        self.shared.cluster_version()
+    fn reaches_nodes(&self) -> bool {
+        true
     }
 
     fn is_silent(&self, store: StoreId) -> bool {

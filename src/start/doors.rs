@@ -101,7 +101,7 @@ impl Doors {
         let follower = door.clone();
         node.metadata.watch(Box::new(move |set, is_confirmed| {
             // Before the users, whose confirmation lets the first commands in.
-            follower.follow_migration(&set.records);
+            follower.follow_databases(&set.records);
             follower.set_settings(Values::new(&set.records));
             follower.set_users(Users::new(&set.records, password.clone(), is_confirmed));
         }));

@@ -41,11 +41,6 @@ impl Overlay {
         self.proposed.is_empty() && self.batch.is_empty()
     }
 
-    /// The keys of both layers.
-    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.proposed.keys().chain(self.batch.keys())
-    }
-
     /// Whether this round has evaluated a write.
     pub fn has_batch(&self) -> bool {
         !self.batch.is_empty()

@@ -354,36 +354,6 @@ fn a_slow_flush_clears_spans_too() {
 }
 
 #[test]
-fn a_slow_flush_spares_what_other_databases_get_meanwhile() {
-    let mut store = Store::new(|config| {
-        config.evaluation_steps_max = 15;
-        config.clear_records_min = 20;
-    });
-    let keys = (0..2_000).map(|n| format!(" key{n} v"));
-    let mset = format!("MSET{}", keys.collect::<String>());
-    store.ask(&mset).unwrap();
-    let in_other = |args: &[&'static str]| Body::Command {
-        evaluator: EvaluatorId::REDIS,
-        read_only: false,
-        command: encode_command(
-            Protocol::Resp2,
-            rangekv_model::database::Layout::Interleaved
-                .database(1)
-                .unwrap(),
-            &Vec::from_iter(args.iter().copied().map(Bytes::from)),
-        ),
-    };
-    store.send(RangeId(2), "\0FLUSH  5");
-    // In slot 229, among the keys of the page.
-    store.request(RangeId(2), in_other(&["SET", "key127", "v"]));
-    store.settle();
-    assert!(counted(store.ask("\0COUNT  9000")) < 1_980, "key by key");
-    let get = store.request(RangeId(2), in_other(&["EXISTS", "key127"]));
-    store.settle();
-    assert_eq!(store.take_reply(get).unwrap().unwrap(), ":1\r\n");
-}
-
-#[test]
 fn a_slow_flush_clears_up_to_a_lock() {
     let mut store = slow_to_clear();
     let commit = prepared(&mut store, "APPEND {t}9 er");

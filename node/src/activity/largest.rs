@@ -88,7 +88,6 @@ impl Largest {
 /// Reads a page of `[start, end)`. Returns where the next one begins.
 fn read(node: &Node, unit: &mut Unit, start: &[u8], end: &[u8]) -> Option<Bytes> {
     let (now_ms, mut read_bytes, mut next) = (node.time_ms(), 0, None);
-    let layout = node.layout();
     node.engine.scan(start, end, &mut |key, record| {
         if read_bytes >= PAGE_BYTES {
             next = Some(Bytes::copy_from_slice(key));
@@ -99,9 +98,7 @@ fn read(node: &Node, unit: &mut Unit, start: &[u8], end: &[u8]) -> Option<Bytes>
         if prefix != Some(&unit.key[..]) {
             node.activity.largest.offer(unit);
             unit.exists = prefix.map_or(super::history::band_of(key).is_some(), |it| {
-                it == key
-                    && keys::slot_and_database(key).is_some_and(|(_, db)| layout.serves(db))
-                    && !Value::parse(record).is_expired(now_ms)
+                it == key && !Value::parse(record).is_expired(now_ms)
             });
             let own = prefix.filter(|it| *it == key).map(|_| Value::parse(record));
             unit.is_one_record =

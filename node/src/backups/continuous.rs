@@ -16,7 +16,6 @@ use rangekv_backup::outside::Source;
 use rangekv_backup::tailer::{Settings, Tailer};
 use rangekv_backup::Error;
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints};
-use rangekv_proto::ClusterVersion;
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -103,7 +102,7 @@ impl Continuous {
             }
             let is_free =
                 old.as_ref().is_none_or(|it| it.store == me) || node.world.since(seen.1) >= LEASE;
-            if !is_free || node.shared.cluster_version() < ClusterVersion::BACKUPS {
+            if !is_free {
                 continue;
             }
             let mut new = old.clone().unwrap_or_default();

@@ -10,7 +10,7 @@ use crate::{backups, Node};
 use prost::Message;
 use rangekv_pd::config::Config;
 use rangekv_proto::hex::{hex, unhex};
-use rangekv_proto::{ClusterVersion, RangeDescriptor};
+use rangekv_proto::RangeDescriptor;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
@@ -339,12 +339,6 @@ pub(super) async fn update<T>(
     let unreadable = |why: String| {
         Failure::Refused(format!("the record of replica checks is unreadable: {why}"))
     };
-    if node.shared.cluster_version() < ClusterVersion::CHECKSUMS {
-        return Err(Failure::Refused(format!(
-            "replicas are compared from cluster version {} on: upgrade all nodes, then run `rangekv ctl upgrade finalize`",
-            ClusterVersion::CHECKSUMS
-        )));
-    }
     for _ in 0..ATTEMPTS_MAX {
         let stored = backups::read(node, NAME)
             .await?

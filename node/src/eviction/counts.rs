@@ -52,7 +52,8 @@ impl Count {
         databases: DatabaseSet,
     ) -> Option<Arc<Count>> {
         let (start, end) = rangekv_store::meta::spans(&range).data;
-        let span = (start.max(layout.span().start), end.min(layout.span().end));
+        let all = keys::all_databases();
+        let span = (start.max(all.start), end.min(all.end));
         let (is_measured, is_lost, hands) = Default::default();
         (span.0 < span.1).then(|| {
             Arc::new(Count {
@@ -82,7 +83,7 @@ impl Count {
     /// `None` if the record, or the bucket, is not counted.
     fn counter(&self, key: &[u8]) -> Option<&AtomicI64> {
         let (_, db) = keys::slot_and_database(key)?;
-        let is_counted = self.layout.serves(db) && self.databases.contains(db.number);
+        let is_counted = self.databases.contains(db.number);
         self.bytes
             .get(usize::from(db.number))
             .filter(|_| is_counted)
@@ -123,7 +124,7 @@ impl Count {
             end: self.span.1.clone(),
             version: self.range.epoch.version,
             term: self.term,
-            has_separate_databases: self.layout != Layout::Interleaved,
+            has_separate_databases: true,
             databases: self
                 .used()
                 .map(|(db, bytes)| hands.entry(db).or_default().usage(db, bytes))

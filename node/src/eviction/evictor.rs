@@ -69,10 +69,9 @@ async fn evict(node: &Arc<Node>, pool: Pool) {
     };
     // What the other stores are evicting now is not reported yet.
     let excess = excess.min(excess / 2 + pool.limit_bytes / NEWS_DIVISOR + 1);
-    let closed = node.backups.closed.redis(node.shared.cluster_version());
-    let (cutoff, layout, mut hands) = (all.cutoff(excess), node.layout(), Vec::new());
-    let may_evict =
-        |db: &Database| pool.has(db.number) && layout.serves(*db) && !closed.contains(*db);
+    let closed = node.backups.closed.redis();
+    let (cutoff, mut hands) = (all.cutoff(excess), Vec::new());
+    let may_evict = |db: &Database| pool.has(db.number) && !closed.contains(*db);
     for (count, range) in counts.iter().zip(ranges) {
         for usage in range.databases {
             let Some(db) = count.layout.database(usage.db).filter(may_evict) else {
@@ -158,7 +157,6 @@ impl Move {
                 view,
                 statistics,
                 span: &span,
-                db,
                 bytes: count.bytes(db.number),
                 policy,
                 cutoff,

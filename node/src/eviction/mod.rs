@@ -26,7 +26,7 @@ pub use rangekv_model_redis::cache::Memory;
 use rangekv_model_redis::cache::Order;
 use rangekv_model_redis::layout::keys::{self, DatabaseSet};
 use rangekv_proto::internal::{Accesses, EvictionReport, RangeUsage};
-use rangekv_proto::{ClusterVersion, PeerCall, RequestError, Response, StoreId};
+use rangekv_proto::{PeerCall, RequestError, Response, StoreId};
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use rangekv_store::write_observer::WriteObserver;
 use std::collections::BTreeMap;
@@ -358,11 +358,10 @@ impl WriteObserver for Eviction {
 
 /// The other stores that can take a report.
 fn peers(node: &Node) -> impl Iterator<Item = StoreId> + '_ {
-    let is_understood = node.shared.cluster_version() >= ClusterVersion::TENANTS;
     node.stores
         .others()
         .into_iter()
-        .filter(move |it| is_understood && !node.stores.is_silent(*it))
+        .filter(move |it| !node.stores.is_silent(*it))
 }
 
 /// Counts, reports and evicts for as long as the process lives.
@@ -396,9 +395,7 @@ async fn keep_reporting(node: Arc<Node>) {
             changed.await;
             continue;
         }
-        if node.shared.cluster_version() >= ClusterVersion::TENANTS
-            && eviction.is_report_due(world.now_ms())
-        {
+        if eviction.is_report_due(world.now_ms()) {
             eviction.report(&node);
         }
         world.sleep(LOOK_EVERY).await;

@@ -88,14 +88,10 @@ impl Limits {
 pub(super) struct Usage(BTreeMap<Bytes, (RangeUsage, u64)>);
 
 impl Usage {
-    /// Takes in a report, unless it is from an earlier leader, or about earlier bounds or the earlier layout.
+    /// Takes in a report, unless it is from an earlier leader, or about earlier bounds.
     pub fn add(&mut self, new: RangeUsage, now_ms: u64) {
-        // Reports of both layouts would count a migrated key twice, in two ranges.
-        let known = self.0.values().next().map(|it| it.0.has_separate_databases);
-        match (known, new.has_separate_databases) {
-            (Some(true), false) => return,
-            (Some(false), true) => self.0.clear(),
-            _ => {}
+        if !new.has_separate_databases {
+            return;
         }
         let before_end = self.0.range(..new.end.clone()).rev().map(|it| it.1);
         let overlapping = Vec::from_iter(before_end.take_while(|(old, _)| old.end > new.start));
@@ -147,32 +143,6 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn no_key_counts_twice_while_the_layout_is_switched() {
-        let mut usage = Usage::default();
-        let pool = Pool {
-            databases: DatabaseSet::ALL,
-            limit_bytes: 1,
-        };
-        for (start, end, has_separate_databases) in
-            [("a", "m", false), ("m", "z", true), ("a", "m", false)]
-        {
-            let report = RangeUsage {
-                start: start.into(),
-                end: end.into(),
-                databases: vec![DatabaseUsage {
-                    db: 1,
-                    bytes: 100,
-                    ..Default::default()
-                }],
-                has_separate_databases,
-                ..Default::default()
-            };
-            usage.add(report, 0);
-            assert_eq!(usage.bytes(pool), 100);
-        }
-    }
 
     #[test]
     fn no_key_counts_twice_through_elections_splits_and_merges() {

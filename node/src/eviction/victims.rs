@@ -9,7 +9,7 @@ use super::histogram::{share, Histogram};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
 use rangekv_model_redis::cache::Policy;
-use rangekv_model_redis::layout::keys::{self, Database};
+use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::{Value, ValueKind};
 use rangekv_proto::internal::DatabaseUsage;
 use std::collections::VecDeque;
@@ -61,7 +61,6 @@ pub(super) struct Search<'a> {
     pub statistics: &'a AccessStatistics,
     /// The range's part of the database's span.
     pub span: &'a (Bytes, Bytes),
-    pub db: Database,
     /// The database's bytes in the span.
     pub bytes: u64,
     pub policy: Policy,
@@ -76,7 +75,7 @@ pub(super) struct Search<'a> {
 #[derive(Default)]
 struct Page {
     candidates: Vec<Victim>,
-    /// What was read, of any database.
+    /// What was read.
     records: usize,
     bytes: u64,
     /// What was read of the database's keys that must stay, and whether elements of these were skipped.
@@ -100,9 +99,6 @@ impl Page {
         }
         if was_full {
             return Some(Bytes::copy_from_slice(prefix));
-        }
-        if !search.db.contains(key) {
-            return search.db.skip(key);
         }
         let value = (prefix.len() == key.len()).then(|| Value::parse(record));
         let live = value.filter(|it| !it.is_expired(search.now_ms));
@@ -284,7 +280,7 @@ mod tests {
 
     #[test]
     fn garbage_goes_first_and_keys_without_expiries_or_of_other_databases_never() {
-        let db = |n: u64| keys::Layout::Interleaved.database(n % 3).unwrap();
+        let db = |n: u64| keys::Database::new((n % 3) as u8);
         let key = |n: u64| keys::record_key(db(n), n.to_string().as_bytes());
         let record = |n: u64| string(0, (n < 100).then_some(1_000 + n), &[b"value"]);
         let size = |from: u64| {
@@ -296,8 +292,7 @@ mod tests {
         let search = Search {
             view: &BTreeMap::from_iter((0..200).map(|n| (key(n), record(n)))),
             statistics: &AccessStatistics::new(0),
-            span: &(keys::slot_start(0), keys::slot_start(keys::SLOTS)),
-            db: db(1),
+            span: &(db(1).span().start, db(1).span().end),
             bytes: size(1),
             policy: Policy::named("volatile-ttl").unwrap(),
             cutoff: 1_010,

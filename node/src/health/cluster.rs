@@ -2,17 +2,15 @@
 
 use super::checks::{
     BACKUP_FAILING, BACKUP_INCIDENT, BACKUP_OLD, BACKUP_UNPROVEN, CLOCK, CLOSED, IMPORT_FAILING,
-    NO_BACKUP, NO_LEADER, NO_MAJORITY, NO_PLACEMENT_DRIVER, ONE_FAILURE_LEFT,
-    REPLICA_REPLACED, REPLICA_WRONG, RESTORE_ABANDONED, STANDBY_BEHIND, STORE_DOWN,
-    UNDER_REPLICATED, WORKER_STUCK, ZONE_AT_RISK,
+    NO_BACKUP, NO_LEADER, NO_MAJORITY, NO_PLACEMENT_DRIVER, ONE_FAILURE_LEFT, REPLICA_REPLACED,
+    REPLICA_WRONG, RESTORE_ABANDONED, STANDBY_BEHIND, STORE_DOWN, UNDER_REPLICATED, WORKER_STUCK,
+    ZONE_AT_RISK,
 };
 use super::Finding;
 use crate::consistency::record::FindingState;
 use crate::operator::wire::{Status, StoreInfo};
 use crate::units::duration;
-use rangekv_proto::{
-    RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId, PLACEMENT_RANGE,
-};
+use rangekv_proto::{RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId, PLACEMENT_RANGE};
 use rangekv_store::clocks::OFF_MS;
 use std::collections::BTreeSet;
 

@@ -80,7 +80,7 @@ pub(crate) fn judge_as_leader(
     replace_reports(status, found);
 }
 
-/// Adds the findings of the node that is asked. If no leader has judged `status`, because none answers or it is of release 0.1.0, the
+/// Adds the findings of the node that is asked. If no leader has judged `status`, the
 /// node does so by its own links and replicas.
 pub(crate) fn complete(node: &Node, status: &mut Status) {
     if status.health.is_none() {

@@ -20,7 +20,7 @@ pub mod monitor;
 mod tests;
 
 use crate::operator::wire::{Status, StoreInfo};
-use checks::{CheckKind, DISK_FULL, MEMORY_SHORT, NO_LINK, STORE_TROUBLE};
+use checks::{CheckKind, NO_LINK, STORE_TROUBLE};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 
@@ -90,7 +90,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// How a heartbeat carries it: `NAME: TEXT`. Release 0.1.0 shows that as it is.
+    /// How a heartbeat carries it: `NAME: TEXT`.
     pub(crate) fn report(&self) -> String {
         format!("{}: {}", self.kind.name, self.text)
     }
@@ -101,13 +101,7 @@ impl Finding {
             let kind = checks::ALL.iter().find(|kind| kind.name == name)?;
             Some(kind.of_store(store, text))
         });
-        // Release 0.1.0 has two reports, without names.
-        let kind = match report.split_once(':') {
-            Some(("the disk is almost full", _)) => &DISK_FULL,
-            Some(("memory is short", _)) => &MEMORY_SHORT,
-            _ => &STORE_TROUBLE,
-        };
-        known.unwrap_or_else(|| kind.of_store(store, report))
+        known.unwrap_or_else(|| STORE_TROUBLE.of_store(store, report))
     }
 
     /// Whether this is a missing link to a store that is down, or has just come back. All stores miss such links.

@@ -160,7 +160,7 @@ fn a_store_that_is_down_explains_only_the_links_to_itself() {
         ];
         status.stores[3].heard_for_ms = Some(1_000);
         status.stores[0].troubles = reports.map(|it| NO_LINK.of_store(1, it).report()).into();
-        status.stores[2].troubles = vec!["memory is short: 9 of 10 MiB are in use".into()];
+        status.stores[2].troubles = vec!["memory-short: 9 of 10 MiB are in use".into()];
         status.stores[4].state = "down".into();
         facts.up.remove(&StoreId(5));
     });

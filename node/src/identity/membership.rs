@@ -411,7 +411,11 @@ mod tests {
             };
             membership.take(&offer).unwrap_err()
         };
-        for (version, has) in [(0, "names no version"), (8, "has version 8"), (12, "has version 12")] {
+        for (version, has) in [
+            (0, "names no version"),
+            (8, "has version 8"),
+            (12, "has version 12"),
+        ] {
             let why = refusal(version);
             assert!(why.starts_with(&format!("the cluster {has},")), "{why}");
             assert!(why.contains("`rangekv ctl store remove n2`"), "{why}");

@@ -14,7 +14,6 @@ use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::{Restore, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::ClusterVersion;
 use rangekv_router::retry::DoorError;
 use rangekv_router_dynamo::transfers::CANCELLED;
 use rangekv_router_dynamo::{needs_backup, streams, table};

@@ -10,7 +10,6 @@ use super::{Cluster, CALL_TIME_MAX};
 use bytes::Bytes;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::{rngs::StdRng, SeedableRng};
-use rangekv_proto::ClusterVersion;
 use rangekv_router_dynamo::access::Grant;
 use std::collections::BTreeMap;
 
@@ -39,7 +38,6 @@ impl Cluster<'_> {
         name: String,
         allow: Vec<String>,
     ) -> Result<SecretKey, Failure> {
-        self.check_old_release_reads(&allow)?;
         let created_ms = self.node.time_ms();
         // This generator is a cryptographic one.
         let mut rng = StdRng::from_seed(std::array::from_fn(|_| self.node.world.random() as u8));
@@ -57,7 +55,6 @@ impl Cluster<'_> {
 
     /// Replaces the grants of the key with this name or id.
     pub async fn set_key(self, key: &str, allow: &[String]) -> Result<AccessKey, Failure> {
-        self.check_old_release_reads(allow)?;
         self.change_metadata(|records| {
             let mut found = find(records, key)?;
             found.key.allow = allow.to_vec();
@@ -81,23 +78,6 @@ impl Cluster<'_> {
             records.remove(&format!("{PREFIX}{}", found.id));
             Ok(found)
         }).await
-    }
-
-    /// Release 0.1.0 refuses a key whose grants name an action that it lacks (reversible-until-finalized).
-    fn check_old_release_reads(self, allow: &[String]) -> Result<(), Failure> {
-        let is_new = |grant: &&String| {
-            let actions = grant.split(':').next().unwrap_or_default().to_lowercase();
-            let actions = actions.replace("describecontinuousbackups", "");
-            let words = ["backup", "export", "import", "restore"];
-            words.into_iter().any(|word| actions.contains(word))
-        };
-        let needed = ClusterVersion::BACKUPS;
-        match allow.iter().find(is_new) {
-            Some(grant) if self.node.shared.cluster_version() < needed => Err(Failure::Refused(format!(
-                "the grant {grant:?} needs cluster version {needed}: upgrade all nodes, then run `rangekv ctl upgrade finalize`"
-            ))),
-            _ => Ok(()),
-        }
     }
 }
 

@@ -19,7 +19,7 @@ use rangekv_model_redis::{answer::Answer, internal::Internal, reply};
 use rangekv_proto::backup::restore_keys::Key;
 use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
-use rangekv_proto::{migration, Body, ClusterVersion, EvaluatorId, RequestError};
+use rangekv_proto::{settings, Body, EvaluatorId, RequestError};
 use rangekv_router::cache::SentTo;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
@@ -81,11 +81,6 @@ impl Cluster<'_> {
     /// Carries out an order of a restore.
     pub async fn restore(self, order: order::Kind) -> Result<Outcome, Failure> {
         let (node, mut outcome) = (self.node, Outcome::default());
-        if node.shared.cluster_version() < ClusterVersion::BACKUPS {
-            return Err(Failure::Unavailable(
-                "restores need cluster version 9: upgrade all nodes, then run `rangekv ctl upgrade finalize`".into(),
-            ));
-        }
         match order {
             order::Kind::Load(load) => outcome.loaded = Some(self.load(load).await?),
             order::Kind::Keys(it) => {
@@ -115,11 +110,11 @@ impl Cluster<'_> {
                 added.users.retain(|name, _| closed::is_user(name));
                 let add = |records: &mut closed::Records| {
                     records.extend(added.users.clone());
-                    if (u32::from(migration::last_database(records)) + 2..=256)
+                    if (u32::from(settings::last_database(records)) + 2..=256)
                         .contains(&added.databases)
                     {
                         records.insert(
-                            migration::DATABASES.into(),
+                            settings::DATABASES.record_name(),
                             added.databases.to_string().into(),
                         );
                     }

@@ -36,19 +36,18 @@ pub fn cut_at(key: &[u8]) -> Vec<u8> {
 }
 
 impl Cluster<'_> {
-    /// The key that `ctl` means. It does not know the layout, and names databases 1 to 15 as release 0.1 does.
-    pub(super) fn in_layout(self, key: Bytes) -> Result<Bytes, Failure> {
-        let Some((_, named)) = keys::slot_and_database(&key).filter(|_| !self.passed_on) else {
-            return Ok(key);
-        };
-        let layout = self.node.layout();
-        match layout.database(named.number) {
-            Some(db) if named.is_interleaved() => Ok(named.translate(&key, db)),
-            Some(_) => Ok(key),
-            None => Err(Failure::Invalid(format!(
-                "there is no database {named}: expected 0 to {}",
-                layout.last()
+    /// The key that `ctl` means, if the cluster has its database. The `ctl` of release 0.2.0 names databases 1 to 15 by interleaved keys.
+    pub(super) fn in_layout(self, mut key: Bytes) -> Result<Bytes, Failure> {
+        if keys::is_interleaved(&key) {
+            let header = keys::Database::new(key[3]).header(keys::slot_at(&key));
+            key = [&header[..], &key[header.len()..]].concat().into();
+        }
+        let last = self.node.layout().last();
+        match keys::slot_and_database(&key).filter(|_| !self.passed_on) {
+            Some((_, db)) if db.number > last => Err(Failure::Invalid(format!(
+                "there is no database {db}: expected 0 to {last}"
             ))),
+            _ => Ok(key),
         }
     }
 

@@ -39,8 +39,6 @@ impl Cluster<'_> {
         if value != "default" {
             values.set(row, value.as_bytes()).map_err(invalid)?;
         }
-        let cluster = self.node.shared.cluster_version();
-        values.check_version(cluster).map_err(invalid)?;
         self.change_metadata(|records| {
             if row.name == DATABASES.name {
                 values.check_raises_databases(records).map_err(invalid)?;

@@ -15,7 +15,6 @@ use rangekv_model_dynamo::keys::table_of;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::database_settings::DatabaseSettings;
 use rangekv_proto::settings::{Values, POLICY};
-use rangekv_proto::ClusterVersion;
 use rangekv_router_redis::tenant_load::{Load, TenantLoads};
 use rangekv_router_redis::users::RateLimit;
 use serde::{Deserialize, Serialize};
@@ -147,9 +146,7 @@ impl Tenants {
                 statistics.each_bucket(&range.start, &range.end, |prefix, counts| {
                     let (tenant, count) = match (keys::slot_and_database(prefix), table_of(prefix))
                     {
-                        (Some((_, db)), _) if layout.serves(db) => {
-                            (all.databases.entry(db.number.into()), counts.keys)
-                        }
+                        (Some((_, db)), _) => (all.databases.entry(db.number.into()), counts.keys),
                         (_, Some(id)) => (all.tables.entry(id), counts.records),
                         _ => return,
                     };
@@ -242,7 +239,6 @@ impl Cluster<'_> {
         database: &str,
         settings: &[(String, String)],
     ) -> Result<(), Failure> {
-        self.require_tenants()?;
         let last = self.node.layout().last();
         self.change_metadata(|records| {
             let is_meant = |db: &u8| {
@@ -264,7 +260,6 @@ impl Cluster<'_> {
 
     /// Changes all of these limits of a Redis user, or none.
     pub async fn set_user(self, user: &str, settings: &[(String, String)]) -> Result<(), Failure> {
-        self.require_tenants()?;
         self.change_metadata(|records| {
             for (setting, typed) in settings {
                 RateLimit::set(records, user, setting, typed).map_err(Failure::Invalid)?;
@@ -272,14 +267,5 @@ impl Cluster<'_> {
             Ok(())
         })
         .await
-    }
-
-    fn require_tenants(self) -> Result<(), Failure> {
-        let needed = ClusterVersion::TENANTS;
-        if self.node.shared.cluster_version() < needed {
-            let why = format!("this needs cluster version {needed}: upgrade all nodes, then run `rangekv ctl upgrade finalize`");
-            return Err(Failure::Refused(why));
-        }
-        Ok(())
     }
 }

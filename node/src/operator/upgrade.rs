@@ -63,9 +63,7 @@ impl Cluster<'_> {
                 node.heartbeats.report_soon();
                 Ok(Upgrade::at(node, &status))
             }
-            UpgradeState::Finalizing | UpgradeState::Finalized => {
-                Ok(upgrade)
-            }
+            UpgradeState::Finalizing | UpgradeState::Finalized => Ok(upgrade),
         }
     }
 }

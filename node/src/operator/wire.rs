@@ -392,7 +392,7 @@ pub enum ManualChange {
 /// The cluster at a glance.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub struct Status {
-    /// The severity of the worst check; `None` = a node of release 0.1.0 has answered.
+    /// The severity of the worst check; `None` until a node has judged the status.
     #[serde(default)]
     pub health: Option<Severity>,
     /// The checks that fail, the worst first.
@@ -406,10 +406,10 @@ pub struct Status {
     /// `placement_leader` knows.
     #[serde(default)]
     pub version_held_back: Vec<HeldBack>,
-    /// The highest version for which a data directory is sealed; `None` = there is no `placement_leader`, or one of release 0.1.0.
+    /// The highest version for which a data directory is sealed; `None` = there is no `placement_leader`.
     #[serde(default)]
     pub sealed_version: Option<u32>,
-    /// `None` = a node of release 0.1.0 has answered.
+    /// The asked node adds it last.
     #[serde(default)]
     pub upgrade: Option<Upgrade>,
     /// Grows with each change of the ranges.

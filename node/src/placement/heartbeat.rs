@@ -24,9 +24,7 @@ use rangekv_pd::version::StoreVersions;
 use rangekv_proto::internal::{
     Heartbeat, HeartbeatReply, Missed, RangeReport, ReplicaReport, StoreRecord,
 };
-use rangekv_proto::{
-    ClusterVersion, Epoch, Mark, PeerCall, RangeDescriptor, RangeId, ReplicaId, Route, StoreId,
-};
+use rangekv_proto::{Epoch, Mark, PeerCall, RangeDescriptor, RangeId, ReplicaId, Route, StoreId};
 use rangekv_store::event::Event;
 use rangekv_store::measure::meter::Meter;
 use rangekv_store::meta::spans;
@@ -328,10 +326,8 @@ impl Node {
             cluster: news.cluster_version,
             sealed: news.seal,
         });
-        if self.shared.cluster_version() >= ClusterVersion::ZONES {
-            self.follow_election_timeout();
-            self.check_zone(stores);
-        }
+        self.follow_election_timeout();
+        self.check_zone(stores);
         news.orders
             .into_iter()
             .for_each(|order| self.begin_order(order));

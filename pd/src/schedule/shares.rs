@@ -21,9 +21,6 @@ const SPACE_FIRST_FACTOR: u64 = 4;
 /// A replica that has lagged for less time probably needs only the log.
 const LASTING_LAG_MS: u64 = 300_000;
 
-/// The default of `range-split-size` in release 0.1.0.
-const OLD_SPLIT_BYTES: u64 = 256 << 20;
-
 /// See the module's documentation. Running splits count as finished.
 #[derive(Clone, Copy, Debug)]
 pub struct Shares {
@@ -141,10 +138,7 @@ impl Shares {
 
     /// Whether two neighbours stay apart however many ranges there are: a person wants it, or their union might soon be split again.
     pub fn must_stay(&self, view: &ClusterView, left: &RangeView, right: &RangeView) -> bool {
-        let split_bytes = match view.config.range_split_bytes {
-            u64::MAX if view.is_upgrading => OLD_SPLIT_BYTES,
-            bytes => bytes,
-        };
+        let split_bytes = view.config.range_split_bytes;
         let copy_bytes = self
             .copy_bytes_max(view, left)
             .min(self.copy_bytes_max(view, right));

@@ -700,12 +700,6 @@ fn a_successor_outlasts_a_restart_and_ends_with_the_drain() {
             successor: successor.into(),
         })
     };
-    let refusal = range.run(replace(1, "n6")).error;
-    assert!(refusal.contains("ctl upgrade finalize"), "{refusal}");
-    range.run(Kind::RaiseVersion(RaiseVersion {
-        version: ClusterVersion::SUCCESSORS.0,
-        sealed: vec![1, 2],
-    }));
     assert!(range.run(replace(1, "n1")).error.contains("itself"));
     assert_eq!(range.run(replace(1, "n6")).error, "");
     assert!(range.run(replace(2, "n1")).error.contains("is draining"));

@@ -214,7 +214,7 @@ pub fn range(range: &RangeInfo) -> Value {
 }
 
 /// The first and the last database from 1 on of which the range holds keys, each with a slot. `None` if it holds none of them, or all
-/// of them together with slots of database 0, as in a cluster that has not migrated.
+/// of them together with slots of database 0.
 fn databases(range: &RangeInfo) -> Option<[(u8, u16); 2]> {
     let (start, end) = (unhex(&range.start)?, unhex(&range.end)?);
     let is_before_end = |key: &[u8]| end.is_empty() || *key < end[..];

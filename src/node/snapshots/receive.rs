@@ -190,10 +190,7 @@ impl SnapshotReceiver {
         size_bytes: u64,
         reservation: &mut DiskReservation<'_>,
     ) -> Result<u64, String> {
-        let wait = match transfer.id {
-            0 => STALL_MAX,
-            _ => STALL_MAX + resume_time(size_bytes),
-        };
+        let wait = STALL_MAX + resume_time(size_bytes);
         let received = self.metrics.snapshot_bytes.of(Direction::Received);
         let mut decoder = Decoder::default();
         let mut stager = self.engine.stage().map_err(|e| e.to_string())?;

@@ -1,7 +1,7 @@
 //! Resumes a snapshot whose stream has broken. Both ends are here: [`deliver`] sends, and a [`Transfer`] receives.
 //!
 //! Chunks are numbered, and name their transfer. After a break the sender asks how many the receiver has, and opens a new stream
-//! behind them. The question is a stream of one chunk whose number is out of turn. Release 0.1.0 refuses it, because it has no envelope.
+//! behind them. The question is a stream of one chunk whose number is out of turn.
 //!
 //! Invariant each-chunk-once: the stager gets each chunk once and in order, even while a broken stream still delivers beside its successor.
 
@@ -135,8 +135,8 @@ impl Transfer {
             let number = chunk.number;
             let (staged_chunks, is_whole) = {
                 let mut given = self.given.lock();
-                // each-chunk-once. Release 0.1.0 has one stream, and no numbers.
-                if number == given.0 || self.id == 0 {
+                // each-chunk-once
+                if number == given.0 {
                     *given = (given.0 + 1, chunk.last);
                     place.send(chunk);
                 } else {
@@ -196,7 +196,7 @@ mod tests {
         Break(usize),
         /// The same, but the next chunk still arrives after the answer to the next stream.
         Late(usize),
-        /// A receiver that has restarted gets it, or one of release 0.1.0.
+        /// A receiver that has restarted gets it.
         Unknown,
         None,
     }
@@ -229,9 +229,6 @@ mod tests {
             chunks: &mut dyn Iterator<Item = SnapshotChunk>,
         ) -> Result<SnapshotAck, String> {
             let (mut chunks, late) = (Vec::from_iter(chunks), self.late.take());
-            if self.transfer.id == 0 {
-                chunks.iter_mut().for_each(|it| it.number = 0);
-            }
             let fault = self.faults.next().unwrap_or(Fault::None);
             match fault {
                 Fault::Break(at) => chunks.truncate(at),
@@ -258,10 +255,10 @@ mod tests {
     }
 
     /// Sends the four chunks of `records`, and checks what is staged. Returns how many chunks have arrived.
-    fn send(id: u64, records: &Records, faults: &[Fault]) -> Result<usize, String> {
+    fn send(records: &Records, faults: &[Fault]) -> Result<usize, String> {
         let runtime = Builder::new_current_thread().enable_time().build().unwrap();
         let (done, outcome) = watch::channel(None);
-        let (transfer, mut chunks) = Transfer::new(id, outcome);
+        let (transfer, mut chunks) = Transfer::new(7, outcome);
         let staged = runtime.spawn(async move {
             let (mut decoder, mut staged) = (Decoder::default(), Records::new());
             while !decoder.is_complete() {
@@ -299,7 +296,7 @@ mod tests {
                 for question in [0, 1] {
                     let [a, b, c] = [first, question, second].map(Fault::Break);
                     let faults = [a, b, Fault::None, c];
-                    assert_eq!(send(7, &records, &faults), Ok(4), "{faults:?}");
+                    assert_eq!(send(&records, &faults), Ok(4), "{faults:?}");
                 }
             }
         }
@@ -308,22 +305,16 @@ mod tests {
     #[test]
     fn a_broken_stream_may_deliver_after_the_question() {
         for at in 1..4 {
-            assert_eq!(send(7, &large(), &[Fault::Late(at)]), Ok(4));
+            assert_eq!(send(&large(), &[Fault::Late(at)]), Ok(4));
         }
     }
 
     #[test]
     fn a_sender_gives_up_if_the_receiver_has_nothing_is_cut_off_or_gets_no_further() {
-        let after_a_break = |faults: &[Fault]| {
-            send(7, &large(), &[&[Fault::Break(2)], faults].concat()).unwrap_err()
-        };
+        let after_a_break =
+            |faults: &[Fault]| send(&large(), &[&[Fault::Break(2)], faults].concat()).unwrap_err();
         assert_eq!(after_a_break(&[Fault::Unknown]), "reset; then unknown");
         assert_eq!(after_a_break(&[Fault::Break(0); 20]), "reset");
         assert!(after_a_break(&[Fault::None, Fault::Break(0)].repeat(20)).starts_with("reset"));
-    }
-
-    #[test]
-    fn the_chunks_of_the_first_release_need_no_numbers() {
-        assert_eq!(send(0, &large(), &[]), Ok(4));
     }
 }

@@ -13,7 +13,7 @@ use rangekv_node::create_initial_ranges;
 use rangekv_node::eviction::Eviction;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::placement::writes::WatchedPlacement;
-use rangekv_proto::{ClusterVersion, EvaluatorId, StoreId};
+use rangekv_proto::{EvaluatorId, StoreId};
 use rangekv_store::config::{Config, DrawElectionTicks};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
@@ -76,16 +76,8 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     let rocks = Arc::new(RocksEngine::open(&state, &config)?);
     membership.with_data(|data| data.check_state(&*rocks))?;
     let shared = Arc::new(StoreShared::default());
-    // reversible-until-finalized. The reference is weak, since `shared` holds snapshots of the engine.
-    let known = Arc::downgrade(&shared);
-    rocks.write_blobs_if(move || {
-        known
-            .upgrade()
-            .is_some_and(|it| it.cluster_version() >= ClusterVersion::BLOB_FILES)
-    });
-    let is_sealed = membership.versions().sealed >= ClusterVersion::STATISTICS;
     let recent = RecentWrites::new(usize::try_from(recent_bytes)?, rand::random());
-    let statistics = Arc::new(Statistics::open(rocks, &RedisModel, is_sealed).with_cache(recent));
+    let statistics = Arc::new(Statistics::open(rocks, &RedisModel).with_cache(recent));
     let engine = with_write_buffer(statistics.clone())?;
     let engine: Arc<dyn StateEngine> = Arc::new(Cached::new(engine, records_bytes, rand::random()));
     let (log, recovered) = SegmentedLog::open(FileDisk::open(&log)?, LogConfig::default())?;

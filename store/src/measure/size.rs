@@ -37,9 +37,9 @@ pub fn split_key(
     (range.contains(&key) && key != range.start).then_some(key)
 }
 
-/// The start and the end of the Redis database of `key`, unless that is or lies in database 0.
+/// The start and the end of the Redis database of `key`, unless that is database 0.
 pub(super) fn database_bounds(key: &[u8]) -> Option<[Bytes; 2]> {
-    let (_, db) = Database::of_key(key).filter(|(_, db)| db.number > 0 && !db.is_interleaved())?;
+    let (_, db) = Database::of_key(key).filter(|(_, db)| db.number > 0)?;
     let span = db.span();
     Some([span.start, span.end])
 }

@@ -10,7 +10,6 @@
 //! - damaged-leads-last: a replica that may have keys in a damaged file leads only if no other voter does, because a leader reads its records.
 
 use super::{Ctx, Replica, Waiter};
-use crate::admin::invalid;
 use crate::engine::Damage;
 use crate::event::Now;
 use crate::{meta, payload};
@@ -19,7 +18,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, INVALID_INDEX};
 use rangekv_proto::internal::admin_command::{Checksum, Rebuild};
 use rangekv_proto::internal::AdminReply;
-use rangekv_proto::{ClusterVersion, StoreId};
+use rangekv_proto::StoreId;
 
 /// A replica asks for a snapshot for so long after the last order, ns.
 const ORDER_NS: u64 = 3_000_000_000;
@@ -58,9 +57,6 @@ impl Replica {
         waiter: Waiter,
         wanted: &Checksum,
     ) {
-        if ctx.cluster < ClusterVersion::CHECKSUMS {
-            return invalid(waiter, "not all stores know checksums yet");
-        }
         // same-entry-same-state
         if self.is_writing_chunks() {
             return self.change_after_slow_writes(ctx, waiter, false);

@@ -31,9 +31,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, View, SEED_STEP};
 use rangekv_model::memory::briefly;
 use rangekv_model::time_budget::used_ns;
-use rangekv_proto::{
-    Body, ClusterVersion, EvaluatorId, RangeDescriptor, ReplySink, RequestError, StoreId,
-};
+use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, ReplySink, RequestError, StoreId};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -298,9 +296,7 @@ impl Replica {
         }
         let in_flight = self.bytes_in_flight();
         let range = self.range;
-        // Without lanes, a door can't repeat a refused write that a later one has passed.
-        let is_behind =
-            ctx.cluster >= ClusterVersion::LANES && self.overlay.bytes() > BACKLOG_BYTES_MAX;
+        let is_behind = self.overlay.bytes() > BACKLOG_BYTES_MAX;
         (in_flight > ctx.config.overlay_bytes_max || is_behind).then(|| {
             let why = format!("{in_flight} bytes of writes in flight in range {range}");
             let error = RequestError::backpressure(why, 50);

@@ -226,11 +226,6 @@ impl<W> LockTable<W> {
         self.units.is_empty() && self.waiting.is_empty() && self.closed.is_empty()
     }
 
-    /// The units that are held, or waited for.
-    pub fn units(&self) -> impl Iterator<Item = &Bytes> {
-        self.units.keys()
-    }
-
     /// The next place, behind all requests that have arrived so far.
     pub fn next_place(&mut self) -> u64 {
         self.last += 1;

@@ -9,7 +9,6 @@ use crate::engine::AppliedState;
 use crate::log::entry_bytes;
 use crate::replica::catch_up::READ_BYTES;
 use crate::replica::Replica;
-use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 use rangekv_proto::backup::read_entries::Stretch;
 use rangekv_proto::backup::{entries, Entries, Held, Led, ReadEntries, ReplicaTerm};
@@ -32,11 +31,7 @@ impl Worker {
         };
         Held {
             replicas: self.replicas.values().map(term).collect(),
-            led: self
-                .replicas
-                .values()
-                .filter_map(led)
-                .collect(),
+            led: self.replicas.values().filter_map(led).collect(),
             time_ms: 0,
             cluster_version: self.shared.cluster_version().0,
         }

@@ -130,11 +130,10 @@ fn draw_command(rng: &mut Rng) -> Bytes {
 fn run(rng: &mut Rng) -> (usize, usize) {
     let (disk, all) = (Arc::new(MemEngine::new()), everything());
     let cache_bytes = 1 << rng.below(16);
-    let open = |is_sealed| {
-        Statistics::open(disk.clone(), &RedisModel, is_sealed)
-            .with_cache(RecentWrites::new(cache_bytes, 1))
+    let open = || {
+        Statistics::open(disk.clone(), &RedisModel).with_cache(RecentWrites::new(cache_bytes, 1))
     };
-    let mut engine = open(true);
+    let mut engine = open();
     let (mut earlier, mut garbage, mut deferred) = ((engine.snapshot(), disk.snapshot()), 0, 0);
     for now_ms in (1_000..2_000).step_by(4) {
         let (span, limit) = (draw_span(rng), 1 + rng.below(5));
@@ -185,14 +184,19 @@ fn run(rng: &mut Rng) -> (usize, usize) {
             }
             26 | 27 => {
                 disk.crash(rng.below(4) as usize);
-                let is_sealed = rng.below(4) > 0;
-                if !is_sealed {
-                    disk.write(&WriteBatch {
+                if rng.below(4) == 0 {
+                    // The journal is damaged, so everything is counted anew.
+                    let mut batch = WriteBatch {
                         delete_ranges: vec![span],
                         ..WriteBatch::default()
-                    });
+                    };
+                    batch.put(
+                        rangekv_store::engine::statistics::journal_key(0),
+                        vec![0x80_u8],
+                    );
+                    disk.write(&batch);
                 }
-                engine = open(is_sealed);
+                engine = open();
             }
             28 | 29 => earlier = (engine.snapshot(), disk.snapshot()),
             30 | 31 => garbage += oracle::check(&engine).len(),
@@ -222,7 +226,7 @@ fn a_stored_summary_spares_the_read_of_a_large_record() {
         engine.write(&batch);
         engine.flush();
     };
-    let open = || Statistics::open(disk.clone(), &RedisModel, true);
+    let open = || Statistics::open(disk.clone(), &RedisModel);
     set(&open(), 2_000);
     // Whoever reads this record counts wrongly.
     set(&*disk, 9_000);
@@ -235,7 +239,7 @@ fn a_stored_summary_spares_the_read_of_a_large_record() {
 fn many_keys_are_counted_in_one_page_and_leave_no_entries() {
     const KEYS: u64 = 60_000;
     let disk = Arc::new(MemEngine::new());
-    let open = || Statistics::open(disk.clone(), &RedisModel, true);
+    let open = || Statistics::open(disk.clone(), &RedisModel);
     let set = |engine: &Statistics, expiry_ms| {
         let mut batch = WriteBatch::default();
         (0..KEYS).for_each(|n| {

@@ -136,7 +136,7 @@ impl Front {
         let follower = Arc::downgrade(&door);
         node.metadata.watch(Box::new(move |set, _| {
             if let Some(door) = follower.upgrade() {
-                door.follow_migration(&set.records);
+                door.follow_databases(&set.records);
             }
         }));
         world.spawn(sentinel::watch(node.clone(), door.clone()));

@@ -293,7 +293,7 @@ impl Node {
         let closed_to_search = closed.clone();
         let search = SearchModel {
             indexes: indexes.clone(),
-            closed: Box::new(move |cluster| closed_to_search.redis(cluster)),
+            closed: Box::new(move || closed_to_search.redis()),
         };
         let placement = Arc::new(WatchedPlacement(Arc::default()));
         let evaluators = Evaluators::new([
@@ -380,9 +380,16 @@ impl Node {
             records: MEMTABLE_RECORDS[(self.seed / 3 % 3) as usize],
             bytes: 8 << 10,
         };
-        // Some starts count everything anew, as after an upgrade.
-        let statistics =
-            Statistics::open(self.engine.clone(), &RedisModel, !seed.is_multiple_of(5));
+        // Some starts find the journal damaged, and count everything anew.
+        if seed.is_multiple_of(5) {
+            let mut batch = rangekv_store::engine::WriteBatch::default();
+            batch.put(
+                rangekv_store::engine::statistics::journal_key(0),
+                vec![0x80_u8],
+            );
+            self.engine.write(&batch);
+        }
+        let statistics = Statistics::open(self.engine.clone(), &RedisModel);
         let statistics = Arc::new(statistics.with_cache(RecentWrites::new(400, seed)));
         // The nemesis stands for the thread that moves the write buffer's records to the engine.
         let state = Arc::new(Buffered::new(statistics.clone(), bounds, seed, || {}));

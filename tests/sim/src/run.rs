@@ -104,7 +104,8 @@ impl RunParameters {
             without.push(Class::Upgrade);
         }
         // Heartbeats bring the list of stores. These report to each other for eviction, and their majority keeps the metadata.
-        let needs_heartbeats = [Clients::Cache, Clients::Restore, Clients::TableJobs].contains(&self.clients);
+        let needs_heartbeats =
+            [Clients::Cache, Clients::Restore, Clients::TableJobs].contains(&self.clients);
         let mut faults = Faults::draw_with(
             self.seed,
             needs_heartbeats.then_some(Class::Placement),

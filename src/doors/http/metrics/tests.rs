@@ -43,7 +43,6 @@ fn all() -> Vec<Family> {
     let engine = Statistics::open(
         std::sync::Arc::new(engine),
         &rangekv_model_redis::RedisModel,
-        true,
     );
     let engine = Cached::new(std::sync::Arc::new(engine), 1 << 16, 0);
     let stream = (rangekv_proto::StoreId(2), true);

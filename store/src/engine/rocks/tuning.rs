@@ -26,8 +26,6 @@ pub(super) struct Tuning {
     seconds: u64,
     /// The options as they were last set.
     options: Vec<(&'static str, String)>,
-    /// Whether values may go to blob files now; `None` = always.
-    allows_blobs: Option<Box<dyn Fn() -> bool + Send>>,
 }
 
 /// What the engine's files hold. Sizes are in bytes.
@@ -89,11 +87,6 @@ impl Usage {
 }
 
 impl RocksEngine {
-    /// Keeps new values out of blob files while `condition` is false.
-    pub fn write_blobs_if(&self, condition: impl Fn() -> bool + Send + 'static) {
-        self.tuning.lock().allows_blobs = Some(Box::new(condition));
-    }
-
     /// To be called about once a second.
     pub(super) fn tune_if_due(&self) {
         let tuning = &mut *self.tuning.lock();
@@ -124,9 +117,8 @@ impl RocksEngine {
             self.flush_in_background();
         }
         let base = usage.base_level_bytes();
-        let writes_blobs = tuning.allows_blobs.as_ref().is_none_or(|allows| allows());
         let options = vec![
-            ("enable_blob_files", writes_blobs.to_string()),
+            ("enable_blob_files", true.to_string()),
             ("max_bytes_for_level_base", base.to_string()),
             (
                 "target_file_size_base",
@@ -229,21 +221,6 @@ mod tests {
             let mut usage = LOADED;
             (usage.blobs, usage.is_top_heavy, usage.free) = (blobs * MIB, is_top_heavy, free * MIB);
             assert_eq!(usage.ttl_seconds(), ttl, "{blobs} {is_top_heavy} {free}");
-        }
-    }
-
-    #[test]
-    fn no_blob_file_is_written_before_it_is_allowed() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let engine = RocksEngine::open(dir.path(), &RocksConfig::default()).expect("it opens");
-        for is_allowed in [false, true] {
-            engine.write_blobs_if(move || is_allowed);
-            engine.tune(&mut engine.tuning.lock()).unwrap();
-            let mut batch = WriteBatch::default();
-            batch.put(vec![1_u8], vec![7_u8; 2048]);
-            engine.write(&batch);
-            engine.compact_range(b"", b"");
-            assert_eq!(engine.stats().blob_bytes > 0, is_allowed);
         }
     }
 

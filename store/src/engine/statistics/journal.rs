@@ -33,8 +33,8 @@ pub(super) struct Journal {
     bytes_left: usize,
 }
 
-/// Release 0.1 reads each key here that ends with a letter as a record of a range.
-fn key(number: u32) -> Vec<u8> {
+/// The key of the journal's record with this number.
+pub fn key(number: u32) -> Vec<u8> {
     [&[0, 0xfc][..], &number.to_be_bytes(), &[0]].concat()
 }
 

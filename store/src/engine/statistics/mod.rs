@@ -20,6 +20,7 @@ mod summaries;
 mod table;
 
 pub use indexes::Found;
+pub use journal::key as journal_key;
 pub use summaries::RecentWrites;
 
 use super::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
@@ -76,13 +77,9 @@ fn summary_at(model: &dyn RecordModel, view: &dyn View, key: &[u8]) -> Summary {
 }
 
 impl Statistics {
-    /// Reads the statistics of `engine`. All writes to it must go through the result. Unless its directory `is_sealed` against programs
-    /// that write without counting, everything is [counted anew](Self::recount).
-    pub fn open(
-        engine: Arc<dyn StateEngine>,
-        model: &'static dyn RecordModel,
-        is_sealed: bool,
-    ) -> Statistics {
+    /// Reads the statistics of `engine`. All writes to it must go through the result. If they are damaged,
+    /// everything is [counted anew](Self::recount).
+    pub fn open(engine: Arc<dyn StateEngine>, model: &'static dyn RecordModel) -> Statistics {
         let read = Journal::read(&*engine.snapshot());
         let it = Statistics {
             engine,
@@ -95,16 +92,14 @@ impl Statistics {
         match read.inspect_err(|error| {
             tracing::warn!(error, "the statistics are lost, and are counted anew")
         }) {
-            Ok((journal, table))
-                if is_sealed || journal.position() == Journal::default().position() =>
-            {
+            Ok((journal, table)) => {
                 *it.state.lock() = State {
                     journal,
                     table: Arc::new(table),
                     ..State::default()
                 };
             }
-            _ => {
+            Err(_) => {
                 it.forget();
                 it.engine.flush();
             }

@@ -15,7 +15,7 @@ use rangekv_model::eval::Evaluator;
 use rangekv_proto::internal::lock_record::{Packed, Participant, Span};
 use rangekv_proto::internal::txn_request::Prepare;
 use rangekv_proto::internal::{IdempotencyRecord, LockRecord};
-use rangekv_proto::{ClusterVersion, RequestError};
+use rangekv_proto::RequestError;
 use std::collections::BTreeMap;
 
 /// Replies of at most so many bytes in all are logged with the locks, so that they outlive their leader.
@@ -82,10 +82,9 @@ impl Task {
         closed: Vec<(Bytes, Bytes)>,
         writes: &Writes,
         model: &dyn Evaluator,
-        (limits, cluster): (Limits, ClusterVersion),
+        limits: Limits,
     ) -> Locks {
-        let packs = cluster >= ClusterVersion::GROUPS
-            && units.len().max(writes.len()) < limits.records_max
+        let packs = units.len().max(writes.len()) < limits.records_max
             && payload::size(writes) + units.keys().map(Bytes::len).sum::<usize>()
                 < limits.bytes_max;
         let mut values = locks::by_unit(writes, |key| model.unit(key).len());

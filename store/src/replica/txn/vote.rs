@@ -341,14 +341,7 @@ impl Task {
             return Change::Impossible(why);
         }
         let closed = [&self.before.closed[..], &touched.spans].concat();
-        let locks = self.lock(
-            (prepare, replies),
-            &units,
-            closed,
-            &all,
-            model,
-            (limits, context.cluster),
-        );
+        let locks = self.lock((prepare, replies), &units, closed, &all, model, limits);
         Change::Prepare(Box::new(locks))
     }
 }

@@ -139,7 +139,7 @@ impl Cluster {
                         point.start
                     }
                 };
-                let mut replay = Replay::of_point(archive, &point, &Mapping::Cluster, from);
+                let mut replay = Replay::of_point(archive, &point, &Mapping::Cluster, from)?;
                 while let Some(changes) = replay.next().await? {
                     verify::apply(changes, &state);
                 }

@@ -186,7 +186,7 @@ impl ExternalStorage for SimStorage {
                 .point(&archive.list(0).await?, Some(job.export_ms))
                 .await?;
             let mapping = Mapping::Tables([(job.table_id, job.table_id)].into());
-            let mut replay = Replay::of_point(&archive, &point, &mapping, point.start);
+            let mut replay = Replay::of_point(&archive, &point, &mapping, point.start)?;
             while let Some(changes) = replay.next().await? {
                 items.extend(changes.writes.into_iter().map(|it| it.0));
             }

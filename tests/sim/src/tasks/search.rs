@@ -154,9 +154,7 @@ impl Clients {
                     Some(indexed_databases(&ranges.node))
                 });
                 if let Some((indexed, indexes)) = heard.await.flatten().zip(indexes.upgrade()) {
-                    indexes
-                        .follow_catalogs(&self.door, DATABASE.layout, &indexed)
-                        .await;
+                    indexes.follow_catalogs(&self.door, &indexed).await;
                 }
             }))
             .await;

@@ -12,9 +12,7 @@ use rangekv_node::world::{Machine, World};
 use rangekv_pd::client::Vitals;
 use rangekv_pd::pace::Pacer;
 use rangekv_proto::internal::{Reads, ReadsReply};
-use rangekv_proto::{
-    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId,
-};
+use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId};
 use rangekv_router::stores::Stores;
 use rangekv_store::event::Event;
 use rangekv_store::reader::LocalReader;
@@ -131,8 +129,8 @@ impl Stores for SimMachine {
             .emit(Effect::Call(store, call, sink.clone(), token));
     }
 
-    fn cluster_version(&self) -> ClusterVersion {
-        self.shared.cluster_version()
+    fn reaches_nodes(&self) -> bool {
+        true
     }
 
     fn read_local(

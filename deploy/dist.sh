@@ -2,8 +2,9 @@
 # Packs a binary as a tarball and a Debian package, with checksums: dist.sh [--allow-rpath] BINARY OUTDIR
 #
 # Both hold the stripped binary, the systemd unit and its settings, completions, manual pages and licences. Earlier
-# results in OUTDIR are replaced. File times are SOURCE_DATE_EPOCH (default: the day of the release in CHANGELOG.md),
-# so the same binary gives the same bytes. Needs binutils, dpkg-dev, python3 and cargo.
+# results in OUTDIR are replaced. File times are SOURCE_DATE_EPOCH (default: the day of the release in CHANGELOG.md,
+# or for a version with -dev that of the last release), so the same binary gives the same bytes.
+# Needs binutils, dpkg-dev, python3 and cargo.
 #
 # A binary that loads libraries from a build directory runs on no other machine, and is refused. Only tests pack such
 # a binary, with --allow-rpath.
@@ -105,7 +106,9 @@ library_packages() {
 
 $allow_rpath || check_portable
 version=$("$binary" version | awk 'NR == 1 { print $2 }')
-released=$(sed -n "s/^## $version (\(.*\))\$/\1/p" "$repository/CHANGELOG.md")
+heading=$version
+[[ $version != *-dev ]] || heading='[^ ]*'
+released=$(sed -n "/^## $heading (\(.*\))\$/{s//\1/p;q}" "$repository/CHANGELOG.md")
 [ -n "$released" ] || die "CHANGELOG.md has no heading '## $version (YYYY-MM-DD)'"
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(date --utc --date="$released" +%s)}
 export SOURCE_DATE_EPOCH

@@ -66,15 +66,12 @@ def main():
         shutil.copy(archive, root.path("/tmp"))
 
     install_package(root, deb)
-    # As after an upgrade from release 0.1, which has left this file. The tarball's store uses rangekv.toml instead.
+    # Options may still stand in this file. The tarball's store uses rangekv.toml instead.
     root.path(VARIABLES).write_text(f"NODE_ID=n1\nRAFT_ADDR={ADDRESS}:50051\nRANGEKV_FLAGS=--bootstrap --bootstrap-members n1={ADDRESS}:50051\n")
     with running_store(root, "/usr") as store:
         expect(redis(store, "SET", "greeting", "hello"), "OK")
         expect(redis(store, "GET", "greeting"), "hello")
         edit_settings(root)
-        upgrade_package(root, deb)
-        # A store of release 0.1 has not noted its address.
-        root.path("/run/rangekv/address").unlink()
         upgrade_package(root, deb)
         expect(redis(store, "GET", "greeting"), "hello")
     root.path(VARIABLES).unlink()

@@ -43,7 +43,7 @@ fn the_data_of_each_release_is_read() {
     run_upgrade_script("fixtures.py", &[]);
 }
 
-/// The next release needs this, and no other test opens a fixture with an archive until then.
+/// The next release needs this.
 #[test]
 #[ignore = "long tier"]
 fn a_fixture_is_made_of_this_program_as_of_the_last_release() {

@@ -21,9 +21,7 @@ from lab import access_key  # noqa: E402
 
 # `read` leaves this database out, and all tables and users whose names begin so.
 SCRATCH_DB, SCRATCH = 9, "scratch"
-# It also leaves out these, which have the load that checks the migration.
-MIGRATING = 2, 8, 14
-# These get each type. The fixture of 0.1.0 has only the first, and two strings in database 3.
+# These get each type.
 FILLED = 0, 1, 15
 # The year 2100.
 FAR_MS = 4_102_444_800_000
@@ -53,12 +51,6 @@ def check_unfinalized(node, version):
     """All nodes run today's program, and the cluster refuses what the release of `version` could not read."""
     until("the upgrade can be finalized", lambda: upgrade(node)["state"] == "ready")
     assert cluster_version(node) == version
-    if version < 9:
-        hint = "rangekv ctl upgrade finalize"
-        assert "JSON and search" in node.ctl("upgrade status")
-        refused(hint, commands(node), "JSON.SET", "document", "$", 1)
-        refused(hint, commands(node), "ACL", "SETUSER", "shop", "-@search")
-        assert hint in node.ctl("key set reader --allow read,backup:orders", 1)
 
 
 def finalize(node):
@@ -76,7 +68,14 @@ def fill(node, after=0):
         FILLS[version](node)
 
 
-def fill_8(node):
+def fill_13(node):
+    fill_users(node)
+    fill_databases(node)
+    fill_tables(tables(node))
+    fill_modules(node)
+
+
+def fill_users(node):
     Path("certs").mkdir(exist_ok=True)
     Path("certs/dynamo-credentials").write_text(node.ctl("key create default --allow all:*"))
     node.ctl("key create reader --allow read:orders")
@@ -84,11 +83,13 @@ def fill_8(node):
     call = commands(node)
     call("ACL", "SETUSER", "shop", "on", ">hunter2", "~cart:*", "%R~plain", "&news", "+@all", "-@dangerous")
     call("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('length', function(keys) return redis.call('STRLEN', keys[1]) end)")
+
+
+def fill_databases(node):
     for db in FILLED:
         fill_redis(commands(node, db))
         commands(node, db)("SET", "database", db)
     commands(node, 3)("MSET", "plain", "of database 3", "only here", 3)
-    fill_tables(tables(node))
 
 
 def fill_redis(call):
@@ -163,7 +164,7 @@ def transact_once(client):
     client.transact_write_items(TransactItems=[{"Update": add | {"Key": order(n)}} for n in (0, 1)], ClientRequestToken="once")
 
 
-def fill_9(node):
+def fill_modules(node):
     call = commands(node)
     call("JSON.SET", "document", "$", '{"z":[1,2.5,null],"a":{"text":"žluť"}}')
     call("FT.CREATE", "numbers", "ON", "HASH", "PREFIX", 1, "hash:", "SCHEMA", "f1", "NUMERIC")
@@ -173,23 +174,18 @@ def fill_9(node):
     assert call("XNACK", "stream:idempotent", "workers", "FAIL", "IDS", 1, entry) == 1
     assert call("XADD", "stream:idempotent", "IDMP", "producer", "first", "*", "n", 1) == entry
     assert call("JSON.GET", "document", "$.z[1]") == b"[2.5]"
-    # The index is built from hashes of version 8.
-    until("the index is built", lambda: call("FT.SEARCH", "numbers", "@f1:[1 1]", "NOCONTENT")[0] == 2)
+    commands(node, FILLED[-1])("FT.CREATE", "numbers", "ON", "HASH", "PREFIX", 1, "hash:", "SCHEMA", "f1", "NUMERIC")
+    for db in 0, FILLED[-1]:
+        until("the index is built", lambda: commands(node, db)("FT.SEARCH", "numbers", "@f1:[1 1]", "NOCONTENT")[0] == 2)
 
 
-def fill_13(node):
-    call = commands(node, 13)
-    call("SET", "plain", "in a span of its own")
-    call("SADD", "set:large", *(f"m{n}" for n in range(600)))
-
-
-FILLS = {8: fill_8, 9: fill_9, 13: fill_13}
+FILLS = {13: fill_13}
 
 
 def read(node):
     """All that clients can see, as a map from names to JSON."""
     call, client, found = commands(node), tables(node), {}
-    for db in set(range(16)) - {SCRATCH_DB, *MIGRATING}:
+    for db in set(range(16)) - {SCRATCH_DB}:
         in_db = commands(node, db)
         found |= {f"database {db}, key {key!r}": read_key(in_db, key) for key in in_db("KEYS", "*")}
     found["functions"] = call("FUNCTION", "LIST", "WITHCODE"), call("FCALL", "length", 1, "plain")
@@ -199,8 +195,8 @@ def read(node):
     refused("NoPermission", shop, "SET", "plain", "")
     found["access keys"] = json.loads(node.ctl("--json key list"))
     found["settings"] = node.ctl("config get max-store-down-time")
-    if call("EXISTS", "document"):
-        found["search"] = until("the index is built", lambda: sorted(call("FT.SEARCH", "numbers", "@f1:[1 1]", "NOCONTENT")[1:]))
+    for db in 0, FILLED[-1]:
+        found[f"search in database {db}"] = until("the index is built", lambda: sorted(commands(node, db)("FT.SEARCH", "numbers", "@f1:[1 1]", "NOCONTENT")[1:]))
     for name in client.list_tables()["TableNames"]:
         if not name.startswith(SCRATCH):
             found |= read_table(node, client, name)
@@ -300,8 +296,8 @@ def change_redis(call):
 
 
 def change(node):
-    """Writes to the values of `fill_8`, in the layouts that they have."""
-    for db in FILLED if commands(node)("EXISTS", "database") else [0]:
+    """Writes to the values of `fill_13`, in the layouts that they have."""
+    for db in FILLED:
         change_redis(commands(node, db))
     assert commands(node, 3)("INCR", "only here") == 4
     client = tables(node)

@@ -1,4 +1,4 @@
-"""Opens the data of each release with today's program, and checks every value: fixtures.py BINARY [FILE.tar.xz ...]
+"""Opens the data of each supported release with today's program, and checks every value: fixtures.py BINARY [FILE.tar.xz ...]
 
 `make_fixture.py` has made the files in releases/. They are never made anew. The nodes' clocks are set back to the time
 of a fixture, because the records of streams last a day, and the tokens of transactions ten minutes.
@@ -6,16 +6,18 @@ of a fixture, because the records of streams last a day, and the tokens of trans
 
 import datetime
 import json
+import re
 import shutil
 import sys
 import tarfile
 import time
+import zlib
 from pathlib import Path
 
 import botocore.auth
 
 import contents
-from clusters import Node, rangekv, run, until
+from clusters import PATIENCE, Node, rangekv, run, until
 
 RELEASES = Path(__file__).resolve().parent / "releases"
 
@@ -37,14 +39,10 @@ def start(node, flags, clock):
 def check_directory(directory, fixture):
     node, clock = Node("n1"), clock_at(fixture["made_at"])
     directory.rename(node.name)
-    # A fixture without an archive is of a release without backups.
-    gets_backup = directory.name == "stopped" and not (directory.parent / "archive").exists()
-    start(node, f"--backup-to {Path('backup').resolve()}" if gets_backup else "", clock)
+    start(node, "", clock)
     version = until("the cluster has a version", lambda: contents.cluster_version(node))
     if version < max(contents.FILLS):
         contents.check_unfinalized(node, version)
-    if gets_backup:
-        contents.refused("the backup has not begun", contents.commands(node), "SAVE")
     if directory.name == "killed":
         contents.finalize(node)
     else:
@@ -53,19 +51,38 @@ def check_directory(directory, fixture):
     contents.transact_once(contents.tables(node))
     contents.compare(contents.read(node), fixture["contents"])
     contents.change(node)
-    if gets_backup:
-        until("SAVE stores a restore point", lambda: contents.commands(node)("SAVE"))
-        assert contents.commands(node)("LASTSAVE") > 0
     node.stop()
     shutil.rmtree(node.name)
-    if gets_backup:
-        shutil.rmtree("backup")
+
+
+def files_of(directory):
+    return {path: (path.stat().st_mtime_ns, path.is_file() and path.read_bytes()) for path in directory.rglob("*")}
+
+
+def check_old_versions_are_refused(directory):
+    """The directory as release 0.1.0 marks it, as a finalization has sealed it, and as it is while its databases migrate."""
+    node = Node("n1")
+    copy = Path(shutil.copytree(directory, node.name))
+    text = (copy / "IDENTITY").read_bytes()
+    head, rest = text[:text.rindex(b"crc32 ")].split(b"\n", 1)
+    for version, sealed in (8, 8), (8, 13), (12, 13):
+        body = head.rsplit(b" ", 1)[0] + b" %d\n" % sealed + re.sub(rb'"cluster_version":\d+', b'"cluster_version":%d' % version, rest)
+        (copy / "IDENTITY").write_bytes(body + b"crc32 %08x\n" % zlib.crc32(body))
+        before = files_of(copy)
+        node.start(f"--id {node.name}")
+        assert node.process.wait(PATIENCE) != 0
+        assert f"has cluster version {version}," in node.log() and "under release 0.2.0 first" in node.log(), node.log()
+        assert files_of(copy) == before
+    shutil.rmtree(copy)
 
 
 def check_archive(archive, fixture):
     node, clock = Node("restored"), clock_at(fixture["made_at"])
     rangekv(f"backup verify --deep --from {archive}", **clock)
     start(node, f"--bootstrap --bootstrap-members {node.name}={node.address()}", clock)
+    if "old_point" in fixture:
+        refusal = rangekv(f"restore --at {fixture['old_point']} --from {archive} --endpoints {node.address()}", 1, **clock)
+        assert "is of cluster version 12" in refusal, refusal
     rangekv(f"restore --users --from {archive} --endpoints {node.address()}", **clock)
 
     def restored(values):
@@ -81,18 +98,18 @@ def check():
     changelog = (RELEASES.parents[2] / "CHANGELOG.md").read_text().splitlines()
     released = [line.split()[1] for line in changelog if line.startswith("## ") and line != "## Unreleased"]
     # The commit that makes a release can't name itself, so the newest release gets its fixture in the next commit.
-    wanted = released if "## Unreleased" in changelog else released[1:]
-    assert set(wanted) <= set(versions), f"CHANGELOG.md has the releases {released}, and releases/commits.txt has {versions}"
-    for file in sys.argv[2:] or [RELEASES / f"{version}.tar.xz" for version in versions]:
+    last = released[0 if "## Unreleased" in changelog else 1]
+    assert last in versions and (RELEASES / f"{last}.tar.xz").exists(), f"release {last} has no fixture: see tests/upgrade/README.md"
+    for file in sys.argv[2:] or sorted(RELEASES.glob("*.tar.xz")):
         unpacked = Path("unpacked").resolve()
         with tarfile.open(file) as packed:
             packed.extractall(unpacked)
         shutil.copytree(unpacked / "certs", "certs", dirs_exist_ok=True)
         fixture = json.loads((unpacked / "fixture.json").read_text())
+        check_old_versions_are_refused(unpacked / "killed")
         for name in "killed", "stopped":
             check_directory(unpacked / name, fixture)
-        if (unpacked / "archive").exists():
-            check_archive(unpacked / "archive", fixture)
+        check_archive(unpacked / "archive", fixture)
         shutil.rmtree(unpacked)
         print(f"{Path(file).name}: {len(fixture['contents'])} values are as the release has read them")
 

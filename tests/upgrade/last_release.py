@@ -2,16 +2,13 @@
 
 Four stores are replaced one after the other under a checked load, and one of them goes back once. While the cluster has both
 programs, each of them leads all ranges in turn, and serves the clients of the other. Then all stores run today's program, all go back to the
-release, and all are upgraded again. At the end the upgrade is finalized, and the databases migrate.
+release, and all are upgraded again. At the end the upgrade is finalized.
 """
 
-import collections
 import itertools
 import json
-import math
 import random
 import shlex
-import subprocess
 import sys
 import time
 import urllib.request
@@ -23,7 +20,7 @@ import redis
 
 import contents
 from clusters import BINARY, PATIENCE, Clients, Cluster, Node, index, items, put, run, until, wait_for_table
-from contents import MIGRATING, SCRATCH, SCRATCH_DB
+from contents import SCRATCH, SCRATCH_DB
 
 RELEASE = sys.argv[2]
 ACCOUNTS, BALANCE = 6, 100
@@ -163,65 +160,6 @@ class Load:
             assert [old for _, old, _ in changes] == [None] + [new for _, _, new in changes[:-1]], changes
 
 
-class MigrationLoad:
-    """Clients of the databases that migrate. They begin before the upgrade is finalized."""
-
-    SCRIPT = "redis.call('INCR', KEYS[1]) redis.call('SELECT', ARGV[1]) return redis.call('INCR', KEYS[1])"
-
-    def __init__(self, nodes):
-        self.redis = {db: [contents.commands(node, db, redis.Redis).__self__ for node in nodes] for db in MIGRATING}
-        self.functions = [self.checked(it) for it in (self.count, self.move, self.script)]
-        # By function: its last count, and how many of its requests have had an unknown outcome.
-        self.counts, self.unknown = collections.Counter(), collections.Counter()
-        # No request that begins after this time may fail.
-        self.strict_from, self.longest_wait = math.inf, 0
-        self.redis[MIGRATING[0]][0].hset("moved", "count", 0)
-        self.blocked = redis.Connection(host=nodes[0].host, port=nodes[0].ports["Redis"], db=MIGRATING[0], protocol=2, socket_timeout=PATIENCE)
-        self.blocked.send_command("BLPOP", "awaited", 0)
-
-    def checked(self, function):
-        """`function` adds one to its counter, and returns the sum."""
-        def call():
-            time.sleep(0.02)
-            name, began = function.__name__, time.monotonic()
-            try:
-                count = function()
-            except redis.RedisError as error:
-                assert began < self.strict_from, f"{name}: {error!r}"
-                self.unknown[name] += 1
-                raise
-            skipped = count - self.counts[name] - 1
-            assert 0 <= skipped <= self.unknown[name], f"{name}: {count} follows {self.counts[name]}"
-            self.counts[name], self.unknown[name] = count, self.unknown[name] - skipped
-            if time.monotonic() >= self.strict_from:
-                self.longest_wait = max(self.longest_wait, time.monotonic() - began)
-        return call
-
-    def count(self):
-        return random.choice(self.redis[MIGRATING[2]]).incr("counter")
-
-    def move(self):
-        """Takes a hash to another database, counts there, and takes it back."""
-        home, away, _ = MIGRATING
-        multi = random.choice(self.redis[home]).pipeline()
-        multi.move("moved", away).select(away).hincrby("moved", "count").move("moved", home).select(home)
-        left, _, count, returned, _ = multi.execute()
-        assert left == returned == 1, (left, returned)
-        return count
-
-    def script(self):
-        return random.choice(self.redis[MIGRATING[1]]).eval(self.SCRIPT, 1, "scripted", MIGRATING[2])
-
-    def check_end(self, node):
-        first, second, third = (contents.commands(node, db) for db in MIGRATING)
-        assert int(second("GET", "scripted")) == int(third("GET", "scripted")) == self.counts["script"]
-        assert int(first("HGET", "moved", "count")) == self.counts["move"] and int(third("GET", "counter")) == self.counts["count"]
-        first("RPUSH", "awaited", "at last")
-        assert self.blocked.read_response() == [b"awaited", b"at last"]
-        assert [call("DBSIZE") for call in (first, second, third)] == [1, 1, 2]
-        print(f"{self.counts.total()} writes across the migration; the longest has waited {self.longest_wait:.2f} s")
-
-
 def is_retryable(error):
     if isinstance(error, botocore.exceptions.ClientError):
         return error.response["Error"]["Code"] in RETRYABLE_DYNAMO or "TransactionConflict" in str(error)
@@ -269,6 +207,10 @@ def check_between(one, other):
     until("the user is known", lambda: contents.commands(other, username=name, password="secret")("PING"))
     sha = here("SCRIPT", "LOAD", f"return '{name}'")
     assert there("EVALSHA", sha, 0) == name.encode()
+    # The script of a tracking client carries its user's rights to the leader.
+    with contents.commands(one, SCRATCH_DB, single_connection_client=True).__self__ as tracking:
+        assert tracking.execute_command("CLIENT", "TRACKING", "ON")
+        assert tracking.execute_command("EVAL", "return redis.call('SCARD', KEYS[1])", 1, name) == 3
     with there.__self__.pubsub() as subscriber:
         subscriber.subscribe(name)
         assert subscriber.get_message(timeout=PATIENCE)["type"] == "subscribe"
@@ -321,17 +263,6 @@ def check_finalize_is_refused(asked, node):
     assert f"{node.name} (" in asked.ctl("upgrade finalize", 1)
 
 
-def check_ctl_passes_over(old, new):
-    """Today's `ctl` has a command that the release lacks."""
-    def ask(*nodes):
-        endpoints = ",".join(node.address() for node in nodes)
-        return subprocess.run([BINARY, "ctl", "--endpoints", endpoints, "upgrade", "status"], capture_output=True, text=True, check=False)
-
-    refused, answered = ask(old), ask(old, new)
-    assert refused.returncode == 1 and "it runs an older release" in refused.stderr, refused
-    assert answered.returncode == 0 and f"{old.name} (" in answered.stdout, answered
-
-
 def check_rollback(cluster, clients, before, expected):
     """All nodes run today's program. They all go back to the release, and are upgraded again. Returns the data as it is then."""
     n1, n2, joined = *cluster.nodes[:2], Node("n5")
@@ -339,13 +270,8 @@ def check_rollback(cluster, clients, before, expected):
     cluster.join(joined)
     until("the new node is ready", lambda: joined.http("status", "GET /ready")[0] == 200)
     cluster.lead_all(joined)
-    # The release must ignore this record of range 1.
-    cluster.order("config set auto-finalize off")
     contents.compare(contents.read(joined), expected)
     contents.fill_redis(contents.commands(n1, 4))
-    # The release takes a store's own records with these last letters for those of ranges. The statistics have records for such keys.
-    for key in "item", "box":
-        contents.commands(n1, 4)("SET", key, key * 1000, "PXAT", contents.FAR_MS)
     check_between(n1, joined)
     expected = contents.read(n1)
     cluster.lead_all(n1)
@@ -362,14 +288,12 @@ def check_rollback(cluster, clients, before, expected):
     cluster.restart(joined, RELEASE)
     for node in cluster.nodes[:-1]:
         cluster.replace(node, RELEASE)
-        assert before >= 9 or not list(node.dir.glob("state/db/*.blob")), f"{node.name} has blob files"
     for leader in joined, n1:
         cluster.lead_all(leader)
         contents.compare(contents.read(leader), expected)
     check_between(n1, joined)
-    # The statistics miss these writes.
     contents.change_redis(contents.commands(n2, 4))
-    assert contents.commands(n2, 4)("DEL", "item", "expires") == 2
+    assert contents.commands(n2, 4)("DEL", "expires") == 1
     contents.fill_redis(contents.commands(n2, 6))
     expected = contents.read(n2)
     clients.wait()
@@ -406,7 +330,6 @@ def check():
         clients.wait()
         if newest > before:
             check_finalize_is_refused(n1, n4)
-            check_ctl_passes_over(n4, n1)
 
         # The release reads what today's program has written, as a follower and as the leader.
         cluster.replace(n2, RELEASE)
@@ -417,17 +340,11 @@ def check():
         for node in n2, n4:
             cluster.replace(node, BINARY)
         expected = check_rollback(cluster, clients, before, expected)
-        migrating = MigrationLoad([n1, n2, n3])
-        with Clients(*migrating.functions) as others:
-            others.wait()
-            migrating.strict_from = time.monotonic()
-            contents.finalize(n4)
-            for node in cluster.nodes:
-                until("the cluster version rises", lambda: version_at(node) == newest)
-            others.wait(20)
-        migrating.check_end(n4)
+        contents.finalize(n4)
+        for node in cluster.nodes:
+            until("the cluster version rises", lambda: version_at(node) == newest)
         clients.wait(20)
-    strange = [repr(error) for error in clients.failed + others.failed if not is_retryable(error)]
+    strange = [repr(error) for error in clients.failed if not is_retryable(error)]
     assert not strange, strange
     load.check_end(n4)
     print(f"cluster version {before}, then {newest}; {sum(clients.done)} checked operations, {len(clients.failed)} retryable errors")

@@ -3,7 +3,7 @@
 The file holds:
     killed/         the data directory of a store after SIGKILL. Its latest writes are only in the Raft log
     stopped/        the same store after SIGTERM. All writes are in the state engine
-    archive/        a backup, if the program can write one
+    archive/        a backup
     certs/          the access key for DynamoDB
     fixture.json    the time, and all contents as this program has read them
 """
@@ -23,9 +23,6 @@ sys.argv[1:] = [os.path.abspath(path) for path in sys.argv[1:]]
 import contents  # noqa: E402
 from clusters import Cluster, run, until  # noqa: E402
 
-# The first cluster version with backups.
-BACKUPS = 9
-
 
 def make():
     cluster = Cluster("n", 1)
@@ -37,13 +34,12 @@ def make():
     shutil.copytree(node.name, "killed")
     cluster.start(node)
     contents.compare(until("the store is back", lambda: contents.read(node)), written)
-    if contents.cluster_version(node) >= BACKUPS:
-        cluster.ask(f"backup create --to {Path('archive').resolve()}")
+    cluster.ask(f"backup create --to {Path('archive').resolve()}")
     node.stop()
     shutil.copytree(node.name, "stopped")
     Path("fixture.json").write_text(json.dumps({"made_at": time.time(), "contents": written}, sort_keys=True))
     with tarfile.open(sys.argv[2], "w:xz", preset=9) as packed:
-        for name in filter(os.path.exists, ["killed", "stopped", "archive", "certs", "fixture.json"]):
+        for name in "killed", "stopped", "archive", "certs", "fixture.json":
             packed.add(name, filter=only_data)
     print(f"{sys.argv[2]}: {len(written)} values in {os.path.getsize(sys.argv[2])} bytes")
 

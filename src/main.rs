@@ -1,36 +1,28 @@
-//! The `rangekv` binary: reads the command line and hands over.
+//! The `rangekv` binary: reads the command line, and hands over to a command of [`rangekv_cli`] or starts a node.
+//!
+//! [`entry`] gives a node's process a runtime, a log and signals. [`process`] runs the node from its start to its end: first its
+//! [`ports`] are opened, last its [`doors`] for clients, as many as the limit of open [`files`] allows.
 
 #![allow(
     clippy::disallowed_methods,
     reason = "the shell: owns sockets, disks, threads and clocks, see clippy.toml"
 )]
 
-mod backup;
-mod cli;
-mod ctl;
-mod start;
+mod entry;
+mod process;
 
+mod audit;
 mod doors;
-mod node;
-mod secure;
+mod files;
+mod password;
+mod ports;
+mod security;
 
-mod clock;
-mod container;
-mod pages;
-mod procfs;
-mod recent_log;
-mod terminal;
-mod trace;
-
-use cli::config::ConfigFile;
-use cli::start::Start;
-use cli::{Cli, Command};
+use rangekv_cli::config::ConfigFile;
+use rangekv_cli::start::Start;
+use rangekv_cli::terminal::{exit_code, output, Invalid};
+use rangekv_cli::{self as cli, backup_restore, ctl, import_export, Cli, Command};
 use std::process::ExitCode;
-use terminal::{exit_code, output, Invalid};
-
-/// The load generator and the servers' doors allocate many small buffers on several threads.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let (command, file) = match Cli::from_arguments(std::env::args_os()) {
@@ -43,10 +35,10 @@ fn main() -> ExitCode {
         Command::Demo(args) => cli::demo::demo(&args),
         Command::Cert(args) => cli::cert::cert(args),
         Command::Ctl(args) => ctl::ctl(&args),
-        Command::Backup(args) => backup::backup(&args),
-        Command::Restore(args) => backup::restore(&args),
-        Command::Import(args) => backup::transfer::import(&args),
-        Command::Export(args) => backup::transfer::export(&args),
+        Command::Backup(args) => backup_restore::backup(&args),
+        Command::Restore(args) => backup_restore::restore(&args),
+        Command::Import(args) => import_export::import(&args),
+        Command::Export(args) => import_export::export(&args),
         Command::Probe(args) => ctl::probe(&args),
         Command::Bench(args) => rangekv_bench::main(&args, |figures| output::print(figures)),
         Command::Completions { shell } => exit_code(output::print(cli::completions(shell))),
@@ -66,7 +58,7 @@ fn run(plan: Result<Start, Invalid>, file: Option<ConfigFile>) -> ExitCode {
         (Err(invalid), None) => return invalid.exit(),
     };
     match start.settle() {
-        Ok(()) => start::start(start.options, start.log_format),
+        Ok(()) => entry::start(start.options, start.log_format),
         Err(why) => exit_code(Err(why)),
     }
 }

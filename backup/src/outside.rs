@@ -1,4 +1,4 @@
-//! The traits through which backups reach clocks, stores and objects. The binary implements them with gRPC and
+//! The traits through which backups reach clocks, stores and objects. The crate `runtime` implements them with gRPC and
 //! `object_store`, the simulation with its own network.
 //!
 //! Every call ends within a bounded time. An error is a sentence for people.

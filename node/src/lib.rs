@@ -1,6 +1,6 @@
 //! All that a node decides outside its replicas: async code without a clock, a socket or a thread of its own.
 //!
-//! It meets the outside through the traits of [`world`]. The binary implements them with tokio, and the simulation with its
+//! It meets the outside through the traits of [`world`]. The crate `runtime` implements them with tokio, and the simulation with its
 //! schedule. So seeds run this very code under faults, as FoundationDB runs its server in its simulator.
 //!
 //! In reading order:

@@ -1,4 +1,4 @@
-//! The traits through which a node meets the outside. `src/node/world.rs` implements them for a real process, and
+//! The traits through which a node meets the outside. `runtime/src/world.rs` implements them for a real process, and
 //! `tests/sim/src/world/` for the simulation.
 //!
 //! A process has its [`World`] and its [`Files`] from the start. A member of a cluster also has a [`Machine`], and reaches all stores

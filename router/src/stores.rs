@@ -1,4 +1,4 @@
-//! The trait through which the router reaches stores. The binary implements it with workers and
+//! The trait through which the router reaches stores. The crate `runtime` implements it with workers and
 //! streams, the simulation with its network.
 
 use bytes::Bytes;

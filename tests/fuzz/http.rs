@@ -1,8 +1,8 @@
 //! Bytes at a port for HTTP/1: requests, and what the doors read in their heads and bodies. No signature is accepted.
 
-use crate::doors::dynamo::{body, signature};
-use crate::doors::http::query::Query;
-use crate::doors::kv;
+use crate::frontend::dynamo::{body, signature};
+use crate::frontend::http::query::Query;
+use crate::frontend::kv;
 use crate::pages::Pages;
 use axum::body::Body;
 use axum::http::request::Parts;

@@ -19,9 +19,9 @@ pub mod search;
 #[cfg(test)]
 mod grammar;
 
-// The binary has no library, and it needs RocksDB. So its parsers are included, under the names that they have there.
-#[path = "../../src/doors"]
-mod doors {
+// These crates need RocksDB, which `cargo fuzz` would compile. So their parsers are included.
+#[path = "../../frontend/src"]
+mod frontend {
     pub mod dynamo {
         pub mod body;
         pub mod signature;
@@ -35,7 +35,7 @@ mod doors {
         pub mod request;
     }
 }
-#[path = "../../src/pages.rs"]
+#[path = "../../runtime/src/pages.rs"]
 mod pages;
 
 // Clusters in memory.

@@ -20,7 +20,7 @@ fn the_stacks_of_a_silent_store_and_the_metrics_of_the_others_are_kept() {
     for (file, expected) in [
         ("summary.txt", "n3: does not answer"),
         ("n3.stacks.txt", "\"worker\""),
-        ("n3.stacks.txt", "node/worker/"),
+        ("n3.stacks.txt", "/worker_threads/"),
         ("n3.threads.txt", "worker: T (stopped)"),
         ("n3.log", "the data directory is empty"),
         ("n1.threads.txt", " worker: "),

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The crates of this workspace that each crate may depend on. Only the doors, backups and the binary know Redis or DynamoDB, so a
+/// The crates of this workspace that each crate may depend on. Only the doors, backups and the shell know Redis or DynamoDB, so a
 /// change to a command rebuilds neither the engine nor the other model.
 const EDGES: &[(&str, &[&str])] = &[
     ("proto", &[]),
@@ -79,60 +79,15 @@ const EDGES: &[(&str, &[&str])] = &[
     ("tests/testing", &[]),
 ];
 
-/// Which modules of the binary a module of it may know: `cli` → `start` → `doors` → `node`, and some
-/// helpers. `main.rs` may know all.
-const MODULES: &[(&str, &[&str])] = &[
-    (
-        "cli",
-        &[
-            "backup",
-            "ctl",
-            "start",
-            "node",
-            "trace",
-            "container",
-            "terminal",
-            "pages",
-            "secure",
-        ],
-    ),
-    ("ctl", &["node", "container", "terminal", "secure", "clock"]),
-    (
-        "start",
-        &[
-            "backup",
-            "doors",
-            "node",
-            "trace",
-            "terminal",
-            "pages",
-            "secure",
-            "recent_log",
-        ],
-    ),
-    ("backup", &["ctl", "node", "terminal", "clock"]),
-    (
-        "doors",
-        &[
-            "node",
-            "trace",
-            "clock",
-            "procfs",
-            "pages",
-            "secure",
-            "recent_log",
-        ],
-    ),
-    ("node", &["trace", "clock", "procfs", "pages", "secure"]),
-    ("trace", &["clock"]),
-    ("secure", &[]),
-    ("container", &[]),
-    ("terminal", &[]),
-    ("clock", &[]),
-    ("procfs", &[]),
-    ("recent_log", &[]),
-    ("pages", &[]),
+/// The crates that make a process of those in [`EDGES`], from the lowest. Each may depend on all of those, and on these.
+const SHELL_EDGES: &[(&str, &[&str])] = &[
+    ("runtime", &[]),
+    ("frontend", &["runtime"]),
+    ("cli", &["runtime"]),
 ];
+
+/// The most lines of the binary's own crate. Cargo can compile nothing beside it.
+const BINARY_LINES_MAX: usize = 3_000;
 
 /// Crates whose sources are pure, and the files in them that are not.
 const PURE: &[(&str, &[&str])] = &[
@@ -179,6 +134,13 @@ fn crates_know_only_what_lies_below_them() {
             }
         }
     }
+    let is_shell = |name: &String| SHELL_EDGES.iter().any(|(shell, _)| shell == name);
+    for (name, may_know) in SHELL_EDGES {
+        let known = our_dependencies(&read(&root().join(name).join("Cargo.toml")));
+        let unexpected = |other: &&String| is_shell(other) && !may_know.contains(&other.as_str());
+        let others = known.iter().filter(unexpected);
+        wrong.extend(others.map(|other| format!("{name}/Cargo.toml depends on {other}")));
+    }
     assert_none(wrong);
 }
 
@@ -194,11 +156,7 @@ fn every_crate_has_its_place() {
         .split(',')
         .map(|name| name.trim().trim_matches('"'))
         .collect();
-    let placed: BTreeSet<&str> = EDGES
-        .iter()
-        .map(|(name, _)| *name)
-        .chain(["tests/sim"])
-        .collect();
+    let placed: BTreeSet<&str> = crates().collect();
     assert_eq!(
         members, placed,
         "a new crate is a new edge: decide which others it may know"
@@ -210,7 +168,7 @@ fn every_crate_has_its_place() {
 #[test]
 fn tests_of_a_crate_are_one_program() {
     let mut wrong = Vec::new();
-    for name in EDGES.iter().map(|(name, _)| *name).chain(["tests/sim"]) {
+    for name in crates() {
         let folder = root().join(name).join("tests");
         if !folder.exists() {
             continue;
@@ -255,33 +213,13 @@ fn the_binary_needs_every_feature_that_any_crate_needs() {
 }
 
 #[test]
-fn modules_know_only_what_lies_below_them() {
-    let folder = root().join("src");
-    let mut wrong = Vec::new();
-    for path in files(&folder).iter().filter(|path| is_rust(path)) {
-        let name = path.strip_prefix(&folder).unwrap().to_str().unwrap();
-        if name == "main.rs" || is_test(name) {
-            continue;
-        }
-        let module = name.split(['/', '.']).next().unwrap();
-        let place = MODULES.iter().find(|(known, _)| *known == module);
-        let Some((_, may_know)) = place else {
-            wrong.push(format!(
-                "{}: a new module is a new edge: decide which others it may know",
-                shown(path)
-            ));
-            continue;
-        };
-        for (number, known) in modules_named(&read(path)) {
-            if known != module && !may_know.contains(&known.as_str()) {
-                wrong.push(format!(
-                    "{}:{number}: {module} knows {known}, not {may_know:?} alone",
-                    shown(path)
-                ));
-            }
-        }
-    }
-    assert_none(wrong);
+fn the_binary_is_small() {
+    let sources = files(&root().join("src"));
+    let lines: usize = sources.iter().map(|path| read(path).lines().count()).sum();
+    assert!(
+        lines <= BINARY_LINES_MAX,
+        "src/ has {lines} lines, more than {BINARY_LINES_MAX}: move code into a library"
+    );
 }
 
 /// The table of commands imports the handlers. An import in the other direction would close a circle.
@@ -310,7 +248,7 @@ fn few_lines_compare_the_name_of_a_redis_command() {
     let rows = table.lines().filter(|line| line.starts_with("    in_r"));
     let commands: BTreeSet<&str> = rows.filter_map(|row| row.split('"').nth(1)).collect();
     assert!(commands.contains("get"), "the rows have another form now");
-    let folders = ["model/redis/src", "router/redis/src", "src/doors/redis"];
+    let folders = ["model/redis/src", "router/redis/src", "frontend/src/redis"];
     let mut found = Vec::new();
     for path in folders
         .iter()
@@ -567,6 +505,12 @@ fn links_of_documents_lead_somewhere() {
         }
     }
     assert_none(wrong);
+}
+
+/// The folders of all crates but the binary.
+fn crates() -> impl Iterator<Item = &'static str> {
+    let placed = EDGES.iter().chain(SHELL_EDGES);
+    placed.map(|(name, _)| *name).chain(["tests/sim"])
 }
 
 /// The targets of a document's links to other files of the repository.

@@ -3,7 +3,7 @@
 //! In reading order: [`backend`] is how the door reaches the cluster, [`json`] and [`request`] read
 //! parameters, `expressions` and `legacy` turn both dialects into one, `items`, `pages`, `batch`,
 //! `transact`, `tables`, `tags`, `backups` and [`transfers`] are the operations, and `partiql` translates statements into them. [`access`]
-//! checks permissions, and `refused` names what is missing. The binary handles HTTP and signatures.
+//! checks permissions, and `refused` names what is missing. The crate `frontend` handles HTTP and signatures.
 //! `plain` is a fast path for the most common requests.
 //! [`indexes`] has secondary indexes, [`streams`] DynamoDB Streams, and [`upkeep`] the work that no client waits for.
 //!

@@ -1,4 +1,4 @@
-//! A metric with its name, unit, help text and series: what an exporter needs to know. The store and the binary
+//! A metric with its name, unit, help text and series: what an exporter needs to know. The store and `frontend`
 //! describe all their metrics by these types.
 
 use super::{Counters, Distribution, Histogram, Label};

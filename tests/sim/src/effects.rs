@@ -366,7 +366,7 @@ impl Cluster {
         }
     }
 
-    /// As `src/doors/grpc/`.
+    /// As `frontend/src/grpc/`.
     fn serve_rpc(&mut self, from: usize, to: usize, rpc: RpcRequest, sender: RpcSender) {
         trace!(self, "n{from} calls n{to}: {rpc:?}");
         let Some(program) = &self.nodes[to].program else {

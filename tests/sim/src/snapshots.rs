@@ -1,6 +1,6 @@
 //! Snapshots in transfer. They are read piece by piece from the sender's state while the sender continues to write. A
 //! snapshot is delivered completely, or not at all. One whose connection breaks goes on later, while both processes live and its leader wants it.
-//! This models `src/node/snapshots/resume.rs`, and shares no code with it.
+//! This models `runtime/src/snapshots/resume.rs`, and shares no code with it.
 
 use crate::cluster::{trace, Cluster, Event};
 use crate::faults::Class;

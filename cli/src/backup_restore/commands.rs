@@ -1,0 +1,652 @@
+//! Carries out `rangekv backup` and `rangekv restore`, and prints their results.
+
+use super::args::{self, BackupArgs, BackupCommand, CommonArgs, RestoreArgs};
+use super::progress::Display;
+use crate::ctl::args::{ClusterArgs, CTL_EXIT};
+use crate::ctl::table::{bytes, duration, table};
+use crate::terminal::{output, Invalid};
+use futures::future::join_all;
+use rangekv_backup::archive::contents::{proofs_of, Contents};
+use rangekv_backup::archive::writer::GAP_MS;
+use rangekv_backup::archive::Archive;
+use rangekv_backup::outside::{Progress, Source};
+use rangekv_backup::restore::{self, Part, Restored, Site, When};
+use rangekv_backup::tailer::{self, Settings, Tailer};
+use rangekv_backup::verify;
+use rangekv_backup::{time_text, Error};
+use rangekv_proto::backup::{
+    answer, order, question, ContinuousBackup, Describe, Description, Window,
+};
+use rangekv_proto::internal::StoreAddress;
+use rangekv_proto::StoreId;
+use rangekv_router_dynamo::request::check_table_name;
+use rangekv_router_dynamo::table::layout;
+use rangekv_runtime::archive::remote::Remote;
+use rangekv_runtime::archive::target::{self, Location};
+use rangekv_runtime::archive::world::Process;
+use rangekv_runtime::clock;
+use rangekv_runtime::with_causes;
+use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
+use serde_json::{json, Value as Json};
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::path::Path;
+use std::process::ExitCode;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// A backup gives up after errors for this long.
+const TRY_FOR: Duration = Duration::from_secs(30);
+
+/// A continuous backup has stored a restore point after this time, ms.
+const STORED_WITHIN_MS: u64 = 15_000;
+
+/// A result for people, and the same as JSON.
+pub(crate) type Report = (String, Json);
+
+/// Runs `rangekv backup`.
+pub fn backup(args: &BackupArgs) -> ExitCode {
+    let common = &args.common;
+    match &args.command {
+        BackupCommand::Create {
+            to,
+            backup_unencrypted,
+            cluster,
+        } => {
+            let is_secure = cluster.credentials().secure.is_some();
+            match args::check_encrypted(
+                is_secure,
+                common.backup_key.is_some() || to.is_none(),
+                *backup_unencrypted,
+            ) {
+                Ok(()) => run(common, create(common, to.as_ref(), cluster)),
+                Err(invalid) => invalid.exit(),
+            }
+        }
+        BackupCommand::List { from } => run(common, list(common, from)),
+        BackupCommand::Prune { from, keep } => run(common, prune(common, from, *keep)),
+        BackupCommand::Reset { cluster } => run(common, reset(cluster)),
+        BackupCommand::Verify {
+            from,
+            deep,
+            scratch,
+        } => {
+            let scratch = deep.then(|| scratch.clone().unwrap_or_else(std::env::temp_dir));
+            run(common, verify(common, from, scratch.as_deref()))
+        }
+    }
+}
+
+/// Runs `rangekv restore`.
+pub fn restore(args: &RestoreArgs) -> ExitCode {
+    let renamed = args.renamed.as_deref();
+    let invalid = |why| Invalid(format!("--as '{}': {why}", renamed.unwrap_or_default())).exit();
+    let database = args.database.or(args.keys.first().map(|_| 0));
+    let part = match (database, renamed) {
+        (None, _) => Part::Cluster { users: args.users },
+        (Some(from), None) => Part::Database { from, to: from },
+        (Some(from), Some(to)) => match args::database(to) {
+            Ok(to) => Part::Database { from, to },
+            Err(why) => return invalid(why),
+        },
+    };
+    match renamed
+        .filter(|_| args.table.is_some())
+        .map(check_table_name)
+    {
+        Some(Err(error)) => invalid(error.message),
+        _ => run(&args.common, restore_part(args, part)),
+    }
+}
+
+fn run(common: &CommonArgs, command: impl Future<Output = Result<Report, Error>>) -> ExitCode {
+    // The connections have a thread of their own, since this one compresses.
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build();
+    let runtime =
+        runtime.map_err(|error| Error::Refused(format!("can't start a runtime: {error}")));
+    let report = runtime.and_then(|runtime| {
+        let report = runtime.block_on(command);
+        runtime.shutdown_background();
+        report
+    });
+    let text = report.map(|(text, json)| {
+        if common.json {
+            format!("{json:#}")
+        } else {
+            text
+        }
+    });
+    match text.and_then(|text| output::print(text).map_err(Error::Refused)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("rangekv: {error}");
+            ExitCode::from(if error.is_passing() {
+                CTL_EXIT.unavailable
+            } else {
+                CTL_EXIT.refused
+            })
+        }
+    }
+}
+
+pub(crate) fn open(common: &CommonArgs, location: &Location) -> Result<Archive, Error> {
+    let keys = target::keys(common.backup_key.as_deref()).map_err(Error::Refused)?;
+    let (target, json) = (location.open().map_err(Error::Refused)?, common.json);
+    let warn = move |warning| Display::new("", json).warn(&warning);
+    Ok(Archive::new(Rc::new(target), keys).with_warnings(warn))
+}
+
+pub(crate) fn connect(cluster: &ClusterArgs) -> Result<Remote, Error> {
+    let login = cluster
+        .log_in()
+        .map_err(|error| Error::Refused(with_causes(&error)))?;
+    Ok(Remote::new(login, cluster.endpoints(), cluster.timeout))
+}
+
+/// Asks all stores of a cluster.
+async fn ask_all(
+    remote: &Remote,
+    description: &Description,
+    question: question::Kind,
+) -> Vec<Result<answer::Kind, String>> {
+    let ask = |store: &StoreAddress| remote.ask(StoreId(store.store), question.clone());
+    join_all(description.stores.iter().map(ask)).await
+}
+
+/// Reads the whole cluster into `archive`, up to a restore point, which it `proves` if asked. `progress` hears the bytes that are read,
+/// and about how many there are.
+pub(crate) async fn back_up(
+    remote: Rc<Remote>,
+    archive: Rc<Archive>,
+    proves: bool,
+    progress: Progress<'_>,
+) -> Result<Tailer, Error> {
+    let description = tailer::describe(&*remote).await?;
+    let led_bytes = |answer| match answer {
+        Ok(answer::Kind::Description(description)) => description.led_bytes,
+        _ => 0,
+    };
+    let answers = ask_all(&remote, &description, question::Kind::Describe(Describe {})).await;
+    let total = answers.into_iter().map(led_bytes).sum();
+    let mut settings = Settings::single(format!(
+        "`rangekv backup create` (process {})",
+        std::process::id()
+    ));
+    settings.prove_every_us.take_if(|_| !proves);
+    let mut tailer = Tailer::open(remote, archive, Rc::new(Process), settings).await?;
+    let (mut worked, mut has_point) = (Instant::now(), false);
+    loop {
+        let mut stepped = tailer.step(true).await;
+        if proves && stepped == Ok(true) {
+            stepped = tailer.await_proof().await.map(|()| true);
+            // One long proof that is cut off leaves time for another.
+            if !std::mem::replace(&mut has_point, true) {
+                worked = Instant::now();
+            }
+        }
+        match stepped {
+            Ok(true) => return Ok(tailer),
+            Ok(false) => worked = Instant::now(),
+            Err(error) if error.is_passing() && worked.elapsed() < TRY_FOR => {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            Err(error) => return Err(error),
+        }
+        progress(tailer.metrics().disk_bytes, total);
+    }
+}
+
+/// The record of the continuous backup, which has no store if there is none. With `is_wanted`, it is asked for a new full backup.
+async fn continuous(remote: &Remote, is_wanted: bool) -> Result<ContinuousBackup, Error> {
+    let site = Site {
+        destination: remote,
+        world: &Process,
+    };
+    let ask = || async {
+        let mut why = String::new();
+        for store in tailer::describe(remote).await?.stores {
+            match remote
+                .ask(StoreId(store.store), question::Kind::FullBackup(is_wanted))
+                .await
+            {
+                Ok(answer::Kind::Continuous(record)) => return Ok(*record),
+                other => why = other.err().unwrap_or_default(),
+            }
+        }
+        Err(Error::Cluster(why))
+    };
+    site.persist(ask).await
+}
+
+/// Has the continuous backup make a full backup, and waits until that is proven.
+async fn renew(remote: &Remote, display: &Display) -> Result<Report, Error> {
+    let mut record = continuous(remote, true).await?;
+    let (wanted, mut stored) = (
+        record.full_backup_wanted,
+        (record.last_object, Instant::now()),
+    );
+    loop {
+        let points = record.points.ok_or_else(|| {
+            Error::Refused("the cluster has no continuous backup: name a target with --to".into())
+        })?;
+        if let Some(proof) = points.proof.filter(|it| it.full_backup >= wanted) {
+            let (target, time) = (points.target, time_text(proof.time_ms));
+            return Ok((
+                format!(
+                    "the continuous backup to {target} has a new full backup\nrestore point {time}"
+                ),
+                json!({ "target": target, "point": time, "point_ms": proof.time_ms }),
+            ));
+        }
+        if record.last_object != stored.0 {
+            stored = (record.last_object, Instant::now());
+            Some(&record.trouble)
+                .filter(|why| !why.is_empty())
+                .inspect(|why| display.warn(why));
+        } else if stored.1.elapsed() > TRY_FOR {
+            return Err(Error::Cluster(format!(
+                "the continuous backup stores nothing. {}",
+                record.trouble
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        record = continuous(remote, false).await?;
+    }
+}
+
+async fn create(
+    common: &CommonArgs,
+    to: Option<&Location>,
+    cluster: &ClusterArgs,
+) -> Result<Report, Error> {
+    let (remote, began) = (Rc::new(connect(cluster)?), Instant::now());
+    let description = tailer::describe(&*remote).await?;
+    let display = Display::new("backing up", common.json);
+    let running = continuous(&remote, false).await?.points.map(|it| it.target);
+    let Some(to) = to.filter(|to| Some(to.to_string()) != running) else {
+        return renew(&remote, &display).await;
+    };
+    let archive = Rc::new(open(common, to)?);
+    let progress = |done, total| display.set(done, total);
+    let tailer = back_up(remote.clone(), archive.clone(), true, &progress).await?;
+    let newest = tailer.stored().last().expect("a point is stored");
+    let (time, note) = (
+        time_text(newest.last_ms),
+        question::Kind::Note(tailer.points()),
+    );
+    if let Some(Err(why)) = ask_all(&remote, &description, note)
+        .await
+        .into_iter()
+        .min_by_key(Result::is_err)
+    {
+        display.warn(&format!(
+            "the backup is complete, but `rangekv ctl status` does not show it: {why}"
+        ));
+    }
+    let size: u64 = archive.list(newest.full_backup - 1).await?.values().sum();
+    let cluster = format!("{:016x}", description.cluster);
+    let took_ms = began.elapsed().as_millis() as u64;
+    Ok((
+        format!(
+            "backed up cluster {cluster} to {to}: {} in {}\nrestore point {time}",
+            bytes(size),
+            duration(took_ms)
+        ),
+        json!({
+            "cluster": cluster, "target": to.to_string(), "point": time, "point_ms": newest.last_ms,
+            "bytes": size, "took_ms": took_ms,
+        }),
+    ))
+}
+
+/// The times that can be restored, what they need, and what is lost.
+fn contents_report(from: &Location, contents: &Contents) -> Report {
+    let (index, now_ms) = (&contents.newest.object, clock::wall_ms());
+    let mut runs: Vec<Window> = Vec::new();
+    for window in &contents.windows {
+        // A full backup that lies between two points is no gap for those who restore. Two single backups are.
+        let is_continued = |run: &&mut Window| {
+            let is_near = (run.last_ms..=run.last_ms + GAP_MS).contains(&window.first_ms);
+            let is_whole = contents
+                .faults
+                .range(run.full_backup..)
+                .all(|(first, _)| *first >= window.full_backup);
+            is_near && is_whole && run.first_ms != run.last_ms && run.history == window.history
+        };
+        match runs.last_mut().filter(is_continued) {
+            Some(run) => (run.last_ms, run.last_object) = (window.last_ms, window.last_object),
+            None => runs.push(*window),
+        }
+    }
+    let keys = |run: &Window| {
+        let first = index.keys.range(..=run.full_backup).next_back();
+        let later = index
+            .keys
+            .range(run.full_backup..)
+            .take_while(|it| *it.0 <= run.last_object);
+        let ids = first.into_iter().chain(later).filter(|it| *it.1 != 0);
+        Vec::from_iter(BTreeSet::from_iter(ids.map(|(_, id)| format!("{id:016x}"))))
+    };
+    let row = |run: &Window| {
+        let points = match run.first_ms {
+            ms if ms > now_ms + GAP_MS => "dated by a wrong clock",
+            ms if ms == run.last_ms => "one",
+            _ => "about one a second",
+        };
+        let keys = Some(keys(run).join(" "))
+            .filter(|it| !it.is_empty())
+            .unwrap_or("none".into());
+        [
+            time_text(run.first_ms),
+            time_text(run.last_ms),
+            points.to_owned(),
+            (u64::from(run.history) + 1).to_string(),
+            keys,
+        ]
+    };
+    let (cluster, objects) = (format!("{:016x}", index.cluster), contents.listing.len());
+    let size = contents.listing.values().sum();
+    let mut text = format!(
+        "{from}: cluster {cluster}, {objects} objects, {}\n",
+        bytes(size)
+    );
+    text += &match runs.last() {
+        None if contents.faults.is_empty() => {
+            "There is no restore point yet: the first backup is not complete.".into()
+        }
+        None => "No point can be restored.".into(),
+        Some(newest) => format!(
+            "{}\nThe newest restore point is {} old.",
+            table(
+                ["FROM", "TO", "RESTORE POINTS", "HISTORY", "KEYS NEEDED"],
+                &[],
+                runs.iter().map(row)
+            ),
+            duration(now_ms.saturating_sub(newest.last_ms))
+        ),
+    };
+    let mut sound = contents
+        .windows
+        .iter()
+        .rev()
+        .filter(|it| !contents.faults.contains_key(&it.full_backup));
+    let proven = sound.find_map(|it| proofs_of(index, it.full_backup).last());
+    text.extend(proven.map(|it| {
+        format!(
+            " That of {} has matched the cluster's checksums, in {} % of its keys.",
+            time_text(it.time_ms),
+            it.percent
+        )
+    }));
+    let lost = BTreeSet::from_iter(
+        contents
+            .faults
+            .values()
+            .map(|(number, fault)| format!("object {number:012} {fault}")),
+    );
+    text.extend(
+        lost.iter()
+            .map(|why| format!("\nPoints are left out, because {why}.")),
+    );
+    let window = |run: &Window| {
+        json!({
+            "first": time_text(run.first_ms), "last": time_text(run.last_ms), "first_ms": run.first_ms, "last_ms": run.last_ms,
+            "history": u64::from(run.history) + 1, "keys": keys(run),
+        })
+    };
+    let json = json!({
+        "target": from.to_string(), "cluster": cluster, "objects": objects, "bytes": size,
+        "windows": runs.iter().map(window).collect::<Json>(), "proven": proven.map(|it| time_text(it.time_ms)), "faults": lost,
+    });
+    (text, json)
+}
+
+async fn list(common: &CommonArgs, from: &Location) -> Result<Report, Error> {
+    let contents = open(common, from)?.contents().await?;
+    let mut deletions = contents.newest.object.deletions.clone();
+    let oldest = contents.listing.keys().next();
+    deletions.retain(|it| it.before.is_none_or(|point| Some(&point.object) >= oldest));
+    let (text, json) = super::events::append(contents_report(from, &contents), &deletions);
+    let newest = contents.newest.object.windows.last();
+    if contents
+        .faults
+        .contains_key(&newest.map_or(0, |it| it.full_backup))
+    {
+        return Err(Error::Refused(format!(
+            "the newest point can't be restored\n{text}"
+        )));
+    }
+    Ok((text, json))
+}
+
+async fn prune(common: &CommonArgs, from: &Location, keep: Duration) -> Result<Report, Error> {
+    let (archive, display) = (
+        open(common, from)?,
+        Display::new("checking what stays", common.json),
+    );
+    let now_ms = clock::wall_ms();
+    let from_ms = now_ms.saturating_sub(keep.as_millis().try_into().unwrap_or(u64::MAX));
+    let (objects, size) = verify::prune(&archive, (from_ms, now_ms + GAP_MS), &|done, total| {
+        display.set(done, total)
+    })
+    .await?;
+    let (left, mut json) = contents_report(from, &archive.contents().await?);
+    json["removed"] = json!({ "objects": objects, "bytes": size });
+    let text = match objects {
+        0 => format!(
+            "removed nothing: the points from {} on need the oldest proven full backup",
+            time_text(from_ms)
+        ),
+        _ => format!("removed {objects} objects, {}", bytes(size)),
+    };
+    Ok((format!("{text}\n{left}"), json))
+}
+
+async fn reset(cluster: &ClusterArgs) -> Result<Report, Error> {
+    let site = Site {
+        destination: &connect(cluster)?,
+        world: &Process,
+    };
+    tailer::describe(site.destination).await?;
+    site.order(order::Kind::ResetBackup(true)).await?;
+    let text =
+        "the cluster has forgotten its continuous backup. A node with --backup-to begins it again";
+    Ok((text.into(), json!({ "reset": true })))
+}
+
+/// Reads the backups of tables. Returns the ids of the sound ones, and of those that have no restore point.
+async fn verify_tables(common: &CommonArgs, from: &Location) -> Result<[Vec<String>; 2], Error> {
+    let target = from.open().map_err(Error::Refused)?;
+    let (mut sound, mut incomplete) = (Vec::new(), Vec::new());
+    for id in target.table_backups().await.map_err(Error::Target)? {
+        let archive = open(common, &from.of_table_backup(&id))?;
+        let display = Display::new("reading a table's backup", common.json);
+        if verify::verify_table(&archive, &|done, total| display.set(done, total)).await? {
+            sound.push(id);
+        } else {
+            incomplete.push(id);
+        }
+    }
+    Ok([sound, incomplete])
+}
+
+/// With a directory for the `scratch` engine, the check is deep.
+async fn verify(
+    common: &CommonArgs,
+    from: &Location,
+    scratch: Option<&Path>,
+) -> Result<Report, Error> {
+    let archive = open(common, from)?;
+    let display = Display::new("reading", common.json);
+    let contents = verify::verify(&archive, &|done, total| display.set(done, total)).await?;
+    drop(display);
+    let (mut text, mut json) = contents_report(from, &contents);
+    let [sound, incomplete] = verify_tables(common, from).await?;
+    for id in &incomplete {
+        text += &format!("\nThe table backup {id} is incomplete: it is being copied or deleted, or has lost its last objects.");
+    }
+    let needed = contents.listing.range(contents.first_needed()..);
+    let numbers = Vec::from_iter(needed.map(|(number, _)| number));
+    let gaps = Vec::from_iter(numbers.windows(2).filter(|it| it[1] - it[0] > 1));
+    for gap in &gaps {
+        let (before, after) = (gap[0], gap[1]);
+        text += &format!("\nThe objects between {before:012} and {after:012} are missing.");
+    }
+    json["table_backups"] = json!({ "sound": sound, "incomplete": incomplete });
+    json["missing_between"] = json!(gaps);
+    text += if contents.faults.is_empty() && gaps.is_empty() && incomplete.is_empty() {
+        "\nAll objects are sound."
+    } else {
+        "\nThe objects of the listed points are sound."
+    };
+    if let Some(scratch) = scratch {
+        let failed = |error: &dyn std::fmt::Display| {
+            Error::Refused(format!("--scratch '{}': {error}", scratch.display()))
+        };
+        let directory = tempfile::Builder::new()
+            .prefix("rangekv-verify-")
+            .tempdir_in(scratch);
+        let directory = directory.map_err(|error| failed(&error))?;
+        let engine = RocksEngine::open(directory.path(), &RocksConfig::default())
+            .map_err(|error| failed(&error))?;
+        let display = Display::new("restoring", common.json);
+        let progress = |done, total| display.set(done, total);
+        let checked =
+            verify::verify_deep(&archive, &contents, (&engine, &layout), &progress).await?;
+        let time = time_text(checked.time_ms);
+        let (keys, items, entries) = (checked.keys, checked.items, checked.entries);
+        text += &format!("\nThe point of {time} has {keys} keys, {items} items and {entries} entries of indexes, all sound.");
+        if let Some(names) = &checked.left_out {
+            text +=
+                &format!(" Not checked, because an import or a restore was loading it: {names}.");
+        }
+        let checksums = checked.checksums_ms.map(time_text);
+        text += &match &checksums {
+            Some(time) => format!(" The replay matches the cluster's checksums of {time}."),
+            None => " The archive has no checksums of the cluster for it.".into(),
+        };
+        if checked.is_compared {
+            text += " A replay from the previous full backup gives the same records.";
+        }
+        json["deep"] = json!({
+            "point": time, "keys": keys, "items": items, "index_entries": entries, "compared": checked.is_compared,
+            "checksums": checksums,
+            "left_out": checked.left_out,
+        });
+    }
+    Ok((text, json))
+}
+
+/// Waits for a continuous backup that has yet to store the points up to `at_ms`.
+pub(crate) async fn await_point(archive: &Archive, at_ms: u64, display: &Display) {
+    if at_ms > clock::wall_ms() + STORED_WITHIN_MS {
+        return display.warn(&format!("{} lies in the future", time_text(at_ms)));
+    }
+    let mut is_told = false;
+    while clock::wall_ms() < at_ms + STORED_WITHIN_MS {
+        // The restore itself reports an archive that can't be read.
+        let newest = archive
+            .contents()
+            .await
+            .ok()
+            .and_then(|it| it.windows.last().copied());
+        if newest.is_none_or(|it| {
+            it.last_ms >= at_ms || it.first_ms == it.last_ms && it.last_ms + GAP_MS < at_ms
+        }) {
+            return;
+        }
+        if !std::mem::replace(&mut is_told, true) {
+            let time = time_text(at_ms);
+            display.say(
+                &format!("waiting for the backup to reach {time}"),
+                &json!({ "waits_for": time }),
+            );
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    if is_told {
+        display.warn(&format!(
+            "the backup has not reached {}: it has stopped before that",
+            time_text(at_ms)
+        ));
+    }
+}
+
+async fn restore_part(args: &RestoreArgs, part: Part) -> Result<Report, Error> {
+    let (remote, began) = (connect(&args.cluster)?, Instant::now());
+    let site = Site {
+        destination: &remote,
+        world: &Process,
+    };
+    let (mut what, database) = match part {
+        Part::Cluster { .. } => ("the cluster".to_owned(), None),
+        Part::Database { from, to } => (format!("database {from} as database {to}"), Some(to)),
+    };
+    let Some(from) = args.from.as_ref().filter(|_| !args.abort) else {
+        restore::abort(site, database).await?;
+        return Ok((
+            "the restore is given up: its destination is empty and open".into(),
+            json!({ "aborted": true }),
+        ));
+    };
+    let mut archive = open(&args.common, from)?.forced(args.force);
+    let display = Display::new("restoring", args.common.json);
+    if args.follow {
+        let key_file = args
+            .common
+            .backup_key
+            .as_ref()
+            .map(std::path::absolute)
+            .transpose();
+        let key_file = key_file.map_err(|why| Error::Refused(format!("--backup-key: {why}")))?;
+        let standby = rangekv_proto::backup::Standby {
+            target: from.with_settings(),
+            key_file: key_file.unwrap_or_default().display().to_string(),
+            users: args.users,
+            ..Default::default()
+        };
+        let time = time_text(restore::standby::begin(site, &archive, standby, &display).await?);
+        let text = format!(
+            "the standby is at {time}. Its nodes follow {from} until `rangekv ctl promote`"
+        );
+        return Ok((text, json!({ "standby": time })));
+    }
+    let at = match args.before {
+        Some(event) => Some(archive.choose_before(event).await?),
+        None => args.at,
+    };
+    if let Some(at_ms) = args.at {
+        await_point(&archive, at_ms, &display).await;
+    }
+    if let (Part::Database { from, to }, false) = (part, args.keys.is_empty()) {
+        return super::keys::restore(args, site, (&archive, at), (from, to));
+    }
+    let restored = if let Some(name) = &args.table {
+        let new_name = args.renamed.as_ref().unwrap_or(name);
+        what = format!("table {name} as {new_name}");
+        let uuid = uuid::Builder::from_random_bytes(rand::random())
+            .into_uuid()
+            .to_string();
+        restore::table::restore(site, &archive, (name, new_name, uuid), at, &display).await
+    } else {
+        let when = at.map_or(When::Newest, When::At);
+        restore::restore(site, &archive, (part, when), &display).await
+    };
+    Ok(restored_report(&what, restored?, began.elapsed()))
+}
+
+fn restored_report(what: &str, restored: Restored, took: Duration) -> Report {
+    let (time_ms, tables) = (restored.time_ms, restored.tables);
+    let (time, took_ms) = (time_text(time_ms), took.as_millis() as u64);
+    let mut text = format!("restored {what} to {time} in {}", duration(took_ms));
+    let mut json =
+        json!({ "point": time, "point_ms": time_ms, "tables": tables, "took_ms": took_ms });
+    if let Some((keys, expired)) = restored.keys {
+        text += &format!(": {keys} keys, and {expired} that have expired");
+        (json["keys"], json["expired_keys"]) = (keys.into(), expired.into());
+    }
+    (text, json)
+}

@@ -1,0 +1,138 @@
+//! Carries out `rangekv restore --keys`: asks the operator, and words the result.
+
+use super::args::RestoreArgs;
+use super::commands::Report;
+use super::progress::Display;
+use crate::import_export::terminal::with_scratch;
+use rangekv_backup::archive::Archive;
+use rangekv_backup::restore::keys::{KeyRestore, KeyState};
+use rangekv_backup::restore::Site;
+use rangekv_backup::{time_text, Error};
+use rangekv_transfer::Unit;
+use serde_json::json;
+use std::cell::RefCell;
+use std::io::{stdin, IsTerminal};
+
+/// So many of the keys that would be overwritten are named.
+const NAMED_MAX: u64 = 20;
+
+/// Keys by [`KeyState`].
+#[derive(Clone, Copy, Default, serde::Serialize)]
+struct Counts {
+    expired: u64,
+    same: u64,
+    missing: u64,
+    different: u64,
+    restored: u64,
+    changed: u64,
+    failed: u64,
+}
+
+impl Counts {
+    fn add(&mut self, name: &[u8], state: &KeyState, display: &Display) {
+        let differs = (self.different < NAMED_MAX).then_some("differs from the backup");
+        let (count, note) = match state {
+            KeyState::Expired => (&mut self.expired, None),
+            KeyState::Same => (&mut self.same, None),
+            KeyState::Missing => (&mut self.missing, None),
+            KeyState::Different => (&mut self.different, differs),
+            KeyState::Restored => (&mut self.restored, None),
+            KeyState::Changed => (
+                &mut self.changed,
+                Some("was written meanwhile, or a field has expired: it stays"),
+            ),
+            KeyState::Failed(why) => (&mut self.failed, Some(&why[..])),
+        };
+        *count += 1;
+        if let Some(note) = note {
+            let key = name.escape_ascii().to_string();
+            display.say(
+                &format!("'{key}': {note}"),
+                &json!({ "key": key, "note": note }),
+            );
+        }
+        if *state == KeyState::Restored {
+            display.set(self.restored, self.missing + self.different);
+        }
+    }
+}
+
+/// Restores the keys that `args` name, from the first of `databases` into the second.
+pub fn restore(
+    args: &RestoreArgs,
+    site: Site<'_>,
+    (archive, at_ms): (&Archive, Option<u64>),
+    databases: (u8, u8),
+) -> Result<Report, Error> {
+    let (counts, is_json) = (RefCell::new(Counts::default()), args.common.json);
+    let display = Display::counting("restoring", Unit::Keys, is_json);
+    let done = with_scratch(args.scratch.as_deref(), |scratch| {
+        let keys = KeyRestore {
+            site,
+            scratch: scratch.engine,
+            patterns: &args.keys,
+            databases,
+            report: &|name, state| counts.borrow_mut().add(name, &state, &display),
+        };
+        let work = async {
+            let point_ms = keys
+                .compare(archive, at_ms, &Display::new("reading", is_json))
+                .await?;
+            let found = *counts.borrow();
+            let overwrites = decide(args, found).await?;
+            keys.write(point_ms, overwrites)
+                .await
+                .map(|()| (point_ms, overwrites))
+        };
+        // The scratch directory is removed after Ctrl-C, too.
+        let work = async {
+            tokio::select! {
+                done = work => done,
+                Ok(()) = tokio::signal::ctrl_c() => Err(Error::Refused("interrupted".into())),
+            }
+        };
+        let runtime = tokio::runtime::Handle::current();
+        Ok(tokio::task::block_in_place(|| runtime.block_on(work)))
+    });
+    let (point_ms, overwrites) = done.map_err(|error| Error::Refused(error.to_string()))??;
+    let (it, time) = (counts.take(), time_text(point_ms));
+    let kept = it.changed + if overwrites { 0 } else { it.different };
+    let text = format!(
+        "restored {} keys of {time} into database {}; {kept} keep their newer state, {} were the same, and {} have expired",
+        it.restored, databases.1, it.same, it.expired
+    );
+    if it.failed > 0 {
+        let why = format!("{} keys have failed, see above; {text}", it.failed);
+        return Err(Error::Refused(why));
+    }
+    let mut json = json!(it);
+    (json["point"], json["point_ms"]) = (time.into(), point_ms.into());
+    Ok((text, json))
+}
+
+/// Whether keys are overwritten.
+async fn decide(args: &RestoreArgs, found: Counts) -> Result<bool, Error> {
+    let refuse = |why: &str| Err(Error::Refused(format!("{why}. Nothing was changed")));
+    let (missing, different) = (found.missing, found.different);
+    if missing + different + found.same + found.expired == 0 {
+        return refuse("no key of this restore point matches: check --at and --database");
+    }
+    if args.overwrite || args.only_missing || different == 0 {
+        return Ok(args.overwrite);
+    }
+    let found =
+        format!("{missing} keys are missing, and {different} have another value or expiry now");
+    if !stdin().is_terminal() {
+        return refuse(&format!("{found}: give --overwrite or --only-missing"));
+    }
+    eprint!(
+        "{found}. Overwrite these {different}? [y]es, restore only the [m]issing keys, or [N]o: "
+    );
+    let typed = tokio::task::spawn_blocking(|| stdin().lines().next()?.ok()).await;
+    let typed = typed.ok().flatten().unwrap_or_default().to_lowercase();
+    match typed.trim() {
+        "y" | "yes" => Ok(true),
+        "m" | "missing" => Ok(false),
+        _ => refuse("cancelled"),
+    }
+}

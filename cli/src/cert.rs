@@ -1,0 +1,162 @@
+//! `rangekv cert`: makes the files for `--secure`. It prints their names, and never a secret.
+
+use crate::terminal::{exit_code, output};
+use anyhow::Error;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand};
+use rangekv_net::tls::{Principal, Role};
+use rangekv_runtime::secure::dir::{stem, SecureDir, CA};
+use rangekv_runtime::secure::issue::{self, AUTHORITY_DAYS, DAYS};
+use rangekv_runtime::with_causes;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+const AFTER_HELP: &str = "\
+Examples:
+  rangekv cert create-ca certs
+  rangekv cert create-node certs n1 10.0.0.11 --out certs-n1    # then, on n1: rangekv start --secure certs-n1 …
+  rangekv cert create-client certs alice --role operator --out certs-alice
+  rangekv cert create-token certs grafana --role reader
+
+Roles:
+  reader    sees the state of the cluster, and no values
+  kv        reads and writes all keys over HTTP
+  operator  does both, and changes the cluster
+  client    has no rights; for --require-client-certificates";
+
+/// Makes certificates and tokens.
+#[derive(Args, Debug)]
+#[command(after_help = AFTER_HELP)]
+pub struct CertArgs {
+    #[command(subcommand)]
+    command: CertCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum CertCommand {
+    /// Make a cluster's certificate authority, and the first administrator's certificate and secrets
+    CreateCa {
+        /// Where to put them
+        dir: PathBuf,
+    },
+    /// Make or renew the certificate of a node
+    CreateNode {
+        #[command(flatten)]
+        certificate: Certificate,
+        /// IP addresses and DNS names at which clients reach the node, besides localhost
+        #[arg(value_name = "HOST", value_delimiter = ',')]
+        hosts: Vec<String>,
+    },
+    /// Make or renew the certificate of a person or a program
+    CreateClient {
+        #[command(flatten)]
+        certificate: Certificate,
+        /// What it may do
+        #[arg(long, value_parser = roles(&["reader", "kv", "backup", "operator", "client"]))]
+        role: Role,
+    },
+    /// Make or replace the token of a person or a program
+    CreateToken {
+        /// The directory of the authority, or of a node
+        dir: PathBuf,
+        /// Its name in the audit log
+        name: String,
+        /// What it may do
+        #[arg(long, value_parser = roles(&["reader", "kv", "backup", "operator"]))]
+        role: Role,
+    },
+    /// Make a new authority, which signs from now on; the earlier ones stay trusted
+    RotateCa {
+        /// The authority's directory
+        dir: PathBuf,
+    },
+    /// End the trust in all authorities but the newest
+    RetireCa {
+        /// The authority's directory
+        dir: PathBuf,
+    },
+}
+
+#[derive(Args, Debug)]
+struct Certificate {
+    /// The authority's directory
+    dir: PathBuf,
+    /// A node's --id, or a client's name in the audit log
+    name: String,
+    /// Write to this directory all that the holder needs, and not the authority's key [default: DIR]
+    #[arg(long, value_name = "OTHER")]
+    out: Option<PathBuf>,
+    /// How long the certificate is valid
+    #[arg(long, default_value_t = DAYS, value_parser = clap::value_parser!(u32).range(1..=i64::from(AUTHORITY_DAYS)))]
+    days: u32,
+}
+
+fn roles(names: &'static [&'static str]) -> impl TypedValueParser<Value = Role> {
+    PossibleValuesParser::new(names).try_map(|name| name.parse::<Role>())
+}
+
+/// Runs one command. Exit status 1: it failed.
+pub fn cert(args: CertArgs) -> ExitCode {
+    let done = run(args.command).map_err(|error| with_causes(&error));
+    exit_code(done.and_then(output::print))
+}
+
+/// Returns what to print.
+fn run(command: CertCommand) -> anyhow::Result<String> {
+    Ok(match command {
+        CertCommand::CreateCa { dir } => {
+            issue::create_authority(&SecureDir(dir.clone()))?;
+            format!(
+                "{0} now holds:
+  ca.crt                  the authority, which nodes and clients trust
+  ca.key                  signs certificates; keep it off the nodes
+  client.admin.crt, .key  an operator's certificate, for `rangekv ctl --secure {0}`
+  token.operator.admin    an operator's token, for HTTP and gRPC
+  token.reader.monitor    a reader's token, for the status page and Prometheus
+  redis-password          the password of Redis's user `default`
+  dynamo-credentials      an access key for DynamoDB
+Next, for each node: rangekv cert create-node {0} NAME HOST --out OTHER",
+                dir.display()
+            )
+        }
+        CertCommand::CreateNode { certificate, hosts } => {
+            certificate.create(Role::Store, &hosts)?
+        }
+        CertCommand::CreateClient { certificate, role } => certificate.create(role, &[])?,
+        CertCommand::CreateToken { dir, name, role } => {
+            let dir = SecureDir(dir);
+            let file =
+                issue::create_token(&dir, &Principal::new(role, &name).map_err(Error::msg)?)?;
+            format!(
+                "{} holds the token. Copy it to the directory of every node.",
+                dir.path(&file).display()
+            )
+        }
+        CertCommand::RotateCa { dir } => {
+            let dir = SecureDir(dir);
+            issue::rotate_authority(&dir)?;
+            format!(
+                "{} has a new authority. Copy it to every node and client first. Then renew all certificates, and run `rangekv cert retire-ca`.",
+                dir.path(CA).display()
+            )
+        }
+        CertCommand::RetireCa { dir } => {
+            let dir = SecureDir(dir);
+            let count = issue::retire_authorities(&dir)?;
+            format!("{} holds the newest authority alone ({count} removed). Copy it to every node and client.", dir.path(CA).display())
+        }
+    })
+}
+
+impl Certificate {
+    fn create(self, role: Role, hosts: &[String]) -> anyhow::Result<String> {
+        let principal = Principal::new(role, &self.name).map_err(Error::msg)?;
+        let out = SecureDir(self.out.unwrap_or_else(|| self.dir.clone()));
+        issue::create_certificate(&SecureDir(self.dir), &out, &principal, hosts, self.days)?;
+        Ok(format!(
+            "{}.crt and .key are those of {principal}, for {} days",
+            out.path(&stem(&principal)).display(),
+            self.days
+        ))
+    }
+}

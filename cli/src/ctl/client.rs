@@ -1,0 +1,398 @@
+//! Asks the stores, one after the other, until one answers or the time is up. An order that takes its time is
+//! asked about again until it is done.
+
+use super::args::{CtlArgs, CtlSubcommand, ProbeArgs, CTL_EXIT};
+use super::table::{self, Names};
+use super::{recover, report};
+use crate::container::noted_address;
+use crate::terminal::{exit_code, output};
+use rangekv_node::consistency::record::Sweep;
+use rangekv_node::health::Severity;
+use rangekv_node::operator::wire::{
+    self, CtlCommand, StoreInfo, Underway, LEADER_HINT, UNKNOWN_COMMAND,
+};
+use rangekv_proto::internal as pb;
+use rangekv_runtime::secure::login::Login;
+use rangekv_runtime::with_causes;
+use std::process::ExitCode;
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+/// Pause after all endpoints were asked in vain; doubles up to `RETRY_PAUSE_MAX`.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// How often one looks at what is under way.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Why there is nothing to print.
+#[derive(Debug)]
+enum Problem {
+    /// The cluster refused.
+    Refused(String),
+    /// Nobody answered, and nothing was changed.
+    Unavailable(String),
+    /// It may or may not have been done.
+    Unknown(String),
+}
+
+impl Problem {
+    fn exit(&self) -> ExitCode {
+        let (why, code) = match self {
+            Self::Refused(why) => (why, CTL_EXIT.refused),
+            Self::Unavailable(why) => (why, CTL_EXIT.unavailable),
+            Self::Unknown(why) => (why, CTL_EXIT.unknown),
+        };
+        eprintln!("rangekv: {why}");
+        ExitCode::from(code)
+    }
+}
+
+/// Runs one command of `rangekv ctl`; see [`CTL_EXIT`].
+pub fn ctl(args: &CtlArgs) -> ExitCode {
+    if let CtlSubcommand::Recover(command) = &args.command {
+        return recover::run(command);
+    }
+    let command = match args.command.command() {
+        Ok(command) => command,
+        Err(invalid) => return invalid.exit(),
+    };
+    let runtime = match runtime() {
+        Ok(runtime) => runtime,
+        Err(error) => return Problem::Refused(error).exit(),
+    };
+    let login = &match args.cluster.log_in() {
+        Ok(login) => login,
+        Err(error) => return Problem::Refused(with_causes(&error)).exit(),
+    };
+    let (json, done) = match runtime.block_on(pursue(args, login, &command)) {
+        Ok(answer) => answer,
+        Err(problem) => return problem.exit(),
+    };
+    if let CtlSubcommand::Report { file } = &args.command {
+        let written = runtime.block_on(write_report(args, login, file.as_deref(), &json));
+        return written.map_or_else(|why| Problem::Refused(why).exit(), |()| ExitCode::SUCCESS);
+    }
+    let names = if args.json {
+        Names::new()
+    } else {
+        runtime.block_on(names(args, login))
+    };
+    match print(args, &command, &json, &names).map(|()| exit_status(&command, &json)) {
+        Ok(Some(status)) => ExitCode::from(status),
+        Ok(None) if done => ExitCode::SUCCESS,
+        Ok(None) => ExitCode::from(CTL_EXIT.underway),
+        Err(why) => Problem::Refused(why).exit(),
+    }
+}
+
+/// The exit status for the answer `json` to `command`; `None` = it shows no problem.
+fn exit_status(command: &CtlCommand, json: &str) -> Option<u8> {
+    let health = || serde_json::from_str::<wire::Status>(json).ok()?.health;
+    match command {
+        CtlCommand::Status if health() == Some(Severity::Critical) => Some(CTL_EXIT.unhealthy),
+        CtlCommand::RangeCheck { .. } => match serde_json::from_str::<Sweep>(json) {
+            Ok(sweep) if !sweep.findings.is_empty() => Some(CTL_EXIT.unhealthy),
+            Ok(sweep) if sweep.left_out.is_empty() => None,
+            _ => Some(CTL_EXIT.refused),
+        },
+        _ => None,
+    }
+}
+
+async fn write_report(
+    args: &CtlArgs,
+    login: &Login,
+    file: Option<&std::path::Path>,
+    overview: &str,
+) -> Result<(), String> {
+    let ask = |command| async move {
+        let answer = ask(args, login, &command).await;
+        answer.map_err(
+            |(Problem::Refused(why) | Problem::Unavailable(why) | Problem::Unknown(why))| why,
+        )
+    };
+    let (path, missing) = report::write(file, overview, ask).await?;
+    if args.json {
+        return output::print(format_args!(
+            "{:#}",
+            serde_json::json!({ "file": path.to_string_lossy(), "missing": missing })
+        ));
+    }
+    missing.iter().for_each(|why| eprintln!("without {why}"));
+    output::print(format_args!("wrote {}", path.display()))
+}
+
+/// The answer to `command`, and whether it is done; waits for that as long as it was asked to.
+async fn pursue(
+    args: &CtlArgs,
+    login: &Login,
+    command: &CtlCommand,
+) -> Result<(String, bool), Problem> {
+    let began = Instant::now();
+    let (mut shown, mut is_first) = (String::new(), true);
+    let mut command = command.clone();
+    loop {
+        let json = ask(args, login, &command).await?;
+        if let CtlCommand::RangeCheck { again, .. } = &mut command {
+            *again = true;
+        }
+        let Some(wait) = args.command.wait() else {
+            return Ok((json, true));
+        };
+        let Underway { done, waits_for } = serde_json::from_str(&json)
+            .map_err(|error| Problem::Unknown(not_understood(&error, &json)))?;
+        if std::mem::take(&mut is_first) && done && matches!(command, CtlCommand::Promote) {
+            return Err(Problem::Refused(
+                "this cluster is open, and no standby: nothing was done".into(),
+            ));
+        }
+        // An order goes on. The answer to a question, and the refusal of a lease, are final.
+        let goes_on = command.changes() && !matches!(command, CtlCommand::StoreCanStop { .. });
+        if done || wait.is_zero() && goes_on {
+            return Ok((json, true));
+        }
+        if began.elapsed() >= wait {
+            return Ok((json, false));
+        }
+        if !args.json && waits_for != shown {
+            eprintln!("{waits_for}");
+            shown = waits_for;
+        }
+        if command == CtlCommand::UpgradeFinalize {
+            // So the audit log has the order once.
+            command = CtlCommand::UpgradeStatus;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Runs `rangekv probe`. Exit status 1: no store answered at that address in time.
+pub fn probe(args: &ProbeArgs) -> ExitCode {
+    let (address, login) = match probed(args) {
+        Ok(probed) => probed,
+        Err(why) => return exit_code(Err(why)),
+    };
+    if let Err(invalid) = crate::terminal::address::check("the address", &address) {
+        return invalid.exit();
+    }
+    let asking = identify(&login, &address, args.timeout);
+    let identity = runtime().and_then(|runtime| runtime.block_on(asking));
+    let printed = identity.and_then(|identity| {
+        if args.json {
+            output::print(format_args!("{:#}", identity_json(&identity)))
+        } else {
+            output::print(describe(&address, &identity))
+        }
+    });
+    exit_code(printed)
+}
+
+/// The address and the credentials for `rangekv probe`.
+fn probed(args: &ProbeArgs) -> Result<(String, Login), String> {
+    let (address, noted) = match &args.address {
+        Some(address) => (address.clone(), None),
+        None => noted_address()?,
+    };
+    let mut login = args.login.clone();
+    login.secure = login.secure.or(noted);
+    Ok((address, login.read().map_err(|error| with_causes(&error))?))
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, String> {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().build();
+    runtime.map_err(|error| format!("can't start a runtime: {error}"))
+}
+
+async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<String, Problem> {
+    let json = serde_json::to_string(command).map_err(|e| Problem::Refused(e.to_string()))?;
+    let deadline = Instant::now() + args.cluster.timeout;
+    let mut pause = RETRY_PAUSE_MIN;
+    // Whether a store may have got the command, and carried it out, without an answer to us.
+    let mut sent = false;
+    let endpoints = args.cluster.endpoints();
+    loop {
+        let (mut failures, mut outdated) = (Vec::new(), Vec::new());
+        let mut turn: Vec<String> = endpoints.iter().rev().cloned().collect();
+        while let Some(endpoint) = turn.pop() {
+            let status = match ask_one(login, &endpoint, &json, deadline).await {
+                Ok(reply) if reply.error.is_empty() => return Ok(reply.json),
+                Ok(reply) if reply.outcome_unknown => {
+                    sent = true;
+                    failures.push(format!("{endpoint}: {}", reply.error));
+                    continue;
+                }
+                Ok(reply) if reply.error.starts_with(UNKNOWN_COMMAND) => {
+                    outdated.push(format!(
+                        "{endpoint}: it runs an older release, which lacks this command"
+                    ));
+                    continue;
+                }
+                Ok(reply) => return Err(Problem::Refused(reply.error)),
+                Err(status) => status,
+            };
+            if !may_be_asked_again(&status) {
+                let about = about(&endpoint, &status);
+                return Err(Problem::Refused(format!("{about} ({:?})", status.code())));
+            }
+            sent |= status.code() != Code::Unavailable;
+            if let Some(leader) = hint(&status).filter(|leader| !endpoints.contains(leader)) {
+                if endpoint != leader {
+                    turn.push(leader);
+                }
+            }
+            failures.push(about(&endpoint, &status));
+        }
+        if failures.is_empty() && !sent {
+            let why = outdated.join("; ");
+            return Err(Problem::Refused(format!(
+                "{why}. Name an upgraded node in --endpoints"
+            )));
+        }
+        if Instant::now() + pause >= deadline {
+            let why = [failures, outdated].concat().join("; ");
+            return Err(if sent && command.changes() {
+                Problem::Unknown(format!("it may or may not have been done: {why}"))
+            } else {
+                Problem::Unavailable(format!("no answer within --timeout: {why}"))
+            });
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(RETRY_PAUSE_MAX);
+    }
+}
+
+async fn ask_one(
+    login: &Login,
+    endpoint: &str,
+    json: &str,
+    deadline: Instant,
+) -> Result<pb::CtlReply, Status> {
+    let request = pb::CtlRequest {
+        json: json.to_owned(),
+    };
+    let late = |what: &str| Status::unavailable(format!("{endpoint}: {what}"));
+    let client = tokio::time::timeout_at(deadline, login.dialer.dial(endpoint)).await;
+    let mut client = client.map_err(|_| late("no connection"))??;
+    let reply = tokio::time::timeout_at(deadline, client.ctl(login.request(request))).await;
+    let reply = reply.map_err(|_| Status::deadline_exceeded("no answer"))??;
+    Ok(reply.into_inner())
+}
+
+/// Who leads the placement driver's group, if the store that can't answer knows.
+fn hint(status: &Status) -> Option<String> {
+    let leader = status.metadata().get(LEADER_HINT)?;
+    leader.to_str().ok().map(str::to_owned)
+}
+
+/// What went wrong where; dialing says where by itself.
+fn about(endpoint: &str, status: &Status) -> String {
+    if status.message().starts_with(endpoint) {
+        status.message().to_owned()
+    } else if status.code() == Code::Unauthenticated {
+        format!(
+            "{endpoint}: {}; see --secure and --token-file",
+            status.message()
+        )
+    } else {
+        format!("{endpoint}: {}", status.message())
+    }
+}
+
+/// Whether another endpoint, or the same one later, may answer. A connection that broke is
+/// `Unknown` or `Cancelled`; see [`rangekv_node::operator::wire`] for why repeating does no harm.
+fn may_be_asked_again(status: &Status) -> bool {
+    let again = [
+        Code::Unavailable,
+        Code::DeadlineExceeded,
+        Code::Unknown,
+        Code::Cancelled,
+        Code::Aborted,
+    ];
+    again.contains(&status.code())
+}
+
+fn not_understood(error: &serde_json::Error, json: &str) -> String {
+    format!("the store's answer is not understood ({error}): {json}")
+}
+
+/// What people call the stores; who can't be asked now is shown by number.
+async fn names(args: &CtlArgs, login: &Login) -> Names {
+    let stores = ask(args, login, &CtlCommand::StoreList).await.ok();
+    let stores = stores.and_then(|json| serde_json::from_str::<Vec<StoreInfo>>(&json).ok());
+    let stores = stores.unwrap_or_default().into_iter();
+    stores.map(|store| (store.id, store.name)).collect()
+}
+
+fn print(args: &CtlArgs, command: &CtlCommand, json: &str, names: &Names) -> Result<(), String> {
+    let unexpected = |error| not_understood(&error, json);
+    let text = if args.json {
+        let value: serde_json::Value = serde_json::from_str(json).map_err(unexpected)?;
+        format!("{value:#}")
+    } else {
+        table::render(command, json, names).map_err(unexpected)?
+    };
+    output::print(text)
+}
+
+async fn identify(login: &Login, address: &str, timeout: Duration) -> Result<pb::Identity, String> {
+    let asking = async {
+        let mut client = login.dialer.dial(address).await?;
+        let request = login.request(pb::ProbeRequest::default());
+        Ok::<_, Status>(client.identify(request).await?.into_inner())
+    };
+    match tokio::time::timeout(timeout, asking).await {
+        Ok(Ok(identity)) => Ok(identity),
+        Ok(Err(status))
+            if matches!(
+                status.code(),
+                Code::Unauthenticated | Code::PermissionDenied
+            ) =>
+        {
+            Err(about(address, &status))
+        }
+        Ok(Err(status)) => Err(format!(
+            "no RangeKV store answers: {}",
+            about(address, &status)
+        )),
+        Err(_) => Err(format!("{address}: no answer within {timeout:?}")),
+    }
+}
+
+fn describe(address: &str, identity: &pb::Identity) -> String {
+    let mut text = if identity.cluster == 0 {
+        format!("{address}: a RangeKV store without a cluster; it waits to be given its place\n")
+    } else {
+        format!(
+            "{address}: RangeKV store {} \"{}\" of cluster {:016x}\n",
+            identity.store, identity.name, identity.cluster
+        )
+    };
+    for (what, address) in [
+        ("gRPC", &identity.grpc_address),
+        ("Redis", &identity.redis_address),
+        ("DynamoDB", &identity.dynamo_address),
+        ("HTTP", &identity.http_address),
+    ] {
+        if !address.is_empty() {
+            text += &format!("  {what:<9} {address}\n");
+        }
+    }
+    text.truncate(text.trim_end().len());
+    text
+}
+
+fn identity_json(identity: &pb::Identity) -> serde_json::Value {
+    serde_json::json!({
+        "cluster": format!("{:016x}", identity.cluster),
+        "store": identity.store,
+        "name": identity.name,
+        "incarnation": format!("{:016x}", identity.incarnation),
+        "grpc_address": identity.grpc_address,
+        "redis_address": identity.redis_address,
+        "dynamo_address": identity.dynamo_address,
+        "http_address": identity.http_address,
+        "format": identity.format,
+    })
+}

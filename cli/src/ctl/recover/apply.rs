@@ -1,0 +1,195 @@
+//! Carries out one survivor's part of a plan.
+
+use super::survey::Stopped;
+use super::ApplyArgs;
+use anyhow::Context;
+use prost::Message;
+use rangekv_model::eval::View;
+use rangekv_node::identity::durable;
+use rangekv_node::recover::plan::{Fate, Plan};
+use rangekv_node::recover::survey::FORMAT;
+use rangekv_pd::bootstrap::FIRST_ALLOCATED_ID;
+use rangekv_pd::keys;
+use rangekv_pd::state::StoreState;
+use rangekv_proto::internal::StoreRecord;
+use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
+use rangekv_store::log::RaftLog;
+use rangekv_store::payload::{self, Payload, Writes};
+use rangekv_store::recover::Survivor;
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, IsTerminal, Write};
+
+/// The ranges that live on or end on this store.
+struct RangesHere {
+    alone: Vec<RangeId>,
+    ends: Vec<RangeId>,
+}
+
+/// Carries out the plan after the operator has agreed.
+pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
+    let plan: Plan = super::read(&args.plan, "plan")?;
+    anyhow::ensure!(
+        plan.format == FORMAT,
+        "the plan has format {}, this version knows {FORMAT}",
+        plan.format
+    );
+    let mut store = Stopped::open(&args.data_dir)?;
+    let (id, name) = (plan.id(), store.identity.name.clone());
+    let participant = check(&plan, &store)?;
+    let Some(participant) = participant else {
+        return Ok(format!("{name} has done its part of plan {id} already"));
+    };
+    if !args.yes_i_accept_data_loss {
+        agree(&id, &name)?;
+    }
+    for range in &participant.ends {
+        store.survivors[range].stand_down(&mut store.log);
+    }
+    for range in &participant.alone {
+        let survivor = &store.survivors[range];
+        let writes = if *range == PLACEMENT_RANGE {
+            Some(forget_lost(&plan, &store, survivor)?)
+        } else {
+            None
+        };
+        survivor.stand_alone(&mut store.log, writes)?;
+    }
+    // All changes are in one record of the log, so a crash leaves either all or none of them.
+    store.log.write().context("the raft log")?;
+    store.log.sync().context("the raft log")?;
+
+    durable::write(&*store.data.files, "recovered", FORMAT, &id)?;
+    Ok(format!(
+        "{name}: {} ranges live on here alone, {} end here. Start it when every survivor has done \
+         its part of plan {id}.",
+        participant.alone.len(),
+        participant.ends.len()
+    ))
+}
+
+/// Checks that the plan fits this store, and returns the store's part. `None` = it is already done.
+fn check(plan: &Plan, store: &Stopped) -> anyhow::Result<Option<RangesHere>> {
+    let me = &store.identity;
+    let survey = store.survey()?;
+    let planned = plan.stores.iter().find(|s| s.store == me.store);
+    let planned = planned.filter(|s| s.incarnation == survey.incarnation);
+    anyhow::ensure!(
+        planned.is_some() && plan.cluster == survey.cluster,
+        "{} was not surveyed for this plan: survey it, and plan again",
+        me.name
+    );
+    let mut participant = RangesHere {
+        alone: Vec::new(),
+        ends: Vec::new(),
+    };
+    for range in plan.recovered() {
+        let Fate::Recovered { on, ends_on } = &range.fate else {
+            continue;
+        };
+        if *on == me.store {
+            participant.alone.push(RangeId(range.range));
+        } else if ends_on.contains(&me.store) {
+            participant.ends.push(RangeId(range.range));
+        }
+    }
+    let is_alone = |range: &RangeId| {
+        let survivor = store.survivors.get(range);
+        let members = survivor.and_then(|s| Some((s.id, s.members().ok()?)));
+        members.is_some_and(|(id, d)| d.replicas.len() == 1 && d.replicas[0].id == id)
+    };
+    let has_ended = |range: &RangeId| !store.survivors.contains_key(range);
+    if participant.alone.iter().all(is_alone) && participant.ends.iter().all(has_ended) {
+        return Ok(None);
+    }
+    anyhow::ensure!(
+        planned.is_some_and(|s| s.fingerprint == survey.fingerprint()),
+        "{} is not as it was when it was surveyed: it has run since, or another plan was applied to \
+         it, and this one could make two histories of its ranges; survey all survivors and plan again",
+        me.name
+    );
+    Ok(Some(participant))
+}
+
+fn counter(value: &[u8]) -> Option<u64> {
+    value.try_into().ok().map(u64::from_be_bytes)
+}
+
+/// Asks the operator to type the plan's id.
+fn agree(id: &str, name: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        io::stdin().is_terminal(),
+        "acknowledged writes may be lost by this; nothing was changed. Read what `rangekv ctl recover \
+         plan` says, then give --yes-i-accept-data-loss"
+    );
+    eprint!("Acknowledged writes may be lost on {name}. Type the plan's name, {id}, to go on: ");
+    io::stderr().flush()?;
+    let mut typed = String::new();
+    io::stdin().lock().read_line(&mut typed)?;
+    anyhow::ensure!(typed.trim() == id, "not agreed to; nothing was changed");
+    Ok(())
+}
+
+/// Upper bound for the ids that were assigned and then lost with the majority. Far more than can be
+/// in use.
+const IDS_FORGOTTEN_MAX: u64 = 1_000_000;
+
+/// Builds the log entry that removes the lost stores from the registry. It also raises the id
+/// counters, so that no id is assigned twice, even if the registry has lost the first assignment.
+fn forget_lost(plan: &Plan, store: &Stopped, survivor: &Survivor) -> anyhow::Result<Vec<u8>> {
+    let mut clock_ms = survivor.applied.clock_ms;
+    let registered = store.registered().into_iter();
+    let mut records: BTreeMap<u64, StoreRecord> = registered.map(|r| (r.store, r)).collect();
+    let mut counters = [keys::NEXT_ID, keys::CATALOG_VERSION].map(|key| {
+        let value = store.engine.get(key);
+        (
+            key,
+            value
+                .and_then(|v| counter(&v))
+                .unwrap_or(FIRST_ALLOCATED_ID),
+        )
+    });
+    // Changes that are in the log but not yet applied.
+    for entry in survivor.tail().filter(|e| !e.data.is_empty()) {
+        let Ok(Payload::Data {
+            clock_ms: then,
+            writes,
+            ..
+        }) = payload::decode(entry.data.clone())
+        else {
+            continue;
+        };
+        clock_ms = clock_ms.max(then);
+        for (key, value) in writes {
+            if let (Some(known), Some(value)) =
+                (counters.iter_mut().find(|(k, _)| key == *k), &value)
+            {
+                known.1 = counter(value).unwrap_or(known.1);
+                continue;
+            }
+            let record = value.and_then(|v| StoreRecord::decode(v).ok());
+            if let (Some(StoreId(id)), Some(record)) = (keys::decode_store(&key), record) {
+                records.insert(id, record);
+            }
+        }
+    }
+    let mut writes = Writes::new();
+    for (key, value) in counters {
+        let above = value.max(plan.highest_id) + IDS_FORGOTTEN_MAX;
+        writes.insert(key.into(), Some(above.to_be_bytes().to_vec().into()));
+    }
+    for (id, name) in &plan.lost {
+        let known = records.remove(id);
+        let gone = StoreRecord {
+            removed_ms: rangekv_runtime::clock::wall_ms(),
+            state: StoreState::Removed as u32,
+            // A member of a new cluster may not have registered yet, but its id is taken.
+            ..known.unwrap_or_else(|| StoreRecord {
+                store: *id,
+                name: name.clone(),
+                ..StoreRecord::default()
+            })
+        };
+        writes.insert(keys::store(StoreId(*id)), Some(gone.encode_to_vec().into()));
+    }
+    Ok(payload::encode_data(clock_ms, &writes, 0))
+}

@@ -1,0 +1,380 @@
+//! Carries out `rangekv import`, and words its results.
+
+use super::args::{DynamoArgs, ImportArgs, ImportCommand, RedisArgs, Which};
+use super::terminal::{run, with_scratch, Outcome};
+use crate::backup_restore::args;
+use crate::backup_restore::commands::{connect, Report};
+use crate::ctl::table::duration;
+use crate::terminal::Invalid;
+use rangekv_backup::restore::closing::{self, Chosen};
+use rangekv_backup::restore::Site;
+use rangekv_proto::backup::Cutover;
+use rangekv_router_dynamo::request::{check_table_name, table_of_arn};
+use rangekv_runtime::archive::world;
+use rangekv_transfer::redis::address::{without_password, Address};
+use rangekv_transfer::redis::{Options, Server, Source, Tally, TlsFiles};
+use rangekv_transfer::{cutover, dynamo, redis, Cluster, Compared, Result, Scratch};
+use serde_json::{json, Value as Json};
+use std::os::unix::ffi::OsStringExt;
+use std::process::ExitCode;
+use std::time::Instant;
+
+/// What the command line asks for.
+enum Plan<'a> {
+    Command(&'a ImportCommand),
+    Redis(Source, Options),
+    /// The table's names in the source, and here.
+    Table(&'a str, &'a str),
+}
+
+/// Runs `rangekv import`.
+pub fn import(args: &ImportArgs) -> ExitCode {
+    let plan = match plan(args) {
+        Ok(plan) => plan,
+        Err(why) => return Invalid(why).exit(),
+    };
+    run(args.json, |process| {
+        let remote = connect(&args.cluster)?;
+        let cluster = Cluster {
+            site: Site {
+                destination: &remote,
+                world: &world::Process,
+            },
+            process,
+        };
+        let scratch = args.scratch.as_deref();
+        match plan {
+            Plan::Command(command) => end(cluster, command).map(Outcome::from),
+            Plan::Redis(source, options) => with_scratch(scratch, |scratch| {
+                from_redis(
+                    args,
+                    cluster,
+                    &redis::RedisTransfer {
+                        source: &source,
+                        options: &options,
+                        scratch,
+                    },
+                )
+            }),
+            Plan::Table(name, new_name) => with_scratch(scratch, |scratch| {
+                from_table(args, cluster, (name, new_name), scratch)
+            }),
+        }
+    })
+}
+
+fn plan(args: &ImportArgs) -> std::result::Result<Plan<'_>, String> {
+    let has_redis_flags = args.redis != RedisArgs::default();
+    let has_dynamo_flags = args.dynamo != DynamoArgs::default();
+    let typed = match (&args.source, &args.command) {
+        (Some(source), None) => source,
+        (None, Some(command))
+            if !(has_redis_flags
+                || has_dynamo_flags
+                || args.follow
+                || args.check
+                || args.compare) =>
+        {
+            return Ok(Plan::Command(command))
+        }
+        _ => {
+            return Err(
+                "`cutover` and `abort` take no source, and their flags stand behind them".into(),
+            )
+        }
+    };
+    let (shown, renamed) = (without_password(typed), args.renamed.as_deref());
+    if let Some(table) = typed.strip_prefix("dynamodb://") {
+        if has_redis_flags {
+            return Err(format!(
+                "'{shown}' is a table, and takes none of the flags for Redis"
+            ));
+        }
+        let check =
+            |name| check_table_name(name).map_err(|error| format!("'{name}': {}", error.message));
+        let name = check(table_of_arn(table))?;
+        return Ok(Plan::Table(name, check(renamed.unwrap_or(name))?));
+    }
+    if has_dynamo_flags {
+        return Err(format!(
+            "'{shown}' is no dynamodb://TABLE, and takes none of the flags for DynamoDB"
+        ));
+    }
+    let RedisArgs {
+        mut database,
+        scan,
+        skip_unsupported,
+        ..
+    } = args.redis;
+    let source = if typed.contains("://") {
+        let address: Address = typed.parse().map_err(|why| format!("'{shown}': {why}"))?;
+        if database
+            .zip(address.database)
+            .is_some_and(|(one, other)| one != other)
+        {
+            return Err(format!("'{shown}' names another database than --database"));
+        }
+        database = database.or(address.database);
+        Source::Server(server(address, &args.redis)?)
+    } else if args.follow
+        || scan
+        || args.redis.source_ca.is_some()
+        || args.redis.source_cert.is_some()
+    {
+        return Err(format!("'{shown}' is a file. --follow, --scan and --source-… are for a server, such as redis://{shown}"));
+    } else {
+        let path = std::path::absolute(if typed == "-" { "/dev/stdin" } else { typed });
+        Source::File(path.map_err(|error| format!("'{shown}': {error}"))?)
+    };
+    let to = renamed
+        .map(|typed| args::database(typed).map_err(|why| format!("--as '{typed}': {why}")))
+        .transpose()?;
+    if to.is_some() && database.is_none() {
+        return Err("--as needs --database".into());
+    }
+    let options = Options {
+        database: database.map(|from| (from, to.unwrap_or(from))),
+        follows: args.follow,
+        scans: scan,
+        skips: skip_unsupported,
+        compares: !args.no_compare,
+    };
+    Ok(Plan::Redis(source, options))
+}
+
+fn server(mut address: Address, args: &RedisArgs) -> std::result::Result<Server, String> {
+    let variable = |name| {
+        std::env::var_os(name)
+            .filter(|it| !it.is_empty())
+            .map(OsStringExt::into_vec)
+    };
+    if let Some(password) = variable("RANGEKV_SOURCE_PASSWORD") {
+        // A single word before the @ is the user then.
+        let word = address.password.replace(password);
+        address.user = address.user.or(word);
+    }
+    let files = TlsFiles {
+        authorities: args.source_ca.clone(),
+        own: args.source_cert.clone().zip(args.source_key.clone()),
+    };
+    if !address.has_tls && (files.authorities.is_some() || files.own.is_some()) {
+        return Err(format!(
+            "--source-ca and --source-cert need TLS: type rediss:// in '{address}'"
+        ));
+    }
+    let tls = address
+        .has_tls
+        .then(|| files.read())
+        .transpose()
+        .map_err(|error| error.to_string())?;
+    Ok(Server {
+        address,
+        tls,
+        sentinel_password: variable("RANGEKV_SENTINEL_PASSWORD"),
+    })
+}
+
+fn end(cluster: Cluster<'_>, command: &ImportCommand) -> Result<Report> {
+    let chosen = |which: &Which| match (which.database, &which.table) {
+        (Some(db), _) => Chosen::Database(db),
+        (_, Some(table)) => Chosen::Table(table.clone()),
+        _ => Chosen::All,
+    };
+    match *command {
+        ImportCommand::Abort(ref which) => {
+            let sources = cluster.wait(closing::abort(cluster.site, &chosen(which)))?;
+            let line = |source| {
+                format!("the import from {source} is given up: what it had loaded is removed")
+            };
+            Ok((
+                Vec::from_iter(sources.iter().map(line)).join("\n"),
+                json!({ "aborted": sources }),
+            ))
+        }
+        ImportCommand::Cutover {
+            ref which,
+            source_lost: true,
+            ..
+        } => {
+            let opened = cutover::open_without_source(cluster, &chosen(which))?;
+            let sources = Vec::from_iter(opened.into_iter().map(|it| it.source));
+            let text = format!(
+                "RangeKV is open with its copy of {}. The source's last writes may be missing.",
+                sources.join(" and ")
+            );
+            Ok((text, json!({ "opened": sources, "paused_ms": 0 })))
+        }
+        ImportCommand::Cutover {
+            ref which,
+            pause,
+            writes_stopped,
+            wait,
+            force,
+            source_lost: false,
+        } => {
+            let pause_ms = u64::try_from(pause.as_millis())
+                .unwrap_or(u64::MAX)
+                .min(i32::MAX as u64);
+            let wanted = Cutover {
+                pause_ms,
+                writes_stopped,
+                force,
+                ..Cutover::default()
+            };
+            let done = cutover::cut_over(cluster, &chosen(which), &wanted, wait)?;
+            let mut lines = Vec::from_iter(
+                done.iter()
+                    .map(|it| format!("RangeKV has all data of {}, and is open.", it.source)),
+            );
+            let is_paused = !writes_stopped && pause_ms > 0 && done.iter().any(|it| it.is_redis);
+            lines.push(
+                "Point your applications to it now: a write to the source no longer arrives here."
+                    .into(),
+            );
+            lines.extend(is_paused.then(|| {
+                format!("Redis takes no writes for {}. Stop it before then. To go back instead, send it CLIENT UNPAUSE.", duration(pause_ms))
+            }));
+            let sources = Json::from_iter(done.into_iter().map(|it| it.source));
+            Ok((
+                lines.join("\n"),
+                json!({ "opened": sources, "paused_ms": if is_paused { pause_ms } else { 0 } }),
+            ))
+        }
+    }
+}
+
+fn checked(problems: u64, (text, mut json): Report) -> Outcome {
+    json["problems"] = problems.into();
+    let text = match problems {
+        0 => format!("nothing would stop the import{text}"),
+        1 => format!("1 thing would stop the import{text}"),
+        _ => format!("{problems} things would stop the import{text}"),
+    };
+    Outcome {
+        report: (text, json),
+        is_well: problems == 0,
+    }
+}
+
+fn compared(comparison: Compared) -> Outcome {
+    let (values, differences) = (comparison.values, comparison.differences);
+    let text = match differences {
+        0 => format!("compared {values} values: all are the same"),
+        _ => format!("compared {values} values: {differences} differ"),
+    };
+    Outcome {
+        report: (
+            text,
+            json!({ "compared": values, "differences": differences }),
+        ),
+        is_well: differences == 0,
+    }
+}
+
+/// Adds the time and the comparison to the report of an import.
+fn imported((mut text, mut json): Report, began: Instant, comparison: Option<Compared>) -> Report {
+    let took_ms = began.elapsed().as_millis() as u64;
+    text = format!("imported {text} in {}", duration(took_ms));
+    json["took_ms"] = took_ms.into();
+    if let Some(comparison) = comparison {
+        text += &format!("\n{}", compared(comparison).report.0);
+        (json["compared"], json["differences"]) =
+            (comparison.values.into(), comparison.differences.into());
+    }
+    (text, json)
+}
+
+fn from_redis(
+    args: &ImportArgs,
+    cluster: Cluster<'_>,
+    run: &redis::RedisTransfer<'_>,
+) -> Result<Outcome> {
+    let counted = |Tally {
+                       keys,
+                       libraries,
+                       commands,
+                       skipped,
+                       left_out,
+                   }| {
+        let mut text = format!("{keys} keys");
+        text.extend((libraries > 0).then(|| format!(", {libraries} libraries of functions")));
+        text.extend((commands > 0).then(|| format!(" and {commands} later commands")));
+        (
+            text,
+            json!({ "keys": keys, "libraries": libraries, "commands": commands, "skipped": skipped, "left_out": left_out }),
+        )
+    };
+    if args.compare {
+        return run.compare(cluster).map(compared);
+    }
+    if args.check {
+        let tally = run.check(cluster)?;
+        let (text, json) = counted(Tally {
+            skipped: 0,
+            ..tally
+        });
+        return Ok(checked(tally.skipped, (format!(" of {text}"), json)));
+    }
+    let (began, done) = (Instant::now(), run.import(cluster)?);
+    let (mut text, mut json) = imported(counted(done.tally), began, done.compared);
+    let Tally {
+        skipped, left_out, ..
+    } = done.tally;
+    text.extend((skipped > 0).then(|| {
+        format!("\nskipped {skipped} keys, libraries or commands that RangeKV can't hold or run")
+    }));
+    text.extend(
+        (left_out > 0)
+            .then(|| format!("\nleft out {left_out} keys or libraries outside the one database")),
+    );
+    if let Some(stopped_ms) = done.writes_stopped.map(|it| it.as_millis() as u64) {
+        text += &format!(
+            "\nRangeKV was open {} after the source's writes were paused",
+            duration(stopped_ms)
+        );
+        json["writes_stopped_ms"] = stopped_ms.into();
+    }
+    Ok((text, json).into())
+}
+
+fn from_table(
+    args: &ImportArgs,
+    cluster: Cluster<'_>,
+    (name, new_name): (&str, &str),
+    scratch: Scratch<'_>,
+) -> Result<Outcome> {
+    let DynamoArgs {
+        source_endpoint,
+        source_region,
+        segments,
+    } = &args.dynamo;
+    let client = dynamo::Client::new(source_endpoint.as_deref(), source_region.as_deref())?;
+    let run = dynamo::DynamoTransfer {
+        client: &client,
+        name,
+        new_name,
+        uuid: uuid::Builder::from_random_bytes(rand::random())
+            .into_uuid()
+            .to_string(),
+        follows: args.follow,
+        compares: !args.no_compare,
+        segments: segments.unwrap_or(4),
+        scratch,
+    };
+    if args.compare {
+        return run.compare(cluster).map(compared);
+    }
+    if args.check {
+        return run
+            .check(cluster)
+            .map(|problems| checked(problems, (format!(" of the table {name}"), json!({}))));
+    }
+    let (began, done) = (Instant::now(), run.import(cluster)?);
+    let mut text = format!("{} items", done.items);
+    text.extend((done.changes > 0).then(|| format!(" and {} later changes", done.changes)));
+    let report = (
+        format!("{text} into the table {new_name}"),
+        json!({ "table": new_name, "items": done.items, "changes": done.changes }),
+    );
+    Ok(imported(report, began, done.compared).into())
+}

@@ -1,0 +1,182 @@
+//! What an import or export gets from its process: a runtime, signals, a scratch directory, and the screen.
+
+use crate::backup_restore::commands::Report;
+use crate::backup_restore::progress::Display;
+use crate::ctl::args::CTL_EXIT;
+use crate::terminal::output;
+use parking_lot::Mutex;
+use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
+use rangekv_transfer::{Error, Observer, Process, Result, Scratch, Stop, Unit};
+use rustix::fs::{flock, FlockOperation};
+use serde_json::Value as Json;
+use std::fs::File;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::ExitCode;
+use tokio::signal::unix::{signal, SignalKind};
+
+/// With the batches and buffers of an import, that stays within 256 MiB.
+const ENGINE: RocksConfig = RocksConfig {
+    memtable_bytes: 16 << 20,
+    block_cache_bytes: 32 << 20,
+    flush_on_close: false,
+};
+
+/// The members of events that the result in JSON lists.
+const LISTED: [&str; 2] = ["differs", "unsupported"];
+
+/// Shows progress and events on standard error.
+struct Screen {
+    is_json: bool,
+    /// Of the present step.
+    display: Mutex<Option<Display>>,
+    /// The events about single keys.
+    listed: Mutex<Vec<Json>>,
+}
+
+impl Observer for Screen {
+    fn progress(&self, doing: &'static str, unit: Unit, done: u64, total: u64) {
+        let mut display = self.display.lock();
+        drop(display.take_if(|it| it.doing != doing));
+        display
+            .get_or_insert_with(|| Display::counting(doing, unit, self.is_json))
+            .set(done, total);
+    }
+
+    fn event(&self, text: &str, json: Json) {
+        // The next progress brings the bar back.
+        drop(self.display.lock().take());
+        if self.is_json {
+            eprintln!("{json}");
+        } else {
+            eprintln!("{text}");
+        }
+        if LISTED.iter().any(|name| json.get(name).is_some()) {
+            self.listed.lock().push(json);
+        }
+    }
+}
+
+/// The result of a command that has run to its end.
+pub struct Outcome {
+    pub report: Report,
+    /// Otherwise it has found something wrong.
+    pub is_well: bool,
+}
+
+impl From<Report> for Outcome {
+    fn from(report: Report) -> Self {
+        Outcome {
+            report,
+            is_well: true,
+        }
+    }
+}
+
+/// The first signal stops the work, which then cleans up. The second one ends the process.
+fn heed_signals(stop: Stop) -> std::io::Result<()> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::spawn(async move {
+        for _ in 0..2 {
+            tokio::select! {
+                _ = interrupt.recv() => stop.set(),
+                _ = terminate.recv() => stop.set(),
+            }
+        }
+        std::process::exit(CTL_EXIT.refused.into());
+    });
+    Ok(())
+}
+
+/// Runs a command, and prints its result.
+pub fn run(is_json: bool, command: impl FnOnce(&Process<'_>) -> Result<Outcome>) -> ExitCode {
+    let screen = Screen {
+        is_json,
+        display: Mutex::default(),
+        listed: Mutex::default(),
+    };
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build();
+    let outcome = runtime.map_err(Error::from).and_then(|runtime| {
+        let process = Process {
+            runtime: runtime.handle().clone(),
+            observer: &screen,
+            stop: Stop::default(),
+        };
+        let outcome = runtime.block_on(async { heed_signals(process.stop.clone()) });
+        let outcome = outcome
+            .map_err(Error::from)
+            .and_then(|()| command(&process));
+        runtime.shutdown_background();
+        outcome
+    });
+    drop(screen.display.into_inner());
+    let printed = outcome.and_then(|Outcome { report, is_well }| {
+        let (text, mut json) = report;
+        let listed = screen.listed.into_inner();
+        if !listed.is_empty() {
+            json["listed"] = listed.into();
+        }
+        output::print(if is_json { format!("{json:#}") } else { text })
+            .map(|()| is_well)
+            .map_err(Error::Refused)
+    });
+    match printed {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::from(CTL_EXIT.refused),
+        Err(error) => {
+            eprintln!("rangekv: {error}");
+            ExitCode::from(match error {
+                Error::Refused(_) => CTL_EXIT.refused,
+                Error::Unavailable(_) | Error::Gap(_) => CTL_EXIT.unavailable,
+            })
+        }
+    }
+}
+
+/// Opens a directory, and locks it for as long as the file is open. Fails if a process has done so.
+fn lock(directory: &Path) -> std::io::Result<File> {
+    let file = File::open(directory)?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+    Ok(file)
+}
+
+/// Runs `work` with a new directory inside `parent`, which is removed afterwards. So are those that killed processes have left.
+pub fn with_scratch<T>(
+    parent: Option<&Path>,
+    work: impl FnOnce(Scratch<'_>) -> Result<T>,
+) -> Result<T> {
+    const PREFIX: &str = "rangekv-transfer-";
+    const ENGINE_FOLDER: &str = "engine";
+    let parent = parent.map_or_else(std::env::temp_dir, Path::to_owned);
+    let failed = |error: &dyn std::fmt::Display| {
+        Error::Refused(format!("--scratch '{}': {error}", parent.display()))
+    };
+    for entry in std::fs::read_dir(&parent)
+        .map_err(|error| failed(&error))?
+        .flatten()
+    {
+        // A process locks its directory before it makes the engine there.
+        let is_scratch = entry.file_name().to_string_lossy().starts_with(PREFIX)
+            && entry.path().join(ENGINE_FOLDER).exists();
+        if is_scratch && lock(&entry.path()).is_ok() {
+            // It may be another user's.
+            drop(std::fs::remove_dir_all(entry.path()));
+        }
+    }
+    let directory = tempfile::Builder::new()
+        .prefix(PREFIX)
+        .permissions(PermissionsExt::from_mode(0o700))
+        .tempdir_in(&parent);
+    let directory = directory.map_err(|error| failed(&error))?;
+    let _locked = lock(directory.path()).map_err(|error| failed(&error))?;
+    let engine = RocksEngine::open(&directory.path().join(ENGINE_FOLDER), &ENGINE)
+        .map_err(|error| failed(&error))?;
+    work(Scratch {
+        directory: directory.path(),
+        engine: &engine,
+    })
+}

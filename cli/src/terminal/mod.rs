@@ -1,0 +1,39 @@
+//! Helpers for the program's commands: refusals of a command line, addresses as they are typed, and results
+//! on standard output.
+
+pub mod address;
+pub mod output;
+
+use std::fmt;
+use std::process::ExitCode;
+
+/// A command line that makes no sense; the message quotes what, and says what is expected.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Invalid(pub String);
+
+impl fmt::Display for Invalid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Invalid {}
+
+impl Invalid {
+    /// Prints the message as clap prints its own, with clap's exit status.
+    pub fn exit(&self) -> ExitCode {
+        eprintln!("error: {self}\n\nFor more information, try '--help'.");
+        ExitCode::from(2)
+    }
+}
+
+/// The exit status of a command. An error is printed on standard error.
+pub fn exit_code(result: Result<(), impl fmt::Display>) -> ExitCode {
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("rangekv: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}

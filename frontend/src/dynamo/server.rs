@@ -1,0 +1,368 @@
+//! HTTP of the DynamoDB door: headers, sizes, checksums. `router/dynamo/src/` understands the requests.
+//!
+//! SDKs in web pages may use this door if [`Pages`] allows their site. Browsers ask with a preflight request first,
+//! since the header `X-Amz-Target` names the operation, and no HTML form can send it.
+
+use super::compression::{self, Coding};
+use super::memory_budget::ParseBudget;
+use super::verifier::Verifier;
+use super::{audit, deletions, signature};
+use crate::http::door::{Counted, DoorCounters};
+use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use axum::http::{Method, Response, StatusCode};
+use rangekv_net::audit::Outcome;
+use rangekv_net::gate::{Gate, Visitor};
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::request_memory;
+use rangekv_node::tables::{memory_budget, uuid, with_used_tables, Ranges};
+use rangekv_proto::reservation::Reservation;
+use rangekv_router_dynamo::error::{DynamoError, Exception};
+use rangekv_router_dynamo::{answer, Caller, OPERATIONS};
+use rangekv_router_redis::metrics::DoorMetrics;
+use rangekv_runtime::memory::Budget;
+use rangekv_runtime::pages::Pages;
+use rangekv_runtime::running::{why_waiting, Here, Running};
+use rangekv_runtime::trace::Tracer;
+use std::convert::Infallible;
+use std::future::Future;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+type Request = hyper::Request<hyper::body::Incoming>;
+/// Of a response.
+type Body = http_body_util::Full<bytes::Bytes>;
+
+const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/x-amz-json-1.0");
+const TARGET: HeaderName = HeaderName::from_static("x-amz-target");
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
+const CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
+
+/// What requests need.
+struct Door {
+    membership: Arc<Membership>,
+    node: Arc<OnceLock<Arc<Running>>>,
+    ranges: OnceLock<Ranges>,
+    counters: Arc<DoorCounters>,
+    pages: Pages,
+    verifier: Verifier,
+    memory_budget: ParseBudget,
+}
+
+impl Door {
+    /// The cluster, once this store is a member of one.
+    fn ranges(&self) -> Result<(&Running, &Ranges), DynamoError> {
+        let why = match self.node.get() {
+            Some(node) if node.backups.closed.has_cluster() => {
+                "RangeKV is restoring the dataset from a backup".into()
+            }
+            Some(node) => {
+                let ranges = self.ranges.get_or_init(|| Ranges::new(node.node.clone()));
+                return Ok((node, ranges));
+            }
+            None if self.membership.identity().is_some() => {
+                format!("{} is starting", self.membership.name())
+            }
+            None => why_waiting(&self.membership),
+        };
+        Err(DynamoError::new(Exception::Unavailable, why))
+    }
+}
+
+/// Connections at the same time.
+const CONNECTIONS_MAX: u64 = 10_000;
+
+/// What this door counts: requests by operation, errors by exception.
+pub fn counters() -> Arc<DoorCounters> {
+    let metrics = DoorMetrics::new(OPERATIONS.to_vec(), Exception::SHORT_NAMES);
+    DoorCounters::new(metrics, CONNECTIONS_MAX)
+}
+
+/// Serves until `closing` ends; requests that were read are answered.
+pub async fn run(
+    gate: Gate,
+    here: Here,
+    counters: Arc<DoorCounters>,
+    pages: Pages,
+    verifier: Verifier,
+    closing: impl Future<Output = ()> + Send + 'static,
+) -> std::io::Result<()> {
+    let memory_budget =
+        u32::try_from(2 * Budget::of_this_process(None).replies).unwrap_or(u32::MAX);
+    let door = Door {
+        memory_budget: ParseBudget::new(memory_budget),
+        membership: here.membership,
+        node: here.running,
+        ranges: OnceLock::new(),
+        counters: counters.clone(),
+        pages,
+        verifier,
+    };
+    let door = Arc::new(door);
+    let handle = move |visitor, request| serve(door.clone(), visitor, request);
+    Counted::new(gate, counters).serve_by(handle, closing).await;
+    Ok(())
+}
+
+async fn serve(
+    door: Arc<Door>,
+    visitor: Arc<Visitor>,
+    request: Request,
+) -> Result<Response<Body>, Infallible> {
+    let is_head = request.method() == Method::HEAD;
+    let mut response = respond(&door, &visitor, request).await;
+    if is_head {
+        // hyper sends a body over HTTP/2 even then.
+        *response.body_mut() = Body::default();
+    }
+    Ok(response)
+}
+
+async fn respond(door: &Arc<Door>, visitor: &Arc<Visitor>, request: Request) -> Response<Body> {
+    if let Err(why) = visitor.check() {
+        visitor.audit(None, "connect", "", Outcome::Refused(&why));
+        return denied(&why);
+    }
+    let origin = request.headers().get(header::ORIGIN).cloned();
+    if let Some(origin) = &origin {
+        let site = origin.to_str().unwrap_or_default();
+        if !door.pages.allow(site) {
+            return refused(site);
+        }
+    }
+    let of_a_page = origin.is_some();
+    let mut response = match *request.method() {
+        // A task of its own goes on if the client hangs up. So no change of a table misses the audit log.
+        Method::POST
+            if request
+                .headers()
+                .get(TARGET)
+                .is_some_and(|target| audit::is_change(target.as_bytes())) =>
+        {
+            let (door, visitor) = (door.clone(), visitor.clone());
+            match tokio::spawn(async move { post(&door, &visitor, request).await }).await {
+                Ok(response) => response,
+                Err(ended) => {
+                    let error = DynamoError::new(Exception::Internal, ended.to_string());
+                    response(
+                        StatusCode::INTERNAL_SERVER_ERROR,
+                        error.to_json().to_string(),
+                    )
+                }
+            }
+        }
+        Method::POST => post(door, visitor, request).await,
+        Method::OPTIONS if of_a_page => preflight(request.headers()),
+        Method::OPTIONS => Response::new(Body::default()),
+        Method::GET => {
+            let host = text(request.headers(), &header::HOST);
+            let body = format!("healthy: {host} ");
+            let mut response = Response::new(Body::from(body));
+            let plain = HeaderValue::from_static("text/plain");
+            response.headers_mut().insert(header::CONTENT_TYPE, plain);
+            response
+        }
+        _ => {
+            let mut response = Response::new(Body::default());
+            *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+            response
+        }
+    };
+    let headers = response.headers_mut();
+    if let Ok(id) = HeaderValue::try_from(uuid(rand::random())) {
+        headers.insert(REQUEST_ID, id);
+    }
+    if let Some(origin) = origin {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(header::VARY, HeaderValue::from_static("Origin"));
+        // Not the checksum: a page never sees the compressed bytes that it covers.
+        let exposed = HeaderValue::from_static("x-amzn-RequestId,x-amzn-ErrorType,Date");
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
+    }
+    response
+}
+
+/// The answer to a web page of a site that is not allowed. The page can't read it; the browser shows it to developers.
+fn refused(site: &str) -> Response<Body> {
+    let why = format!(
+        "a web page of {site:?} asked: this address answers web pages only if they come from the browser's own \
+         machine, or from a site in --dynamo-pages"
+    );
+    denied(&why)
+}
+
+fn denied(why: &str) -> Response<Body> {
+    let body = serde_json::json!({
+        "__type": "com.amazon.coral.service#AccessDeniedException",
+        "Message": why,
+    });
+    response(StatusCode::FORBIDDEN, body.to_string())
+}
+
+/// What a browser asks before it sends a request of another site.
+fn preflight(asked: &HeaderMap) -> Response<Body> {
+    let mut response = Response::new(Body::default());
+    let headers = response.headers_mut();
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_METHODS,
+        HeaderValue::from_static("GET, HEAD, PUT, POST, DELETE, OPTIONS"),
+    );
+    if let Some(names) = asked.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
+    }
+    headers.insert(
+        header::ACCESS_CONTROL_MAX_AGE,
+        HeaderValue::from_static("172800"),
+    );
+    response
+}
+
+async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body> {
+    let (parts, body) = request.into_parts();
+    let body = axum::body::Body::new(body);
+    let mut caller = Caller {
+        access: None,
+        region: region(text(&parts.headers, &header::AUTHORIZATION)),
+        host: signature::header(&parts, "host")
+            .unwrap_or_default()
+            .to_owned(),
+    };
+    let target = text(&parts.headers, &TARGET);
+    let began = Instant::now();
+    // Spreads connections over the stripes of the counters. Linux gives clients even ports.
+    let connection = u64::from(visitor.address.port() / 2);
+    let stripe = door.counters.metrics.stripe(connection);
+    let operation = target.rsplit('.').next().unwrap_or_default();
+    let index = OPERATIONS.iter().position(|known| *known == operation);
+    stripe.requests(index.unwrap_or(usize::MAX), 1);
+    let mut json = Vec::new();
+    let work = async {
+        let (node, ranges) = door.ranges()?;
+        let work = async {
+            let admitted = door
+                .verifier
+                .admit(node, visitor, &parts, body, &mut caller.access)
+                .await?;
+            visitor.trust();
+            let _permit = door.memory_budget.take(&admitted).await?;
+            json = admitted;
+            memory_budget::answering(operation, pin!(answer(ranges, &caller, target, &json))).await
+        };
+        // Pinned here, so that the futures around it don't each hold a copy.
+        request_memory::run(Reservation::new(node.stores.memory.clone()), pin!(work)).await
+    };
+    let tracer = door.node.get().and_then(|node| node.tracer.as_ref());
+    let name = index.map_or("unknown", |index| OPERATIONS[index]);
+    let word = |error: &DynamoError| error.kind.short_name();
+    let (answered, tables) =
+        with_used_tables(Tracer::sampled(tracer, "dynamodb", name, word, pin!(work))).await;
+    audit::record(
+        visitor.address,
+        name,
+        &json,
+        caller.access.as_ref(),
+        answered.as_ref().err(),
+    );
+    let may_have_effect = answered
+        .as_ref()
+        .err()
+        .is_none_or(|it| it.kind == Exception::Internal);
+    if let Some(node) = door.node.get().filter(|_| may_have_effect) {
+        deletions::each(name, &json, |kind, table| {
+            let user = caller.access.as_ref().map_or("", |it| it.name());
+            let series = (kind, table.into(), user.into());
+            node.note_deletion(series, 1, began - node.process.started);
+        });
+    }
+    let took_us = began.elapsed().as_micros() as u64;
+    stripe.answered(index.unwrap_or(usize::MAX), took_us, 1);
+    if let Some(node) = door.node.get() {
+        let (loads, errors) = (&node.activity.tables, u64::from(answered.is_err()));
+        for table in tables {
+            loads.count(connection, table, 1, errors, Some(took_us));
+        }
+    }
+    if let Err(error) = &answered {
+        stripe.error(
+            door.counters
+                .metrics
+                .kind(error.kind.short_name().as_bytes()),
+        );
+    }
+    let (status, body) = match answered {
+        Ok(body) => (StatusCode::OK, body),
+        Err(error) => {
+            if error.kind == Exception::Internal {
+                tracing::warn!(target, error = error.message, "a DynamoDB request failed");
+            }
+            let status = StatusCode::from_u16(error.kind.status());
+            let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            (status, error.to_json().to_string())
+        }
+    };
+    drop(json);
+    encoded_response(&parts.headers, status, body).await
+}
+
+/// A response that is compressed if it is large, and if the request's headers allow that.
+async fn encoded_response(asked: &HeaderMap, status: StatusCode, body: String) -> Response<Body> {
+    let is_large = body.len() >= compression::BYTES_MIN;
+    let Some(coding) = is_large.then(|| Coding::accepted(asked)).flatten() else {
+        return response(status, body);
+    };
+    match coding.compress(body.as_bytes()).await {
+        Ok(compressed) => {
+            let mut response = response(status, compressed);
+            let name = HeaderValue::from_static(coding.name());
+            response
+                .headers_mut()
+                .insert(header::CONTENT_ENCODING, name);
+            response
+        }
+        Err(error) => {
+            tracing::warn!(%error, "an answer is sent without compression");
+            response(status, body)
+        }
+    }
+}
+
+/// The checksum covers the bytes that are sent, as in DynamoDB.
+fn response(status: StatusCode, body: impl Into<bytes::Bytes>) -> Response<Body> {
+    let body = body.into();
+    let checksum = HeaderValue::from(crc32fast::hash(&body));
+    let mut response = Response::new(Body::from(body));
+    *response.status_mut() = status;
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, CONTENT_TYPE);
+    response.headers_mut().insert(CRC32, checksum);
+    response
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
+    let value = headers.get(name).and_then(|value| value.to_str().ok());
+    value.unwrap_or_default()
+}
+
+/// The region in the credential scope of a signature, version 4.
+fn region(authorization: &str) -> String {
+    let mut words = authorization.split([',', ' ']);
+    let scope = words.find_map(|word| word.strip_prefix("Credential="));
+    let region = scope.and_then(|scope| scope.split('/').nth(2));
+    match region {
+        Some(region) if !region.is_empty() => region.to_owned(),
+        _ => "us-east-1".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::region;
+
+    #[test]
+    fn the_region_of_a_signature() {
+        let signed = "AWS4-HMAC-SHA256 Credential=AK/20260101/eu-west-3/dynamodb/aws4_request, SignedHeaders=host, Signature=x";
+        assert_eq!(region(signed), "eu-west-3");
+        assert_eq!(region(""), "us-east-1");
+    }
+}

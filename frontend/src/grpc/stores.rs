@@ -1,0 +1,244 @@
+//! The gRPC service between stores: the answering end of each call.
+//!
+//! The port is open before the store is a member. Until then, the service says who the store is, takes a membership
+//! that is offered, and refuses everything else.
+//!
+//! With TLS, a store can speak only under the name in its certificate, and under the id that belongs to this name.
+
+use super::guard::caller;
+use crate::ctl;
+use rangekv_net::dial::CONNECT_TIME_MAX;
+use rangekv_net::frame::Frame;
+use rangekv_net::gate::Visitor;
+use rangekv_net::greeting::Greeting;
+use rangekv_net::link::{self, Open};
+use rangekv_net::reader::Reader;
+use rangekv_net::replies::Replies;
+use rangekv_net::stream::Stream;
+use rangekv_net::tls::Role;
+use rangekv_net::SentCall;
+use rangekv_node::client::Target;
+use rangekv_node::identity::join;
+use rangekv_node::identity::reunion;
+use rangekv_node::operator::commands;
+use rangekv_node::operator::wire::LEADER_HINT;
+use rangekv_proto::frame::get_call;
+use rangekv_proto::internal::internal_server::Internal;
+use rangekv_proto::internal::{
+    CtlReply, CtlRequest, Identity, Initialise, InitialiseReply, JoinReply, JoinRequest,
+    ProbeRequest, SnapshotAck, SnapshotChunk,
+};
+use rangekv_proto::{ReplySink, StoreId};
+use rangekv_runtime::pubsub::Incoming;
+use rangekv_runtime::running::{Here, Running};
+use rangekv_runtime::secure::access::Caller;
+use rangekv_runtime::world::PASSED_ON;
+use std::sync::Arc;
+use tonic::{Request, Response, Status, Streaming};
+
+/// See the module's documentation.
+#[derive(Clone)]
+pub struct Service {
+    pub here: Here,
+}
+
+impl Service {
+    /// Somebody else may have the answer: the placement driver's leader, if it is known.
+    fn unavailable(&self, why: String) -> Status {
+        let mut status = Status::unavailable(why);
+        let hint = self.here.running.get().and_then(|node| {
+            let leader = node.client.route(Target::Placement)?.leader?.store;
+            node.book.grpc(leader)
+        });
+        if let Some(address) = hint.and_then(|address| address.parse().ok()) {
+            status.metadata_mut().insert(LEADER_HINT, address);
+        }
+        status
+    }
+
+    /// The caller, if it is of this cluster and means this store.
+    fn greeted(&self, caller: &Caller, greeting: &Greeting) -> Result<&Arc<Running>, Status> {
+        if self.here.membership.identity().is_none() {
+            self.here.membership.was_called(greeting);
+        }
+        let running = self.here.running()?;
+        let version = running.shared.cluster_version();
+        running.identity.check(greeting, version)?;
+        check_id(caller, running, greeting.from)?;
+        Ok(running)
+    }
+
+    /// Serves a connection that began as a link until it ends.
+    pub async fn link(self, mut stream: Stream, visitor: &Arc<Visitor>) {
+        let greeting = tokio::time::timeout(CONNECT_TIME_MAX, link::read_greeting(&mut stream));
+        let Ok(Ok((greeting, target))) = greeting.await else {
+            return tracing::debug!("a link without a greeting");
+        };
+        let caller = self.here.access.admit(visitor, None, "link", Role::Store);
+        let greeted = caller
+            .map_err(Status::from)
+            .and_then(|caller| self.greeted(&caller, &greeting));
+        if let (Ok(running), Some(target)) = (&greeted, target) {
+            let relayed = running.stores.transport.relay(stream, target);
+            let ended = tokio::select! {
+                ended = relayed => format!("{ended:?}"),
+                why = running.process.dialer.revoked(visitor.principal.clone()) => why,
+            };
+            return tracing::debug!(from = %greeting.from, %target, ended, "a tunnel has ended");
+        }
+        let refusal = greeted.as_ref().err().map(Status::message);
+        if let Err(error) = link::answer(&mut stream, refusal).await {
+            return tracing::debug!(from = %greeting.from, %error, "a link broke at once");
+        }
+        let Ok(running) = greeted else { return };
+        running.stores.transport.called_by(greeting.from);
+        if running.book.get(greeting.from).is_none() {
+            // A new store. Until a heartbeat's answer has its address, it misses Pub/Sub messages and changes of users.
+            running.heartbeats.report_soon();
+        }
+        let running = running.clone();
+        let stream = match stream.into_socket() {
+            Ok(socket) => Arc::new(socket),
+            Err(error) => return tracing::warn!(%error, "a link's socket"),
+        };
+        let replies = Arc::new(Replies::default());
+        let session = replies.open(stream.clone());
+        let link = Open {
+            stream,
+            sending: replies.clone(),
+            session,
+        };
+        let (worker, dialer) = (running.worker.clone(), running.process.dialer.clone());
+        let mut receiver = LinkReceiver {
+            from: greeting.from,
+            running,
+            messages: None,
+            sink: replies.clone(),
+        };
+        let ended = tokio::select! {
+            ended = link::run(link, &worker, Reader::default(), move |frame| receiver.take(frame), || false) => ended.to_string(),
+            why = dialer.revoked(visitor.principal.clone()) => why,
+        };
+        tracing::debug!(from = %greeting.from, %ended, "link from store ended");
+        replies.close();
+    }
+}
+
+/// Refuses a caller whose certificate is not that of `store`.
+fn check_id(caller: &Caller, running: &Running, store: StoreId) -> Result<(), Status> {
+    match &caller.principal {
+        Some(principal) if !running.book.may_be(store, &principal.name) => {
+            let why = format!(
+                "the caller speaks for store {store}, but its certificate is that of {principal}"
+            );
+            Err(caller.deny("greeting", why).into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Takes what comes on a link, on the worker's thread.
+struct LinkReceiver {
+    from: StoreId,
+    running: Arc<Running>,
+    /// Begins with the first Pub/Sub message: they all come on one of a store's links.
+    messages: Option<Incoming>,
+    sink: Arc<dyn ReplySink>,
+}
+
+impl LinkReceiver {
+    /// Hands a frame to the worker's mailbox and to Pub/Sub, in order.
+    fn take(&mut self, frame: Frame) {
+        let running = &self.running;
+        if !frame.raft.is_empty() {
+            running.mailbox.push_raft(self.from, frame.raft);
+        }
+        let (mut requests, mut calls): (_, Vec<SentCall>) = (frame.requests, Vec::new());
+        while !requests.is_empty() {
+            match get_call(&mut requests) {
+                Ok((token, message)) if message.message().is_some() => {
+                    let link = || running.pubsub.link(self.from);
+                    let messages = self.messages.get_or_insert_with(link);
+                    messages.push(message, &self.sink, token);
+                }
+                Ok((token, call)) => calls.push((call, self.sink.clone(), token)),
+                Err(error) => {
+                    // Their senders hear at their deadlines.
+                    tracing::error!(from = %self.from, %error, "requests of another version");
+                    break;
+                }
+            }
+        }
+        if !calls.is_empty() {
+            running.stores.deliver(calls.into_iter());
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Internal for Service {
+    async fn send_snapshot(
+        &self,
+        request: Request<Streaming<SnapshotChunk>>,
+    ) -> Result<Response<SnapshotAck>, Status> {
+        let running = self.greeted(&caller(&request)?, &Greeting::read(request.metadata())?)?;
+        let ack = running.snapshots.receive(request.into_inner()).await?;
+        Ok(Response::new(ack))
+    }
+
+    async fn identify(&self, request: Request<ProbeRequest>) -> Result<Response<Identity>, Status> {
+        let (membership, caller) = (&self.here.membership, caller(&request)?);
+        // A caller that describes itself changes its address in the book.
+        let claimed = request.into_inner().caller;
+        let identity = match self.here.running.get() {
+            Some(running) => {
+                if let Some(claimed) = &claimed {
+                    caller.require_store(&claimed.name, "Identify")?;
+                    check_id(&caller, running, StoreId(claimed.store))?;
+                }
+                reunion::answer(membership, &running.book, claimed.as_ref())
+            }
+            None => membership.describe(),
+        };
+        Ok(Response::new(identity))
+    }
+
+    async fn initialise_store(
+        &self,
+        request: Request<Initialise>,
+    ) -> Result<Response<InitialiseReply>, Status> {
+        let (membership, offer) = (self.here.membership.clone(), request.into_inner());
+        let reply = tokio::task::spawn_blocking(move || membership.answer(&offer)).await;
+        reply
+            .map(Response::new)
+            .map_err(|e| Status::internal(e.to_string()))
+    }
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
+        let running = self.here.running()?;
+        let (caller, request) = (caller(&request)?, request.into_inner());
+        let Identity {
+            name, grpc_address, ..
+        } = request.identity.clone().unwrap_or_default();
+        caller.require_store(&name, "Join")?;
+        let change = caller.begin("Join", format!("{name} at {grpc_address}"));
+        let reply = join::answer(&running.client, &running.book, request).await;
+        let failure = reply
+            .as_ref()
+            .map_or_else(Status::message, |reply| &reply.error);
+        change.end(Some(failure).filter(|why| !why.is_empty()));
+        reply.map(Response::new)
+    }
+
+    async fn ctl(&self, request: Request<CtlRequest>) -> Result<Response<CtlReply>, Status> {
+        let passed_on = request.metadata().contains_key(PASSED_ON);
+        let answer = ctl::answer(
+            (self.here.running()?, passed_on),
+            &caller(&request)?,
+            &request.get_ref().json,
+        )
+        .await?;
+        let reply = commands::reply(answer).map_err(|why| self.unavailable(why))?;
+        Ok(Response::new(reply))
+    }
+}

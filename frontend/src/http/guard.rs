@@ -1,0 +1,68 @@
+//! Checks the caller of every request to the status and key-value ports, before the body is read.
+
+use super::answer::Failure;
+use super::door::Guest;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::header::AUTHORIZATION;
+use axum::http::Method;
+use axum::middleware::Next;
+use axum::response::Response;
+use rangekv_net::tls::Role;
+use rangekv_runtime::secure::access::{Access, Caller, Public, Refusal};
+use std::sync::Arc;
+
+/// The guard of the status port: readers may look, and everything else is for operators. Handlers find the
+/// [`Caller`] among the request's extensions, except on paths that are open.
+pub async fn status(
+    State(access): State<Arc<Access>>,
+    ConnectInfo(guest): ConnectInfo<Guest>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let needed = match request.uri().path() {
+        _ if ![Method::GET, Method::HEAD].contains(request.method()) => Role::Operator,
+        "/health" | "/ready" if access.public.contains(&Public::Health) => {
+            return next.run(request).await
+        }
+        "/metrics" if access.public.contains(&Public::Metrics) => return next.run(request).await,
+        _ => Role::Reader,
+    };
+    pass(&access, &guest, needed, request, next).await
+}
+
+/// The guard of the key-value port.
+pub async fn kv(
+    State(access): State<Arc<Access>>,
+    ConnectInfo(guest): ConnectInfo<Guest>,
+    request: Request,
+    next: Next,
+) -> Response {
+    pass(&access, &guest, Role::Kv, request, next).await
+}
+
+async fn pass(
+    access: &Access,
+    Guest(visitor): &Guest,
+    needed: Role,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let action = format!("{} {}", request.method(), request.uri().path());
+    let authorization = request.headers().get(AUTHORIZATION).map(AsRef::as_ref);
+    match access.admit(visitor, authorization, &action, needed) {
+        Ok(caller) => {
+            request.extensions_mut().insert::<Caller>(caller);
+            next.run(request).await
+        }
+        Err(refusal) => Failure::from(refusal).response(),
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Unknown(why) => Failure::Unauthorized(why),
+            Refusal::Connection(why) | Refusal::Denied(why) => Failure::Forbidden(why),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Metrics of this store's doors: requests by name, errors by kind, latencies, bytes.
+
+use super::{counter, gauge, Family, MetricKind, Unit, Value};
+use crate::http::door::DoorCounters;
+use crate::http::site::Site;
+use rangekv_router_redis::metrics::{DoorMetricsSnapshot, LATENCY_BOUNDS_US};
+use std::borrow::Cow;
+
+/// The counters of one door at one moment.
+#[derive(Default)]
+pub(super) struct Seen {
+    pub(super) door: &'static str,
+    pub(super) snapshot: DoorMetricsSnapshot,
+    pub(super) connections: u64,
+    pub(super) accepted: u64,
+    pub(super) refused: u64,
+    /// Number of connections closed because their clients did not read replies. `None` = this door
+    /// never closes them.
+    pub(super) cut_off: Option<u64>,
+}
+
+/// The metrics of all open doors.
+pub fn families(site: &Site) -> Vec<Family> {
+    let seen = |door, counters: &DoorCounters| Seen {
+        door,
+        snapshot: counters.metrics.snapshot(),
+        connections: counters.connections(),
+        accepted: counters.accepted(),
+        refused: counters.refused(),
+        cut_off: None,
+    };
+    let mut doors = vec![seen("http", &site.door), seen("dynamodb", &site.dynamo)];
+    if let Some(redis) = site.redis() {
+        doors.push(Seen {
+            door: "redis",
+            snapshot: redis.metrics.snapshot(),
+            connections: redis.clients.count() as u64,
+            accepted: redis.clients.accepted(),
+            refused: redis.clients.refused(),
+            cut_off: Some(redis.clients.were_cut_off()),
+        });
+    }
+    of(&doors)
+}
+
+/// The metrics made from `doors`.
+pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
+    let mut requests = counter(
+        "rangekv_door_requests_total",
+        "Requests received, by door and command. other: commands that the door does not have.",
+    );
+    let mut errors = counter(
+        "rangekv_door_errors_total",
+        "Requests answered with an error, by door and kind of error.",
+    );
+    let mut latency = Family::new(
+        "rangekv_door_request_seconds",
+        MetricKind::Histogram,
+        Unit::Seconds,
+        "Time from reading a request to queueing its answer for sending, by door.",
+    );
+    let mut connections = gauge("rangekv_door_connections", "Open connections, by door.");
+    let mut accepted = counter(
+        "rangekv_door_connections_accepted_total",
+        "Connections accepted, by door.",
+    );
+    let mut refused = counter(
+        "rangekv_door_connections_refused_total",
+        "Connections refused because there were too many, by door.",
+    );
+    let mut cut_off = counter(
+        "rangekv_door_connections_cut_off_total",
+        "Connections closed because their clients sent requests and did not read the answers, by \
+         door.",
+    );
+    let mut received = counter(
+        "rangekv_door_received_bytes_total",
+        "Bytes received, by door.",
+    );
+    let mut sent = counter("rangekv_door_sent_bytes_total", "Bytes sent, by door.");
+    for seen in doors {
+        let door = || ("door", Cow::Borrowed(seen.door));
+        for (command, count) in &seen.snapshot.requests {
+            let labels = [door(), ("command", Cow::Borrowed(*command))];
+            requests.add(labels, Value::Whole(*count));
+        }
+        for (kind, count) in &seen.snapshot.errors {
+            let labels = [door(), ("kind", Cow::Borrowed(*kind))];
+            errors.add(labels, Value::Whole(*count));
+        }
+        let times = histogram(&seen.snapshot.latency_buckets, seen.snapshot.latency_sum_us);
+        latency.add([door()], times);
+        if let Some(count) = seen.cut_off {
+            cut_off.add([door()], Value::Whole(count));
+        }
+        for (family, count) in [
+            (&mut connections, seen.connections),
+            (&mut accepted, seen.accepted),
+            (&mut refused, seen.refused),
+            (&mut received, seen.snapshot.bytes_in),
+            (&mut sent, seen.snapshot.bytes_out),
+        ] {
+            family.add([door()], Value::Whole(count));
+        }
+    }
+    vec![
+        requests,
+        errors,
+        latency,
+        connections,
+        accepted,
+        refused,
+        cut_off,
+        received,
+        sent,
+    ]
+}
+
+pub(super) fn histogram(buckets: &[u64], sum_us: u64) -> Value {
+    let mut count = 0;
+    let mut at_most = Vec::with_capacity(LATENCY_BOUNDS_US.len());
+    for (bound, bucket) in LATENCY_BOUNDS_US.iter().zip(buckets) {
+        count += bucket;
+        at_most.push((*bound as f64 / 1e6, count));
+    }
+    count += buckets.last().copied().unwrap_or(0);
+    Value::Histogram {
+        at_most,
+        count,
+        sum: sum_us as f64 / 1e6,
+    }
+}

@@ -1,0 +1,31 @@
+//! What the [health monitor](rangekv_node::health::monitor) is told of this process: its gauges, and the counters of its doors.
+
+use super::site::Site;
+use rangekv_node::health::monitor::Readings;
+use rangekv_node::identity::book::StoreEntry;
+use rangekv_runtime::running::Running;
+
+/// The present readings. It waits for neither the worker nor the disk.
+pub fn of(node: &Running, site: &Site) -> Readings {
+    let dead_link = |(StoreEntry { name, grpc, .. }, relay)| {
+        format!("it reaches {name} only through {relay}: mend the network to {grpc}")
+    };
+    let relayed = node.stores.transport.relayed();
+    let (answered, mut errors) = (site.answered(), site.dynamo.metrics.errors());
+    errors.extend(site.redis().iter().flat_map(|door| door.metrics.errors()));
+    Readings {
+        is_disk_full: node.disk.is_full(),
+        disk_free_bytes: node.disk.free_bytes(),
+        disk_used_percent: node.disk.used_percent(),
+        memory_short: node.stores.memory.trouble(),
+        search_failures: node.search.indexes.failures(),
+        write_stop: node.disk.write_stop(),
+        dead_links: relayed.into_iter().map(dead_link).collect(),
+        certificate_ends_ms: site.certificate_ends_ms(),
+        refused_connections: site.redis().map_or(0, |door| door.clients.refused()),
+        pauses_clients: node.hub.pauses_clients(node.time_ms()),
+        requests: answered.requests,
+        errors: errors.into_iter().collect(),
+        latencies: answered.latencies,
+    }
+}

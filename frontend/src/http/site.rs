@@ -1,0 +1,540 @@
+//! Maps paths to handlers.
+//!
+//! Every request is counted. An unknown path is answered with 404, and a method that the path does
+//! not accept with 405, both in JSON.
+
+use super::answer::{bytes_response, Answer, Failure};
+use super::door::DoorCounters;
+use super::placement::SetConfig;
+use super::query::Query;
+use super::snapshot::{Snapshot, Snapshots};
+use super::{browsers, events, guard, health, membership, metrics, page, placement, raft};
+use axum::body::{Body, Bytes};
+use axum::extract::{MatchedPath, Path, Request, State};
+use axum::http::request::Parts;
+use axum::http::{header, HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, MethodRouter};
+use axum::{Extension, Router};
+use rangekv_model_redis::table::spec;
+use rangekv_net::tls::Role;
+use rangekv_node::activity::history::Answered;
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::identity::peers::Introduction;
+use rangekv_node::operator::failure::Failure as OperatorFailure;
+use rangekv_node::operator::tenants::Tenants;
+use rangekv_node::operator::{clients, hot_keys, Cluster};
+use rangekv_proto::{RangeId, PLACEMENT_RANGE};
+use rangekv_router_redis::metrics::DoorMetrics;
+use rangekv_router_redis::session::Door;
+use rangekv_runtime::running::{Here, Metrics, Running};
+use rangekv_runtime::secure::access::{Access, Caller};
+use serde_json::json;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// Greatest length of a request's body. A setting needs far less.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// All paths except [`placement::PATHS`].
+const PATHS: &[&str] = &[
+    "/",
+    "/assets/{name}",
+    "/events",
+    "/timeline",
+    "/hot-keys",
+    "/clients",
+    "/databases",
+    "/health",
+    "/health/detailed",
+    "/ready",
+    "/identity",
+    "/metrics",
+    "/cluster",
+    "/partitions",
+    "/partitions/stats",
+    "/partitions/key",
+    "/raft/state",
+];
+
+/// State shared by all requests.
+pub struct Site {
+    membership: Arc<Membership>,
+    running: Arc<OnceLock<Arc<Running>>>,
+    access: Arc<Access>,
+    redis: OnceLock<Arc<Door>>,
+    snapshots: Snapshots,
+    stopping: AtomicBool,
+    started: Instant,
+    /// Counters of this port.
+    pub door: Arc<DoorCounters>,
+    /// Counters of the DynamoDB port.
+    pub dynamo: Arc<DoorCounters>,
+    /// Number of connections that follow [`events`].
+    pub viewers: AtomicUsize,
+}
+
+type Shared = State<Arc<Site>>;
+type Reply = Result<Response, Failure>;
+
+impl Site {
+    /// Creates the site of the store that is `here`. Some handlers are available only once it runs.
+    pub fn new(here: &Here, started: Instant) -> Arc<Self> {
+        let paths = PATHS.iter().chain(placement::PATHS).copied();
+        Arc::new(Site {
+            membership: here.membership.clone(),
+            running: here.running.clone(),
+            access: here.access.clone(),
+            redis: OnceLock::new(),
+            snapshots: Snapshots::default(),
+            stopping: AtomicBool::new(false),
+            started,
+            door: DoorCounters::status(paths.collect()),
+            dynamo: crate::dynamo::counters(),
+            viewers: AtomicUsize::new(0),
+        })
+    }
+
+    /// Tells the site that the Redis door is open.
+    pub fn set_redis(&self, door: Arc<Door>) {
+        if self.redis.set(door).is_err() {
+            unreachable!("a store opens its doors once");
+        }
+    }
+
+    /// Tells the site that this store was asked to stop.
+    pub fn stop(&self) {
+        self.stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// The Redis door. `None` = it is not open yet.
+    pub fn redis(&self) -> Option<&Arc<Door>> {
+        self.redis.get()
+    }
+
+    /// The running store. `None` = it has no place in a cluster yet.
+    pub fn running(&self) -> Option<&Arc<Running>> {
+        self.running.get()
+    }
+
+    /// What the Redis and DynamoDB doors have answered so far.
+    pub fn answered(&self) -> Answered {
+        let of = |metrics: &DoorMetrics, is_timed: fn(&str) -> bool| {
+            let snapshot = metrics.snapshot();
+            Answered {
+                requests: snapshot.latency_buckets.iter().sum(),
+                errors: snapshot.errors.iter().map(|it| it.1).sum(),
+                latencies: metrics.latencies_where(is_timed),
+            }
+        };
+        let mut sum = of(&self.dynamo.metrics, |_| true);
+        if let Some(door) = self.redis() {
+            // An idle worker's `BRPOP` takes seconds.
+            sum.add(&of(&door.metrics, |name| {
+                spec::lookup(name.as_bytes())
+                    .is_none_or(|it| !it.flags.contains(spec::Flags::BLOCKING))
+            }));
+        }
+        sum
+    }
+
+    /// Gathers the text of `/metrics`, or else says why it can't.
+    pub fn gatherer(self: &Arc<Self>) -> Metrics {
+        let site = self.clone();
+        Box::new(move || {
+            let site = site.clone();
+            Box::pin(async move {
+                let families = metrics::gather(&site, true)
+                    .await
+                    .map_err(|error| error.to_string());
+                let text =
+                    families.and_then(|it| metrics::text(it).map_err(|error| error.to_string()));
+                text.unwrap_or_else(|why| format!("# {why}\n"))
+            })
+        })
+    }
+
+    /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
+    pub fn certificate_ends_ms(&self) -> Option<u64> {
+        *self.access.certificate_ends_ms.read()
+    }
+
+    /// Time since the process started.
+    pub fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn node(&self) -> Result<&Arc<Running>, Failure> {
+        self.running().ok_or_else(|| {
+            let notice = self.membership.notice().map(|n| format!(": {n}"));
+            Failure::unavailable(format!(
+                "{} waits for its place in a cluster{}",
+                self.membership.name(),
+                notice.unwrap_or_default()
+            ))
+        })
+    }
+
+    /// The state of the cluster, at most a moment old.
+    pub async fn snapshot(&self) -> Result<Arc<Snapshot>, Failure> {
+        self.snapshots.get(self.node()?).await
+    }
+
+    fn vitals(&self) -> health::Vitals {
+        let stopping = self.stopping.load(Ordering::Relaxed);
+        match self.running() {
+            Some(node) => health::Vitals::of(node, stopping),
+            None => health::Vitals {
+                node: self.membership.name(),
+                uptime_ms: self.uptime().as_millis() as u64,
+                stopping,
+                notice: self.membership.notice(),
+                ..health::Vitals::default()
+            },
+        }
+    }
+}
+
+/// The router for all paths.
+pub fn routes(site: Arc<Site>) -> Router {
+    let pd = |name: &str| format!("/pd/api/v1/{name}");
+    Router::new()
+        .route("/", get(page::index))
+        .route("/assets/{name}", get(page::asset))
+        .route("/events", get(events::follow))
+        .route("/timeline", get(timeline))
+        .route("/hot-keys", get(get_hot_keys))
+        .route("/clients", get(get_clients))
+        .route("/databases", get(get_databases))
+        .route("/health", of_store(|site| health::health(&site.vitals())))
+        .route("/ready", get(ready))
+        .route(
+            "/identity",
+            of_store(|site| Answer::json(&Introduction::of(&site.membership))),
+        )
+        .route("/health/detailed", get(health_detailed))
+        .route("/metrics", get(get_metrics))
+        .route("/cluster", of(|s, _| Ok(membership::cluster(s))))
+        .route("/partitions", of(|s, _| Ok(membership::partitions(s))))
+        .route("/partitions/stats", of(|s, _| Ok(membership::stats(s))))
+        .route("/partitions/key", of(membership::of_key))
+        .route("/raft/state", get(raft_state))
+        .route(&pd("status"), of(|s, _| Ok(placement::status(s))))
+        .route(&pd("stores"), of(|s, _| Ok(placement::stores(s))))
+        .route(&pd("ranges"), of(|s, _| Ok(placement::ranges(s))))
+        .route(&pd("ranges/{id}"), get(one_range))
+        .route(&pd("operators"), of(|s, _| placement::operators(s)))
+        .route(&pd("history"), of(|s, _| placement::history(s)))
+        .route(&pd("schedulers"), of(|s, _| placement::schedulers(s)))
+        .route(
+            &pd("config"),
+            of(|s, _| placement::config(s))
+                .post(set_config)
+                .put(set_config),
+        )
+        .method_not_allowed_fallback(method_not_allowed)
+        .fallback(not_found)
+        .layer(middleware::from_fn_with_state(
+            site.access.clone(),
+            guard::status,
+        ))
+        .layer(middleware::from_fn_with_state(site.clone(), count))
+        .with_state(site)
+}
+
+/// A handler that shows the cluster.
+fn of(
+    show: impl Fn(&Snapshot, &Query) -> Result<Answer, Failure> + Clone + Send + Sync + 'static,
+) -> MethodRouter<Arc<Site>> {
+    get(|State(site): Shared, head: Parts| async move {
+        let snapshot = site.snapshot().await?;
+        reply(&head, show(&snapshot, &Query::parse(head.uri.query()))?)
+    })
+}
+
+/// A handler that shows this store.
+fn of_store(
+    show: impl Fn(&Site) -> Answer + Clone + Send + Sync + 'static,
+) -> MethodRouter<Arc<Site>> {
+    get(|State(site): Shared, head: Parts| async move { reply(&head, show(&site)) })
+}
+
+fn reply(head: &Parts, answer: Answer) -> Reply {
+    Ok(answer.response(&head.method, &head.headers))
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        self.response()
+    }
+}
+
+async fn ready(State(site): Shared, head: Parts) -> Reply {
+    let is_strict = Query::parse(head.uri.query()).number("strict", 1)? == Some(1);
+    let strictly = site.running().filter(|_| is_strict).map(|it| &**it);
+    reply(&head, health::ready(&site.vitals(), strictly))
+}
+
+async fn timeline(State(site): Shared, head: Parts) -> Reply {
+    let since_ms = Query::parse(head.uri.query()).number("since_ms", u64::MAX)?;
+    let timeline = Cluster::of(site.node()?).timeline(since_ms.unwrap_or(0));
+    reply(&head, Answer::json(&json!(timeline.await)))
+}
+
+async fn get_hot_keys(
+    State(site): Shared,
+    Extension(caller): Extension<Caller>,
+    head: Parts,
+) -> Reply {
+    let largest = Query::parse(head.uri.query()).number("largest", 1)? == Some(1);
+    let keys = hot_keys::of_cluster(site.node()?, largest, caller.has(Role::Kv)).await;
+    reply(&head, Answer::json(&json!(keys)))
+}
+
+async fn get_clients(
+    State(site): Shared,
+    Extension(caller): Extension<Caller>,
+    head: Parts,
+) -> Reply {
+    let mut load = clients::of_cluster(site.node()?, caller.has(Role::Kv)).await;
+    // This port shows keys, but no values: without `--secure` it is open to those who lack Redis's password.
+    for command in &mut load.slowest {
+        command.keep_first_key();
+    }
+    reply(&head, Answer::json(&json!(load)))
+}
+
+async fn get_databases(
+    State(site): Shared,
+    Extension(caller): Extension<Caller>,
+    head: Parts,
+) -> Reply {
+    let tenants = Tenants::of_cluster(site.node()?, caller.has(Role::Kv)).await;
+    reply(&head, Answer::json(&json!(tenants)))
+}
+
+async fn health_detailed(State(site): Shared, head: Parts) -> Reply {
+    let vitals = site.vitals();
+    let answer = match site.running() {
+        Some(node) => {
+            let snapshot = site.snapshot().await.ok();
+            health::detailed(node, &vitals, snapshot.as_deref()).await
+        }
+        None => health::health(&vitals),
+    };
+    reply(&head, answer)
+}
+
+async fn raft_state(State(site): Shared, head: Parts) -> Reply {
+    let group = Query::parse(head.uri.query()).number("group", u64::MAX)?;
+    let snapshot = site.snapshot().await?;
+    let group = group.unwrap_or(PLACEMENT_RANGE.0);
+    reply(&head, raft::state(site.node()?, &snapshot, group).await?)
+}
+
+async fn one_range(State(site): Shared, Path(id): Path<String>, head: Parts) -> Reply {
+    let range = placement::range_id(&id)?;
+    let snapshot = site.snapshot().await?;
+    let detail = Cluster::of(site.node()?).range(RangeId(range)).await;
+    let detail = detail.map_err(|failure| match failure {
+        OperatorFailure::Unavailable(why) | OperatorFailure::Unknown(why) => {
+            unavailable(&snapshot, why)
+        }
+        refused => Failure::NotFound(refused.to_string()),
+    })?;
+    reply(&head, placement::range(&snapshot, detail))
+}
+
+async fn set_config(
+    State(site): Shared,
+    Extension(caller): Extension<Caller>,
+    head: Parts,
+    body: Body,
+) -> Reply {
+    let body = read(body).await?;
+    let content_type = head.headers.get(header::CONTENT_TYPE);
+    let content_type = content_type.and_then(|value| value.to_str().ok());
+    let SetConfig { name, value } = placement::set_config(content_type, &body)?;
+    let cluster = Cluster::of(site.node()?);
+    let change = caller.begin("config set", format!("{name}={value}"));
+    let set = cluster.set(&name, &value).await;
+    change.end(set.as_ref().err().map(OperatorFailure::message));
+    match set {
+        Ok(setting) => reply(&head, Answer::json(&json!(setting))),
+        Err(OperatorFailure::Unavailable(why) | OperatorFailure::Unknown(why)) => {
+            match site.snapshot().await {
+                Ok(snapshot) => Err(unavailable(&snapshot, why)),
+                Err(_) => Err(Failure::unavailable(why)),
+            }
+        }
+        Err(refused) => Err(Failure::BadRequest(refused.to_string())),
+    }
+}
+
+async fn read(body: Body) -> Result<Bytes, Failure> {
+    let read = axum::body::to_bytes(body, BODY_BYTES_MAX).await;
+    read.map_err(|error| {
+        Failure::BadRequest(format!(
+            "the body: {error}; expected {BODY_BYTES_MAX} bytes at most"
+        ))
+    })
+}
+
+fn unavailable(snapshot: &Snapshot, why: impl ToString) -> Failure {
+    Failure::Unavailable {
+        why: why.to_string(),
+        leader: Some(snapshot.leader()).filter(|leader| !leader.is_null()),
+    }
+}
+
+async fn get_metrics(State(site): Shared, head: Parts) -> Reply {
+    let query = Query::parse(head.uri.query());
+    let accept = head.headers.get(header::ACCEPT);
+    let accept = accept.and_then(|value| value.to_str().ok());
+    let as_text = wants_text(query.text("format").as_deref(), accept)?;
+    let caller = head.extensions.get::<Caller>();
+    let with_names = caller.is_some_and(|it| it.has(Role::Kv));
+    let families = metrics::gather(&site, with_names).await;
+    let families = families.map_err(|error| Failure::unavailable(error.to_string()))?;
+    if !as_text {
+        return reply(&head, Answer::json(&metrics::json(&families)));
+    }
+    let text = metrics::text(families).map(String::into_bytes);
+    let text = text.map_err(|error| Failure::unavailable(format!("the metrics: {error}")))?;
+    Ok(bytes_response(StatusCode::OK, metrics::CONTENT_TYPE, text))
+}
+
+/// Whether `/metrics` is sent as text. The URL decides, or else the client's `Accept`.
+fn wants_text(format: Option<&str>, accept: Option<&str>) -> Result<bool, Failure> {
+    match format {
+        Some("prometheus" | "openmetrics" | "text") => return Ok(true),
+        Some("json") => return Ok(false),
+        Some(other) => {
+            return Err(Failure::BadRequest(format!(
+                "format={other:?}: expected prometheus or json"
+            )))
+        }
+        None => {}
+    }
+    let weight = |kind: &[&str]| -> f32 {
+        let parts = accept.unwrap_or("*/*").split(',').filter_map(|part| {
+            let mut words = part.split(';').map(str::trim);
+            kind.contains(&words.next()?).then_some(())?;
+            let quality = words.find_map(|word| word.strip_prefix("q="));
+            Some(quality.map_or(Ok(1.0), str::parse).unwrap_or(0.0))
+        });
+        parts.fold(0.0, f32::max)
+    };
+    let text = weight(&["text/plain", "application/openmetrics-text", "text/*"]);
+    Ok(text > weight(&["application/json", "application/*"]))
+}
+
+async fn method_not_allowed(method: Method, matched: Option<MatchedPath>, uri: Uri) -> Response {
+    let takes_settings = matched.is_some_and(|path| path.as_str().ends_with("/config"));
+    let failure = Failure::MethodNotAllowed {
+        asked: format!("{method} {}", uri.path()),
+        allowed: if takes_settings {
+            "GET, HEAD, POST, PUT"
+        } else {
+            "GET, HEAD"
+        },
+    };
+    failure.response()
+}
+
+async fn not_found(uri: Uri) -> Response {
+    let mut paths: Vec<&str> = PATHS.iter().chain(placement::PATHS).copied().collect();
+    paths.retain(|path| !path.starts_with("/assets/"));
+    let failure = Failure::NotFound(format!(
+        "{:?} is no path of this store; there are {}",
+        uri.path(),
+        paths.join(", ")
+    ));
+    failure.response()
+}
+
+/// Counts a request and its answer. Tells gRPC clients that this is the HTTP port.
+async fn count(State(site): Shared, request: Request, next: Next) -> Response {
+    let began = Instant::now();
+    let stripe = site.door.metrics.stripe(0);
+    let matched = request.extensions().get::<MatchedPath>();
+    let known = matched.and_then(|path| {
+        let mut paths = PATHS.iter().chain(placement::PATHS);
+        paths.position(|known| *known == path.as_str())
+    });
+    stripe.requests(known.unwrap_or(usize::MAX), 1);
+    let response = if is_grpc(request.headers()) {
+        not_grpc(&site)
+    } else {
+        let own = site.membership.addresses();
+        match browsers::check(request.method(), request.uri(), request.headers(), own) {
+            Ok(()) => next.run(request).await,
+            Err(failure) => failure.response(),
+        }
+    };
+    let status = response.status();
+    if status.is_client_error() || status.is_server_error() {
+        stripe.error(site.door.metrics.kind(status.as_str().as_bytes()));
+    }
+    let took_us = began.elapsed().as_micros() as u64;
+    stripe.answered(known.unwrap_or(usize::MAX), took_us, 1);
+    response
+}
+
+fn is_grpc(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(header::CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// The answer to a gRPC call: UNIMPLEMENTED, with a message that names the right port.
+fn not_grpc(site: &Site) -> Response {
+    let grpc = &site.membership.addresses().grpc;
+    let message = format!("this is the HTTP port of a RangeKV store; gRPC is at {grpc}");
+    let mut response = Response::new(Body::empty());
+    let headers = response.headers_mut();
+    for (name, value) in [
+        ("content-type", "application/grpc"),
+        ("grpc-status", "12"),
+        ("grpc-message", &message),
+    ] {
+        if let Ok(value) = HeaderValue::from_str(value) {
+            headers.insert(name, value);
+        }
+    }
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_are_json_unless_text_is_preferred() {
+        let prometheus = "application/openmetrics-text;version=1.0.0;q=0.8,\
+                          text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
+        for (format, accept, text) in [
+            (None, None, false),
+            (None, Some("*/*"), false),
+            (None, Some("text/plain"), true),
+            (None, Some(prometheus), true),
+            (None, Some("application/json, text/plain;q=0.5"), false),
+            (
+                None,
+                Some("text/html,application/xhtml+xml,*/*;q=0.8"),
+                false,
+            ),
+            (Some("prometheus"), Some("*/*"), true),
+            (Some("json"), Some("text/plain"), false),
+        ] {
+            assert_eq!(
+                wants_text(format, accept),
+                Ok(text),
+                "{format:?} {accept:?}"
+            );
+        }
+        let refused = wants_text(Some("xml"), None);
+        assert!(matches!(refused, Err(Failure::BadRequest(why)) if why.contains("\"xml\"")));
+    }
+}

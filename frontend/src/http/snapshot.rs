@@ -1,0 +1,423 @@
+//! The state of the cluster at one moment, from which handlers and the status page take their data.
+//!
+//! A store asks the placement driver's leader, as `rangekv ctl` does, and keeps the answer for a
+//! moment. All requests in that time share the answer, and only one question is sent at a time.
+//! Without a leader the snapshot shows what this store itself knows, and says so.
+
+use crate::http::answer::Failure;
+use rangekv_model_redis::layout::keys::{self, Database, Layout};
+use rangekv_node::operator::wire::{Overview, RangeInfo, StoreInfo};
+use rangekv_node::operator::Cluster;
+use rangekv_proto::hex::{hex, unhex};
+use rangekv_proto::internal::placement_command::{Kind, ReadTables};
+use rangekv_proto::PLACEMENT_RANGE;
+use rangekv_router_dynamo::indexes;
+use rangekv_runtime::running::Running;
+use serde::Serialize;
+use serde_json::{json, Value};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::sync::Mutex;
+
+/// A snapshot is shared until it is this old.
+const AGE_MAX: Duration = Duration::from_millis(500);
+
+/// The store that answers a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Answerer {
+    /// Store id.
+    pub store: u64,
+    pub name: String,
+    /// Version of the program.
+    pub version: &'static str,
+}
+
+/// The state of the cluster at one moment.
+#[derive(Debug)]
+pub struct Snapshot {
+    /// The store that took the snapshot.
+    pub me: Answerer,
+    /// Time of the snapshot, in milliseconds since the Unix epoch.
+    pub taken_ms: u64,
+    pub overview: Overview,
+    /// Where the Redis databases lie.
+    pub layout: Layout,
+    /// The indexes of DynamoDB tables that are being filled.
+    backfills: Vec<Value>,
+    /// The JSON that [`events`](super::events) sends, made when it is first needed.
+    page: OnceLock<Arc<str>>,
+}
+
+/// Keeps the latest snapshot for a moment.
+#[derive(Default)]
+pub struct Snapshots {
+    /// Locked while the leader is asked, so that other requests wait for the same answer.
+    latest: Mutex<Option<(Instant, Arc<Snapshot>)>>,
+}
+
+impl Snapshots {
+    /// A snapshot that is at most [`AGE_MAX`] old.
+    pub async fn get(&self, node: &Running) -> Result<Arc<Snapshot>, Failure> {
+        let mut latest = self.latest.lock().await;
+        if let Some((taken, snapshot)) = &*latest {
+            if taken.elapsed() <= AGE_MAX {
+                return Ok(snapshot.clone());
+            }
+        }
+        let snapshot = Arc::new(Snapshot::take(node).await?);
+        *latest = Some((Instant::now(), snapshot.clone()));
+        Ok(snapshot)
+    }
+}
+
+impl Snapshot {
+    /// Creates a snapshot of `overview`.
+    pub fn new(me: Answerer, taken_ms: u64, overview: Overview) -> Self {
+        Snapshot {
+            me,
+            taken_ms,
+            overview,
+            layout: Layout::DEFAULT,
+            backfills: Vec::new(),
+            page: OnceLock::new(),
+        }
+    }
+
+    async fn take(node: &Running) -> Result<Self, Failure> {
+        let overview = Cluster::of(node).overview().await;
+        let overview = overview.map_err(|failure| Failure::unavailable(failure.to_string()))?;
+        let mut snapshot = Snapshot::new(me(node), rangekv_runtime::clock::wall_ms(), overview);
+        snapshot.layout = node.layout();
+        if snapshot.is_of_leader() {
+            snapshot.backfills = backfills(node).await;
+        }
+        Ok(snapshot)
+    }
+
+    /// Whether the snapshot comes from the placement driver's leader. If not, loads and sizes are
+    /// unknown.
+    pub fn is_of_leader(&self) -> bool {
+        self.overview.status.placement_leader.is_some()
+    }
+
+    /// Describes whose view the snapshot shows. Part of every answer made from it.
+    pub fn source(&self) -> Value {
+        let seen_by = if self.is_of_leader() {
+            "placement-driver"
+        } else {
+            "this-store"
+        };
+        json!({
+            "answered_by": self.me,
+            "seen_by": seen_by,
+            "taken_ms": self.taken_ms,
+            "placement_leader": self.leader(),
+        })
+    }
+
+    /// The placement driver's leader and its addresses; null = there is none.
+    pub fn leader(&self) -> Value {
+        let id = self.overview.status.placement_leader;
+        let store = id.and_then(|id| self.store(id));
+        store.map_or(Value::Null, hint)
+    }
+
+    pub fn store(&self, id: u64) -> Option<&StoreInfo> {
+        self.overview.status.stores.iter().find(|s| s.id == id)
+    }
+
+    /// The name of a store, or `store ID` if the store is unknown.
+    pub fn name(&self, id: u64) -> String {
+        match self.store(id) {
+            Some(store) => store.name.clone(),
+            None => format!("store {id}"),
+        }
+    }
+
+    /// All stores that have not been removed from the cluster.
+    pub fn present(&self) -> impl Iterator<Item = &StoreInfo> {
+        let stores = self.overview.status.stores.iter();
+        stores.filter(|store| store.state != "removed")
+    }
+
+    /// The range that holds `key`.
+    pub fn range_of(&self, key: &[u8]) -> Option<&RangeInfo> {
+        let key = hex(key);
+        let holds = |r: &&RangeInfo| r.start <= key && (r.end.is_empty() || key < r.end);
+        self.overview.ranges.iter().find(holds)
+    }
+
+    /// The JSON for the status page.
+    pub fn page(&self) -> Arc<str> {
+        let draw = || {
+            let ranges = self.overview.ranges.iter().map(range).collect::<Vec<_>>();
+            let status = &self.overview.status;
+            let page = json!({
+                "source": self.source(),
+                "health": status.health,
+                "checks": status.checks,
+                "cluster": status.cluster,
+                "cluster_version": status.cluster_version,
+                "version_held_back": status.version_held_back,
+                "upgrade": status.upgrade,
+                "moves": status.moves,
+                "backup": status.backup,
+                "restores": status.restores,
+                "zone_warnings": status.zone_warnings,
+                "catalog_version": status.catalog_version,
+                "ranges_without_leader": status.ranges_without_leader,
+                "ranges_under_replicated": status.ranges_under_replicated,
+                "cross_range_per_10_000": status.cross_range_per_10_000,
+                "stores": status.stores,
+                "ranges": ranges,
+                "operators": self.overview.operators,
+                "backfills": self.backfills,
+                "schedulers": self.overview.schedulers,
+                "settings": self.overview.settings,
+            });
+            page.to_string().into()
+        };
+        self.page.get_or_init(draw).clone()
+    }
+}
+
+/// The indexes that are being filled. The page does without them if the catalog does not answer at once.
+async fn backfills(node: &Running) -> Vec<Value> {
+    let read = node
+        .client
+        .placement(Kind::ReadTables(ReadTables {}), AGE_MAX);
+    let tables = read.await.map_or(Vec::new(), |reply| reply.tables);
+    let mut all = Vec::new();
+    for table in tables.iter().filter(|table| !table.deleting) {
+        for index in &table.indexes {
+            all.extend(index.backfill.iter().map(|backfill| {
+                json!({
+                    "table": table.name,
+                    "index": index.name,
+                    "items": backfill.items,
+                    "percent": indexes::percent(backfill),
+                })
+            }));
+        }
+    }
+    all
+}
+
+/// A range in JSON, as `rangekv ctl` prints it, with the hash slots that it covers.
+pub fn range(range: &RangeInfo) -> Value {
+    let mut value = serde_json::to_value(range).expect("plain data");
+    value["slots"] = slots(range);
+    if let Some(bounds) = databases(range) {
+        value["databases"] = json!(bounds);
+    }
+    value
+}
+
+/// The first and the last database from 1 on of which the range holds keys, each with a slot. `None` if it holds none of them, or all
+/// of them together with slots of database 0.
+fn databases(range: &RangeInfo) -> Option<[(u8, u16); 2]> {
+    let (start, end) = (unhex(&range.start)?, unhex(&range.end)?);
+    let is_before_end = |key: &[u8]| end.is_empty() || *key < end[..];
+    if keys::slot_at(&start) < keys::SLOTS && is_before_end(&keys::all_databases().end) {
+        return None;
+    }
+    let mut held = (1..=u8::MAX)
+        .map(Database::new)
+        .filter(|db| db.slot_at(&start) < keys::SLOTS && is_before_end(&db.header(0)));
+    let first = held.next()?;
+    let last = held.next_back().unwrap_or(first);
+    let after = if end.is_empty() {
+        keys::SLOTS
+    } else {
+        last.slot_at(&end)
+    };
+    let is_shared = after < keys::SLOTS && is_before_end(&last.header(after));
+    Some([
+        (first.number, first.slot_at(&start)),
+        (last.number, after - u16::from(!is_shared)),
+    ])
+}
+
+/// The first and last hash slot of database 0 of which the range holds keys; null = none. If a slot is split, two
+/// ranges share it.
+fn slots(range: &RangeInfo) -> Value {
+    if range.id == PLACEMENT_RANGE.0 {
+        return Value::Null;
+    }
+    let bytes = |key: &str| unhex(key).unwrap_or_default();
+    let (start, end) = (bytes(&range.start), bytes(&range.end));
+    let first = keys::slot_at(&start);
+    let last = if end.is_empty() {
+        keys::SLOTS - 1
+    } else {
+        let after = keys::slot_at(&end);
+        if after < keys::SLOTS && end[..] > keys::slot_start(after)[..] {
+            after
+        } else {
+            after.saturating_sub(1)
+        }
+    };
+    if first <= last && first < keys::SLOTS {
+        json!([first, last])
+    } else {
+        Value::Null
+    }
+}
+
+/// The name and addresses of a store. Part of errors that another store may be able to avoid.
+pub fn hint(store: &StoreInfo) -> Value {
+    json!({
+        "store": store.id,
+        "name": store.name,
+        "grpc_address": store.grpc_address,
+        "http_address": store.http_address,
+    })
+}
+
+/// Describes this store as the answerer.
+pub fn me(node: &Running) -> Answerer {
+    Answerer {
+        store: node.identity.store,
+        name: node.identity.name.clone(),
+        version: env!("CARGO_PKG_VERSION"),
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+    use rangekv_node::operator::wire::{ReplicaInfo, Status};
+
+    /// Three stores, of which n3 is down and n2 leads the placement driver. Three ranges: the
+    /// placement driver's, and two that meet at slot 8192.
+    pub fn example() -> Snapshot {
+        let store = |id: u64, state: &str| StoreInfo {
+            zone: String::new(),
+            id,
+            name: format!("n{id}"),
+            state: state.into(),
+            role: "store".into(),
+            removed_ms_ago: None,
+            grpc_address: format!("10.0.0.{id}:50051"),
+            redis_address: format!("10.0.0.{id}:6379"),
+            http_address: format!("10.0.0.{id}:8080"),
+            leaders: 1,
+            replicas: 3,
+            disk_used_bytes: 1 << 20,
+            disk_free_bytes: 1 << 30,
+            uptime_ms: 60_000,
+            clock_ahead_ms: 0,
+            troubles: Vec::new(),
+            replicas_behind: 0,
+            catching_up: None,
+            heartbeat_age_ms: Some(200),
+            heard_for_ms: None,
+        };
+        let range = |id: u64, start: &str, end: &str, leader: Option<u64>| RangeInfo {
+            id,
+            start: start.into(),
+            end: end.into(),
+            conf_version: 1,
+            version: 2,
+            leader,
+            term: 7,
+            replicas: (1..=3)
+                .map(|store| ReplicaInfo {
+                    id: id * 10 + store,
+                    store,
+                    role: "voter".into(),
+                    lagging: store == 3,
+                })
+                .collect(),
+            size_bytes: 4 << 20,
+            keys: 1_000,
+            reads: 20,
+            writes: 10,
+            multi_key: 0,
+            cross_range: 0,
+            not_split: None,
+        };
+        let overview = Overview {
+            status: Status {
+                health: None,
+                checks: Vec::new(),
+                zone_warnings: Vec::new(),
+                cluster: "00000000000000ab".into(),
+                cluster_version: 2,
+                moves: None,
+                backup: None,
+                restores: Vec::new(),
+                findings: Vec::new(),
+                version_held_back: Vec::new(),
+                sealed_version: None,
+                upgrade: None,
+                catalog_version: 12,
+                placement_leader: Some(2),
+                ranges: 3,
+                ranges_without_leader: 1,
+                ranges_under_replicated: 2,
+                cross_range_per_10_000: 0,
+                stores: vec![store(1, "up"), store(2, "up"), store(3, "down")],
+            },
+            ranges: vec![
+                range(1, "", "10", Some(2)),
+                range(2, "10", "202000", Some(1)),
+                range(3, "202000", "", None),
+            ],
+            operators: Vec::new(),
+            schedulers: Vec::new(),
+            settings: Vec::new(),
+        };
+        let me = Answerer {
+            store: 1,
+            name: "n1".into(),
+            version: "0",
+        };
+        Snapshot::new(me, 1_000, overview)
+    }
+
+    #[test]
+    fn ranges_cover_slots() {
+        let snapshot = example();
+        let at = |i: usize| slots(&snapshot.overview.ranges[i]);
+        assert_eq!(at(0), Value::Null);
+        assert_eq!(at(1), json!([0, 8191]));
+        assert_eq!(at(2), json!([8192, 16383]));
+        let mut inside = snapshot.overview.ranges[1].clone();
+        inside.end = "20200005".into();
+        assert_eq!(slots(&inside), json!([0, 8192]));
+        inside.start = "2020000301".into();
+        assert_eq!(slots(&inside), json!([8192, 8192]));
+        inside.start = "204000".into();
+        inside.end = String::new();
+        assert_eq!(slots(&inside), Value::Null);
+        assert_eq!(databases(&inside), Some([(1, 0), (255, 16383)]));
+        (inside.start, inside.end) = ("20404005".into(), "2040c000".into());
+        assert_eq!(databases(&inside), Some([(1, 5), (2, 16383)]));
+        assert!(snapshot
+            .overview
+            .ranges
+            .iter()
+            .all(|it| databases(it).is_none()));
+    }
+
+    #[test]
+    fn the_range_of_a_key() {
+        let snapshot = example();
+        let id = |key: &[u8]| snapshot.range_of(key).map(|r| r.id);
+        assert_eq!(id(b"\x01\x01"), Some(1));
+        assert_eq!(id(&keys::record_key(Database::ZERO, b"foo")), Some(3));
+        assert_eq!(id(&keys::record_key(Database::ZERO, b"123456789")), Some(3));
+        assert_eq!(id(&keys::slot_start(8191)), Some(2));
+    }
+
+    #[test]
+    fn the_source_names_the_leader_or_its_absence() {
+        let mut snapshot = example();
+        assert_eq!(snapshot.source()["placement_leader"]["name"], "n2");
+        assert_eq!(snapshot.source()["seen_by"], "placement-driver");
+        snapshot.overview.status.placement_leader = None;
+        assert_eq!(snapshot.source()["placement_leader"], Value::Null);
+        assert_eq!(snapshot.source()["seen_by"], "this-store");
+    }
+}

@@ -1,0 +1,253 @@
+//! HTTP of the KV door: paths, methods, sizes.
+
+use super::request::{key, pair, put};
+use crate::http::answer::{Answer, Failure};
+use crate::http::body::next_bytes;
+use crate::http::door::{Counted, DoorCounters};
+use crate::http::query::Query;
+use crate::http::{browsers, guard};
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{Method, Response};
+use axum::middleware::from_fn_with_state;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::Engine;
+use rangekv_net::gate::Gate;
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::redis::strings;
+use rangekv_node::request_memory::{self as memory, tree_bytes, FREE_BYTES, NO_MEMORY};
+use rangekv_proto::backup::deletion::Kind;
+use rangekv_proto::reservation::copies;
+use rangekv_proto::reservation::Reservation;
+use rangekv_router_redis::metrics::DoorMetrics;
+use rangekv_router_redis::users::default_is_unrestricted;
+use rangekv_runtime::running::{why_waiting, Here, Running};
+use rangekv_runtime::secure::access::Caller;
+use rangekv_runtime::trace::Tracer;
+use serde_json::{json, Map, Value};
+use std::future::Future;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// Bytes of a request's body.
+const BODY_BYTES_MAX: usize = 64 << 20;
+/// Connections at the same time.
+const CONNECTIONS_MAX: u64 = 10_000;
+/// How long a request waits until a node that has just started knows Redis's users.
+const USERS_TIME_MAX: Duration = Duration::from_secs(5);
+/// Keys of a list, if none are asked for, and at most.
+const KEYS_DEFAULT: u64 = 1_000;
+const KEYS_MAX: u64 = 10_000;
+
+/// What requests need.
+#[derive(Clone)]
+struct Door {
+    membership: Arc<Membership>,
+    node: Arc<OnceLock<Arc<Running>>>,
+    /// The node was started with a password for Redis.
+    has_password: bool,
+}
+
+/// Serves until `closing` ends; requests that were read are answered.
+pub async fn run(
+    gate: Gate,
+    here: Here,
+    has_password: bool,
+    closing: impl Future<Output = ()> + Send + 'static,
+) -> std::io::Result<()> {
+    let app = axum::Router::new()
+        .fallback(serve)
+        .layer(from_fn_with_state(here.access, guard::kv))
+        .with_state(Door {
+            membership: here.membership,
+            node: here.running,
+            has_password,
+        });
+    let counters = DoorCounters::new(DoorMetrics::new(Vec::new(), &[]), CONNECTIONS_MAX);
+    Counted::new(gate, counters).serve(app, closing).await;
+    Ok(())
+}
+
+async fn serve(State(door): State<Door>, request: Request) -> Response<Body> {
+    let (method, headers) = (request.method().clone(), request.headers().clone());
+    match traced(&door, request).await {
+        Ok(value) => Answer::json(&value).response(&method, &headers),
+        Err(failure) => failure.response(),
+    }
+}
+
+/// [`answer`], which may be traced.
+async fn traced(door: &Door, request: Request) -> Result<Value, Failure> {
+    let name = match request.uri().path() {
+        "/kv/set" => "set",
+        "/kv/get" => "get",
+        "/kv/delete" => "delete",
+        "/kv/list" => "list",
+        _ => "unknown",
+    };
+    let tracer = door.node.get().and_then(|node| node.tracer.as_ref());
+    let work = Tracer::sampled(tracer, "kv", name, Failure::word, answer(door, request));
+    match door.node.get() {
+        Some(node) => memory::run(Reservation::new(node.stores.memory.clone()), work).await,
+        None => work.await,
+    }
+}
+
+async fn answer(door: &Door, request: Request) -> Result<Value, Failure> {
+    let (parts, body) = request.into_parts();
+    browsers::check(
+        &parts.method,
+        &parts.uri,
+        &parts.headers,
+        door.membership.addresses(),
+    )?;
+    let path = parts.uri.path();
+    let (method, allowed) = match path {
+        "/kv/set" | "/kv/delete" => (Method::POST, "POST"),
+        "/kv/get" | "/kv/list" => (Method::GET, "GET"),
+        _ => {
+            return Err(Failure::NotFound(format!(
+                "{path:?}: expected /kv/set, /kv/get, /kv/delete or /kv/list"
+            )))
+        }
+    };
+    if parts.method != method {
+        return Err(Failure::MethodNotAllowed {
+            asked: format!("{} {path}", parts.method),
+            allowed,
+        });
+    }
+    let caller = parts.extensions.get::<Caller>();
+    if let Some(anybody) = caller.filter(|caller| caller.principal.is_none()) {
+        door.check_anybody(anybody, path).await?;
+    }
+    let query = Query::parse(parts.uri.query());
+    match path {
+        "/kv/set" => {
+            let node = door.node()?;
+            let (key, value) = pair(&read(body).await?)?;
+            strings::set(node, &key, &value).await?;
+            Ok(success(&key, |_| ()))
+        }
+        "/kv/get" => {
+            let key = key(&query)?;
+            match strings::get(door.node()?, &key).await? {
+                Some(value) => Ok(success(&key, |answer| put(answer, "value", &value))),
+                None => Err(Failure::NotFound(format!(
+                    "there is no key {:?}",
+                    String::from_utf8_lossy(&key)
+                ))),
+            }
+        }
+        "/kv/delete" => {
+            let key = key(&query)?;
+            let node = door.node()?;
+            let began = node.world.uptime();
+            let deleted = strings::delete(node, &key).await?;
+            let user = caller.and_then(|it| Some(it.principal.as_ref()?.name.to_string()));
+            let series = (Kind::Keys, "0".into(), user.unwrap_or_default());
+            node.note_deletion(series, deleted.into(), began);
+            Ok(success(&key, |answer| {
+                answer.insert("deleted".into(), deleted.into());
+            }))
+        }
+        _ => {
+            let limit = query.number("limit", KEYS_MAX)?.unwrap_or(KEYS_DEFAULT);
+            let cursor = match query.text("cursor") {
+                Some(text) if !text.is_empty() => {
+                    let bytes = URL_SAFE_NO_PAD.decode(&text).map_err(|e| {
+                        let why = format!("cursor={text:?} is none that was given out: {e}");
+                        Failure::BadRequest(why)
+                    })?;
+                    Some(bytes.into())
+                }
+                _ => None,
+            };
+            let node = door.node()?;
+            // At least one: a cursor that does not move would be asked for again and again.
+            let page = strings::list(node, cursor, limit.max(1) as usize).await?;
+            let (mut keys, mut binary) = (Vec::new(), Vec::new());
+            for key in &page.keys {
+                let mut one = Map::new();
+                put(&mut one, "key", key);
+                keys.extend(one.remove("key"));
+                binary.extend(one.remove("key_base64"));
+            }
+            Ok(json!({
+                "status": "success",
+                "node": node.identity.name,
+                "count": page.keys.len(),
+                "keys": keys,
+                "keys_base64": binary,
+                "cursor": page.next.map(|at| URL_SAFE_NO_PAD.encode(at)),
+            }))
+        }
+    }
+}
+
+/// Reads a body, and reserves memory for it, for its tree and for the command.
+async fn read(mut body: Body) -> Result<Vec<u8>, Failure> {
+    let (mut bytes, mut length, mut fits) = (Vec::new(), 0, true);
+    let broken = |why| Failure::BadRequest(format!("the body broke off: {why}"));
+    while let Some(data) = next_bytes(&mut body).await.map_err(broken)? {
+        length += data.len();
+        if length > BODY_BYTES_MAX {
+            let why = format!("the body is longer than {BODY_BYTES_MAX} bytes");
+            return Err(Failure::BadRequest(why));
+        }
+        fits = fits && (length < FREE_BYTES || memory::reserve(data.len()));
+        if fits {
+            bytes.extend_from_slice(&data);
+        } else {
+            // The rest is read, since a client that still sends would not see its error.
+            bytes = Vec::new();
+            memory::release();
+        }
+    }
+    if fits
+        && (length < FREE_BYTES || memory::reserve(tree_bytes(&bytes) + copies::REQUEST * length))
+    {
+        Ok(bytes)
+    } else {
+        Err(Failure::unavailable(NO_MEMORY))
+    }
+}
+
+fn success(key: &[u8], more: impl FnOnce(&mut Map<String, Value>)) -> Value {
+    let mut answer = Map::new();
+    answer.insert("status".into(), "success".into());
+    put(&mut answer, "key", key);
+    more(&mut answer);
+    Value::Object(answer)
+}
+
+impl Door {
+    /// Refuses a caller without credentials unless Redis would let it do everything: both ports have the same keys.
+    async fn check_anybody(&self, caller: &Caller, path: &str) -> Result<(), Failure> {
+        let node = self.node()?;
+        let metadata = node.metadata.confirmed(&*node.world, USERS_TIME_MAX).await;
+        let metadata = metadata.ok_or_else(|| {
+            Failure::unavailable("this node has not reached the cluster since it started")
+        })?;
+        if self.has_password || !default_is_unrestricted(&metadata.records) {
+            let why = "Redis's user `default` has a password or limits, so this port needs --secure and the role kv";
+            return Err(caller.deny(path, why.into()).into());
+        }
+        Ok(())
+    }
+
+    /// This store, once it is a member of a cluster.
+    fn node(&self) -> Result<&Running, Failure> {
+        let node = self.node.get().map(|node| &**node);
+        node.ok_or_else(|| Failure::unavailable(why_waiting(&self.membership)))
+    }
+}
+
+impl From<strings::Failure> for Failure {
+    fn from(failure: strings::Failure) -> Self {
+        match failure {
+            strings::Failure::Invalid(why) => Failure::BadRequest(why),
+            strings::Failure::Unavailable { why, leader } => Failure::Unavailable { why, leader },
+        }
+    }
+}

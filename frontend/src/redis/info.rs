@@ -1,0 +1,208 @@
+//! Facts about the node for its Redis door: its part of `INFO`, the time for `TIME`, and the stores for `CLUSTER`.
+
+use crate::redis::node_requests::{self, Responder};
+use bytes::Bytes;
+use rand::Rng;
+use rangekv_model::cache::CacheState;
+use rangekv_model::database::DatabaseSet;
+use rangekv_node::backups;
+use rangekv_node::eviction::Memory;
+use rangekv_node::sentinel::{self, cluster_view};
+use rangekv_proto::backup::deletion::Kind;
+use rangekv_proto::{ClusterVersion, ReplySink};
+use rangekv_router_redis::session::{
+    human_bytes, ClusterView, Lookups, Node, NodeRequest, SentinelView,
+};
+use rangekv_runtime::procfs;
+use rangekv_runtime::running::Running;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// See the module's documentation.
+pub struct NodeInfo {
+    node: Arc<Running>,
+    runtime: Handle,
+}
+
+impl NodeInfo {
+    /// Node requests run on this thread's runtime.
+    pub fn new(node: Arc<Running>) -> Self {
+        let runtime = Handle::current();
+        NodeInfo { node, runtime }
+    }
+}
+
+impl Node for NodeInfo {
+    fn note_deletion(&self, (kind, db): (Kind, u8), user: &[u8], count: u64, began_us: u64) {
+        let series = (kind, db.to_string(), String::from_utf8_lossy(user).into());
+        self.node
+            .note_deletion(series, count, Duration::from_micros(began_us));
+    }
+
+    fn cluster(&self) -> ClusterView {
+        cluster_view(&self.node)
+    }
+
+    fn sentinel(&self, names: &[String]) -> SentinelView {
+        sentinel::answer(&self.node, names)
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.node.shared.cluster_version()
+    }
+
+    fn full_databases(&self) -> DatabaseSet {
+        self.node.eviction.full_databases()
+    }
+
+    fn memory(&self, db: u8) -> Option<Memory> {
+        Some(self.node.eviction.memory(db))
+    }
+
+    fn lookups(&self) -> Option<Lookups> {
+        let [found, missed] = self.node.shared.found_and_missed();
+        let counters = &self.node.shared.metrics.lookups;
+        Some(Lookups {
+            found,
+            missed,
+            expired: counters.expired.get(),
+            expired_fields: counters.expired_fields.get(),
+            evicted: self.node.eviction.evicted_keys(),
+        })
+    }
+
+    fn restore_point_ms(&self) -> u64 {
+        let status = self.node.backups.status();
+        status.newest().map_or(0, |points| points.newest_ms)
+    }
+
+    fn ask_for_restore_point(&self) -> bool {
+        let node = self.node.clone();
+        let has_backup = self.node.backups.status().continuous.is_some();
+        if has_backup {
+            self.runtime.spawn(async move {
+                if let Err(error) = backups::restore_point(&node).await {
+                    tracing::warn!(%error, "BGSAVE has failed");
+                }
+            });
+        }
+        has_backup
+    }
+
+    fn is_loading(&self) -> bool {
+        self.node.backups.closed.has_all_databases()
+    }
+
+    fn snapshot(&self, is_only_functions: bool) -> Option<std::sync::mpsc::Receiver<Bytes>> {
+        Some(super::snapshot::begin(self.node.clone(), is_only_functions))
+    }
+
+    fn has_memory_for(&self, bytes: usize) -> bool {
+        self.node.stores.memory.has_memory_for(bytes as u64)
+    }
+
+    fn secret(&self) -> Option<[u8; 512]> {
+        let mut bytes = [0; 512];
+        rand::rng().fill(&mut bytes[..]);
+        Some(bytes)
+    }
+
+    fn run(
+        &self,
+        node_request: NodeRequest,
+        sink: Arc<dyn ReplySink>,
+        token: u64,
+    ) -> Option<Bytes> {
+        let (node, answer) = (self.node.clone(), Responder::new(sink, token));
+        self.runtime
+            .spawn(async move { answer.give(node_requests::run(node, node_request).await) });
+        None
+    }
+
+    fn unix_micros(&self) -> u64 {
+        self.node.stores.unix_micros()
+    }
+
+    fn info(&self, section: &str, lines: &mut Vec<(String, String)>) {
+        let node = &self.node;
+        let mut line = |name: &str, value: String| lines.push((name.to_owned(), value));
+        match section {
+            "server" => {
+                if let Some(system) = procfs::system() {
+                    line("os", format!("{system} {}", std::env::consts::ARCH));
+                }
+                if let Ok(program) = std::env::current_exe() {
+                    line("executable", program.display().to_string());
+                }
+                let uptime = node.process.started.elapsed().as_secs();
+                let port = node.membership.addresses().redis.rsplit(':').next();
+                line("tcp_port", port.unwrap_or_default().to_owned());
+                line("uptime_in_seconds", uptime.to_string());
+                line("uptime_in_days", (uptime / 86_400).to_string());
+                line("rangekv_cluster", format!("{:016x}", node.identity.cluster));
+                line("rangekv_store", node.identity.store.to_string());
+                line("rangekv_node", node.identity.name.clone());
+                line("rangekv_grpc", node.membership.addresses().grpc.clone());
+            }
+            "memory" => memory(lines),
+            "cpu" => {
+                if let Some(stat) = procfs::stat() {
+                    line("used_cpu_sys", format!("{:.6}", stat.system_seconds));
+                    line("used_cpu_user", format!("{:.6}", stat.user_seconds));
+                }
+            }
+            "stats" => {
+                let metrics = &node.shared.metrics;
+                for (name, count) in [
+                    ("rangekv_rounds", metrics.round_groups.read().count),
+                    ("rangekv_log_syncs", metrics.syncs.get()),
+                    ("rangekv_proposals", metrics.proposals.get()),
+                    ("rangekv_commands_evaluated", metrics.commands.get()),
+                    ("rangekv_entries_applied", metrics.entries_applied.get()),
+                    ("rangekv_local_reads", node.shared.local_reads()),
+                ] {
+                    line(name, count.to_string());
+                }
+            }
+            "cluster" => {
+                let version = node.shared.cluster_version();
+                let ranges = node.cache.snapshot().cache.routes().len();
+                let replicas = node.shared.routes().len();
+                line("rangekv_cluster_version", version.to_string());
+                line("rangekv_ranges", ranges.to_string());
+                line("rangekv_replicas_here", replicas.to_string());
+                line("rangekv_leaders_here", node.led().0.to_string());
+            }
+            _ => {}
+        }
+    }
+}
+
+/// There is no allocator's count: what the system has given is what is used. Tools compare `used_memory` with `maxmemory`, though. So
+/// for a database with that bound, the door has given the size of the data instead.
+fn memory(lines: &mut Vec<(String, String)>) {
+    let is_bounded = lines.iter().any(|(name, _)| name == "used_memory");
+    let mut size = |name: &str, bytes: u64| {
+        lines.push((name.to_owned(), bytes.to_string()));
+        lines.push((format!("{name}_human"), human_bytes(bytes)));
+    };
+    if let Some(bytes) = procfs::machine_memory() {
+        size("total_system_memory", bytes);
+    }
+    let Some(used) = procfs::memory().map(|memory| memory.resident_bytes) else {
+        return;
+    };
+    // The system notes a peak a little later than it comes.
+    let peak = procfs::peak_memory().unwrap_or(used).max(used);
+    if !is_bounded {
+        size("used_memory", used);
+    }
+    size("used_memory_rss", used);
+    size("used_memory_peak", peak);
+    let share = 100.0 * used as f64 / peak as f64;
+    lines.push(("used_memory_peak_perc".into(), format!("{share:.2}%")));
+    // Of resident to used memory.
+    lines.push(("mem_fragmentation_ratio".into(), "1.00".into()));
+    lines.push(("mem_allocator".into(), "mimalloc".into()));
+}

@@ -1,0 +1,186 @@
+//! Commands of Redis clients that take other stores: `CLUSTER METARAFT`, `MEET`, `FORGET`, `FAILOVER`, `FUNCTION`,
+//! `MIGRATE`, `SHUTDOWN`, `WAIT` and changes of users and settings.
+//! The client's connection waits for the node request, which has a time limit.
+
+mod functions;
+mod meet;
+mod migrate;
+
+use bytes::Bytes;
+use rangekv_model_redis::reply;
+use rangekv_node::operator::failure::Failure;
+use rangekv_node::operator::stores::store_name;
+use rangekv_node::operator::Cluster;
+use rangekv_node::redis::{metaraft, wait};
+use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
+use rangekv_router::retry::DoorError;
+use rangekv_router_redis::session::NodeRequest;
+use rangekv_runtime::running::Running;
+use rustix::process::Signal;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// As long as any command may take.
+const TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The one response to a token; given when dropped at the latest.
+pub struct Responder(Option<(Arc<dyn ReplySink>, u64)>);
+
+impl Responder {
+    /// To `sink`, as the response to `token`.
+    pub fn new(sink: Arc<dyn ReplySink>, token: u64) -> Self {
+        Responder(Some((sink, token)))
+    }
+
+    /// Gives it.
+    pub fn give(mut self, reply: Bytes) {
+        self.complete(reply);
+    }
+
+    fn complete(&mut self, reply: Bytes) {
+        if let Some((sink, token)) = self.0.take() {
+            sink.complete(token, Ok(reply));
+        }
+    }
+}
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        self.complete(error(&Failure::Unknown("the node stops".into())));
+    }
+}
+
+/// Runs a node request, and returns its reply.
+pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
+    let done = match node_request {
+        NodeRequest::Wait {
+            key,
+            replicas,
+            local,
+            timeout_ms,
+            waiter,
+            protocol,
+        } => {
+            let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
+            let wanted = wait::Wanted { replicas, local };
+            let held = wait::wait(&node, key, wanted, timeout, &waiter).await;
+            return held.reply(local.is_some(), protocol);
+        }
+        NodeRequest::Metaraft(what, protocol) => within(metaraft::run(&node, what, protocol)).await,
+        NodeRequest::Meet {
+            host,
+            port,
+            bus_port,
+        } => within(meet::meet(&node, &host, port, bus_port)).await,
+        NodeRequest::Forget(store) => within(forget(&node, store)).await,
+        NodeRequest::Functions { command, changes } => {
+            within(functions::run(&node, command, changes)).await
+        }
+        NodeRequest::Users(change) => {
+            let edit = |records: &mut _| change.apply(records).map_err(Failure::Invalid);
+            Cluster::of(&node).change_metadata(edit).await
+        }
+        NodeRequest::Settings(change) => {
+            let edit = |records: &mut _| change.apply(records).map_err(Failure::Invalid);
+            Cluster::of(&node).change_metadata(edit).await
+        }
+        NodeRequest::Search(command, user, reader) => {
+            return rangekv_runtime::search::answer(&node, &command, user, reader).await
+        }
+        NodeRequest::Migrate(job) => return migrate::run(&node, &job).await,
+        NodeRequest::Save => save(&node).await,
+        NodeRequest::Sleep { ms } => {
+            tokio::time::sleep(Duration::from_millis(ms)).await;
+            return reply::ok();
+        }
+        NodeRequest::Shutdown { now } => return end(now),
+        NodeRequest::Failover => within(take_over(&node)).await,
+    };
+    done.unwrap_or_else(|failure| error(&failure))
+}
+
+async fn within(
+    node_request: impl Future<Output = Result<Bytes, Failure>>,
+) -> Result<Bytes, Failure> {
+    let late = |_| Failure::Unknown(format!("it is not done after {TIME_MAX:?}"));
+    tokio::time::timeout(TIME_MAX, node_request)
+        .await
+        .map_err(late)?
+}
+
+/// What a Redis client is told.
+fn error(failure: &Failure) -> Bytes {
+    reply::error(&match failure {
+        Failure::Unavailable(why) => format!("CLUSTERDOWN The cluster is down: {why}"),
+        Failure::Unknown(why) => format!("UNKNOWN outcome unknown: {why}"),
+        failure => format!("ERR {failure}"),
+    })
+}
+
+/// Ends this process as a signal does. A second signal tells it not to wait for other leaders.
+fn end(now: bool) -> Bytes {
+    let me = rustix::process::getpid();
+    let signals = [Signal::TERM, Signal::INT];
+    for signal in &signals[..1 + usize::from(now)] {
+        if let Err(why) = rustix::process::kill_process(me, *signal) {
+            tracing::error!(error = %why, "SHUTDOWN can't end this process");
+        }
+    }
+    reply::ok()
+}
+
+/// Waits for a new restore point. Without a backup there is nothing to do, since all answered writes are on disk.
+async fn save(node: &Running) -> Result<Bytes, Failure> {
+    let error = match rangekv_node::backups::restore_point(node).await {
+        Ok(None) if node.has_backup_target => DoorError::Unavailable(
+            "no restore point: the backup has not begun. It begins within seconds, or after \
+             `rangekv ctl upgrade finalize` if an upgrade is under way"
+                .into(),
+        ),
+        Ok(_) => return Ok(reply::ok()),
+        Err(error) => error,
+    };
+    Err(Failure::Refused(error.to_string()))
+}
+
+/// Takes `store` out of the cluster, if that hurts nobody.
+async fn forget(node: &Running, store: StoreId) -> Result<Bytes, Failure> {
+    let name = store_name(node, store);
+    Cluster::of(node).remove(&name).await?;
+    Ok(reply::ok())
+}
+
+/// Makes this store the leader of all data ranges of which it has a voter.
+async fn take_over(node: &Arc<Running>) -> Result<Bytes, Failure> {
+    let me = node.identity.store_id();
+    let mut transfers = JoinSet::new();
+    for Route { range, leader } in node.shared.routes() {
+        let votes = range.replica_on(me).map(|r| r.role) == Some(ReplicaRole::Voter);
+        let leads = leader.is_some_and(|hint| hint.store == me);
+        if votes && !leads && range.id != PLACEMENT_RANGE {
+            let node = node.clone();
+            transfers.spawn(async move { Cluster::of(&node).transfer_leader(range.id, me).await });
+        }
+    }
+    if transfers.is_empty() {
+        let why = "this store leads all ranges of which it has a voter; send CLUSTER FAILOVER to \
+                   another one";
+        return Err(Failure::Refused(why.into()));
+    }
+    let (mut done, mut failed) = (0, None);
+    while let Some(transfer) = transfers.join_next().await {
+        match transfer {
+            Ok(Ok(_)) => done += 1,
+            Ok(Err(failure)) => failed = Some(failure.to_string()),
+            Err(panicked) => failed = Some(panicked.to_string()),
+        }
+    }
+    match failed {
+        None => Ok(reply::ok()),
+        Some(why) => Err(Failure::Refused(format!(
+            "{done} ranges were taken over, not all: {why}"
+        ))),
+    }
+}

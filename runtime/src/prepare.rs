@@ -1,0 +1,494 @@
+//! Builds a store that is a member of a cluster: opens its data, makes its worker ready to run, and starts its background
+//! tasks.
+
+use super::exports::Exports;
+use super::memory::{warn_of_small_cache, Budget, MemoryWatch};
+use super::notices;
+use super::options::NodeOptions;
+use super::pubsub::Inbound;
+use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
+use super::running::Running;
+use super::shares::{self, Owner};
+use super::snapshots::receive::SnapshotReceiver;
+use super::snapshots::SnapshotSender;
+use super::stores::NodeStores;
+use super::transport::{Transport, DOORS, MAIN, REPORTS};
+use super::worker_threads::ballast::Ballast;
+use super::worker_threads::catch_up::CatchUp;
+use super::worker_threads::disk::{self, DiskWatch};
+use super::worker_threads::driver::{self, Sources};
+use super::worker_threads::evaluations::Evaluations;
+use super::worker_threads::mailbox::{mailbox, Inbox, Limits, Mailbox};
+use super::worker_threads::pace;
+use super::worker_threads::pool::WorkerPool;
+use super::worker_threads::round::{Post, Rounds};
+use super::worker_threads::storage::{self, Opened};
+use super::worker_threads::syncers::Syncers;
+use super::worker_threads::warming::Warming;
+use super::worker_threads::watchdog::Watchdog;
+use super::world::{RealMachine, RealWorld};
+use crate::clock;
+use crate::trace::Tracer;
+use anyhow::Context;
+use crossbeam::channel::{unbounded, Receiver};
+use rangekv_model_redis::script::busy;
+use rangekv_net::poll::ports::{Entrance, Ports};
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::placement::Placement;
+use rangekv_node::sequencer::{SequencerDriver, SequencerMail, SequencerMailbox};
+use rangekv_node::{Node, NodeParts, Task};
+use rangekv_pd::state::StoreRole;
+use rangekv_proto::StoreId;
+use rangekv_router_redis::pubsub::Hub;
+use rangekv_router_redis::server::Workplace;
+use rangekv_router_redis::settings::{events, Values, BUSY_AFTER};
+use rangekv_store::event::{Offloaded, SnapshotToSend};
+use rangekv_store::metrics::{MessageDrop, Metrics};
+use rangekv_store::reader::LocalReader;
+use rangekv_store::replica::txn::Orphan;
+use rangekv_store::trace::{Election, Traced};
+use rangekv_store::wire::{self, Envelope};
+use rangekv_store::worker::Worker;
+use std::future::Future;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+use std::vec::Drain;
+use tokio::task::JoinSet;
+
+/// A new store waits so long for the others before it campaigns for its first ranges.
+const MEET_MAX: Duration = Duration::from_secs(1);
+
+/// How often the thread that reads the answers to heartbeats looks at its links, whatever comes on them.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// A store with everything but its worker's thread.
+pub struct Prepared {
+    /// What services and doors share.
+    pub running: Arc<Running>,
+    worker: Worker,
+    inbox: Inbox,
+    watchdog: Watchdog,
+    /// The threads of the Redis door.
+    doors: Vec<Arc<Entrance>>,
+    syncers: Syncers,
+    workers: RangeInclusive<usize>,
+    /// What each thread of the Redis door works with.
+    pub places: Vec<Workplace>,
+    post: StorePost,
+    /// It has made its first ranges just now.
+    is_new: bool,
+}
+
+impl Prepared {
+    /// Starts the worker, on a new store once there is somebody to hear its first words.
+    pub async fn start_worker(self) -> anyhow::Result<JoinHandle<Worker>> {
+        if self.is_new {
+            meet_others(&self.running).await;
+        }
+        self.spawn_worker()
+    }
+
+    /// Not async, because an async function is compiled in the crate that awaits it, which may not be optimised.
+    fn spawn_worker(self) -> anyhow::Result<JoinHandle<Worker>> {
+        let (pulse, ports) = (self.watchdog.pulse.clone(), self.watchdog.ports.clone());
+        self.watchdog
+            .start(self.doors, self.running.process.runtime.clone())
+            .context("the watchdog's thread")?;
+        let stores = self.running.stores.clone();
+        let (mut worker, post, syncers) = (self.worker, self.post, self.syncers);
+        let workers = self.workers;
+        let metrics = stores.shared.metrics.clone();
+        let warming = Warming::start(&stores.reader, &stores.disk_waits, &stores.mailbox, metrics);
+        let sources = Sources {
+            inbox: self.inbox,
+            ports,
+            warming: warming.context("the threads that read the disk")?,
+        };
+        worker.measure_with(Box::new(clock::mono_ns));
+        let run = move || {
+            let rounds = Rounds {
+                post: &post,
+                syncers: &syncers,
+                memory: &stores.memory,
+                disk_waits: &stores.disk_waits,
+            };
+            std::thread::scope(|scope| {
+                let busy = stores.mailbox.busy_percent.clone();
+                let pool = WorkerPool::start(scope, &mut worker, workers, &rounds, busy);
+                let pool =
+                    pool.unwrap_or_else(|e| rangekv_store::fatal("starting the workers", &e));
+                driver::run(&mut worker, sources, &rounds, pool, &pulse);
+            });
+            worker
+        };
+        let thread = std::thread::Builder::new().name("worker".into()).spawn(run);
+        thread.context("the worker's thread")
+    }
+}
+
+/// Opens the data and starts everything that a member store has, save its worker.
+pub async fn prepare(
+    membership: &Arc<Membership>,
+    options: &NodeOptions,
+    process: &Arc<RealWorld>,
+    background: &mut JoinSet<anyhow::Result<()>>,
+) -> anyhow::Result<Prepared> {
+    let memory = options.memory();
+    let opened = open_within(membership, options, memory).await?;
+    assemble((opened, memory), membership, options, process, background)
+}
+
+/// Not async, for the reason of [`Prepared::spawn_worker`].
+fn assemble(
+    (opened, memory): (Opened, Budget),
+    membership: &Arc<Membership>,
+    options: &NodeOptions,
+    process: &Arc<RealWorld>,
+    background: &mut JoinSet<anyhow::Result<()>>,
+) -> anyhow::Result<Prepared> {
+    let (ports, mailbox, inbox) = post_office(&memory, &opened.shared.metrics)?;
+    let Transports {
+        machine,
+        stores,
+        reports,
+        places,
+        sequencer_mail,
+    } = transports(options, membership, process, &opened, (&ports, &mailbox))?;
+    let node = Node::new(NodeParts {
+        world: process.clone(),
+        machine: machine.clone(),
+        membership: membership.clone(),
+        shared: opened.shared,
+        engine: opened.engine,
+        statistics: opened.statistics,
+        stores: stores.clone(),
+        heartbeat_stores: reports,
+        heartbeat_trigger: stores.heartbeat_trigger.clone(),
+        placement: stores.placement.clone(),
+        closed: opened.closed,
+        eviction: opened.eviction,
+        placement_writes: opened.placement_writes,
+        boot_id: opened.boot_id,
+        buckets: options.buckets.clone(),
+        has_own_keys: options.dynamo_credentials_file.is_some(),
+    })?;
+    start_sequencer(node.clone(), stores.clone(), sequencer_mail)
+        .context("the thread of the sequencer")?;
+    let syncers = Syncers::start(mailbox.clone()).context("the threads that sync the raft log")?;
+    pace::start(mailbox.clone()).context("the thread that measures the worker's pace")?;
+    let rate_limiter = |most| RateLimiter::new(RATE_MIN..=most, mailbox.clone());
+    let compactions = rate_limiter(RATE_MAX);
+    let snapshots = rate_limiter(options.snapshot_bytes_per_second);
+    node.engine
+        .throttle_compactions(Box::new(move |bytes, least| compactions.wait(bytes, least)));
+    spawn_all(node.membership_tasks(options.contacts.clone()), background);
+    background.spawn(forever(stores.memory.clone().run()));
+    background.spawn(forever(machine.disk.clone().run(
+        mailbox.clone(),
+        node.engine.clone(),
+        options.disk_reserve_bytes,
+        options.log_history_bytes,
+    )));
+    let (hub, pubsub) = publish(&stores, &node)?;
+    let running = Arc::new(Running {
+        snapshots: SnapshotReceiver::new(options, &node, &machine, snapshots.clone()),
+        process: process.clone(),
+        disk: machine.disk.clone(),
+        tracer: machine.tracer.clone(),
+        exports: Exports::new(options),
+        has_backup_target: options.backup.is_some(),
+        search: opened.search,
+        metrics: Default::default(),
+        worker: ports.entrance().clone(),
+        node,
+        hub,
+        pubsub,
+        mailbox,
+        stores,
+    });
+    let post = StorePost {
+        node: running.clone(),
+        snapshots: SnapshotSender::spawn(options.snapshots_max, snapshots, &running)
+            .context("the snapshot threads")?,
+        for_replicas: CatchUp::start(&running.mailbox, running.shared.metrics.clone())
+            .context("the threads for replicas that lag")?,
+    };
+    Ok(Prepared {
+        watchdog: Watchdog {
+            pulse: Arc::default(),
+            mailbox: running.mailbox.clone(),
+            ports: Arc::new(ports.into()),
+            data_dir: membership.path().into(),
+        },
+        doors: places
+            .iter()
+            .map(|it| it.ports.entrance().clone())
+            .collect(),
+        post,
+        running,
+        worker: opened.worker,
+        workers: options.workers(),
+        is_new: opened.is_new,
+        inbox,
+        syncers,
+        places,
+    })
+}
+
+/// The sequencer has a thread of its own, because batches run scripts.
+fn start_sequencer(
+    node: Arc<Node>,
+    stores: Arc<NodeStores>,
+    mail: Receiver<SequencerMail>,
+) -> std::io::Result<()> {
+    let (mailbox, mut first) = (stores.sequencer.clone(), None);
+    let mut driver = SequencerDriver::new(node, mailbox, move || stores.unix_micros());
+    super::spawn_thread("sequencer", move || loop {
+        let wait = driver.turn(first.into_iter().chain(mail.try_iter()));
+        first = mail.recv_timeout(wait).ok();
+    })
+}
+
+/// Runs tasks of the node. The process ends with the first of them.
+pub fn spawn_all(tasks: Vec<Task>, background: &mut JoinSet<anyhow::Result<()>>) {
+    for task in tasks {
+        background.spawn(async { Err(task.await) });
+    }
+}
+
+/// Shares out `memory`, and opens the data.
+async fn open_within(
+    membership: &Arc<Membership>,
+    options: &NodeOptions,
+    memory: Budget,
+) -> anyhow::Result<Opened> {
+    warn_of_small_cache(options.cache_bytes, memory.cache);
+    rangekv_model::time_budget::set_clock(crate::clock::mono_ns);
+    rangekv_model_redis::script::limit_memory(usize::try_from(memory.script)?);
+    let (membership, reserve) = (membership.clone(), options.disk_reserve_bytes);
+    tokio::task::spawn_blocking(move || open(&membership, memory, reserve)).await?
+}
+
+/// Opens the data. A store that has stopped for lack of disk space is to start, so that it can be emptied: its ballast
+/// gives way.
+fn open(membership: &Membership, memory: Budget, reserve: u64) -> anyhow::Result<Opened> {
+    let ballast = Ballast::of(membership.path(), reserve);
+    let balanced = disk::free_bytes(membership.path()).and_then(|f| ballast.balance(f, reserve));
+    if let Err(error) = balanced {
+        tracing::warn!(%error, "no room can be kept for deletions");
+    }
+    let (opened, path) = (
+        storage::open(membership, memory)?,
+        membership.path().to_path_buf(),
+    );
+    // Indexes stop growing well before the disk counts as full.
+    opened.search.indexes.limit_disk(move |bytes| {
+        disk::free_bytes(&path).is_ok_and(|free| free.saturating_sub(bytes) / 2 >= reserve)
+    });
+    Ok(opened)
+}
+
+/// The worker's epoll, and both ends of its mailbox.
+fn post_office(
+    memory: &Budget,
+    metrics: &Arc<Metrics>,
+) -> anyhow::Result<(Ports, Arc<Mailbox>, Inbox)> {
+    let ports = Ports::new().context("the worker's epoll")?;
+    let limits = Limits {
+        request_bytes_max: usize::try_from(memory.requests)?,
+        ..Limits::default()
+    };
+    let (mailbox, inbox) = mailbox(limits, metrics.clone(), ports.waker().clone());
+    Ok((ports, mailbox, inbox))
+}
+
+/// Starts what tells this node's clients of messages, and of written keys.
+fn publish(stores: &Arc<NodeStores>, node: &Node) -> anyhow::Result<(Arc<Hub>, Inbound)> {
+    let hub = Arc::<Hub>::default();
+    let follower = hub.clone();
+    node.metadata.watch(Box::new(move |set, _| {
+        let values = Values::new(&set.records);
+        follower.news.set_classes(events(&values));
+        busy::set_threshold(values.number(&BUSY_AFTER) as u64);
+    }));
+    let pubsub = Inbound::start(hub.clone(), node.metadata.clone(), node.eviction.clone())
+        .context("the Pub/Sub thread")?;
+    // The clock may have gone back since the last start. Then others take this process for another one a little later.
+    hub.news.introduce(stores.me, clock::wall_ms());
+    notices::start(&hub, stores.clone(), &stores.shared).context("the thread for notices")?;
+    Ok((hub, pubsub))
+}
+
+/// The ways to all stores.
+struct Transports {
+    machine: Arc<RealMachine>,
+    /// What arrives for the sequencer.
+    sequencer_mail: Receiver<SequencerMail>,
+    /// Of the worker and the process's own calls.
+    stores: Arc<NodeStores>,
+    /// Of heartbeats.
+    reports: Arc<NodeStores>,
+    /// One for each thread of the Redis door, which reads its answers itself.
+    places: Vec<Workplace>,
+}
+
+/// Makes the transports, and starts the thread that reads the answers to heartbeats.
+fn transports(
+    options: &NodeOptions,
+    membership: &Membership,
+    process: &Arc<RealWorld>,
+    opened: &Opened,
+    (worker, mailbox): (&Ports, &Arc<Mailbox>),
+) -> anyhow::Result<Transports> {
+    let identity = membership
+        .identity()
+        .context("a store without a membership")?;
+    let (me, shared) = (identity.store_id(), &opened.shared);
+    let trace = options.trace.as_ref();
+    let tracer = trace.map(|it| Tracer::start(it, &identity));
+    let doors = match options.role {
+        StoreRole::Store => options.redis_threads().get(),
+        StoreRole::Placement => 0,
+    };
+    let ports: Result<Vec<_>, _> = (0..doors).map(|_| Ports::new()).collect();
+    let ports = ports.context("the Redis door's epolls")?;
+    let reports = Ports::new().context("the heartbeats' epoll")?;
+    let readers = [worker, &reports].into_iter().chain(&ports);
+    let readers = readers.map(|ports| ports.entrance().clone()).collect();
+    let memory = MemoryWatch::new();
+    let safety = memory.clone();
+    rangekv_model::memory::set_safety(move |bytes| safety.is_safe(bytes as u64));
+    let budget = memory.clone();
+    rangekv_model::memory::set_guards(move || budget.guard());
+    rangekv_model::memory::set_scheduler(shares::checkpoint);
+    // A script holds its variables, and as much again in what it builds.
+    let job_bytes = 2 * options.memory().script;
+    let evaluations = Evaluations::start(memory.clone(), job_bytes);
+    let transport = Transport::new(
+        identity,
+        membership.book.clone(),
+        (mailbox.clone(), shared.clone()),
+        process.clone(),
+        readers,
+        memory.clone(),
+    );
+    let machine = Arc::new(RealMachine {
+        mailbox: mailbox.clone(),
+        transport: transport.clone(),
+        disk: DiskWatch::new(membership.path()).context("the free space of the disk")?,
+        cpu: Default::default(),
+        backup_pages: RateLimiter::new(RATE_MIN..=RATE_MAX, mailbox.clone()),
+        data_dir: membership.path().into(),
+        tracer: tracer.transpose()?,
+    });
+    let (sequencer, sequencer_mail) = unbounded();
+    let stores = NodeStores {
+        me,
+        sequencer: SequencerMailbox::new(move |mail| sequencer.send(mail).is_ok()),
+        memory,
+        disk_waits: Arc::default(),
+        way: MAIN,
+        mailbox: mailbox.clone(),
+        transport,
+        reader: LocalReader::new(
+            shared.clone(),
+            opened.engine.clone(),
+            opened.evaluators.clone(),
+        ),
+        shared: shared.clone(),
+        placement: Placement::new(me, shared.clone(), machine.clone(), process.clone()),
+        heartbeat_trigger: Arc::default(),
+        evaluations: evaluations.context("the threads for long evaluations")?,
+    };
+    read_reports(reports).context("the thread that reads the answers to heartbeats")?;
+    let by = |way| {
+        let stores = stores.clone();
+        Arc::new(NodeStores { way, ..stores })
+    };
+    let place = |(number, ports)| Workplace {
+        stores: by(DOORS + number),
+        ports,
+    };
+    Ok(Transports {
+        machine,
+        reports: by(REPORTS),
+        places: ports.into_iter().enumerate().map(place).collect(),
+        stores: Arc::new(stores),
+        sequencer_mail,
+    })
+}
+
+/// Reads the answers to heartbeats until the process ends.
+fn read_reports(mut ports: Ports) -> std::io::Result<()> {
+    let read = move || loop {
+        let waited = ports.wait(Some(LOOK));
+        waited.expect("waiting on an epoll of our own");
+        ports.turns(|_, _| {});
+    };
+    super::spawn_thread("heartbeats", read)
+}
+
+/// A task that ends when the process does.
+pub async fn forever(task: impl Future<Output = ()>) -> anyhow::Result<()> {
+    task.await;
+    std::future::pending().await
+}
+
+/// Waits until streams to and from a majority are up, but not long: first elections that nobody
+/// hears of, or answers, would cost an election timeout.
+async fn meet_others(node: &Running) {
+    let met = node.stores.transport.meet_majority();
+    node.world.timeout(MEET_MAX, met).await;
+}
+
+/// The worker's messages, to streams and snapshot threads.
+struct StorePost {
+    node: Arc<Running>,
+    snapshots: SnapshotSender,
+    for_replicas: CatchUp,
+}
+
+impl Post for StorePost {
+    fn envelopes(&self, store: StoreId, envelopes: Vec<Envelope>) {
+        let transport = &self.node.stores.transport;
+        if !transport.send_raft(store, wire::encode(&envelopes)) {
+            let drops = &self.node.shared.metrics.messages_dropped;
+            let dropped = drops.of(MessageDrop::Unsendable);
+            dropped.add(envelopes.len() as u64);
+        }
+    }
+
+    fn snapshot(&self, snapshot: SnapshotToSend) {
+        self.snapshots.send(snapshot);
+    }
+
+    fn offload(&self, work: Offloaded) {
+        let evaluation = match work {
+            Offloaded::Read(read) => return self.for_replicas.read(read),
+            Offloaded::Install(installation) => return self.for_replicas.install(installation),
+            Offloaded::Evaluate(evaluation) => evaluation,
+        };
+        let (user, wanted) = (evaluation.user, evaluation.wanted.clone());
+        let is_waiting = Arc::new(move || wanted.strong_count() > 0);
+        let (owner, work) = (Owner { user, is_waiting }, Offloaded::Evaluate(evaluation));
+        let (mailbox, memory) = (self.node.mailbox.clone(), self.node.stores.memory.clone());
+        let job = move || mailbox.push(work.run_while(&memory.guard()));
+        self.node.stores.evaluations.submit(owner, Box::new(job));
+    }
+
+    fn orphan(&self, orphan: Orphan) {
+        self.node.recovery.push(orphan);
+    }
+
+    fn after_round(&self) {
+        self.node.after_round();
+    }
+
+    fn telemetry(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>) {
+        if let Some(tracer) = &self.node.tracer {
+            tracer.worker(traced, elections);
+        }
+    }
+}

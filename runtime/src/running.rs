@@ -1,0 +1,92 @@
+//! A [`Node`] in a real process: the node, and the threads and links that services and doors share.
+
+use super::exports::Exports;
+use super::pubsub::Inbound;
+use super::search::Search;
+use super::snapshots::receive::SnapshotReceiver;
+use super::stores::NodeStores;
+use super::worker_threads::disk::DiskWatch;
+use super::worker_threads::mailbox::Mailbox;
+use super::world::RealWorld;
+use crate::secure::access::Access;
+use crate::trace::Tracer;
+use futures::future::BoxFuture;
+use rangekv_net::poll::ports::Entrance;
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::Node;
+use rangekv_router_redis::pubsub::Hub;
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock};
+use tonic::Status;
+
+/// Gathers all metrics of the process, as text for Prometheus.
+pub type Metrics = Box<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
+
+/// See the module's documentation.
+pub struct Running {
+    pub node: Arc<Node>,
+    /// The node's world.
+    pub process: Arc<RealWorld>,
+    pub disk: Arc<DiskWatch>,
+    pub exports: Exports,
+    /// Whether the node was started with `--backup-to`.
+    pub has_backup_target: bool,
+    /// The worker's mailbox.
+    pub mailbox: Arc<Mailbox>,
+    /// Links that the worker reads.
+    pub worker: Arc<Entrance>,
+    /// The way to all stores.
+    pub stores: Arc<NodeStores>,
+    /// Snapshots from other stores.
+    pub snapshots: Arc<SnapshotReceiver>,
+    /// The subscriptions of this node's clients.
+    pub hub: Arc<Hub>,
+    /// Pub/Sub messages of other nodes.
+    pub pubsub: Inbound,
+    /// Its part in search.
+    pub search: Search,
+    /// Set when the doors are open.
+    pub metrics: OnceLock<Metrics>,
+    /// Makes spans; `None` = nothing is traced.
+    pub tracer: Option<Arc<Tracer>>,
+}
+
+/// This store, which may be waiting for its membership.
+#[derive(Clone)]
+pub struct Here {
+    /// What it has or will have.
+    pub membership: Arc<Membership>,
+    /// The permissions at the node's ports.
+    pub access: Arc<Access>,
+    /// Set once it runs.
+    pub running: Arc<OnceLock<Arc<Running>>>,
+}
+
+impl Here {
+    /// The running store, or the answer to whoever needs one.
+    pub fn running(&self) -> Result<&Arc<Running>, Status> {
+        self.running.get().ok_or_else(|| {
+            let notice = self.membership.notice().map(|n| format!(": {n}"));
+            Status::unavailable(format!(
+                "{} waits to be initialised{}",
+                self.membership.name(),
+                notice.unwrap_or_default()
+            ))
+        })
+    }
+}
+
+impl Deref for Running {
+    type Target = Arc<Node>;
+
+    fn deref(&self) -> &Arc<Node> {
+        &self.node
+    }
+}
+
+/// What clients are told while the store has no membership.
+pub fn why_waiting(membership: &Membership) -> String {
+    let (name, why) = (membership.name(), membership.notice());
+    let why = why.unwrap_or_else(|| "no member of a cluster has given it a place yet".into());
+    format!("{name} is waiting to be initialised: {why}")
+}

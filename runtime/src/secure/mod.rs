@@ -1,0 +1,29 @@
+//! `--secure DIR`: certificates, tokens and roles. docs/guides/tls.md describes them for operators.
+//!
+//! [`dir`] names the files, [`issue`] makes them, and [`watch`] keeps a node up to date with them. [`access`] decides
+//! about requests. TLS itself is in `net/`.
+
+pub mod access;
+pub mod dir;
+pub mod issue;
+pub mod login;
+pub mod watch;
+
+use access::Public;
+use dir::SecureDir;
+
+/// What the command line says about a node's security.
+#[derive(Clone, Debug)]
+pub struct SecureOptions {
+    /// Holds the certificates and secrets.
+    pub dir: SecureDir,
+    /// The cluster is on its way to TLS: callers without TLS or credentials are still served.
+    pub allow_plain: bool,
+    /// What is served to everybody.
+    pub public: Vec<Public>,
+    /// Redis and DynamoDB clients must show a certificate, besides their password or signature.
+    pub client_certificates: bool,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,352 @@
+//! Long-lived links to the other stores. Raft envelopes and requests go up, and responses come down. The
+//! other store's envelopes and requests come on the links that it opens itself.
+//!
+//! The first link to a store carries Raft, Pub/Sub, and the process's own requests; the worker reads it. Each
+//! thread of the Redis door has a link of its own, for the requests of its connections. It reads the
+//! responses itself, and the other store's worker answers it directly. Heartbeats have a link, too, whose reader does
+//! nothing else.
+//!
+//! A store that can't be reached costs its callers nothing. Envelopes to it are dropped, and the worker is
+//! told. Requests are answered at once. A task per store and link keeps trying to connect, also through [relays](rangekv_net::relay).
+
+use super::memory::MemoryWatch;
+use super::worker_threads::mailbox::Mailbox;
+use super::world::RealWorld;
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use rangekv_net::dial::Backoff;
+use rangekv_net::frame::Frame;
+use rangekv_net::lane::Lane;
+use rangekv_net::link::{self, Open};
+use rangekv_net::poll::ports::Entrance;
+use rangekv_net::reader::Reader;
+use rangekv_net::relay::{self, Relay};
+use rangekv_net::stream::Stream;
+use rangekv_net::SentCall;
+use rangekv_node::identity::book::{AddressBook, StoreEntry};
+use rangekv_node::identity::Identity;
+use rangekv_proto::{RequestError, StoreId};
+use rangekv_store::event::Event;
+use rangekv_store::shared::{Presence, StoreShared};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The worker hears of a store's lost messages at most this often.
+const UNREACHABLE_EVERY_NS: u64 = 200_000_000;
+
+/// Whose link to use: the worker's, that of the heartbeats, or that of a thread of the Redis door.
+pub type Way = usize;
+/// The worker's.
+pub const MAIN: Way = 0;
+/// That of the heartbeats.
+pub const REPORTS: Way = 1;
+/// That of the Redis door's first thread.
+pub const DOORS: Way = 2;
+
+/// Links to the other stores, opened when first needed.
+pub struct Transport {
+    me: Identity,
+    book: Arc<AddressBook>,
+    mailbox: Arc<Mailbox>,
+    shared: Arc<StoreShared>,
+    process: Arc<RealWorld>,
+    /// Who reads the responses, by [`Way`].
+    readers: Vec<Arc<Entrance>>,
+    memory: Arc<MemoryWatch>,
+    peers: RwLock<BTreeMap<StoreId, Arc<Peer>>>,
+    /// Stores that have opened a stream to this one since the start. Watchers also wake when a link of this store comes up.
+    callers: watch::Sender<BTreeSet<StoreId>>,
+}
+
+struct Peer {
+    store: StoreId,
+    /// By [`Way`].
+    lanes: Vec<Arc<Lane>>,
+    reported_ns: AtomicU64,
+    /// The name of the relay of the worker's latest link; `None` = that is direct.
+    relay: Mutex<Option<String>>,
+}
+
+impl Peer {
+    fn is_direct(&self) -> bool {
+        self.lanes[MAIN].is_open() && self.relay.lock().is_none()
+    }
+}
+
+impl Transport {
+    /// Connects to nobody yet. `mailbox` hears of stores that messages don't reach; `readers` are
+    /// the threads that read responses, by [`Way`].
+    pub fn new(
+        me: Identity,
+        book: Arc<AddressBook>,
+        (mailbox, shared): (Arc<Mailbox>, Arc<StoreShared>),
+        process: Arc<RealWorld>,
+        readers: Vec<Arc<Entrance>>,
+        memory: Arc<MemoryWatch>,
+    ) -> Arc<Self> {
+        let transport = Arc::new(Transport {
+            me,
+            book,
+            mailbox,
+            shared,
+            process,
+            readers,
+            memory,
+            peers: RwLock::default(),
+            callers: watch::Sender::default(),
+        });
+        let this = Arc::downgrade(&transport);
+        let find = move |address: &str| this.upgrade().map_or(Vec::new(), |it| it.relays(address));
+        transport.process.dialer.use_relays(Box::new(find));
+        transport
+    }
+
+    /// All stores that this one reaches directly, as relays to the store at `address`.
+    fn relays(&self, address: &str) -> Vec<Relay> {
+        let mut all = self.book.all();
+        all.remove(&self.me.store_id());
+        let Some((&target, _)) = all.iter().find(|(_, entry)| entry.grpc == address) else {
+            return Vec::new();
+        };
+        all.retain(|store, _| *store != target && self.is_direct(*store));
+        let relay = |(store, entry): (StoreId, StoreEntry)| Relay {
+            greeting: self.me.greeting(store, entry.incarnation),
+            name: entry.name,
+            address: entry.grpc,
+            target,
+        };
+        all.into_iter().map(relay).collect()
+    }
+
+    fn is_direct(&self, store: StoreId) -> bool {
+        self.peers
+            .read()
+            .get(&store)
+            .is_some_and(|it| it.is_direct())
+    }
+
+    /// Passes the bytes of another store on to `target`, if this store reaches that directly.
+    pub async fn relay(&self, mut stream: Stream, target: StoreId) -> std::io::Result<()> {
+        match self.book.grpc(target).filter(|_| self.is_direct(target)) {
+            Some(address) => relay::serve(stream, &address).await,
+            None => link::answer(&mut stream, Some("it has no direct link to that store")).await,
+        }
+    }
+
+    /// The stores that are reached only through a relay, each with the name of that.
+    pub fn relayed(&self) -> Vec<(StoreEntry, String)> {
+        let relayed = |peer: &Arc<Peer>| {
+            let relay = peer.relay.lock().clone();
+            let relay = relay.filter(|_| peer.lanes[MAIN].is_open())?;
+            Some((self.book.get(peer.store)?, relay))
+        };
+        let peers = Vec::from_iter(self.peers.read().values().cloned());
+        peers.iter().filter_map(relayed).collect()
+    }
+
+    /// Sends encoded envelopes, or drops them: whether they are on their way.
+    pub fn send_raft(self: &Arc<Self>, store: StoreId, envelopes: Bytes) -> bool {
+        let Some(peer) = self.known_peer(store) else {
+            // Its address comes with the next heartbeat.
+            return false;
+        };
+        let queued = peer.lanes[MAIN].push_raft(envelopes);
+        if !queued {
+            self.report(&peer);
+        }
+        queued
+    }
+
+    /// Sends requests in order, or answers them at once. Pub/Sub messages all go one way, in the
+    /// order in which they come here.
+    pub fn send_calls(
+        self: &Arc<Self>,
+        way: Way,
+        store: StoreId,
+        calls: impl Iterator<Item = SentCall>,
+    ) {
+        match self.known_peer(store) {
+            Some(peer) if way == MAIN => peer.lanes[MAIN].push_calls(calls),
+            Some(peer) => {
+                let mut messages = Vec::new();
+                let mut calls = calls.filter_map(|call| match call.0.message() {
+                    Some(_) => {
+                        messages.push(call);
+                        None
+                    }
+                    None => Some(call),
+                });
+                if let Some(first) = calls.next() {
+                    peer.lanes[way].push_calls(std::iter::once(first).chain(calls));
+                }
+                if !messages.is_empty() {
+                    peer.lanes[MAIN].push_calls(messages.into_iter());
+                }
+            }
+            None => {
+                let why = format!("the address of store {store} is unknown");
+                for (_, sink, token) in calls {
+                    sink.complete(token, Err(RequestError::Unavailable(why.clone())));
+                }
+            }
+        }
+    }
+
+    /// All stores of the cluster but this one.
+    pub fn others(&self) -> Vec<StoreId> {
+        self.book.others(self.me.store_id())
+    }
+
+    /// Opens links to all stores of the address book, so that none waits for the first use.
+    pub fn connect_all(self: &Arc<Self>) {
+        for store in self.others() {
+            self.peer(store);
+        }
+    }
+
+    /// Whether the worker's link to `store` is up.
+    pub fn is_connected(&self, store: StoreId) -> bool {
+        let peers = self.peers.read();
+        peers.get(&store).is_some_and(|p| p.lanes[MAIN].is_open())
+    }
+
+    /// A store has opened a stream to this one.
+    pub fn called_by(&self, store: StoreId) {
+        self.callers.send_if_modified(|all| all.insert(store));
+    }
+
+    /// Waits until this store reaches a majority, and has been reached by it.
+    pub async fn meet_majority(&self) {
+        let others = self.others();
+        let is_majority = |callers: &BTreeSet<StoreId>| {
+            let is_met = |store: &&StoreId| callers.contains(store) && self.is_connected(**store);
+            others.iter().filter(is_met).count() >= others.len().div_ceil(2)
+        };
+        // It can't fail: the sender lives in `self`.
+        drop(self.callers.subscribe().wait_for(is_majority).await);
+    }
+
+    /// The stream to a store whose address is known.
+    fn known_peer(self: &Arc<Self>, store: StoreId) -> Option<Arc<Peer>> {
+        if let Some(peer) = self.peers.read().get(&store) {
+            return Some(peer.clone());
+        }
+        self.book.grpc(store).map(|_| self.peer(store))
+    }
+
+    fn peer(self: &Arc<Self>, store: StoreId) -> Arc<Peer> {
+        if let Some(peer) = self.peers.read().get(&store) {
+            return peer.clone();
+        }
+        let mut peers = self.peers.write();
+        let new = || {
+            let lanes = self.readers.iter().map(|_| Arc::default()).collect();
+            let peer = Arc::new(Peer {
+                store,
+                lanes,
+                reported_ns: AtomicU64::new(0),
+                relay: Mutex::default(),
+            });
+            for way in 0..self.readers.len() {
+                self.process
+                    .runtime
+                    .spawn(self.clone().keep_connected(peer.clone(), way));
+            }
+            peer
+        };
+        peers.entry(store).or_insert_with(new).clone()
+    }
+
+    /// Tells the worker that messages are being lost.
+    fn report(&self, peer: &Peer) {
+        let now = crate::clock::mono_ns();
+        let last = peer.reported_ns.load(Ordering::Relaxed);
+        if now >= last + UNREACHABLE_EVERY_NS
+            && peer
+                .reported_ns
+                .compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
+        {
+            self.mailbox.push(Event::Unreachable(peer.store));
+        }
+    }
+
+    /// Connects again and again, for as long as the store belongs to the cluster.
+    async fn keep_connected(self: Arc<Self>, peer: Arc<Peer>, way: Way) {
+        let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+        let mut last_error = String::new();
+        loop {
+            let error = self.converse(&peer, way).await;
+            if peer.lanes[way].close() {
+                backoff.reset();
+                last_error.clear();
+                // Raft's messages go by the worker's alone.
+                if way == MAIN {
+                    self.mailbox.push(Event::Disconnected(peer.store));
+                    self.report(&peer);
+                }
+            }
+            if error != last_error {
+                tracing::info!(store = %peer.store, way, error, "no link to store");
+                last_error = error;
+            }
+            if self.book.get(peer.store).is_none() {
+                tracing::info!(store = %peer.store, "store was removed");
+                self.peers.write().remove(&peer.store);
+                return;
+            }
+            tokio::time::sleep(backoff.step(rand::random())).await;
+        }
+    }
+
+    /// One link, from its opening to its end, and why it ended.
+    async fn converse(&self, peer: &Peer, way: Way) -> String {
+        let Some(address) = self.book.grpc(peer.store) else {
+            return "its address is unknown".into();
+        };
+        let registered = self.book.get(peer.store).map_or(0, |e| e.incarnation);
+        let greeting = self.me.greeting(peer.store, registered);
+        let name = self.book.get(peer.store).unwrap_or_default().name;
+        let opened = link::open(&self.process.dialer.expecting(&name), &address, &greeting).await;
+        let (stream, capabilities) = match opened {
+            Ok(opened) => opened,
+            Err(why) => return why,
+        };
+        let revoked = self.process.dialer.revoked(stream.principal());
+        let relay = stream.relay.clone();
+        if way == MAIN {
+            peer.relay.lock().clone_from(&relay);
+        }
+        let stream = match stream.into_socket() {
+            Ok(socket) => Arc::new(socket),
+            Err(error) => return error.to_string(),
+        };
+        let lane = peer.lanes[way].clone();
+        let session = lane.open(stream.clone(), capabilities);
+        self.callers.send_modify(|_| {});
+        tracing::info!(store = %peer.store, way, address, relay, tls = stream.is_tls(), "link to store is up");
+        let link = Open {
+            stream,
+            sending: lane.clone(),
+            session,
+        };
+        let (memory, asked) = (self.memory.clone(), lane.clone());
+        let reader = Reader::new(Box::new(move |token, bytes| {
+            memory.reserve_for_reply(bytes, || asked.is_write(token))
+        }));
+        let take = move |frame: Frame| match frame.skipped {
+            Some((token, bytes)) => lane.complete_skipped(token, bytes),
+            None => lane.complete(frame.responses),
+        };
+        // Its ranges get other leaders then, and the requests that wait here should go there.
+        let is_silent = || self.shared.presence(peer.store) == Some(Presence::Silent);
+        tokio::select! {
+            ended = link::run(link, &self.readers[way], reader, take, is_silent) => ended.to_string(),
+            why = revoked => why,
+            () = relay::direct_way_mended(&address), if relay.is_some() => "the direct way works again".into(),
+        }
+    }
+}

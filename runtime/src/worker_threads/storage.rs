@@ -1,0 +1,160 @@
+//! Opens a store's data: the state engine, the raft log, and the worker over both.
+
+use crate::clock;
+use crate::memory::Budget;
+use crate::search::Search;
+use anyhow::Context;
+use rangekv_backup::closed::{Closed, GuardedRedis};
+use rangekv_backup::load::LoadModel;
+use rangekv_model::eval::Evaluator;
+use rangekv_model_dynamo::DynamoModel;
+use rangekv_model_redis::RedisModel;
+use rangekv_node::create_initial_ranges;
+use rangekv_node::eviction::Eviction;
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::placement::writes::WatchedPlacement;
+use rangekv_proto::{EvaluatorId, StoreId};
+use rangekv_store::config::{Config, DrawElectionTicks};
+use rangekv_store::engine::cached::Cached;
+use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
+use rangekv_store::engine::statistics::{RecentWrites, Statistics};
+use rangekv_store::engine::write_buffer::{Bounds, Buffered};
+use rangekv_store::engine::StateEngine;
+use rangekv_store::journal::StoreJournals;
+use rangekv_store::log::disk::FileDisk;
+use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
+use rangekv_store::shared::StoreShared;
+use rangekv_store::worker::{Evaluators, Worker};
+use std::sync::{mpsc, Arc};
+use tokio::sync::Notify;
+
+/// A thread scans all cached records after a replica has gone or got a snapshot: some tens of milliseconds.
+const RECORDS_BYTES_MAX: u64 = 128 << 20;
+
+/// A store over its data, not yet running.
+pub struct Opened {
+    /// Owns the replicas.
+    pub worker: Worker,
+    /// Holds the applied state.
+    pub engine: Arc<dyn StateEngine>,
+    /// The layer of `engine` that counts its records.
+    pub statistics: Arc<Statistics>,
+    /// What the worker publishes.
+    pub shared: Arc<StoreShared>,
+    /// The data models.
+    pub evaluators: Evaluators,
+    /// What they heed of restores. Nothing is closed yet.
+    pub closed: Arc<Closed>,
+    /// They tell it which keys are used.
+    pub eviction: Arc<Eviction>,
+    /// They signal each write to range 1.
+    pub placement_writes: Arc<Notify>,
+    /// The indexes over what it has applied.
+    pub search: Search,
+    /// Identifies this process to other stores.
+    pub boot_id: u64,
+    /// It has made its first ranges just now.
+    pub is_new: bool,
+}
+
+/// Opens the data of a store that is a member of a cluster, and creates its initial ranges if that was
+/// not done yet. Blocks on the disk. A quarter of the caches, up to [`RECORDS_BYTES_MAX`], is for single
+/// records that are read again and again, the rest for blocks of files, with their indexes and filters.
+pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
+    let me = membership
+        .identity()
+        .context("a store without a seat holds no data")?;
+    let (state, log) = membership.with_data(|data| (data.state(), data.log()));
+    // First: it locks its directory, the log does not.
+    let records_bytes = (memory.cache / 4).min(RECORDS_BYTES_MAX);
+    let recent_bytes = records_bytes / 8;
+    let config = RocksConfig {
+        block_cache_bytes: usize::try_from(memory.cache - records_bytes - recent_bytes)?,
+        memtable_bytes: usize::try_from(memory.memtable)?,
+        ..RocksConfig::default()
+    };
+    let rocks = Arc::new(RocksEngine::open(&state, &config)?);
+    membership.with_data(|data| data.check_state(&*rocks))?;
+    let shared = Arc::new(StoreShared::default());
+    let recent = RecentWrites::new(usize::try_from(recent_bytes)?, rand::random());
+    let statistics = Arc::new(Statistics::open(rocks, &RedisModel).with_cache(recent));
+    let engine = with_write_buffer(statistics.clone())?;
+    let engine: Arc<dyn StateEngine> = Arc::new(Cached::new(engine, records_bytes, rand::random()));
+    let (log, recovered) = SegmentedLog::open(FileDisk::open(&log)?, LogConfig::default())?;
+    let (closed, placement_writes) = (Arc::<Closed>::default(), Arc::<Notify>::default());
+    let journals = StoreJournals {
+        shared: shared.clone(),
+        engine: engine.clone(),
+        clock: Arc::new(clock::mono_ns),
+    };
+    let directory = membership.with_data(|data| data.search());
+    let search = Search::new(journals, directory, usize::try_from(memory.search)?);
+    let eviction = Eviction::new(memory.cache / 6);
+    let evaluators = Evaluators::new([
+        (
+            EvaluatorId::PLACEMENT,
+            Arc::new(WatchedPlacement(placement_writes.clone())) as Arc<dyn Evaluator>,
+        ),
+        (
+            EvaluatorId::REDIS,
+            Arc::new(GuardedRedis(closed.clone(), Some(eviction.clone()))),
+        ),
+        (EvaluatorId::DYNAMO, Arc::new(DynamoModel)),
+        (EvaluatorId::LOAD, Arc::new(LoadModel(closed.clone()))),
+        (EvaluatorId::SEARCH, Arc::new(search.model(closed.clone()))),
+    ]);
+    shared.raise_cluster_version(membership.versions().cluster);
+    let config = Config {
+        log_total_bytes_max: memory.log,
+        flush_ticks: 100,
+        overlay_bytes_max: usize::try_from(memory.overlay)?,
+        ..Config::new(StoreId(me.store), rand::random())
+    };
+    let boot_id = config.boot_id;
+    let draw = draw_election_ticks(config.election_ticks);
+    let mut worker = Worker::recover(
+        config,
+        draw,
+        engine.clone(),
+        Box::new(log),
+        recovered,
+        shared.clone(),
+        evaluators.clone(),
+        clock::now(),
+    )?;
+    let is_new = create_initial_ranges(&mut worker, membership, &shared, clock::now)?;
+    Ok(Opened {
+        worker,
+        engine,
+        statistics,
+        shared,
+        evaluators,
+        closed,
+        eviction,
+        placement_writes,
+        search,
+        boot_id,
+        is_new,
+    })
+}
+
+/// Puts a write buffer before `engine`, and starts the thread that moves its full memtables. The thread ends with the buffer.
+fn with_write_buffer(engine: Arc<Statistics>) -> std::io::Result<Arc<Buffered<Statistics>>> {
+    let (full, memtables) = mpsc::sync_channel(1);
+    // If the channel is full, the thread has been called already.
+    let on_full = move || _ = full.try_send(());
+    let (bounds, seed) = (Bounds::default(), rand::random());
+    let buffer = Arc::new(Buffered::new(engine, bounds, seed, on_full));
+    let moved = Arc::downgrade(&buffer);
+    let run = move || {
+        for buffer in memtables.iter().map_while(|()| moved.upgrade()) {
+            buffer.settle();
+        }
+    };
+    crate::spawn_thread("mover", run)?;
+    Ok(buffer)
+}
+
+fn draw_election_ticks(least: usize) -> DrawElectionTicks {
+    Box::new(move |_| rand::random_range(least..2 * least))
+}

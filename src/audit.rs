@@ -1,0 +1,174 @@
+//! The audit log's file: one JSON object per line.
+//!
+//! The file is opened for each line, so it can be moved away at any time. A line that can't be written goes to the
+//! ordinary log.
+//!
+//! Invariant: unauthenticated clients can't fill the disk. Fields are cut, refusals have a rate, and the file has a size.
+
+use anyhow::Context;
+use parking_lot::Mutex;
+use rangekv_net::audit::{self, Entry, Outcome};
+use rangekv_runtime::options::NodeOptions;
+use serde::Serialize;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+
+/// A file of this size is renamed to `NAME.1`, which replaces the file before it.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+/// Longer fields are cut.
+const FIELD_CHARS_MAX: usize = 4096;
+/// The same for refusals, whose fields an unauthenticated client chooses.
+const REFUSED_CHARS_MAX: usize = 200;
+/// So many refusals are written at once. After that one is written each second.
+const REFUSALS_MAX: u64 = 1000;
+
+/// Begins to keep the audit log. Fails if a file that the operator has named can't be written.
+pub fn keep(options: &NodeOptions) -> anyhow::Result<()> {
+    let path = match &options.audit_log {
+        None => Some(options.data_dir.join("audit.log")),
+        Some(path) if path == Path::new("-") => None,
+        Some(path) => {
+            open(path).with_context(|| format!("--audit-log '{}'", path.display()))?;
+            Some(path.clone())
+        }
+    };
+    let log = Mutex::new(AuditLog {
+        path,
+        ..AuditLog::default()
+    });
+    let began = Instant::now();
+    audit::keep_with(move |entry| log.lock().add(entry, began.elapsed().as_secs()));
+    Ok(())
+}
+
+#[derive(Default)]
+struct AuditLog {
+    /// `None` = standard output.
+    path: Option<PathBuf>,
+    /// Each written refusal uses up one second. This is the first unused one, counted from the start.
+    unused_second: u64,
+    /// Refusals that were not written since the last line.
+    left_out: u64,
+}
+
+#[derive(Serialize)]
+struct Line<'a> {
+    time: String,
+    door: &'a str,
+    who: String,
+    from: &'a str,
+    action: String,
+    object: String,
+    outcome: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refusals_left_out: Option<u64>,
+}
+
+impl AuditLog {
+    fn add(&mut self, entry: &Entry<'_>, second: u64) {
+        let (outcome, reason, chars_max) = match entry.outcome {
+            Outcome::Done => ("done", None, FIELD_CHARS_MAX),
+            Outcome::Failed(why) => ("failed", Some(why), FIELD_CHARS_MAX),
+            Outcome::Refused(_) if self.unused_second >= second + REFUSALS_MAX => {
+                self.left_out += 1;
+                return;
+            }
+            Outcome::Refused(why) => {
+                self.unused_second = self.unused_second.max(second) + 1;
+                ("refused", Some(why), REFUSED_CHARS_MAX)
+            }
+        };
+        let cut = |text: &str| match text.char_indices().nth(chars_max) {
+            Some((end, _)) => format!("{}…", &text[..end]),
+            None => text.to_owned(),
+        };
+        let mut time = String::new();
+        let written = SystemTime.format_time(&mut Writer::new(&mut time));
+        debug_assert!(written.is_ok(), "a String takes whatever is written to it");
+        let line = Line {
+            time,
+            door: entry.door,
+            who: cut(entry.who),
+            from: entry.from,
+            action: cut(entry.action),
+            object: cut(entry.object),
+            outcome,
+            reason: reason.map(cut),
+            refusals_left_out: Some(std::mem::take(&mut self.left_out)).filter(|n| *n > 0),
+        };
+        let line = serde_json::to_string(&line).expect("our own types serialise");
+        if let Err(error) = self.write(format!("{line}\n").as_bytes()) {
+            tracing::error!(%error, line, "the audit log can't be written");
+        }
+    }
+
+    fn write(&self, line: &[u8]) -> io::Result<()> {
+        let Some(path) = &self.path else {
+            return io::stdout().write_all(line);
+        };
+        let mut file = open(path)?;
+        file.write_all(line)?;
+        if file.metadata()?.len() >= FILE_BYTES_MAX {
+            let mut older = path.clone().into_os_string();
+            older.push(".1");
+            fs::rename(path, older)?;
+        }
+        Ok(())
+    }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.append(true).create(true).mode(0o600).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_refusals_is_counted_and_hides_no_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit.log");
+        let mut log = AuditLog {
+            path: Some(path.clone()),
+            ..AuditLog::default()
+        };
+        let who = "é\n\"".repeat(1000);
+        let entry = |outcome| Entry {
+            door: "redis",
+            who: &who,
+            from: "10.0.0.1:1",
+            action: "auth",
+            object: "",
+            outcome,
+        };
+        for _ in 0..REFUSALS_MAX + 7 {
+            log.add(&entry(Outcome::Refused("wrong")), 50);
+        }
+        log.add(&entry(Outcome::Done), 50);
+        log.add(&entry(Outcome::Refused("again")), 51);
+        log.add(&entry(Outcome::Refused("too soon")), 51);
+        let text = fs::read_to_string(&path).unwrap();
+        let parse = |line| serde_json::from_str::<serde_json::Value>(line).unwrap();
+        let lines: Vec<_> = text.lines().map(parse).collect();
+        let [done, again] = &lines[REFUSALS_MAX as usize..] else {
+            panic!("{} lines", lines.len());
+        };
+        assert_eq!(done["refusals_left_out"], 7);
+        assert_eq!(done["who"], who);
+        assert_eq!(again["reason"], "again");
+        assert_eq!(again["who"].as_str().unwrap().chars().count(), 201);
+
+        open(&path).unwrap().set_len(FILE_BYTES_MAX).unwrap();
+        log.add(&entry(Outcome::Done), 52);
+        assert!(!path.exists() && dir.path().join("audit.log.1").exists());
+    }
+}

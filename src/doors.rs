@@ -1,0 +1,218 @@
+//! The doors for clients: opened one by one, closed together.
+
+use super::files;
+use anyhow::Context;
+use futures::future::{maybe_done, try_join_all};
+use rangekv_frontend::http::door::CLOSE_DELAY;
+use rangekv_frontend::http::site::Site;
+use rangekv_frontend::redis::info::NodeInfo;
+use rangekv_frontend::{dynamo, kv};
+use rangekv_net::gate::Gate;
+use rangekv_node::sentinel;
+use rangekv_router_redis::server::{self, Workplace};
+use rangekv_router_redis::session::{self, Door};
+use rangekv_router_redis::settings::Values;
+use rangekv_router_redis::users::{PasswordHash, Users};
+use rangekv_runtime::options::NodeOptions;
+use rangekv_runtime::pages::Pages;
+use rangekv_runtime::running::{Here, Running};
+use rangekv_runtime::trace::RedisTracer;
+use std::future::Future;
+use std::os::fd::OwnedFd;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+/// An HTTP door waits no longer for its clients to take their last answers.
+const HTTP_CLOSE_MAX: Duration = CLOSE_DELAY.saturating_add(Duration::from_secs(3));
+
+/// The other stores hear of the stop after this time, even if a slow Redis command has no answer yet.
+const REDIS_ANSWERS_MAX: Duration = Duration::from_millis(500);
+
+/// Then they have this long to name another master, before new Redis connections are refused.
+const SWITCH_TIME: Duration = Duration::from_millis(200);
+
+/// Those that this node has.
+pub struct Doors {
+    redis: Option<OpenDoor>,
+    /// Keeps the Redis port open after its door has closed.
+    redis_port: Option<OwnedFd>,
+    dynamo: Option<OpenDoor>,
+    kv: Option<OpenDoor>,
+}
+
+/// A door, until it is told to close.
+struct OpenDoor {
+    which: &'static str,
+    close: oneshot::Sender<()>,
+    closed: JoinHandle<std::io::Result<()>>,
+}
+
+impl Doors {
+    /// Opens the doors that speak HTTP. Until the store is a member, they refuse every request with an error
+    /// that clients retry. With `kv` comes whether the node was started with a password for Redis.
+    pub fn over_http(
+        dynamo: Option<(Gate, Pages, dynamo::Verifier)>,
+        kv: Option<(Gate, bool)>,
+        here: &Here,
+        site: &Site,
+    ) -> Self {
+        let dynamo = dynamo.map(|(listener, pages, verifier)| {
+            let counters = site.dynamo.clone();
+            OpenDoor::open("the DynamoDB port", |closing| {
+                dynamo::run(listener, here.clone(), counters, pages, verifier, closing)
+            })
+        });
+        let kv = kv.map(|(listener, has_password)| {
+            OpenDoor::open("the KV port", |closing| {
+                kv::run(listener, here.clone(), has_password, closing)
+            })
+        });
+        Doors {
+            redis: None,
+            redis_port: None,
+            dynamo,
+            kv,
+        }
+    }
+
+    /// Opens the Redis door with a thread for each of `places`.
+    pub fn open_redis(
+        &mut self,
+        listener: Gate,
+        node: &Arc<Running>,
+        site: &Site,
+        places: Vec<Workplace>,
+        config: session::Config,
+        password: Option<PasswordHash>,
+    ) -> anyhow::Result<()> {
+        self.redis_port = Some(listener.hold_open().context("the Redis port")?);
+        let info = Arc::new(NodeInfo::new(node.clone()));
+        let mut door = Door::new(config, node.cache.clone(), node.transactions.clone(), info);
+        door.set_hub(node.hub.clone());
+        let store = node.identity.store_id();
+        door.clients.begin_ids(store, door.node.unix_micros());
+        if let Some(tracer) = &node.tracer {
+            door.tracer = Some(Arc::new(RedisTracer(tracer.clone())));
+        }
+        let door = Arc::new(door);
+        let follower = door.clone();
+        node.metadata.watch(Box::new(move |set, is_confirmed| {
+            // Before the users, whose confirmation lets the first commands in.
+            follower.follow_databases(&set.records);
+            follower.set_settings(Values::new(&set.records));
+            follower.set_users(Users::new(&set.records, password.clone(), is_confirmed));
+        }));
+        site.set_redis(door.clone());
+        let shown = &node.activity.redis_door;
+        shown.get_or_init(|| Arc::downgrade(&door));
+        tokio::spawn(sentinel::watch(node.node.clone(), door.clone()));
+        let epoch = node.process.started;
+        self.redis = Some(OpenDoor::open("the Redis port", |closing| {
+            server::run(listener, door, epoch, places, closing)
+        }));
+        Ok(())
+    }
+
+    /// Why a door has ended by itself; waits until one does.
+    pub async fn broken(&mut self) -> anyhow::Error {
+        tokio::select! {
+            broken = OpenDoor::broken(&mut self.redis) => broken,
+            broken = OpenDoor::broken(&mut self.dynamo) => broken,
+            broken = OpenDoor::broken(&mut self.kv) => broken,
+        }
+    }
+
+    /// Answers what was read, then hangs up. `hand_over` tells the other stores of the stop.
+    ///
+    /// Redis clients get their replies before that. Sentinels then name another master, and some clients cut their connections at
+    /// once, and send their unanswered commands again. A client that connects in between waits, and does not use up its retries.
+    pub async fn close(self, hand_over: impl Future<Output = ()>) -> anyhow::Result<()> {
+        let close_http = |door: OpenDoor| async {
+            // A connection that is idle, yet kept open, is not waited for.
+            let closed = tokio::time::timeout(HTTP_CLOSE_MAX, door.close()).await;
+            closed.unwrap_or(Ok(()))
+        };
+        let http = try_join_all([self.dynamo, self.kv].into_iter().flatten().map(close_http));
+        let (door, port) = (self.redis, self.redis_port);
+        let redis = async {
+            let mut closed = pin!(maybe_done(try_join_all(door.map(OpenDoor::close))));
+            // The door is waited for below, too.
+            _ = tokio::time::timeout(REDIS_ANSWERS_MAX, &mut closed).await;
+            let close_port = async {
+                tokio::time::sleep(SWITCH_TIME).await;
+                drop(port);
+            };
+            tokio::join!(&mut closed, hand_over, close_port);
+            closed.take_output().expect("it has ended")
+        };
+        let (http, redis) = tokio::join!(http, redis);
+        http.and(redis).map(drop)
+    }
+}
+
+/// The settings of the Redis door. Up to `replies_bytes` may wait for one client.
+pub fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Config {
+    let usual = session::Config::default();
+    let clients_possible = files::clients_possible();
+    if clients_possible < usual.clients_max {
+        tracing::warn!(
+            clients_possible,
+            "the limit of open files allows fewer Redis clients than usual"
+        );
+    }
+    session::Config {
+        clients_max: usual.clients_max.min(clients_possible),
+        clients_possible,
+        replies_bytes,
+        // These bounds follow the store's memory, as `replies_bytes` does. From 4 GiB on they are the usual ones.
+        window_bytes: usual.window_bytes.min(replies_bytes / 32),
+        keys_reply_bytes_max: usual.keys_reply_bytes_max.min(replies_bytes),
+        limits: rangekv_router_redis::resp::Limits {
+            request_bytes_max: usual.limits.request_bytes_max.min(replies_bytes / 4),
+            ..usual.limits
+        },
+        cluster_mode: options.redis_cluster_mode,
+        orders_pipelines: options.redis_ordered_pipelines,
+        ..usual
+    }
+}
+
+/// Ends when a door is told to close.
+type Closing = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
+
+impl OpenDoor {
+    fn open<R>(which: &'static str, run: impl FnOnce(Closing) -> R) -> Self
+    where
+        R: Future<Output = std::io::Result<()>> + Send + 'static,
+    {
+        let (close, closing) = oneshot::channel();
+        // Dropping the sender closes the door as well.
+        let closing: Closing = Box::pin(async { drop(closing.await) });
+        OpenDoor {
+            which,
+            close,
+            closed: tokio::spawn(run(closing)),
+        }
+    }
+
+    /// Why the door has ended by itself; waits for ever if there is none.
+    async fn broken(door: &mut Option<Self>) -> anyhow::Error {
+        let Some(door) = door else {
+            return std::future::pending().await;
+        };
+        let cause = match (&mut door.closed).await {
+            Ok(Ok(())) => anyhow::anyhow!("closed by itself"),
+            Ok(Err(error)) => error.into(),
+            Err(panicked) => panicked.into(),
+        };
+        cause.context(door.which)
+    }
+
+    async fn close(self) -> anyhow::Result<()> {
+        drop(self.close);
+        self.closed.await?.context(self.which)
+    }
+}

@@ -1,0 +1,161 @@
+//! The ports of a node, opened before anything else, and the addresses that others are told.
+
+use super::files;
+use rangekv_frontend::http::door::STATUS_UNAUTHENTICATED_MAX;
+use rangekv_net::gate::{Gate, Rules};
+use rangekv_net::listen::{bind, Listen};
+use rangekv_net::tls::{Tls, HTTP1, HTTP2, LINK};
+use rangekv_node::identity::membership::Addresses;
+use rangekv_pd::state::StoreRole;
+use rangekv_runtime::options::NodeOptions;
+use rangekv_runtime::with_causes;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+
+/// See the module's documentation. A placement node opens `grpc` and `http` alone.
+pub struct OpenPorts {
+    /// Other stores and operators.
+    pub grpc: Gate,
+    /// Redis clients.
+    pub redis: Option<Gate>,
+    /// Status page, JSON API and metrics.
+    pub http: Option<Gate>,
+    /// DynamoDB clients.
+    pub dynamo: Option<Gate>,
+    /// Keys and values over HTTP.
+    pub kv: Option<Gate>,
+    /// Where others reach them.
+    pub addresses: Addresses,
+    /// Where `kv` is reached: told to whoever starts the node, and to no other store.
+    pub kv_address: Option<String>,
+}
+
+impl OpenPorts {
+    /// Opens the ports that `options` name. With `remote` members, the addresses must mean the same on every
+    /// machine.
+    pub async fn open(
+        options: &NodeOptions,
+        tls: Option<Arc<Tls>>,
+        remote: bool,
+    ) -> anyhow::Result<Self> {
+        let serves_clients = options.role == StoreRole::Store;
+        let grpc = bind("gRPC", "--address", &options.grpc).await?;
+        let redis = if serves_clients {
+            Some(bind("Redis", "--redis-address", &options.redis).await?)
+        } else {
+            None
+        };
+        let http = Optional {
+            what: "HTTP",
+            flag: "--http-address",
+            without: "no status over HTTP",
+            asked_for: options.http_asked_for,
+        };
+        let http = http.bind(&options.http).await?;
+        let (mut dynamo, mut kv) = (None, None);
+        if serves_clients {
+            let door = Optional {
+                what: "DynamoDB",
+                flag: "--dynamo-address",
+                without: "no DynamoDB door",
+                asked_for: options.dynamo_asked_for,
+            };
+            dynamo = door.bind(&options.dynamo).await?;
+            let door = Optional {
+                what: "KV",
+                flag: "--kv-http-address",
+                without: "no KV over HTTP",
+                asked_for: options.kv_http_asked_for,
+            };
+            kv = door.bind(&options.kv_http).await?;
+        }
+        let told = |listener: &Option<TcpListener>, listen: &Listen| match listener {
+            Some(listener) => advertised(listener, listen, remote),
+            None => Ok(String::new()),
+        };
+        let addresses = Addresses {
+            zone: options.zone.clone(),
+            grpc: advertised(&grpc, &options.grpc, remote)?,
+            redis: told(&redis, &options.redis)?,
+            dynamo: told(&dynamo, &options.dynamo)?,
+            // Status that is served to this machine alone has no address to tell others.
+            http: told(&http, &options.http).unwrap_or_default(),
+        };
+        let kv_address = kv.as_ref().and_then(|listener| {
+            let told = advertised(listener, &options.kv_http, remote).ok();
+            told.or_else(|| Some(listener.local_addr().ok()?.to_string()))
+        });
+        let [of_grpc, of_redis, of_http, of_dynamo, of_kv] = rules(options, tls);
+        Ok(OpenPorts {
+            grpc: Gate::new(grpc, of_grpc),
+            redis: redis.map(|port| Gate::new(port, of_redis)),
+            http: http.map(|port| Gate::new(port, of_http)),
+            dynamo: dynamo.map(|port| Gate::new(port, of_dynamo)),
+            kv: kv.map(|port| Gate::new(port, of_kv)),
+            addresses,
+            kv_address,
+        })
+    }
+}
+
+/// The rules of the ports, in the order of [`OpenPorts`].
+fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [Rules; 5] {
+    // The unauthenticated connections of all ports together leave most file descriptors to others.
+    let unauthenticated_max =
+        (files::clients_possible() / 16).clamp(1, Rules::default().unauthenticated_max);
+    let needs_certificate = options.secure.iter().any(|s| s.client_certificates);
+    let usual = |door| Rules {
+        door,
+        tls: tls.clone(),
+        protocols: &[HTTP1, HTTP2],
+        unauthenticated_max,
+        ..Rules::default()
+    };
+    [
+        Rules {
+            protocols: &[LINK, HTTP2, HTTP1],
+            ..usual("grpc")
+        },
+        Rules {
+            protocols: &[],
+            needs_certificate,
+            ..usual("redis")
+        },
+        Rules {
+            unauthenticated_max: unauthenticated_max.min(STATUS_UNAUTHENTICATED_MAX),
+            ..usual("http")
+        },
+        Rules {
+            needs_certificate,
+            ..usual("dynamodb")
+        },
+        usual("kv"),
+    ]
+}
+
+/// A port without which a node can do.
+struct Optional {
+    what: &'static str,
+    flag: &'static str,
+    /// Logged when the node goes on without it.
+    without: &'static str,
+    /// Somebody asked for that very address: without it the node does not start.
+    asked_for: bool,
+}
+
+impl Optional {
+    async fn bind(self, listen: &Listen) -> anyhow::Result<Option<TcpListener>> {
+        match bind(self.what, self.flag, listen).await {
+            Ok(listener) => Ok(Some(listener)),
+            Err(error) if self.asked_for => Err(error),
+            Err(error) => {
+                tracing::warn!(error = with_causes(&error), "{}", self.without);
+                Ok(None)
+            }
+        }
+    }
+}
+
+fn advertised(listener: &TcpListener, listen: &Listen, remote: bool) -> anyhow::Result<String> {
+    Ok(listen.advertised(listener.local_addr()?.port(), remote)?)
+}

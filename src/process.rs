@@ -1,0 +1,348 @@
+//! One node from its start to its end.
+//!
+//! 1. Lock the data directory and open the ports, so that other stores can ask who this store is.
+//! 2. If the store has no membership, get one or wait for one. Redis clients are told to come again.
+//! 3. Open the data, start the worker, register, and report.
+//! 4. When asked to stop: answer what clients have sent, hand leaderships over, flush, and exit. This takes
+//!    at most 8 s.
+
+use super::doors::Doors;
+use super::ports::OpenPorts;
+use super::security;
+use anyhow::Context;
+use rangekv_cli::terminal::output;
+use rangekv_frontend::grpc::port;
+use rangekv_frontend::http::site::Site;
+use rangekv_frontend::redis::waiting;
+use rangekv_frontend::{dynamo, http};
+use rangekv_net::dial::Dialer;
+use rangekv_net::gate::Gate;
+use rangekv_node::health::monitor;
+use rangekv_node::identity;
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::membership::{Addresses, Membership};
+use rangekv_node::identity::{is_loopback, DataDir, FirstStart, Identity};
+use rangekv_node::operator::history;
+use rangekv_proto::StoreId;
+use rangekv_runtime::archive::storage::{backup_task, BackupTarget};
+use rangekv_runtime::files::TimedFiles;
+use rangekv_runtime::options::NodeOptions;
+use rangekv_runtime::prepare::{forever, prepare, spawn_all};
+use rangekv_runtime::running::{Here, Running};
+use rangekv_runtime::secure::access::Access;
+use rangekv_runtime::world::RealWorld;
+use rangekv_store::event::Event;
+use rangekv_store::worker::Worker;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+use tokio::task::{JoinError, JoinSet};
+use tonic_health::server::HealthReporter;
+use tonic_health::ServingStatus;
+
+/// The name of a store that is a cluster of one, unless it is given another.
+pub(super) const SINGLE_NAME: &str = "n1";
+
+/// Leaders have this long to move away before the process stops.
+const DRAIN_MAX: Duration = Duration::from_secs(4);
+
+/// The placement driver has this long to hear that the process stops.
+const NEWS_MAX: Duration = Duration::from_millis(500);
+
+/// A stuck worker has this long to go on before the process stops without it.
+const STUCK_END_MAX: Duration = Duration::from_secs(10);
+
+/// The last spans have this long to reach their collector.
+const SPANS_MAX: Duration = Duration::from_secs(1);
+
+/// Whether to stop, and how.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stop {
+    /// Run.
+    No,
+    /// Leaders move away first.
+    Gracefully,
+    /// What is acknowledged is durable anyway.
+    AtOnce,
+}
+
+/// Runs a node until `stop` says so or something fails for good.
+pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> anyhow::Result<()> {
+    let mut hurry = stop.clone();
+    let shutdown = asked(&mut stop, |stop| stop != Stop::No);
+    tokio::pin!(shutdown);
+    let started = Instant::now();
+    security::use_secrets(&mut options);
+    let running = Arc::default();
+    let (data, book) = open_directory(&options, &running)?;
+    let mut background: JoinSet<anyhow::Result<()>> = JoinSet::new();
+    let mut access = Arc::<Access>::default();
+    if let Some(watch) = security::open(&options, &data, &book)? {
+        access = watch.access.clone();
+        background.spawn(watch.run());
+    }
+    let process = Arc::new(RealWorld {
+        started,
+        runtime: tokio::runtime::Handle::current(),
+        dialer: Dialer::new(access.tls.clone()),
+    });
+    super::audit::keep(&options)?;
+    let password = super::password::required(&options)?;
+    let backup = options.backup.as_ref().map(BackupTarget::new).transpose()?;
+    let remote = has_remote_members(&options, &data, &book);
+    let mut ports = OpenPorts::open(&options, access.tls.clone(), remote).await?;
+    security::warn_if_open(&options, &ports)?;
+    let here = Here {
+        membership: membership(data, &options, &ports, Arc::new(book)),
+        access,
+        running,
+    };
+    let membership = &here.membership;
+    let (health, serving) =
+        port::serve(ports.grpc, here.clone(), &membership.addresses().http).await?;
+    background.spawn(serving);
+    let site = Site::new(&here, started);
+    if let Some(listener) = ports.http.take() {
+        background.spawn(http::door::serve(listener, site.clone()));
+    }
+    let verifier = dynamo::Verifier::new(options.dynamo_credentials_file.as_deref())?;
+    let pages = options.dynamo_pages.clone();
+    let dynamo = ports.dynamo.take().map(|gate| (gate, pages, verifier));
+    let kv = ports.kv.take().map(|gate| (gate, password.is_some()));
+    let mut doors = Doors::over_http(dynamo, kv, &here, &site);
+
+    if membership.identity().is_none() {
+        tokio::select! {
+            () = &mut shutdown => return Ok(()),
+            obtained = identity::obtain(&*process, membership, &options.first_start, options.data_ranges) => obtained?,
+            // Returns when the membership is taken.
+            () = wait(ports.redis.as_mut(), membership) => {}
+            ended = background.join_next() => return Err(failed(ended)),
+        }
+    }
+
+    let mut prepared = prepare(membership, &options, &process, &mut background).await?;
+    let node = prepared.running.clone();
+    if here.running.set(node.clone()).is_err() {
+        unreachable!("a store starts once");
+    }
+    node.stores.transport.connect_all();
+    let places = std::mem::take(&mut prepared.places);
+    rangekv_runtime::quarantine::start(&node).context("the thread for crashes")?;
+    let worker = prepared.start_worker().await?;
+    let health_reports = background.spawn(report_health(health.clone(), node.clone()));
+    if let Some(listener) = ports.redis.take() {
+        let replies_bytes = usize::try_from(options.memory().replies)?;
+        let config = super::doors::redis_config(&options, replies_bytes);
+        doors.open_redis(listener, &node, &site, places, config, password)?;
+    }
+    start_background_work((&node, &site), backup, &mut background);
+    announce(&node, &here.access, ports.kv_address.as_deref());
+
+    let outcome = tokio::select! {
+        () = &mut shutdown => Ok(()),
+        ended = background.join_next() => Err(failed(ended)),
+        broken = doors.broken() => Err(broken),
+    };
+    if outcome.is_ok() {
+        site.stop();
+        health_reports.abort();
+        port::report(&health, ServingStatus::NotServing).await;
+        tokio::select! {
+            closed = doors.close(drain(&node)) => closed?,
+            () = asked(&mut hurry, |stop| stop == Stop::AtOnce) => {}
+        }
+    }
+    end(&node, worker).await?;
+    outcome
+}
+
+/// Starts what a member does besides serving.
+fn start_background_work(
+    (node, site): (&Arc<Running>, &Arc<Site>),
+    backup: Option<BackupTarget>,
+    background: &mut JoinSet<anyhow::Result<()>>,
+) {
+    spawn_all(vec![backup_task(node.clone(), backup)], background);
+    spawn_all(node.data_tasks(), background);
+    background.spawn(rangekv_runtime::search::run(node.clone()));
+    let doors = site.clone();
+    background.spawn(forever(history::keep(node.node.clone(), move || {
+        doors.answered()
+    })));
+    let (running, doors) = (node.clone(), site.clone());
+    let read = move || http::readings::of(&running, &doors);
+    background.spawn(forever(monitor::watch(node.node.clone(), read)));
+    node.metrics.get_or_init(|| site.gatherer());
+}
+
+/// Locks the data directory, if it belongs to the node that `options` describe, and reads the address book.
+fn open_directory(
+    options: &NodeOptions,
+    running: &Arc<OnceLock<Arc<Running>>>,
+) -> anyhow::Result<(DataDir, AddressBook)> {
+    let (mut data, running) = (DataDir::open(&options.data_dir)?, Arc::downgrade(running));
+    let is_stuck = move || Some(running.upgrade()?.get()?.machine.is_stuck());
+    data.files = Arc::new(TimedFiles::new(data.files, Box::new(is_stuck)));
+    if let Some(name) = &options.name {
+        data.check_name(name)?;
+    }
+    data.check_role(options.role)?;
+    let me = data.identity().map(|identity| StoreId(identity.store));
+    let book = AddressBook::open(data.files.clone())?.count_start(me)?;
+    Ok((data, book.name_ids()))
+}
+
+fn membership(
+    data: DataDir,
+    options: &NodeOptions,
+    ports: &OpenPorts,
+    book: Arc<AddressBook>,
+) -> Arc<Membership> {
+    let default_name = match options.first_start {
+        FirstStart::Single => SINGLE_NAME.to_string(),
+        _ => ports.addresses.grpc.clone(),
+    };
+    let (name, addresses) = (options.name.clone(), ports.addresses.clone());
+    Membership::new(data, name, default_name, options.role, addresses, book)
+}
+
+/// Waits for a matching request to stop. A process that nobody can ask to stop runs for ever.
+async fn asked(stop: &mut watch::Receiver<Stop>, is_wanted: impl Fn(Stop) -> bool) {
+    if stop.wait_for(|stop| is_wanted(*stop)).await.is_err() {
+        std::future::pending().await
+    }
+}
+
+/// Waits until the store is a member, with answers for those who come too early.
+async fn wait(redis: Option<&mut Gate>, membership: &Arc<Membership>) {
+    match redis {
+        Some(listener) => waiting::serve(listener, membership).await,
+        None => drop(membership.taken().await),
+    }
+}
+
+/// Tells the health service whether the worker moves.
+async fn report_health(health: HealthReporter, node: Arc<Running>) -> anyhow::Result<()> {
+    loop {
+        let status = if node.machine.is_stuck() {
+            ServingStatus::NotServing
+        } else {
+            ServingStatus::Serving
+        };
+        port::report(&health, status).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+fn failed(ended: Option<Result<anyhow::Result<()>, JoinError>>) -> anyhow::Error {
+    match ended {
+        Some(Ok(Err(error))) => error,
+        Some(Err(panicked)) => panicked.into(),
+        Some(Ok(Ok(()))) | None => anyhow::anyhow!("a part of the process ended"),
+    }
+}
+
+/// Moves leaders away, as far as there is somebody to take them.
+async fn drain(node: &Running) {
+    let began = Instant::now();
+    node.mailbox.push(Event::Drain);
+    node.heartbeats.announce_stop();
+    let standing = &node.heartbeats.standing;
+    let is_known = || standing.stop_is_known.load(Ordering::Relaxed);
+    while node.led().1 > 0 && began.elapsed() < DRAIN_MAX
+        || !is_known() && began.elapsed() < NEWS_MAX
+    {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let (led, movable) = node.led();
+    let elapsed = began.elapsed();
+    match movable {
+        0 => tracing::info!(led, ?elapsed, "handover of leaders is complete"),
+        _ => tracing::warn!(led, movable, ?elapsed, "handover of leaders is given up"),
+    }
+}
+
+/// Ends the worker and makes everything durable.
+async fn end(node: &Arc<Running>, worker: JoinHandle<Worker>) -> anyhow::Result<()> {
+    node.mailbox.close();
+    let mut joining = tokio::task::spawn_blocking(move || worker.join().is_ok());
+    let ended = loop {
+        match tokio::time::timeout(STUCK_END_MAX, &mut joining).await {
+            Ok(ended) => break ended?,
+            // What is acknowledged is durable.
+            Err(_) if node.machine.is_stuck() => {
+                rangekv_store::fatal("stopping", &"the worker is stuck")
+            }
+            Err(_) => {}
+        }
+    };
+    let (engine, tracer) = (node.engine.clone(), node.tracer.clone());
+    let flush = tokio::task::spawn_blocking(move || engine.flush());
+    let close = tokio::task::spawn_blocking(move || {
+        if let Some(tracer) = tracer {
+            tracer.close(SPANS_MAX);
+        }
+    });
+    flush.await?;
+    close.await?;
+    anyhow::ensure!(ended, "the worker's thread panicked");
+    tracing::info!(node = node.identity.name, "stopped");
+    Ok(())
+}
+
+fn announce(node: &Running, access: &Access, kv: Option<&str>) {
+    let scheme = access.scheme();
+    let tls = access.tls.as_ref().map_or("", |_| " (TLS)");
+    let Addresses {
+        grpc,
+        redis,
+        dynamo,
+        http,
+        ..
+    } = node.membership.addresses();
+    tracing::info!(
+        node = node.identity.name,
+        store = node.identity.store,
+        cluster = format!("{:016x}", node.identity.cluster),
+        elapsed = ?node.process.started.elapsed(),
+        "started"
+    );
+    let me = &node.identity;
+    let role = me.role().name();
+    let mut lines = vec![format!("{} ({role} {}) is up", me.name, me.store)];
+    if !redis.is_empty() {
+        lines.push(format!("  redis  {redis}{tls}"));
+    }
+    lines.push(format!("  grpc   {grpc}{tls}"));
+    if !http.is_empty() {
+        lines.push(format!("  status {scheme}://{http}/"));
+    }
+    if !dynamo.is_empty() {
+        let open = if node.has_own_keys {
+            ""
+        } else {
+            " (signatures are not verified unless there are access keys)"
+        };
+        lines.push(format!("  dynamo {scheme}://{dynamo}{open}"));
+    }
+    if let Some(kv) = kv {
+        lines.push(format!("  kv     {scheme}://{kv}/kv/"));
+    }
+    // The output may lie on a full disk, which the node must start to empty.
+    if let Err(error) = output::print(lines.join("\n")) {
+        tracing::warn!(error, "the addresses can't be printed");
+    }
+}
+
+/// Whether there are members on other machines, to whom this one's loopback means nothing.
+pub fn has_remote_members(options: &NodeOptions, data: &DataDir, book: &AddressBook) -> bool {
+    let me = data.identity().map(Identity::store_id);
+    let known = book.all();
+    let others = known.iter().filter(|(store, _)| Some(**store) != me);
+    let contacts = options.contacts.grpc.iter().chain(&options.contacts.http);
+    let mut addresses = others.map(|(_, e)| &e.grpc).chain(contacts);
+    addresses.any(|a| !is_loopback(a))
+}

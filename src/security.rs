@@ -1,0 +1,127 @@
+//! Sets up what `--secure` asks for, or says what is open without it.
+
+use super::ports::OpenPorts;
+use anyhow::{bail, ensure};
+use rangekv_net::tls::{Principal, Role};
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::DataDir;
+use rangekv_node::identity::FirstStart;
+use rangekv_pd::state::StoreRole;
+use rangekv_runtime::options::NodeOptions;
+use rangekv_runtime::secure::dir::{stem, CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD};
+use rangekv_runtime::secure::issue;
+use rangekv_runtime::secure::watch::Watch;
+
+/// Makes a store ask for the password and the access key in its directory, unless it was given others.
+pub fn use_secrets(options: &mut NodeOptions) {
+    let is_store = options.role == StoreRole::Store;
+    let secure = options.secure.as_ref();
+    let Some(secure) = secure.filter(|secure| is_store && !secure.allow_plain) else {
+        return;
+    };
+    if std::env::var_os(super::password::VARIABLE).is_none() {
+        options
+            .requirepass_file
+            .get_or_insert(secure.dir.path(REDIS_PASSWORD));
+    }
+    options
+        .dynamo_credentials_file
+        .get_or_insert(secure.dir.path(DYNAMO_CREDENTIALS));
+}
+
+/// Reads the node's certificates and tokens; `None` = it has no `--secure`.
+///
+/// A cluster of one makes an authority if there is none. A node that has the authority's key makes its own
+/// certificate if there is none.
+pub fn open(
+    options: &NodeOptions,
+    data: &DataDir,
+    book: &AddressBook,
+) -> anyhow::Result<Option<Watch>> {
+    let Some(secure) = &options.secure else {
+        return Ok(None);
+    };
+    let (dir, shown) = (&secure.dir, secure.dir.0.display());
+    let is_alone = options.first_start == FirstStart::Single && book.all().len() <= 1;
+    let name = match data.identity().map(|me| &me.name).or(options.name.as_ref()) {
+        Some(name) => name,
+        None if is_alone => super::process::SINGLE_NAME,
+        None => bail!("--secure needs --id: a node's certificate is bound to its name"),
+    };
+    let me = Principal::new(Role::Store, name).map_err(anyhow::Error::msg)?;
+    if !dir.has(CA)? {
+        ensure!(
+            is_alone,
+            "--secure '{shown}' holds no {CA}, and all nodes need the same one. On one machine, run `rangekv cert \
+             create-ca DIR` once, then `rangekv cert create-node DIR {name} HOST --out OTHER`, and copy OTHER here"
+        );
+        issue::create_authority(dir)?;
+        tracing::info!(dir = %shown, "made a certificate authority and the first administrator's secrets");
+    }
+    let file = format!("{}.crt", stem(&me));
+    if !dir.has(&file)? {
+        ensure!(
+            dir.has(CA_KEY)?,
+            "--secure '{shown}' holds no {file}: `rangekv cert create-node DIR {name} HOST` makes it"
+        );
+        let hosts = hosts(options);
+        issue::create_certificate(dir, dir, &me, &hosts, issue::DAYS)?;
+        tracing::info!(dir = %shown, file, ?hosts, "made this node's certificate");
+    }
+    Watch::open(secure, me).map(Some)
+}
+
+/// The hosts at which clients are told to reach this node.
+fn hosts(options: &NodeOptions) -> Vec<String> {
+    let ports = [
+        &options.grpc,
+        &options.redis,
+        &options.dynamo,
+        &options.http,
+        &options.kv_http,
+    ];
+    let addresses = ports
+        .iter()
+        .filter_map(|listen| listen.advertised(0, false).ok());
+    let mut hosts: Vec<String> = addresses
+        .filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()))
+        .collect();
+    hosts.dedup();
+    hosts
+}
+
+/// Logs what is open to whom, unless nothing is.
+pub fn warn_if_open(options: &NodeOptions, ports: &OpenPorts) -> std::io::Result<()> {
+    let remedy = match &options.secure {
+        None => "Nothing is encrypted. --secure DIR closes all ports (docs/guides/tls.md)",
+        Some(secure) if secure.allow_plain => {
+            "Restart without --allow-plain when all nodes and clients use TLS"
+        }
+        Some(_) => return Ok(()),
+    };
+    let mut open = Vec::new();
+    for (gate, what) in [
+        (Some(&ports.grpc), "control the cluster and all its data"),
+        (ports.http.as_ref(), "change settings"),
+        (
+            ports.kv.as_ref(),
+            "read and write all keys, unless Redis has a password",
+        ),
+        (ports.redis.as_ref(), "use Redis, unless it has a password"),
+        (
+            ports.dynamo.as_ref(),
+            "use DynamoDB, unless it has access keys",
+        ),
+    ] {
+        let Some(gate) = gate else { continue };
+        let address = gate.local_addr()?;
+        let who = if address.ip().is_loopback() {
+            "any user of this machine"
+        } else {
+            "anybody on the network"
+        };
+        open.push(format!("at {address} {who} can {what}"));
+    }
+    tracing::warn!("this node is open: {}. {remedy}", open.join("; "));
+    Ok(())
+}

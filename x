@@ -2,18 +2,20 @@
 # The one command to know.
 #
 #   ./x demo [FLAGS]      install what is missing, build, then run a cluster of 5 stores here
+#   ./x demo --release    the same with the build of a release, which is faster and takes twice as long to compile
 #   ./x test              install what is missing, then run the tests that every change must pass
 #   ./x test --quick      only those that start no store and no container
 #   ./x test --long       the tests that are too slow for every change, slice by slice: hours
 #   ./x test --slice NAME one slice of them, at most 30 minutes after the build. ./x slices lists them
 #   ./x test NAME         only tests whose name holds NAME. Also after --quick, --long or -p PART
 #   ./x test -p PART      only one part: proto, model, model-redis, model-dynamo, model-search, store, pd, net, router,
-#                         router-redis, router-dynamo, backup, transfer, node, bench, sim, protocol, tidy, rangekv (unit tests of the
-#                         binary), fuzz or process (clusters, containers, the package)
+#                         router-redis, router-dynamo, backup, transfer, node, runtime, frontend, cli, bench, sim, protocol, tidy,
+#                         rangekv (unit tests of src/), fuzz or process (clusters, containers, the package)
 #   ./x sim [FLAGS]       run the simulation (./x sim --help)
 #   ./x soak [FLAGS]      run five stores under load and faults for a long time, and look for leaks (./x soak --help)
 #   ./x acceptance [...]  type rows of the acceptance list (./x acceptance --help)
 #   ./x check [--quick]   format, clippy, ./x test, docs, the manual, licences: what CI runs. Changes no file
+#   ./x build-times [...] measure how long builds and tests take, in a new clone (./x build-times --help)
 #   ./x manual            build the manual in manual/ of the build directory, and check its links
 #   ./x fix               what can be fixed by itself: format, clippy's suggestions
 #   ./x compare [...]     measure against etcd and Redis, or run a named scenario (./x compare --help lists them)
@@ -29,8 +31,8 @@
 #
 # Tests have fixed seeds. RANGEKV_FIRST_SEED=N gives others to the long tier.
 #
-# RocksDB comes from conda-forge if micromamba is installed. Otherwise, with RANGEKV_ROCKSDB=source, and for
-# ./x dist, it is compiled once. ROCKSDB_LIB_DIR names a library of your own.
+# RocksDB is the system's if that is new enough, else conda-forge's if micromamba is installed, else it is compiled once.
+# RANGEKV_ROCKSDB=conda or =source chooses, and ./x dist always compiles it. ROCKSDB_LIB_DIR names a library of your own.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -116,15 +118,39 @@ setup_for_processes() {
 # Sets ROCKSDB_LIB_DIR, so that tests, demo and release share one RocksDB. store/build.rs checks its version.
 provide_rocksdb() {
     [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
-    local version from=${RANGEKV_ROCKSDB:-conda}
-    [[ $from =~ ^(conda|source)$ ]] || die "RANGEKV_ROCKSDB is '$from', not conda or source"
+    local version directory from=${RANGEKV_ROCKSDB:-any}
+    [[ $from =~ ^(any|conda|source)$ ]] || die "RANGEKV_ROCKSDB is '$from', not conda or source"
     version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/.*+\(.*\)"/\1/p}' Cargo.lock)
-    if [ "$from" = conda ] && conda_install "rocksdb/conda-$version" "rocksdb=$version=*_default"; then
+    if [ "$from" = any ] && directory=$(system_rocksdb "$version"); then
+        export ROCKSDB_LIB_DIR=$directory
+    elif [ "$from" != source ] && conda_install "rocksdb/conda-$version" "rocksdb=$version=*_default"; then
         export ROCKSDB_LIB_DIR=$CARGO_TARGET_DIR/rocksdb/conda-$version/lib
     else
+        local kept=$CARGO_TARGET_DIR/rocksdb/source-$version
+        if [[ $from != source && ! -e $kept/librocksdb.a ]]; then
+            say "found no RocksDB $version or later ${version%%.*}.x, and compiling it takes about 30 minutes on two cores."
+            say "To avoid the wait, press Ctrl-C, install micromamba (https://mamba.readthedocs.io), and run this command again."
+        fi
         compile_rocksdb "$version"
-        export ROCKSDB_LIB_DIR=$CARGO_TARGET_DIR/rocksdb/source-$version ROCKSDB_STATIC=1
+        export ROCKSDB_LIB_DIR=$kept ROCKSDB_STATIC=1
     fi
+}
+
+# Whether RocksDB $1 can be linked with the bindings of version $2. The rule is that of store/build.rs.
+rocksdb_fits() { [[ ${1%%.*} = "${2%%.*}" ]] && printf '%s\n' "$2" "$1" | sort --check=quiet --version-sort; }
+
+# Prints the directory of the system's RocksDB, if it fits version $1. Installs Debian's package if that would fit.
+system_rocksdb() {
+    local library offered
+    library=$(c++ -print-file-name=librocksdb.so)
+    # Asking apt takes a second, so only the first build does.
+    if [[ ! -e $library && ! -d $CARGO_TARGET_DIR/rocksdb ]] && have apt-cache; then
+        offered=$(LC_ALL=C apt-cache policy librocksdb-dev | sed -n 's/^ *Candidate: \([0-9.]*\).*/\1/p')
+        rocksdb_fits "$offered" "$1" || return
+        install librocksdb-dev >&2
+        library=$(c++ -print-file-name=librocksdb.so)
+    fi
+    [ -e "$library" ] && rocksdb_fits "$(realpath "$library" | sed 's/.*\.so\.//')" "$1" && realpath "$(dirname "$library")"
 }
 
 # Compiles the C++ inside the crate librocksdb-sys, and keeps the library. Cargo would compile it for each profile.
@@ -219,15 +245,32 @@ install() {
     done
 }
 
-# Prints the name of a step, runs it, prints its time, and remembers whether it failed.
-failed=()
+# Makes a directory for the record of steps. At the end it is removed, and the steps in the background are stopped.
+begin_steps() {
+    steps=$(mktemp --directory)
+    trap 'rm -rf "$steps"; [ -z "${background:-}" ] || kill -- "-$background" 2>/dev/null' EXIT
+}
+
+# Prints the name of a step, runs it, and records its time and whether it failed.
 step() {
-    local name=$1
+    local name=$1 began=$SECONDS outcome=passed
     shift
     say "$name"
-    local began=$SECONDS
-    "$@" || failed+=("$name")
-    say "$name: $((SECONDS - began)) s"
+    "$@" || outcome=FAILED
+    printf '%6d s  %s  %s\n' $((SECONDS - began)) $outcome "$name" >> "$steps/times"
+}
+
+# Starts a command in a process group of its own, so that all its processes can be stopped. One runs at a time.
+in_background() {
+    set -m
+    "$@" < /dev/null &
+    background=$!
+    set +m
+}
+
+join_background() {
+    [ -z "${background:-}" ] || wait "$background" || die "a step in the background has ended with status $?"
+    background=
 }
 
 # Runs tests with nextest, which prints each test's time, or else with cargo. $1 is `usual` or `ignored`.
@@ -260,7 +303,7 @@ part_flags() {
     case $1 in
         rangekv) echo --package rangekv --bins ;;
         fuzz | process) echo --package rangekv --test "$1" ;;
-        proto | model | model-dynamo | net | transfer | node | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
+        proto | model | model-dynamo | net | transfer | node | runtime | frontend | cli | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
         model-redis | model-search | store | pd | router | router-redis | router-dynamo | backup | sim)
             echo --package rangekv --package "rangekv-$1" --lib --test integration
             ;;
@@ -269,10 +312,15 @@ part_flags() {
     esac
 }
 
+# Lets an edit compile only the parts of a crate that it changes. Such code is slower, so runs of all tests do without it.
+# Cargo keeps both builds of our crates, and they share the dependencies.
+build_incrementally() { export CARGO_PROFILE_DEV_INCREMENTAL=true CARGO_PROFILE_DEV_CODEGEN_UNITS=16; }
+
 # Builds the program of a part as its tests do: with debug assertions, and from the same compiled dependencies.
 build_with_tests() {
     local selected
     read -r -a selected <<< "$(part_flags "$1")"
+    build_incrementally
     cargo test --locked --no-run "${selected[@]}" "${@:2}"
 }
 
@@ -332,10 +380,13 @@ run_tests() {
         quick,process,*) die "the quick tier has no tests with processes" ;;
         quick,,*) selected=$WITHOUT_PROCESSES ;;
         *,,*) selected="$WITHOUT_PROCESSES --test process" ;;
-        *) selected=$(part_flags "$part") ;;
+        *) selected=$(part_flags "$part"); build_incrementally ;;
     esac
     read -r -a selected <<< "$selected"
 
+    # Cargo compiles while the tools of the tests are installed.
+    setup
+    [ -n "$part${rest[*]}" ] || in_background step build cargo test --locked --no-run "${selected[@]}"
     if [ $tier != quick ] && [ "${part:-process}" = process ]; then
         prepare_tests processes
         [ $tier != long ] || search_libraries
@@ -343,6 +394,8 @@ run_tests() {
     else
         prepare_tests
     fi
+    join_background
+    [ -z "${with_lints:-}" ] || in_background lint > "$steps/lints" 2>&1
     if [ $tier = long ]; then
         [ "${part:-sim}" != sim ] || selected+=(--features rangekv-sim/planted-bugs)
         step "long tests" runner ignored "${selected[@]}" "${rest[@]}"
@@ -440,7 +493,10 @@ fuzz() {
 }
 
 finish() {
-    [ ${#failed[@]} -eq 0 ] || die "failed: ${failed[*]} (after $SECONDS s)"
+    local failed
+    cat "$steps/times" >&2
+    failed=$(sed -n 's/.* FAILED  //p' "$steps/times" | paste -sd ,)
+    [ -z "$failed" ] || die "failed: $failed (after $SECONDS s)"
     say "all passed in $SECONDS s"
 }
 
@@ -475,14 +531,41 @@ manual() {
 }
 
 check() {
+    [[ $# -eq 0 || $* = --quick ]] || die "check takes only --quick, not '$*'"
     setup
     step format cargo fmt --all --check
+    with_lints=yes run_tests "$@"
+    join_background
+    cat "$steps/lints" >&2
+}
+
+# Runs beside the tests, at the lowest priority. Tests with processes mostly wait, and leave it the cores.
+lint() {
+    renice --priority 19 --pid $BASHPID > /dev/null
+    # Cargo does one thing at a time, and the runner of the tests must have its turn first.
+    sleep 20
     step clippy cargo clippy --workspace --locked --all-targets --quiet -- -D warnings
-    run_tests "$@"
     step docs docs
     step manual manual
     conda_program cargo-deny cargo-deny
     step dependencies deny
+}
+
+# Runs the tests' build of the binary, so that `./x test` compiles none of it again.
+demo() {
+    local profile=debug flags=() flag
+    for flag; do
+        [ "$flag" = --release ] && profile=release || flags+=("$flag")
+    done
+    setup
+    if [ $profile = release ]; then
+        build_release
+    else
+        # The package has no examples. Asking for them gives the dependencies the features that they have in tests.
+        cargo build --locked --bin rangekv --examples
+        say "this build checks its invariants, and is only partly optimised. For full speed: ./x demo --release"
+    fi
+    exec "$CARGO_TARGET_DIR/$profile/rangekv" demo "${flags[@]}"
 }
 
 fix() {
@@ -628,10 +711,11 @@ command=${1:-}
 [ $# -gt 0 ] && shift
 target_dir
 case $command in
-    test) run_tests "$@"; finish ;;
+    test) begin_steps; run_tests "$@"; finish ;;
     slices) slices ;;
-    check) check "$@"; finish ;;
-    demo) setup; build_release; exec "$CARGO_TARGET_DIR/release/rangekv" demo "$@" ;;
+    check) begin_steps; check "$@"; finish ;;
+    demo) demo "$@" ;;
+    build-times) exec tests/build_times.py "$@" ;;
     sim)
         setup
         [[ " $* " != *" --bug"* ]] || planted=(--features rangekv-sim/planted-bugs)

@@ -1,7 +1,7 @@
 //! Prepares the link against a RocksDB that is already compiled, if `ROCKSDB_LIB_DIR` names one.
 //!
-//! The bindings are made from the headers inside `librocksdb-sys`. A library of another version might link and then
-//! misread its arguments, so the build refuses it. Cargo gives a link argument only to the package that asks for it. So
+//! The bindings are made from the headers inside `librocksdb-sys`. An older library, or one of another major
+//! version, might link and then misread its arguments, so the build refuses it. Cargo gives a link argument only to the package that asks for it. So
 //! each package whose programs contain RocksDB names this file as its build script.
 
 #![allow(clippy::disallowed_methods, reason = "a build script reads files")]
@@ -30,17 +30,20 @@ fn main() {
     }
 }
 
-/// Checks that `library` is a link to a file whose name ends in `version`, such as `librocksdb.so.11.8.1`.
+/// Checks that `library` is a link to a file such as `librocksdb.so.11.8.1`, of `version` or a later one with the same major number.
 fn check_version(library: &Path, version: &str) -> Result<(), String> {
     let file = fs::canonicalize(library).map_err(|e| format!("{}: {e}", library.display()))?;
     println!("cargo::rerun-if-changed={}", library.display());
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    if name.splitn(3, '.').nth(2) == Some(version) {
+    let numbers = |text: &str| -> Vec<u32> { text.split('.').flat_map(str::parse).collect() };
+    let (found, needed) = (numbers(&name), numbers(version));
+    if found.first() == needed.first() && found >= needed {
         return Ok(());
     }
     Err(format!(
-        "{} is not RocksDB {version}, the version of the crate librocksdb-sys",
-        file.display()
+        "{} is not RocksDB {version}, the version of the crate librocksdb-sys, or a later {}.x",
+        file.display(),
+        needed[0]
     ))
 }
 

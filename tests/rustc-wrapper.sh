@@ -5,8 +5,10 @@
 # that copy takes far longer than running it. The libraries that the simulation, the integration tests and the binary
 # link stay optimised. A Cargo profile can't say this, because it applies to all targets of a package.
 #
-# The models of protocols are the exception: their search through millions of states is compiled into the test program.
-[ "${CARGO_PKG_NAME:-}" != rangekv-protocol ] || exec "$@"
+# The exceptions are small, and run long in their own code, such as a search through millions of states.
+case ${CARGO_PKG_NAME:-}/${CARGO_CRATE_NAME:-} in
+    rangekv-protocol/* | rangekv-model-redis/integration | rangekv-pd/integration) exec "$@" ;;
+esac
 for argument; do
     [ "$argument" != --test ] || exec "$@" -C opt-level=0
 done

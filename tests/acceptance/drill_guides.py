@@ -22,13 +22,13 @@ class Drill(Base):
     def test_G1_the_demo_and_its_hints(self):
         [self.desk] = self.machines(desk=2)
         # As after `./x demo`, the program is in the build directory, and not on the path.
-        self.desk.type("mkdir -p target/release", f"ln -s {self.lab.binary} target/release/rangekv",
+        self.desk.type("mkdir -p target/debug", f"ln -s {self.lab.binary} target/debug/rangekv",
                        f'own={self.lab.directory}/bin; PATH=${{PATH/"$own:"}}')
         [demo] = block("docs/tutorial.md", "rangekv demo")
-        self.desk.start(f"target/release/{demo}")
+        self.desk.start(f"target/debug/{demo}")
         until("the demo serves", lambda: "Ctrl-C" in self.desk.host.logs())
         *hints, self.kill = re.findall(r"^  (?!store |n\d )(.*)", self.desk.host.logs(), re.M)
-        until("a restore point", lambda: json.loads(self.desk.type("target/release/rangekv backup list --json --from demo-backup"))["windows"])
+        until("a restore point", lambda: json.loads(self.desk.type("target/debug/rangekv backup list --json --from demo-backup"))["windows"])
         said = self.desk.type(*hints)
         assert said.startswith("OK\nhello\n") and '"hello"' in said and "FLUSHALL" in "".join(hints), said
 

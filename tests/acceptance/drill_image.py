@@ -26,12 +26,13 @@ class Drill(Base):
         libraries = [pathlib.Path(path) for path in re.findall(r"=> (/\S+)", run("ldd", self.lab.binary))]
         homes = {library.parent for library in libraries if library.name.startswith("librocksdb")}
         borrowed = sum(library.stat().st_size for library in libraries if library.parent in homes)
-        # The binary's own size depends on its profile. The image adds little to it, and has none of its debug information.
+        # The binary's own size depends on its profile, and `./x dist` bounds that of a release.
+        # The image adds little to it, and has none of its debug information.
         stripped = self.lab.directory / "stripped"
         run("strip", "--strip-debug", "-o", stripped, self.lab.binary)
         own = stripped.stat().st_size
         stripped.unlink()
-        assert about["Size"] - borrowed - own < 8 << 20 and own < 96 << 20, (about["Size"], borrowed, own)
+        assert about["Size"] - borrowed - own < 8 << 20, (about["Size"], borrowed, own)
         labels = about["Config"]["Labels"]
         assert labels["org.opencontainers.image.title"] == "RangeKV" and labels["org.opencontainers.image.licenses"], labels
         assert about["Config"]["Healthcheck"]["Test"] == ["CMD", "/app", "probe"], about["Config"]["Healthcheck"]

@@ -41,8 +41,8 @@ class Drill(Base):
             assert early.status != 0 and "/does/not/exist" in early.err, early
         # The guide's commands, in a directory that looks like the repository.
         (self.lab.directory / "deploy").symlink_to(DEPLOY)
-        (self.lab.directory / "target/release").mkdir(parents=True)
-        (self.lab.directory / "target/release/rangekv").symlink_to(self.lab.binary)
+        (self.lab.directory / "target/debug").mkdir(parents=True)
+        (self.lab.directory / "target/debug/rangekv").symlink_to(self.lab.binary)
         said = self.here(" && ".join(block("docs/guides/deploy.md", "six-nodes/start.sh")), BASE=self.base.name)
         assert "\nOK\n" in said and said.endswith("node6 stopped"), said
         # Both scripts may be repeated.

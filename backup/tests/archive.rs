@@ -31,7 +31,7 @@ fn eight_objects(keys: &str) -> Rc<Memory> {
         writer.point(
             n * 10_000,
             if n < 5 { 1 } else { 5 },
-            10,
+            13,
             Catalog::default(),
         );
         block_on(writer.store(None)).unwrap();
@@ -328,7 +328,8 @@ fn checksums_of(records: &Records) -> Checksums {
 /// Compares a point with `expected`.
 fn prove(target: &Rc<Memory>, at_ms: u64, expected: &Checksums) -> Proof {
     let archive = archive(target, "");
-    let (point, _) = block_on(archive.checked_point(Some(at_ms))).unwrap();
+    let listing = block_on(archive.list(0)).unwrap();
+    let point = block_on(archive.point(&listing, Some(at_ms))).unwrap();
     let proof = Proof {
         full_backup: 1,
         end: Some(point.end),

@@ -17,12 +17,14 @@ use crate::terminal::Invalid;
 use clap::builder::RangedU64ValueParser;
 use clap::Args;
 use rangekv_net::listen::Listen;
+use rangekv_node::identity::DataDir;
 use rangekv_node::identity::{FirstStart, Member};
 use rangekv_proto::settings;
 use rangekv_runtime::archive::target::Location;
 use rangekv_runtime::log::LogFormat;
 use rangekv_runtime::options::{NodeOptions, CACHE_BYTES_MIN};
 use rangekv_runtime::pages::Pages;
+use rangekv_runtime::with_causes;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
@@ -291,6 +293,11 @@ impl Start {
         let Some(user) = self.user else {
             return Ok(());
         };
+        // A directory that is refused keeps its owner.
+        if self.options.data_dir.is_dir() {
+            let checked = DataDir::check_version(&self.options.data_dir);
+            checked.map_err(|error| with_causes(&error.into()))?;
+        }
         let backup = self.options.backup.as_ref();
         let backups = match backup.map(|backup| backup.target.parse::<Location>()) {
             Some(Ok(Location::Directory(dir))) => Some(dir),

@@ -20,10 +20,7 @@ use std::io::{self, IoSlice, Write};
 
 /// The first bytes of a link. The last one is the version of all of this.
 pub const MAGIC: &[u8; 8] = b"\xa7RKVLNK\x02";
-/// The first bytes of a link of a store that says nothing of versions: its greeting is shorter. It is read only
-/// so that the store can be told why it is refused.
-pub const MAGIC_FIRST: &[u8; 8] = b"\xa7RKVLNK\x01";
-/// The first bytes of a request to a [relay](crate::relay). Older stores hang up on them.
+/// The first bytes of a request to a [relay](crate::relay).
 pub const MAGIC_RELAY: &[u8; 8] = b"\xa7RKVRLY\x01";
 /// A frame is closed once it holds this much. One message more may exceed it.
 pub const FRAME_BYTES: usize = 4 << 20;

@@ -31,10 +31,8 @@ pub struct Greeting {
 }
 
 impl Greeting {
-    /// Bytes of a greeting on a link,
+    /// Bytes of a greeting on a link.
     pub const BYTES: usize = 6 * 8;
-    /// and of one that says nothing of versions.
-    pub const FIRST_BYTES: usize = 5 * 8;
 
     /// As it stands on a link: the fields in their order, little-endian.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {

@@ -10,7 +10,7 @@
 //! within [`SILENCE_MAX`], and sooner if the caller doubts it already.
 
 use super::dial::{Dialer, CONNECT_TIME_MAX};
-use super::frame::{Frame, FRAME_BYTES, MAGIC, MAGIC_FIRST, MAGIC_RELAY};
+use super::frame::{Frame, FRAME_BYTES, MAGIC, MAGIC_RELAY};
 use super::greeting::Greeting;
 use super::reader::Reader;
 use crate::poll::ports::{Entrance, Next, Port};
@@ -93,16 +93,12 @@ pub async fn read_greeting(
 ) -> io::Result<(Greeting, Option<StoreId>)> {
     let mut magic = [0; MAGIC.len()];
     stream.read_exact(&mut magic).await?;
+    if !matches!(&magic, MAGIC | MAGIC_RELAY) {
+        let why = format!("a link of another version: {magic:02x?}");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
     let mut greeting = [0; Greeting::BYTES];
-    let said = match &magic {
-        MAGIC | MAGIC_RELAY => &mut greeting[..],
-        MAGIC_FIRST => &mut greeting[..Greeting::FIRST_BYTES],
-        _ => {
-            let why = format!("a link of another version: {magic:02x?}");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
-        }
-    };
-    stream.read_exact(said).await?;
+    stream.read_exact(&mut greeting).await?;
     let target = match &magic {
         MAGIC_RELAY => Some(StoreId(stream.read_u64_le().await?)),
         _ => None,
@@ -396,41 +392,6 @@ mod tests {
             assert_eq!(capabilities, refusal.is_none().then_some(all));
             assert_eq!(opened.err().as_deref(), refusal);
         }
-    }
-
-    /// So its refusal can say what to do.
-    #[tokio::test]
-    async fn a_greeting_without_a_version_is_read_as_version_0() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let greeting = Greeting {
-            cluster: 7,
-            from: StoreId(1),
-            incarnation: 2,
-            to: StoreId(3),
-            to_incarnation: 4,
-            supports: ClusterVersion::CURRENT,
-        };
-        let said = &greeting.to_bytes()[..Greeting::FIRST_BYTES];
-        let calling = async {
-            let mut stream = tokio::net::TcpStream::connect(&address).await.unwrap();
-            stream.write_all(b"\xa7RKVLNK\x01").await.unwrap();
-            stream.write_all(said).await.unwrap();
-            stream
-        };
-        let answering = async {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            read_greeting(&mut stream).await.unwrap().0
-        };
-        let (_stream, greeted) = tokio::join!(calling, answering);
-        let supports = ClusterVersion(0);
-        assert_eq!(
-            greeted,
-            Greeting {
-                supports,
-                ..greeting
-            }
-        );
     }
 
     #[tokio::test]

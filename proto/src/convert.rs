@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_locked_key_is_recognised_by_this_release_and_the_last() {
+    fn a_locked_key_is_told_from_a_reason_with_the_same_text() {
         let busy = |reason| RequestError::Busy {
             reason,
             retry_after_ms: 1,
@@ -229,10 +229,5 @@ mod tests {
         ] {
             assert_eq!(RequestError::from(pb::Error::from(&error)), error);
         }
-        let old = pb::error::Busy {
-            reason: text.into(),
-            ..Default::default()
-        };
-        assert_eq!(BusyReason::from(old), BusyReason::KeyLocked);
     }
 }

@@ -56,23 +56,26 @@ def check_directory(directory, fixture):
 
 
 def files_of(directory):
-    return {path: (path.stat().st_mtime_ns, path.is_file() and path.read_bytes()) for path in directory.rglob("*")}
+    return {path: (path.stat().st_mtime_ns, path.stat().st_uid, path.is_file() and path.read_bytes()) for path in directory.rglob("*")}
 
 
 def check_old_versions_are_refused(directory):
     """The directory as release 0.1.0 marks it, as a finalization has sealed it, and as it is while its databases migrate."""
     node = Node("n1")
     copy = Path(shutil.copytree(directory, node.name))
+    (copy / "LOCK").unlink()
     text = (copy / "IDENTITY").read_bytes()
     head, rest = text[:text.rindex(b"crc32 ")].split(b"\n", 1)
     for version, sealed in (8, 8), (8, 13), (12, 13):
         body = head.rsplit(b" ", 1)[0] + b" %d\n" % sealed + re.sub(rb'"cluster_version":\d+', b'"cluster_version":%d' % version, rest)
         (copy / "IDENTITY").write_bytes(body + b"crc32 %08x\n" % zlib.crc32(body))
         before = files_of(copy)
-        node.start(f"--id {node.name}")
-        assert node.process.wait(PATIENCE) != 0
-        assert f"has cluster version {version}," in node.log() and "under release 0.2.0 first" in node.log(), node.log()
-        assert files_of(copy) == before
+        # Root gives a directory to the user of that variable.
+        for environment in {}, {"RANGEKV_USER": "65532"}:
+            node.start(f"--id {node.name}", **environment)
+            assert node.process.wait(PATIENCE) != 0
+            assert f"has cluster version {version}," in node.log() and "under release 0.2.0 first" in node.log(), node.log()
+            assert files_of(copy) == before
     shutil.rmtree(copy)
 
 

@@ -726,7 +726,7 @@ mod tests {
             ("range split --key foo", split(None, "202f9600666f6f0001")),
             (
                 "range split --key foo --db 3",
-                split(None, "202f9603666f6f0001"),
+                split(None, "2040ef96666f6f0001"),
             ),
             ("range split --db 3 --slot 1", split(None, "2040c001")),
             ("range split --db 16 --slot 0", split(None, "20440000")),

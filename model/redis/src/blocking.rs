@@ -26,8 +26,6 @@ use bytes::Bytes;
 use rangekv_model::eval::{Line, Parking, UnitChange, WOKEN};
 
 /// The name of a wait for a value of this type. No other wait has this `id`.
-///
-/// The type is a part of the name, so that leaders of version 0.1 can read the command. They wait for any type.
 pub fn wait_name(kind: ValueKind, id: &[u8]) -> Bytes {
     [kind.name().as_bytes(), id].concat().into()
 }

@@ -299,7 +299,7 @@ impl DataDir {
     }
 }
 
-fn read_owner(
+pub(super) fn read_owner(
     files: &dyn Files,
     supports: ClusterVersion,
 ) -> Result<Option<(Identity, Versions)>, DataDirError> {

@@ -1,5 +1,6 @@
 //! A data directory on a real disk. No other file of this crate touches the file system.
 
+use super::data_dir::read_owner;
 use super::durable::DurableError;
 use super::{DataDir, DataDirError};
 use crate::world::Files;
@@ -12,16 +13,26 @@ use std::sync::Arc;
 
 struct DataDirectory {
     path: PathBuf,
-    /// Released by the system when the process ends, however it ends.
-    _lock: File,
+    /// Released by the system when the process ends, however it ends. `None` = the directory is only read.
+    _lock: Option<File>,
 }
 
 impl DataDir {
+    /// Fails if this program can't read the IDENTITY of `path`, or does not support its cluster version. Writes nothing.
+    pub fn check_version(path: &Path) -> Result<(), DataDirError> {
+        let directory = DataDirectory {
+            path: path.to_path_buf(),
+            _lock: None,
+        };
+        read_owner(&directory, ClusterVersion::CURRENT).map(drop)
+    }
+
     /// Opens `path`, creating it if need be, and locks it.
     #[allow(clippy::disallowed_methods, reason = "the simulation has other files")]
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let io_error = |e| DurableError::from_io(path, e);
         fs::create_dir_all(path).map_err(io_error)?;
+        Self::check_version(path)?;
         let lock = File::options()
             .create(true)
             .truncate(false)
@@ -41,7 +52,7 @@ impl DataDir {
         }
         let directory = DataDirectory {
             path: path.to_path_buf(),
-            _lock: lock,
+            _lock: Some(lock),
         };
         DataDir::read(Arc::new(directory), ClusterVersion::CURRENT, rand::random())
     }

@@ -34,8 +34,6 @@ pub async fn list(node: &Arc<Node>, cluster: Cluster<'_>) -> Result<Vec<JobInfo>
 
 /// Cancels a job. Other jobs then remove what it has written to the cluster.
 pub async fn cancel(node: &Arc<Node>, id: &str) -> Result<JobInfo, Failure> {
-    // Fails while the owner runs an older version, which would not carry a cancellation out.
-    list(node, Cluster::of(node)).await?;
     for _ in 0..ATTEMPTS_MAX {
         let mut jobs = find::all(&Ranges::new(node.clone())).await?.into_iter();
         let job = jobs.find(|job| job.id == id).ok_or_else(|| {

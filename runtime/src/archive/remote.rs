@@ -54,7 +54,7 @@ struct Known {
 fn about(address: &str, status: &Status) -> String {
     let (message, hint) = match (status.message(), status.code()) {
         (message, Code::Unauthenticated) => (message, "; see --secure and --token-file"),
-        ("", Code::Unimplemented) => ("this store knows no backups", ": upgrade it first"),
+        ("", Code::Unimplemented) => ("this server knows no backups", ": is it a store?"),
         (message, _) => (
             message.trim_start_matches(address).trim_start_matches(": "),
             "",

@@ -36,9 +36,12 @@ const EVICTION: &str = "eviction_ignores_lock";
 
 /// All bugs, each with the kind of run that finds it. The seed of that is 0.
 pub fn all() -> Vec<(&'static str, RunParameters)> {
-    let of_store = StoreBug::ALL.map(|bug| match StoreBug::OF_TRANSACTIONS.contains(&bug) {
-        true => (bug.name(), Clients::CrossRange),
-        false => (bug.name(), Clients::Plain),
+    let of_store = StoreBug::ALL.map(|bug| {
+        if StoreBug::OF_TRANSACTIONS.contains(&bug) {
+            (bug.name(), Clients::CrossRange)
+        } else {
+            (bug.name(), Clients::Plain)
+        }
     });
     let of_router = RouterBug::ALL.map(|bug| match bug {
         RouterBug::RefusedMemberWrites | RouterBug::SingleWriteRepeated => {

@@ -19,6 +19,7 @@ mod survey;
 use crate::container;
 use crate::terminal::{exit_code, output};
 use clap::{Args, Subcommand};
+use rangekv_node::identity::DataDir;
 use rangekv_node::recover::plan;
 use rangekv_node::recover::survey::Survey;
 use rangekv_runtime::with_causes;
@@ -95,6 +96,10 @@ fn make_plan(args: &PlanArgs) -> anyhow::Result<String> {
 
 /// Passes on the result of a step that has opened `data_dir`. That makes new files, even if the step fails.
 fn give_back(data_dir: &Path, done: anyhow::Result<String>) -> anyhow::Result<String> {
+    if DataDir::check_version(data_dir).is_err() {
+        // The step was refused before it made any file.
+        return done;
+    }
     // The exit status must still say whether the step was carried out.
     if let Err(error) = container::give_back(data_dir) {
         let path = data_dir.display();

@@ -135,9 +135,7 @@ fn end(now: bool) -> Bytes {
 async fn save(node: &Running) -> Result<Bytes, Failure> {
     let error = match rangekv_node::backups::restore_point(node).await {
         Ok(None) if node.has_backup_target => DoorError::Unavailable(
-            "no restore point: the backup has not begun. It begins within seconds, or after \
-             `rangekv ctl upgrade finalize` if an upgrade is under way"
-                .into(),
+            "no restore point: the backup has not begun. It begins within seconds".into(),
         ),
         Ok(_) => return Ok(reply::ok()),
         Err(error) => error,

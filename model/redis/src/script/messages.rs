@@ -5,7 +5,7 @@
 //! 1 | number of messages | message × number | reply
 //! 0 | length | channel | length | payload        a message of PUBLISH; 1 in the place of 0: of SPUBLISH
 //! 2 | length | command                           a called command, in the encoding of `codec`
-//! 2 | 11 | 0 | kind | database | count, 8 bytes  a deletion. Doors of version 0.1 skip it, as a command that does not decode
+//! 2 | 11 | 0 | kind | database | count, 8 bytes  a deletion
 //! 3 | lack | length | name                       a command, key or channel that the script's user may not use
 //! 4                                              a turn of the session
 //! 5 | number + 1 | (length | key) × number       the keys that the script has read; 5 | 0: too many to name

@@ -534,7 +534,7 @@ impl Execution {
         Round::More(groups.iter().map(exists).collect())
     }
 
-    /// The pieces are `SET`s, which leaders of every version know. So none fails during a rolling upgrade.
+    /// Sends a `SET` for each key.
     fn set_each(&mut self) -> Round {
         let (options, count) = (self.by_key().options, self.keys.len());
         let set = |key: usize| {

@@ -259,9 +259,7 @@ impl Moving<'_> {
         let Some(replies) = parse::array(&done) else {
             return Ok(false);
         };
-        // A leader of version 0.1 does not know the second command.
-        let deleted = replies.into_iter().next();
-        match deleted.filter(|reply| parse::is_error(reply)) {
+        match replies.into_iter().find(|reply| parse::is_error(reply)) {
             Some(error) => Err(Refusal::Key(error)),
             None => Ok(true),
         }

@@ -1,7 +1,7 @@
 //! Ranges and transactions: plain SETs split a keyspace, a queue gets it merged again, and then keeps it whole.
 
 use crate::cluster::{until, Cluster, TIME_BUDGET};
-use crate::interfaces::status::gauge;
+use crate::interfaces::status::{gauge, metric};
 use crate::operator::ask;
 use crate::resp::{Door, Reply};
 use serde_json::Value;
@@ -55,11 +55,13 @@ fn what_sets_have_split_is_merged_for_a_queue() {
     let length = cluster.nodes[0].door().call(&[b"LLEN", b"b"]).unwrap();
     assert_eq!(length, Reply::Integer(jobs.into_inner() as i64));
 
-    let waits = cluster
-        .nodes
-        .iter()
-        .map(|node| gauge(node.http, "rangekv_lock_waits_total"));
-    assert!(waits.sum::<f64>() > 0.0, "the jobs never met");
+    // A job that meets a lock waits for it, or begins again.
+    let meetings = cluster.nodes.iter().map(|node| {
+        let repeats = "rangekv_door_transaction_repeats_total";
+        let conflicts = metric(node.http, repeats, Some(("reason", "conflict")));
+        gauge(node.http, "rangekv_lock_waits_total") + conflicts as f64
+    });
+    assert!(meetings.sum::<f64>() > 0.0, "the jobs never met");
 }
 
 /// Runs `work` again and again through each node, with the number of its round, until `watch` returns.

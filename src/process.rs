@@ -24,7 +24,7 @@ use rangekv_node::identity::membership::{Addresses, Membership};
 use rangekv_node::identity::{is_loopback, DataDir, FirstStart, Identity};
 use rangekv_node::operator::history;
 use rangekv_proto::StoreId;
-use rangekv_runtime::archive::storage::{backup_task, BackupTarget};
+use rangekv_runtime::backup_io::storage::{backup_task, BackupTarget};
 use rangekv_runtime::files::TimedFiles;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::prepare::{forever, prepare, spawn_all};

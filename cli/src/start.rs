@@ -20,7 +20,7 @@ use rangekv_net::listen::Listen;
 use rangekv_node::identity::DataDir;
 use rangekv_node::identity::{FirstStart, Member};
 use rangekv_proto::settings;
-use rangekv_runtime::archive::target::Location;
+use rangekv_runtime::backup_io::target::Location;
 use rangekv_runtime::log::LogFormat;
 use rangekv_runtime::options::{NodeOptions, CACHE_BYTES_MIN};
 use rangekv_runtime::pages::Pages;

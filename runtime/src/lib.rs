@@ -4,7 +4,7 @@
 //! [`worker_threads`] own its replicas, and [`snapshots`] travel between stores. [`transport`] keeps links to the other stores, and
 //! [`stores`] sends requests to any store. [`prepare`] puts all of that together, and [`running`] is the result.
 //!
-//! [`archive`] connects backups to directories and S3, [`secure`] has certificates and roles, and [`trace`] exports spans.
+//! [`backup_io`] connects backups to directories and S3, [`secure`] has certificates and roles, and [`trace`] exports spans.
 
 #![allow(
     clippy::disallowed_methods,
@@ -26,7 +26,7 @@ pub mod worker_threads;
 pub mod prepare;
 pub mod running;
 
-pub mod archive;
+pub mod backup_io;
 pub mod secure;
 pub mod trace;
 

@@ -4,7 +4,7 @@ use crate::ctl::args::ClusterArgs;
 use crate::terminal::Invalid;
 use clap::{Args, Subcommand};
 use rangekv_bench::args::parse_duration;
-use rangekv_runtime::archive::target::Location;
+use rangekv_runtime::backup_io::target::Location;
 use rangekv_runtime::options::BackupOptions;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::ctl::args::ClusterArgs;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use rangekv_bench::args::parse_duration;
 use rangekv_model_redis::rdb::Dialect;
-use rangekv_runtime::archive::target::Location;
+use rangekv_runtime::backup_io::target::Location;
 use std::path::PathBuf;
 use std::time::Duration;
 

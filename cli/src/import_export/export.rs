@@ -11,7 +11,7 @@ use rangekv_backup::archive::{Archive, Keys};
 use rangekv_backup::time_text;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_router_dynamo::transfers::{new_id, Output};
-use rangekv_runtime::archive::target::Location;
+use rangekv_runtime::backup_io::target::Location;
 use rangekv_runtime::clock;
 use rangekv_transfer::export::{Export, Part};
 use rangekv_transfer::{Error, Process, Result, Scratch, Unit};

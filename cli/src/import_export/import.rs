@@ -10,7 +10,7 @@ use rangekv_backup::restore::closing::{self, Chosen};
 use rangekv_backup::restore::Site;
 use rangekv_proto::backup::Cutover;
 use rangekv_router_dynamo::request::{check_table_name, table_of_arn};
-use rangekv_runtime::archive::world;
+use rangekv_runtime::backup_io::world;
 use rangekv_transfer::redis::address::{without_password, Address};
 use rangekv_transfer::redis::{Options, Server, Source, Tally, TlsFiles};
 use rangekv_transfer::{cutover, dynamo, redis, Cluster, Compared, Result, Scratch};

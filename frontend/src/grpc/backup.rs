@@ -1,4 +1,4 @@
-//! The gRPC service for backups and restores: the answering end of `src/backup/remote.rs`.
+//! The gRPC service for backups and restores: the answering end of `runtime/src/backup_io/remote.rs`.
 
 use super::guard::caller;
 use rangekv_node::backups::questions;

@@ -1,4 +1,4 @@
-//! What the continuous backup and the external jobs get from their process. `runtime/src/archive/storage.rs` has the real one.
+//! What the continuous backup and the external jobs get from their process. `runtime/src/backup_io/storage.rs` has the real one.
 
 use crate::jobs::external::ProgressCell;
 use crate::world::World;

@@ -248,8 +248,17 @@ install() {
 # Makes a directory for the record of steps. At the end it is removed, and the steps in the background are stopped.
 begin_steps() {
     steps=$(mktemp --directory)
-    trap 'rm -rf "$steps"; [ -z "${background:-}" ] || kill -- "-$background" 2>/dev/null' EXIT
+    trap end_steps EXIT
 }
+
+end_steps() {
+    [ -z "${background:-}" ] || kill -- "-$background" 2>/dev/null || true
+    print_lints
+    rm -rf "$steps"
+}
+
+# Prints what the lints have said so far, once.
+print_lints() { [ ! -e "$steps/lints" ] || { cat "$steps/lints" >&2 && rm "$steps/lints"; }; }
 
 # Prints the name of a step, runs it, and records its time and whether it failed.
 step() {
@@ -380,12 +389,13 @@ run_tests() {
         quick,process,*) die "the quick tier has no tests with processes" ;;
         quick,,*) selected=$WITHOUT_PROCESSES ;;
         *,,*) selected="$WITHOUT_PROCESSES --test process" ;;
-        *) selected=$(part_flags "$part"); build_incrementally ;;
+        *) selected=$(part_flags "$part"); [ $tier = long ] || build_incrementally ;;
     esac
     read -r -a selected <<< "$selected"
 
-    # Cargo compiles while the tools of the tests are installed.
+    # Cargo compiles while the tools of the tests are installed. Debian's come first, because sudo may ask for a password.
     setup
+    [[ $tier = quick || ${part:-process} != process ]] || install_missing missing_for_processes
     [ -n "$part${rest[*]}" ] || in_background step build cargo test --locked --no-run "${selected[@]}"
     if [ $tier != quick ] && [ "${part:-process}" = process ]; then
         prepare_tests processes
@@ -395,6 +405,7 @@ run_tests() {
         prepare_tests
     fi
     join_background
+    ! grep --quiet --no-messages ' FAILED  build$' "$steps/times" || return 0
     [ -z "${with_lints:-}" ] || in_background lint > "$steps/lints" 2>&1
     if [ $tier = long ]; then
         [ "${part:-sim}" != sim ] || selected+=(--features rangekv-sim/planted-bugs)
@@ -533,10 +544,12 @@ manual() {
 check() {
     [[ $# -eq 0 || $* = --quick ]] || die "check takes only --quick, not '$*'"
     setup
+    # The manual needs it, and sudo can't ask for a password in the background.
+    have python3 || install python3
     step format cargo fmt --all --check
     with_lints=yes run_tests "$@"
     join_background
-    cat "$steps/lints" >&2
+    print_lints
 }
 
 # Runs beside the tests, at the lowest priority. Tests with processes mostly wait, and leave it the cores.

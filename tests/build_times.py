@@ -6,7 +6,7 @@ The steps run in the given order, so each one finds what those before it have bu
   demo   ./x demo, until it serves
   test   ./x test
   ci     .ci/run
-  edits  one line changes in each of four crates, until a unit test has run; then another, until a cluster of processes has run it
+  edits  after a first incremental build, one line changes in each of four crates, until a unit test has run; then another, until a cluster of processes has run it
 
 Prints a table in Markdown. The output of the commands goes to standard error.
 """
@@ -69,8 +69,7 @@ def add_line(file, function):
 
 def edits(clone):
     cluster = ["./x", "test", "-p", "process", CLUSTER_TEST]
-    # Builds what no earlier step has built.
-    run(clone, *cluster)
+    yield "the first incremental build, until a cluster has run", run(clone, *cluster)
     for part, _, _, tests in EDITS:
         run(clone, "./x", "test", "-p", part, tests)
     # From the top crate down, so that no edit pays for an earlier one.

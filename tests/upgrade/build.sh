@@ -18,13 +18,16 @@ read -r version commit < <(tail -n 1 "$repository/tests/upgrade/releases/commits
 kept=${CARGO_TARGET_DIR:-$repository/target}/releases/$version-$commit
 
 die() { echo "build.sh: $*" >&2; exit 1; }
-rocksdb_of() { sed -n '/^name = "librocksdb-sys"$/{n;p}' "$1/Cargo.lock"; }
+rocksdb_of() { sed -n '/^name = "librocksdb-sys"$/{n;s/.*+\(.*\)"/\1/p}' "$1/Cargo.lock"; }
 
 build() {
     git -C "$repository" cat-file -e "$commit^{commit}" || die "release $version is commit $commit: run git fetch --unshallow"
     mkdir -p "$kept/source"
     git -C "$repository" archive "$commit" | tar --extract --directory "$kept/source"
-    if [ "$(rocksdb_of "$kept/source")" != "$(rocksdb_of "$repository")" ]; then
+    # A release may accept only its own version of RocksDB, and the system's library may be newer.
+    local library
+    library=$(realpath --canonicalize-missing "${ROCKSDB_LIB_DIR:-}/librocksdb.$([ -n "${ROCKSDB_STATIC:-}" ] && echo a || echo so)")
+    if [[ $library != *".$(rocksdb_of "$kept/source")" ]]; then
         echo "build.sh: release $version has another RocksDB, which is now compiled, too" >&2
         unset ROCKSDB_LIB_DIR ROCKSDB_STATIC
     fi

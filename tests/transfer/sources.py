@@ -155,6 +155,8 @@ def failures(cluster):
 
     # The backlog overflows while the link is down.
     importer.process.send_signal(signal.SIGSTOP)
+    # On a busy machine, its other threads run on for a moment, and would reconnect in time.
+    os.waitid(os.P_PID, importer.process.pid, os.WSTOPPED)
     source.ask("CLIENT", "KILL", "TYPE", "replica")
     for _ in range(100):
         source.ask("APPEND", "long", "x" * 10_000)

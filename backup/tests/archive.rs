@@ -442,9 +442,12 @@ enum Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let record = |(is_interleaved, db, n): (bool, u8, u8)| match is_interleaved {
-        true => interleaved(db, &[n]),
-        false => keys::record_key(Database::new(db), &[n]),
+    let record = |(is_interleaved, db, n): (bool, u8, u8)| {
+        if is_interleaved {
+            interleaved(db, &[n])
+        } else {
+            keys::record_key(Database::new(db), &[n])
+        }
     };
     let key = || (any::<bool>(), 0..3_u8, 0..6_u8).prop_map(record);
     let step = prop_oneof![

@@ -1,6 +1,6 @@
 //! Flushes, dropped tables and bursts of deletions: the events of `backup list` and `restore --before`.
 //!
-//! Each node lists what its own clients have deleted (`node/src/activity/deletions.rs`). After each restore point, the tailer announces
+//! Each node lists what its own clients have deleted (`node/src/activity/deletions.rs`). After each restore point, the log shipper announces
 //! the point to all nodes, and gets their lists. Each object has the joined list.
 //!
 //! Invariant (announced-before-deleted): a deletion names a point that its node had heard of before it read the first command. So the point

@@ -5,7 +5,7 @@
 //!
 //! In reading order:
 //! - [`outside`] has the traits through which this crate reaches clocks, stores and objects. It has no I/O of its own.
-//! - [`tailer`] reads a cluster into an [`archive`]. [`page`] is a store's part in that. [`deletions`] lists flushes and the like.
+//! - [`log_shipper`] reads a cluster into an [`archive`]. [`page`] is a store's part in that. [`deletions`] lists flushes and the like.
 //! - [`checksums`] compares an archive with the cluster.
 //! - [`replay`] reads an archive back. [`restore`] loads that into a cluster, and [`verify`] checks it.
 //! - [`closed`] and [`load`] are a store's part in a restore.
@@ -17,7 +17,7 @@ pub mod archive;
 pub mod checksums;
 pub mod deletions;
 pub mod page;
-pub mod tailer;
+pub mod log_shipper;
 
 pub mod replay;
 pub mod restore;

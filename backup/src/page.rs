@@ -1,4 +1,4 @@
-//! A store reads a page of a range for the tailer.
+//! A store reads a page of a range for the log shipper.
 
 use crate::pb::{Page, ReadPage};
 use crate::spans::{intersection, span};

@@ -1,8 +1,8 @@
-//! Archives and loads without a cluster. The simulation tests the tailer, and tests/backup restores real clusters.
+//! Archives and loads without a cluster. The simulation tests the log shipper, and tests/backup restores real clusters.
 
 mod archive;
 mod deletions;
 mod formats;
 mod load;
 mod memory;
-mod tailer;
+mod log_shipper;

@@ -136,13 +136,13 @@ rangekv_proto::declare_bugs! {
         LocksNotSettled = "locks_not_settled",
         /// A restore point has the new values of a transaction that is not prepared everywhere.
         UnpreparedSettled = "unprepared_settled",
-        /// A tailer that goes on behind another one knows no earlier locks.
+        /// A log shipper that goes on behind another one knows no earlier locks.
         LocksNotReadAgain = "locks_not_read_again",
-        /// A tailer goes on although another one has written its object.
+        /// A log shipper goes on although another one has written its object.
         LostRaceIgnored = "lost_race_ignored",
         /// Retention removes the full backup of the oldest restore points that it keeps.
         BaseRemovedEarly = "base_removed_early",
-        /// A tailer goes on behind the entries of another history.
+        /// A log shipper goes on behind the entries of another history.
         ForkIgnored = "fork_ignored",
         /// New restore points build on a damaged object.
         DamageIgnored = "damage_ignored",

@@ -56,7 +56,7 @@ def holders_of(one):
 
 
 def disturb(cluster, clients, rounds):
-    """Kills the tailer's node, pauses others, and splits, merges and moves ranges."""
+    """Kills the log shipper's node, pauses others, and splits, merges and moves ranges."""
     stores = {it["id"]: it["name"] for it in cluster.ask("ctl store list")}
     for n in range(rounds):
         tried = [cluster.begin(f"ctl range split --slot {DRAW.randrange(1, 16_000)}")]

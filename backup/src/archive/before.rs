@@ -31,7 +31,7 @@ impl Archive {
             .find(|it| it.time_ms == before.time_ms)
         {
             Some(point) => self.complete(&holder, *point).await?,
-            // The point was never stored. Another tailer has written this object, perhaps after the deletion.
+            // The point was never stored. Another log shipper has written this object, perhaps after the deletion.
             None => {
                 listing.split_off(&before.object);
                 self.point(&listing, None).await?

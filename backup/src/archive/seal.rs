@@ -39,7 +39,7 @@ pub(crate) const NEWER: &str = "needs a newer version of rangekv";
 /// A shorter secret could be guessed.
 const SECRET_BYTES_MIN: usize = 32;
 
-/// The tailer shares its cores with clients, and higher levels gain a few percent.
+/// The log shipper shares its cores with clients, and higher levels gain a few percent.
 const ZSTD_LEVEL: i32 = 1;
 
 /// The secrets of `--backup-key`. The first one encrypts, all of them decrypt. The default has none.

@@ -7,7 +7,7 @@ use super::loader::PAUSE_US;
 use crate::closed::databases;
 use crate::replay::Mapping;
 use crate::restore::{self, everything, table, Loader, Site};
-use crate::{tailer, Error};
+use crate::{log_shipper, Error};
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::{Import, Restore, Scope};
@@ -39,7 +39,7 @@ pub enum Chosen {
 
 /// The time of the cluster, ms since the Unix epoch.
 pub async fn time_ms(site: Site<'_>) -> Result<u64> {
-    Ok(tailer::describe(site.destination).await?.time_ms)
+    Ok(log_shipper::describe(site.destination).await?.time_ms)
 }
 
 /// The records of the chosen imports, by name. Fails if there is none.
@@ -163,7 +163,7 @@ pub async fn close_databases<'a>(
         Mapping::Database { to, .. } => format!("Redis database {to}"),
         _ => "Redis keyspace".to_owned(),
     };
-    restore::check_layout(&tailer::describe(site.destination).await?, mapping)?;
+    restore::check_layout(&log_shipper::describe(site.destination).await?, mapping)?;
     let all = site.records().await?;
     let overlaps = |it: &Restore| {
         it.scope

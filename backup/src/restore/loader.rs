@@ -24,7 +24,7 @@ use crate::pb::{
 use crate::replay::{self, table_span, Changes, Mapping, Replay};
 use crate::spans::{span, successor};
 use crate::writes::{self, Write};
-use crate::{tailer, Error};
+use crate::{log_shipper, Error};
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
@@ -137,7 +137,7 @@ impl Site<'_> {
     /// agree. If there is none, it is that of the store to which the process talks.
     pub async fn agreed_time_ms(self) -> Result<u64, Error> {
         let Site { destination, world } = self;
-        let described = self.persist(|| tailer::describe(destination)).await?;
+        let described = self.persist(|| log_shipper::describe(destination)).await?;
         let uptime_ms = || (world.now_us() / 1_000) as i64;
         let mut chosen = described.time_ms as i64 - uptime_ms();
         let ask = |store| destination.ask(StoreId(store), question::Kind::Describe(Describe {}));
@@ -195,7 +195,7 @@ impl Site<'_> {
     pub(super) async fn wait_for_stores(self, name: &str) -> Result<(), Error> {
         let Site { destination, world } = self;
         let until_us = world.now_us() + OPEN_FOR_US;
-        let described = self.persist(|| tailer::describe(destination)).await?;
+        let described = self.persist(|| log_shipper::describe(destination)).await?;
         let mut stores = described.stores;
         loop {
             let ask =

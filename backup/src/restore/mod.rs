@@ -24,7 +24,7 @@ use crate::archive::{Archive, Listing, Stored};
 use crate::closed::{CLUSTER, STAGING_TABLE};
 use crate::pb::{order, ArchivePosition, Catalog, Description, Point, Restore, Scope, Standby};
 use crate::replay::{self, table_span, Mapping};
-use crate::{tailer, time_text, Error};
+use crate::{log_shipper, time_text, Error};
 use rangekv_model_redis::layout::keys::DATABASES_DEFAULT;
 use std::rc::Rc;
 
@@ -146,7 +146,7 @@ async fn find_again(
 
 /// old-archives-restore
 async fn check_version(site: Site<'_>, point: &RestorePoint) -> Result<(), Error> {
-    let version = tailer::describe(site.destination).await?.cluster_version;
+    let version = log_shipper::describe(site.destination).await?.cluster_version;
     point.check_age()?;
     if version < point.cluster_version {
         return Err(Error::Refused(format!(
@@ -188,7 +188,7 @@ pub async fn restore(
     (part, when): (Part, When),
     observer: &dyn Observer,
 ) -> Result<Restored, Error> {
-    check_layout(&tailer::describe(site.destination).await?, &part.mapping())?;
+    check_layout(&log_shipper::describe(site.destination).await?, &part.mapping())?;
     let earlier = site.record(&part.name()).await?;
     let found = match (when, &earlier) {
         (When::At(at_ms), _) => find(site, archive, Some(at_ms)).await,
@@ -357,7 +357,7 @@ async fn check_empty(site: Site<'_>, part: Part, scope: &Scope) -> Result<(), Er
 
 /// Removes what a restore into the cluster, or into this database, has loaded. Then opens it.
 pub async fn abort(site: Site<'_>, database: Option<u8>) -> Result<(), Error> {
-    tailer::describe(site.destination).await?;
+    log_shipper::describe(site.destination).await?;
     let part = database.map_or(Part::Cluster { users: false }, |to| Part::Database {
         from: to,
         to,

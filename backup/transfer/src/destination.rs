@@ -219,7 +219,7 @@ pub fn serve<T: Send>(
     let (shared, (requests, queue)) = (Arc::<Mutex<Shared>>::default(), mpsc::channel());
     let process = cluster.process.child();
     let stop = process.stop.clone();
-    let described = cluster.wait(rangekv_backup::tailer::describe(cluster.site.destination))?;
+    let described = cluster.wait(rangekv_backup::log_shipper::describe(cluster.site.destination))?;
     let time_ms = match &loader {
         Some(loader) => loader.time_ms(),
         None => cluster.wait(cluster.site.agreed_time_ms())?,

@@ -11,7 +11,7 @@ use rangekv_backup::archive::writer::GAP_MS;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::outside::{Progress, Source};
 use rangekv_backup::restore::{self, Part, Restored, Site, When};
-use rangekv_backup::tailer::{self, Settings, Tailer};
+use rangekv_backup::log_shipper::{self, Settings, LogShipper};
 use rangekv_backup::verify;
 use rangekv_backup::{time_text, Error};
 use rangekv_proto::backup::{
@@ -163,8 +163,8 @@ pub(crate) async fn back_up(
     archive: Rc<Archive>,
     proves: bool,
     progress: Progress<'_>,
-) -> Result<Tailer, Error> {
-    let description = tailer::describe(&*remote).await?;
+) -> Result<LogShipper, Error> {
+    let description = log_shipper::describe(&*remote).await?;
     let led_bytes = |answer| match answer {
         Ok(answer::Kind::Description(description)) => description.led_bytes,
         _ => 0,
@@ -176,26 +176,26 @@ pub(crate) async fn back_up(
         std::process::id()
     ));
     settings.prove_every_us.take_if(|_| !proves);
-    let mut tailer = Tailer::open(remote, archive, Rc::new(Process), settings).await?;
+    let mut log_shipper = LogShipper::open(remote, archive, Rc::new(Process), settings).await?;
     let (mut worked, mut has_point) = (Instant::now(), false);
     loop {
-        let mut stepped = tailer.step(true).await;
+        let mut stepped = log_shipper.step(true).await;
         if proves && stepped == Ok(true) {
-            stepped = tailer.await_proof().await.map(|()| true);
+            stepped = log_shipper.await_proof().await.map(|()| true);
             // One long proof that is cut off leaves time for another.
             if !std::mem::replace(&mut has_point, true) {
                 worked = Instant::now();
             }
         }
         match stepped {
-            Ok(true) => return Ok(tailer),
+            Ok(true) => return Ok(log_shipper),
             Ok(false) => worked = Instant::now(),
             Err(error) if error.is_passing() && worked.elapsed() < TRY_FOR => {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             Err(error) => return Err(error),
         }
-        progress(tailer.metrics().disk_bytes, total);
+        progress(log_shipper.metrics().disk_bytes, total);
     }
 }
 
@@ -207,7 +207,7 @@ async fn continuous(remote: &Remote, is_wanted: bool) -> Result<ContinuousBackup
     };
     let ask = || async {
         let mut why = String::new();
-        for store in tailer::describe(remote).await?.stores {
+        for store in log_shipper::describe(remote).await?.stores {
             match remote
                 .ask(StoreId(store.store), question::Kind::FullBackup(is_wanted))
                 .await
@@ -263,7 +263,7 @@ async fn create(
     cluster: &ClusterArgs,
 ) -> Result<Report, Error> {
     let (remote, began) = (Rc::new(connect(cluster)?), Instant::now());
-    let description = tailer::describe(&*remote).await?;
+    let description = log_shipper::describe(&*remote).await?;
     let display = Display::new("backing up", common.json);
     let running = continuous(&remote, false).await?.points.map(|it| it.target);
     let Some(to) = to.filter(|to| Some(to.to_string()) != running) else {
@@ -271,11 +271,11 @@ async fn create(
     };
     let archive = Rc::new(open(common, to)?);
     let progress = |done, total| display.set(done, total);
-    let tailer = back_up(remote.clone(), archive.clone(), true, &progress).await?;
-    let newest = tailer.stored().last().expect("a point is stored");
+    let log_shipper = back_up(remote.clone(), archive.clone(), true, &progress).await?;
+    let newest = log_shipper.stored().last().expect("a point is stored");
     let (time, note) = (
         time_text(newest.last_ms),
-        question::Kind::Note(tailer.points()),
+        question::Kind::Note(log_shipper.points()),
     );
     if let Some(Err(why)) = ask_all(&remote, &description, note)
         .await
@@ -450,7 +450,7 @@ async fn reset(cluster: &ClusterArgs) -> Result<Report, Error> {
         destination: &connect(cluster)?,
         world: &Process,
     };
-    tailer::describe(site.destination).await?;
+    log_shipper::describe(site.destination).await?;
     site.order(order::Kind::ResetBackup(true)).await?;
     let text =
         "the cluster has forgotten its continuous backup. A node with --backup-to begins it again";

@@ -78,10 +78,10 @@ def continuous():
         half, _ = compare(plain, backed, ["--rate", round(rate / 2)])
         header = ["load", "SETs a second", "with ÷ without", "p99, with ÷ without", "median hold", "90 % of holds", "holds a second"]
         print(table(header, [["full", *full], ["half", *half]]))
-        usual, tailer = oldest_age(backed, 20), backed.ctl("status")["backup"]["store"]
-        name = next(store["name"] for store in backed.ctl("store", "list") if store["id"] == tailer)
+        usual, log_shipper = oldest_age(backed, 20), backed.ctl("status")["backup"]["store"]
+        name = next(store["name"] for store in backed.ctl("store", "list") if store["id"] == log_shipper)
         next(store for store in backed.nodes if store.name == name).kill()
-        print(f"\nThe newest stored point was at most {usual:.1f} s old, and {oldest_age(backed, 30):.1f} s after the tailer's node was killed.\n")
+        print(f"\nThe newest stored point was at most {usual:.1f} s old, and {oldest_age(backed, 30):.1f} s after the log shipper's node was killed.\n")
 
 
 def timed(cluster, *words):

@@ -10,7 +10,7 @@
 use crate::Node;
 use futures::channel::oneshot::{channel, Sender};
 use parking_lot::{Condvar, Mutex};
-use rangekv_backup::tailer::BARRIER_MAX_US;
+use rangekv_backup::log_shipper::BARRIER_MAX_US;
 use rangekv_proto::backup::{Barrier, Held};
 use rangekv_proto::internal::admin_command::{Checksum, Kind};
 use rangekv_proto::{RangeDescriptor, RangeId};

@@ -1,7 +1,7 @@
-//! The continuous backup of a node with `--backup-to`: a thread that runs the tailer while this node has the lease.
+//! The continuous backup of a node with `--backup-to`: a thread that runs the log shipper while this node has the lease.
 //!
 //! The lease is the record `status/continuous` of range 1. Its holder writes it every two seconds. Another node takes it over when
-//! it has not changed for a while by that node's own clock. The lease only saves work: of two tailers, one loses the race for an
+//! it has not changed for a while by that node's own clock. The lease only saves work: of two log shippers, one loses the race for an
 //! object, and stops (created-once).
 //!
 //! The record outlasts the flag, and names the archive. So the cluster notices when either is gone. Only `rangekv backup reset` removes it.
@@ -13,7 +13,7 @@ use crate::Node;
 use futures::channel::oneshot::channel;
 use futures::{select_biased, FutureExt};
 use rangekv_backup::outside::Source;
-use rangekv_backup::tailer::{Settings, Tailer};
+use rangekv_backup::log_shipper::{Settings, LogShipper};
 use rangekv_backup::Error;
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints};
 use std::cell::{Cell, RefCell};
@@ -38,7 +38,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(60);
 /// Errors of the cluster count as trouble after this time. A change of leaders causes some.
 const TROUBLE_AFTER: Duration = Duration::from_secs(5);
 
-/// The pause after an error of the target, and after the tailer has ended.
+/// The pause after an error of the target, and after the log shipper has ended.
 const TARGET_PAUSE: Duration = Duration::from_secs(1);
 const ENDED_PAUSE: Duration = Duration::from_secs(5);
 
@@ -77,7 +77,7 @@ impl Continuous {
             let read_backs = Cell::new(0);
             select_biased! {
                 () = self.keep_lease(node, record, &next, &requested).fuse() => {}
-                () = self.tail_for_ever(node, &next, (&requested, &read_backs)).fuse() => {}
+                () = self.ship_logs_for_ever(node, &next, (&requested, &read_backs)).fuse() => {}
                 () = stalled(node, &next, &read_backs).fuse() => {}
             }
             node.backups.has_lease.store(false, Ordering::Relaxed);
@@ -148,7 +148,7 @@ impl Continuous {
         }
     }
 
-    async fn tail_for_ever(
+    async fn ship_logs_for_ever(
         &self,
         node: &Node,
         next: &RefCell<ContinuousBackup>,
@@ -156,7 +156,7 @@ impl Continuous {
     ) {
         let source = self.storage.connect();
         loop {
-            let Err(error) = self.tail(node, source.clone(), next, counts).await;
+            let Err(error) = self.ship_logs(node, source.clone(), next, counts).await;
             let mut trouble = error.to_string();
             if error.lacks_key() {
                 trouble +=
@@ -173,8 +173,8 @@ impl Continuous {
         }
     }
 
-    /// Runs one tailer until it must end.
-    async fn tail(
+    /// Runs one log shipper until it must end.
+    async fn ship_logs(
         &self,
         node: &Node,
         source: Rc<dyn Source>,
@@ -185,43 +185,43 @@ impl Continuous {
         let id = id * u64::from(!is_planted("lost_archive_begun_anew"));
         let archive = Rc::new(self.storage.archive("")?.expecting(id, last_object));
         let world = Rc::new(BackupWorld(node.world.clone()));
-        let mut tailer = Tailer::open(source, archive, world, self.settings.clone()).await?;
+        let mut log_shipper = LogShipper::open(source, archive, world, self.settings.clone()).await?;
         let mut worked = node.world.uptime();
         loop {
             // Before the cut, so that its point has all that was written before these requests.
             let serving = requested.get();
             let hurry = serving > next.borrow().served;
-            tailer.want_full_backup(next.borrow().full_backup_wanted);
-            let stepped = tailer
+            log_shipper.want_full_backup(next.borrow().full_backup_wanted);
+            let stepped = log_shipper
                 .step(hurry && !is_planted("requested_point_not_stored"))
                 .await;
             {
                 let next = &mut *next.borrow_mut();
-                (next.archive, next.last_object) = tailer.end().unwrap_or((id, last_object));
+                (next.archive, next.last_object) = log_shipper.end().unwrap_or((id, last_object));
                 // Rounded, because each change of the record is a write.
-                next.uptime_ms = tailer.raise_uptime(next.uptime_ms) / 5_000 * 5_000;
+                next.uptime_ms = log_shipper.raise_uptime(next.uptime_ms) / 5_000 * 5_000;
                 let target = self.target.clone();
                 next.points = Some(StoredPoints {
                     target,
-                    ..tailer.points()
+                    ..log_shipper.points()
                 });
-                if let Some(incident) = tailer.take_incident() {
+                if let Some(incident) = log_shipper.take_incident() {
                     tracing::warn!("{incident}");
                     (next.incident, next.incident_ms) = (incident, node.time_ms());
                 }
             }
-            read_backs.set(tailer.metrics().read_backs);
+            read_backs.set(log_shipper.metrics().read_backs);
             match stepped {
                 Ok(is_point) => {
                     worked = node.world.uptime();
-                    note_trouble(next, tailer.trouble());
+                    note_trouble(next, log_shipper.trouble());
                     if is_point && hurry {
                         next.borrow_mut().served = serving;
                     }
                 }
                 Err(Error::Cluster(_)) if node.world.since(worked) < TROUBLE_AFTER => {
                     // The step may have given up its full backup before it failed.
-                    if let Some(trouble) = tailer.trouble() {
+                    if let Some(trouble) = log_shipper.trouble() {
                         note_trouble(next, Some(trouble));
                     }
                 }
@@ -239,7 +239,7 @@ impl Continuous {
     }
 }
 
-/// Ends when the backup has been in trouble, and has stored no object, for [`STALLED_AFTER`]. While `read_backs` grows, the tailer is
+/// Ends when the backup has been in trouble, and has stored no object, for [`STALLED_AFTER`]. While `read_backs` grows, the log shipper is
 /// about to free a full target.
 async fn stalled(node: &Node, record: &RefCell<ContinuousBackup>, read_backs: &Cell<u64>) {
     let (mut seen, mut since) = (0, node.world.uptime());

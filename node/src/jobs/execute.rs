@@ -1,4 +1,4 @@
-//! Makes one attempt of an [external job](super::external). It has a thread of its own, so it holds up neither clients nor the tailer.
+//! Makes one attempt of an [external job](super::external). It has a thread of its own, so it holds up neither clients nor the log shipper.
 
 use super::external::{ExternalJob, ProgressCell};
 use super::transfers;

@@ -12,7 +12,7 @@ use prost::Message;
 use rangekv_backup::archive::{Archive, Keys};
 use rangekv_backup::outside::Destination;
 use rangekv_backup::restore::{Loader, Site};
-use rangekv_backup::tailer::Settings;
+use rangekv_backup::log_shipper::Settings;
 use rangekv_backup::{time_text, Error};
 use rangekv_node::backups::continuous::Continuous;
 use rangekv_node::backups::storage::{ExternalStorage, Transferred};

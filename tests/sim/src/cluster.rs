@@ -281,9 +281,9 @@ pub struct Counts {
     pub points: u64,
     /// and their full backups.
     pub full_backups: u64,
-    /// Steps of tailers that have made a gap.
+    /// Steps of log shippers that have made a gap.
     pub gaps: u64,
-    /// Tailers that have stopped because another one was faster.
+    /// Log shippers that have stopped because another one was faster.
     pub lost_races: u64,
     /// Objects that retention has removed.
     pub removed_objects: u64,

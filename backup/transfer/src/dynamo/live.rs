@@ -5,7 +5,7 @@
 
 use super::client::Client;
 use super::items::{Items, Layout};
-use super::stream::{Reached, Tail};
+use super::stream::{Reached, StreamReader};
 use super::Imported;
 use crate::compare::{self, Compared, Side, Summaries, Summary, Tolerance};
 use crate::destination::{or_refuse, Destination};
@@ -211,7 +211,7 @@ impl Copy<'_> {
     /// Copies the table, and applies the stream with this ARN until a cut-over finds it quiet.
     pub fn follow(&self, arn: &str, compares: bool) -> Result<Imported> {
         let process = &self.destination.process.child();
-        let tail = Tail::begin(self.client, arn, process)?;
+        let stream_reader = StreamReader::begin(self.client, arn, process)?;
         let records = Reader::new(self.scratch.directory, process.stop.clone());
         let spool = records.spool.clone();
         let reached = &Mutex::new(Reached {
@@ -220,9 +220,9 @@ impl Copy<'_> {
         });
         self.destination.watch(vec![spool.clone()]);
         std::thread::scope(|threads| {
-            let tail = threads.spawn(move || spool.end(tail.run(process, &spool, reached)));
+            let stream_reader = threads.spawn(move || spool.end(stream_reader.run(process, &spool, reached)));
             let items = Items::new(self.destination, self.layout);
-            // Dropping it stops the tail.
+            // Dropping it stops the stream reader.
             let followed = Follower {
                 copy: self,
                 items,
@@ -231,7 +231,7 @@ impl Copy<'_> {
                 changes: 0,
             }
             .run(compares);
-            join(tail);
+            join(stream_reader);
             followed
         })
     }
@@ -269,7 +269,7 @@ impl Follower<'_> {
     /// Applies the records that have arrived, or waits a moment for some. With `excuses`, their items no longer count as differing.
     fn apply(&mut self, excuses: bool) -> Result<()> {
         let mut line = String::new();
-        // If the tail has failed, a read tells why.
+        // If the stream reader has failed, a read tells why.
         let is_ready = self.records.is_ready(IDLE);
         let end = self
             .records

@@ -45,7 +45,7 @@ struct Shard {
 }
 
 /// See the module's documentation.
-pub struct Tail<'a> {
+pub struct StreamReader<'a> {
     stream: Stream<'a>,
     shards: BTreeMap<String, Shard>,
 }
@@ -56,22 +56,22 @@ struct Stream<'a> {
     arn: &'a str,
 }
 
-impl<'a> Tail<'a> {
+impl<'a> StreamReader<'a> {
     /// When it returns, each later write of the table is going to be read.
-    pub fn begin(client: &'a Client, arn: &'a str, process: &Process<'_>) -> Result<Tail<'a>> {
-        let mut tail = Tail {
+    pub fn begin(client: &'a Client, arn: &'a str, process: &Process<'_>) -> Result<StreamReader<'a>> {
+        let mut stream_reader = StreamReader {
             stream: Stream { client, arn },
             shards: BTreeMap::new(),
         };
-        for (id, is_closed) in tail.list(process)? {
+        for (id, is_closed) in stream_reader.list(process)? {
             let iterator = (!is_closed).then(|| {
-                tail.stream
+                stream_reader.stream
                     .iterator(process, &id, json!({ "ShardIteratorType": "LATEST" }))
             });
-            let shard = tail.shards.get_mut(&id).expect("it was listed");
+            let shard = stream_reader.shards.get_mut(&id).expect("it was listed");
             (shard.iterator, shard.is_done) = (iterator.transpose()?, is_closed);
         }
-        Ok(tail)
+        Ok(stream_reader)
     }
 
     /// Adds the shards that are new. Returns the ids of all, and whether they are closed.

@@ -26,7 +26,7 @@ impl RedisTransfer<'_> {
             options: &options,
             ..*self
         };
-        let described = cluster.wait(rangekv_backup::tailer::describe(cluster.site.destination));
+        let described = cluster.wait(rangekv_backup::log_shipper::describe(cluster.site.destination));
         let last = described
             .as_ref()
             .map_or(Layout::DEFAULT.last(), last_database);
@@ -86,7 +86,7 @@ impl RedisTransfer<'_> {
             0
         };
         check_layout(
-            &cluster.wait(rangekv_backup::tailer::describe(cluster.site.destination))?,
+            &cluster.wait(rangekv_backup::log_shipper::describe(cluster.site.destination))?,
             &options.mapping(),
         )?;
         destination::serve(cluster, (&options.mapping().scope(), None), |destination| {

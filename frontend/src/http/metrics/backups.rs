@@ -1,4 +1,4 @@
-//! Metrics of backups. Every node has the age of the newest restore point, so that a dead tailer shows.
+//! Metrics of backups. Every node has the age of the newest restore point, so that a dead log shipper shows.
 
 use super::{gauge, Family, Unit, Value};
 use rangekv_node::operator::wire::BackupInfo;

@@ -33,7 +33,7 @@ fn archive(objects: &BTreeMap<String, Bytes>, keys: &str) -> Archive {
     Archive::new(Rc::new(Frozen(objects.clone())), mischief::keys(keys))
 }
 
-/// The keys of a new tailer. The old one is dropped as soon as the newest object has the new one.
+/// The keys of a new log shipper. The old one is dropped as soon as the newest object has the new one.
 pub(super) fn next_keys(shared: &Shared) -> &'static str {
     let shared = &mut *shared.borrow_mut();
     let newest = shared
@@ -58,7 +58,7 @@ pub(super) fn next_keys(shared: &Shared) -> &'static str {
 /// Checks that the newest point has a true date from `from_ms` on, is found by that, and is proven. All listed points must be restorable.
 pub(super) fn has_point_after(shared: &Shared, from_ms: u64) -> Result<(), Error> {
     let (shared, fail) = (shared.borrow(), |why: String| Err(Error::Refused(why)));
-    // A rival may have been the last to start, with fewer keys than the tailer.
+    // A rival may have been the last to start, with fewer keys than the log shipper.
     let archive = archive(
         &shared.objects,
         if shared.has_rival {
@@ -144,7 +144,7 @@ impl Cluster {
                     verify::apply(changes, &state);
                 }
                 let earlier = cuts.values().filter(|cut| {
-                    *cut.tailer == stored.object.writer
+                    *cut.log_shipper == stored.object.writer
                         && cut.time_ms <= EPOCH_MS + (point.time_ms - EPOCH_MS) % JUMP_MS
                 });
                 let cut = earlier

@@ -58,13 +58,13 @@ pub(super) async fn run(shared: Shared, mischief: Mischief) {
         }
         let dice = outside.random() as usize;
         match mischief {
-            // It may lose the race against the tailer, or find the target down.
+            // It may lose the race against the log shipper, or find the target down.
             Mischief::Rollback => drop(roll_back(&outside, dice).await),
             Mischief::ClockJump => shared.borrow_mut().ahead_ms ^= JUMP_MS,
             Mischief::DroppedKey => shared.borrow_mut().keys = "ba",
             Mischief::Damage => {
                 let objects = &mut shared.borrow_mut().objects;
-                // The last two are the marker, and the object by which a tailer without a node knows the archive.
+                // The last two are the marker, and the object by which a log shipper without a node knows the archive.
                 let Some(at) = dice.checked_rem(objects.len().saturating_sub(2)) else {
                     continue;
                 };

@@ -1,7 +1,7 @@
-//! A continuous backup beside the clients, by the product's own tailer. Each restore point counts as a read of all keys.
+//! A continuous backup beside the clients, by the product's own log shipper. Each restore point counts as a read of all keys.
 //!
-//! The tailer is asynchronous. Its tasks run here, in the simulation's thread, whenever one of their calls is answered. This file
-//! carries the calls, and holds workers at their barriers. `outside.rs` has the tailer's end of them, and a target that fails.
+//! The log shipper is asynchronous. Its tasks run here, in the simulation's thread, whenever one of their calls is answered. This file
+//! carries the calls, and holds workers at their barriers. `outside.rs` has the log shipper's end of them, and a target that fails.
 //! `mischief.rs` harms the archive, and `judge.rs` replays it. `storage.rs` is for runs in which the nodes run the backup themselves,
 //! and `target_faults.rs` takes their target away.
 
@@ -28,7 +28,7 @@ use outside::{Call, Outside, Shared, EPOCH_MS};
 use rand::Rng;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::outside::World;
-use rangekv_backup::tailer::{Settings, Tailer};
+use rangekv_backup::log_shipper::{Settings, LogShipper};
 use rangekv_backup::Error;
 use rangekv_node::backups::barriers::Standstill;
 use rangekv_node::backups::questions;
@@ -58,7 +58,7 @@ pub(crate) enum BackupEvent {
         token: u64,
         question: question::Kind,
     },
-    /// An answer arrives at the tailer, or it stops waiting.
+    /// An answer arrives at the log shipper, or it stops waiting.
     Answer(u64, Answer),
     /// The time of a store's barrier is up.
     Expired(usize),
@@ -66,7 +66,7 @@ pub(crate) enum BackupEvent {
 
 /// A try at a cut.
 struct Cut {
-    tailer: Rc<str>,
+    log_shipper: Rc<str>,
     /// When the first barrier left, by the clocks of restore points.
     time_ms: u64,
     /// The positions in the history at which the first barrier left, and the first release.
@@ -100,7 +100,7 @@ pub(crate) struct Backups {
     open: BTreeMap<u64, Sender<Answer>>,
     /// By the ids of their barriers.
     cuts: BTreeMap<u64, Cut>,
-    /// The token of the last long pause of a tailer.
+    /// The token of the last long pause of a log shipper.
     pause: u64,
     /// How many elections were won so far.
     elections: u64,
@@ -127,7 +127,7 @@ fn draw_settings(seed: u64) -> Settings {
         prove_every_us: Some((1_000_000, 2_000_000)),
         ..Settings::continuous(String::new(), keep_ms)
     };
-    // A regular full backup would heal the archive even if the tailer ignored the harm.
+    // A regular full backup would heal the archive even if the log shipper ignored the harm.
     let is_harmed = matches!(
         Mischief::of(seed),
         Some(Mischief::Damage | Mischief::DroppedKey)
@@ -138,10 +138,10 @@ fn draw_settings(seed: u64) -> Settings {
     settings
 }
 
-/// Runs one tailer after the other. While the faults last, each is killed within `life`. A `rival` runs only then, and seldom.
-async fn tail(shared: Shared, settings: Settings, life: Time, is_rival: bool) {
+/// Runs one log shipper after the other. While the faults last, each is killed within `life`. A `rival` runs only then, and seldom.
+async fn ship_logs(shared: Shared, settings: Settings, life: Time, is_rival: bool) {
     for n in 0.. {
-        let name = format!("{} {n}", if is_rival { "rival" } else { "tailer" });
+        let name = format!("{} {n}", if is_rival { "rival" } else { "log shipper" });
         let outside = Rc::new(Outside::new(shared.clone(), &name));
         outside
             .rest(if is_rival { 8 * SEC } else { life / 20 })
@@ -156,14 +156,14 @@ async fn tail(shared: Shared, settings: Settings, life: Time, is_rival: bool) {
                 name,
                 ..settings.clone()
             };
-            let mut tailer =
-                Tailer::open(outside.clone(), archive, outside.clone(), settings).await?;
+            let mut log_shipper =
+                LogShipper::open(outside.clone(), archive, outside.clone(), settings).await?;
             loop {
-                let (before, hurry) = (tailer.metrics(), outside.random().is_multiple_of(30));
-                let stepped = tailer.step(hurry).await;
-                shared.borrow_mut().breaks += tailer.metrics().breaks - before.breaks;
+                let (before, hurry) = (log_shipper.metrics(), outside.random().is_multiple_of(30));
+                let stepped = log_shipper.step(hurry).await;
+                shared.borrow_mut().breaks += log_shipper.metrics().breaks - before.breaks;
                 let is_healed = shared.borrow().is_healed;
-                if let Some(incident) = tailer.take_incident() {
+                if let Some(incident) = log_shipper.take_incident() {
                     let is_caused = match shared.borrow().mischief {
                         // A rival may have removed it.
                         _ if incident.contains(" is missing") && shared.borrow().has_rival => true,
@@ -174,7 +174,7 @@ async fn tail(shared: Shared, settings: Settings, life: Time, is_rival: bool) {
                         Some(Mischief::Rollback) => incident.contains("another history"),
                         Some(Mischief::ClockJump) | None => false,
                     };
-                    assert!(is_caused, "the tailer finds: {incident}");
+                    assert!(is_caused, "the log shipper finds: {incident}");
                 }
                 match stepped {
                     Err(error) if error.is_passing() => outside.rest(100 * MS).await,
@@ -193,7 +193,7 @@ async fn tail(shared: Shared, settings: Settings, life: Time, is_rival: bool) {
                 Err(Error::Object { fault, .. }) if fault == "is missing" => {}
                 // Or have written another one with the old key.
                 Err(Error::Object { fault, .. }) if fault.starts_with("is encrypted") => {}
-                Err(error) => assert!(error.is_passing(), "the tailer fails: {error}"),
+                Err(error) => assert!(error.is_passing(), "the log shipper fails: {error}"),
                 Ok(()) => unreachable!("it has no end"),
             }
         };
@@ -217,7 +217,7 @@ impl Cluster {
         let (has_rival, life) = (rng.random_bool(0.3), log_uniform(rng, SEC / 2, 10 * SEC));
         shared.borrow_mut().has_rival = has_rival;
         for is_rival in [false].into_iter().chain(has_rival.then_some(true)) {
-            let task = tail(shared.clone(), draw_settings(self.seed), life, is_rival);
+            let task = ship_logs(shared.clone(), draw_settings(self.seed), life, is_rival);
             pool.spawner().spawn_local(task).expect("the pool is there");
         }
         if let Some(mischief) = Mischief::of(self.seed) {
@@ -257,7 +257,7 @@ impl Cluster {
         match event {
             BackupEvent::Answer(token, answer) => {
                 if let Some(caller) = self.backups.as_mut().and_then(|it| it.open.remove(&token)) {
-                    // A tailer that was killed no longer waits.
+                    // A log shipper that was killed no longer waits.
                     let _ = caller.send(answer);
                     self.run_backups();
                 }
@@ -339,7 +339,7 @@ impl Cluster {
         self.send_for_backup(0, BackupEvent::Answer(token, answer));
     }
 
-    /// The tailer's connections have faults of their own: it reaches stores that don't reach each other.
+    /// The log shipper's connections have faults of their own: it reaches stores that don't reach each other.
     fn send_for_backup(&mut self, late: Time, event: BackupEvent) {
         let backups = self.backups.as_ref().expect("a run with a backup");
         let rng = &mut backups.shared.borrow_mut().rng;
@@ -369,7 +369,7 @@ impl Cluster {
         let calls = std::mem::take(&mut backups.shared.borrow_mut().calls);
         let mut late = 0;
         for (call, caller) in calls {
-            // The tailer's process stands still now and then, also between two barriers.
+            // The log shipper's process stands still now and then, also between two barriers.
             let is_barrier = matches!(call, Call::Ask(_, _, question::Kind::Barrier(_)));
             if !self.healed && self.rng.random_bool(if is_barrier { 0.04 } else { 0.002 }) {
                 late += exponential(&mut self.rng, 150 * MS);
@@ -383,9 +383,9 @@ impl Cluster {
                     backups.pause = backups.pause.max(if time > 50 * MS { token } else { 0 });
                     time
                 }
-                Call::Ask(tailer, store, question) => {
-                    trace!(self, "{tailer} asks store {store} ({token}) {question:?}");
-                    self.note_cut(tailer, &question);
+                Call::Ask(log_shipper, store, question) => {
+                    trace!(self, "{log_shipper} asks store {store} ({token}) {question:?}");
+                    self.note_cut(log_shipper, &question);
                     let node = self.node_of(store).expect("a store of the description");
                     if !(is_barrier && self.hides_new_leader(store)) {
                         self.send_for_backup(
@@ -407,7 +407,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the tailer does not reach this store now. That is so while it leads a range in which another store still believes to lead.
+    /// Whether the log shipper does not reach this store now. That is so while it leads a range in which another store still believes to lead.
     fn hides_new_leader(&self, store: StoreId) -> bool {
         let led = self.led();
         let is_deposed = |other: StoreId, route: &Route| {
@@ -425,7 +425,7 @@ impl Cluster {
     }
 
     /// Notes when the barriers and the releases of a cut leave.
-    fn note_cut(&mut self, tailer: Rc<str>, question: &question::Kind) {
+    fn note_cut(&mut self, log_shipper: Rc<str>, question: &question::Kind) {
         self.position += 1;
         let (position, table) = (self.position, || self.tasks.as_ref()?.usable_record());
         let cuts = &mut self.backups.as_mut().expect("a run with a backup").cuts;
@@ -433,7 +433,7 @@ impl Cluster {
             question::Kind::Barrier(barrier) => {
                 let time_ms = EPOCH_MS + self.schedule.now() / MS;
                 cuts.entry(barrier.id).or_insert_with(|| Cut {
-                    tailer,
+                    log_shipper,
                     time_ms,
                     positions: (position, 0),
                     table: table(),

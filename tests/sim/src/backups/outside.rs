@@ -1,4 +1,4 @@
-//! What a tailer has around it in the simulation: a clock, the stores, and a target that fails and loses answers.
+//! What a log shipper has around it in the simulation: a clock, the stores, and a target that fails and loses answers.
 
 use super::mischief::Mischief;
 use super::Answer;
@@ -23,13 +23,13 @@ pub(super) const EPOCH_MS: u64 = 1_700_000_000_000;
 /// What a task waits for.
 pub(super) enum Call {
     Sleep(Time),
-    /// A sleep of the tailer itself, which may end early.
+    /// A sleep of the log shipper itself, which may end early.
     Pause(Time),
-    /// With the name of the tailer.
+    /// With the name of the log shipper.
     Ask(Rc<str>, StoreId, question::Kind),
 }
 
-/// What all tailers share with the cluster.
+/// What all log shippers share with the cluster.
 pub(super) struct OutsideState {
     pub now: Time,
     pub is_healed: bool,
@@ -45,10 +45,10 @@ pub(super) struct OutsideState {
     down_until: Time,
     /// Steps that have made a gap.
     pub breaks: u64,
-    /// Tailers that have stopped because another one was faster.
+    /// Log shippers that have stopped because another one was faster.
     pub lost_races: u64,
     pub mischief: Option<Mischief>,
-    /// Those of the next tailer, as letters.
+    /// Those of the next log shipper, as letters.
     pub keys: &'static str,
     /// Those of the last one.
     pub used_keys: &'static str,
@@ -84,18 +84,18 @@ pub(super) fn shared(seed: u64) -> Shared {
     }))
 }
 
-/// The surroundings of one tailer.
+/// The surroundings of one log shipper.
 #[derive(Clone)]
 pub(super) struct Outside {
     shared: Shared,
-    tailer: Rc<str>,
+    log_shipper: Rc<str>,
 }
 
 impl Outside {
-    pub fn new(shared: Shared, tailer: &str) -> Outside {
+    pub fn new(shared: Shared, log_shipper: &str) -> Outside {
         Outside {
             shared,
-            tailer: tailer.into(),
+            log_shipper: log_shipper.into(),
         }
     }
 
@@ -169,7 +169,7 @@ impl Source for Outside {
     }
 
     fn ask(&self, store: StoreId, question: question::Kind) -> outside::Call<answer::Kind> {
-        self.call(Call::Ask(self.tailer.clone(), store, question))
+        self.call(Call::Ask(self.log_shipper.clone(), store, question))
     }
 }
 

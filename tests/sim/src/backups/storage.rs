@@ -13,7 +13,7 @@ use rangekv_backup::archive::{Archive, Keys};
 use rangekv_backup::outside::{Call, Destination, Source, Target};
 use rangekv_backup::replay::{Changes, Mapping, Replay};
 use rangekv_backup::restore::{everything, table, Loader, Site};
-use rangekv_backup::tailer::Settings;
+use rangekv_backup::log_shipper::Settings;
 use rangekv_backup::Error;
 use rangekv_model_dynamo::codec::encode_item;
 use rangekv_model_dynamo::keys;

@@ -43,7 +43,7 @@ pub(crate) enum Effect {
     /// An event for the process's worker.
     Push(Event),
     StandStill(Standstill),
-    /// The answer to a tailer outside the cluster, under this token.
+    /// The answer to a log shipper outside the cluster, under this token.
     Answer(u64, crate::backups::Answer),
     /// A request to this address.
     Rpc(String, RpcRequest, RpcSender),

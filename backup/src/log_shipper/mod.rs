@@ -1,4 +1,4 @@
-//! The tailer reads a running cluster into an archive. The cluster keeps nothing for it, and never waits for it.
+//! The log shipper reads a running cluster into an archive. The cluster keeps nothing for it, and never waits for it.
 //!
 //! One *step* reads pages of the keyspace, takes a `cut`, and reads the log `entries` since the last cut. Entries are blind
 //! writes. So pages with the entries replayed over them give exactly the state at the cut. Keys whose entries can't be had are
@@ -8,9 +8,9 @@
 //! Invariants:
 //! - pages-then-entries: a step has the pages that were read between its two cuts, and then all entries between them. No page is
 //!   under way during a barrier.
-//! - A step that fails is made again from the same cut, by this tailer or by another one. The checkpoint of each object allows
+//! - A step that fails is made again from the same cut, by this log shipper or by another one. The checkpoint of each object allows
 //!   that.
-//! - backup-pins-no-log: the tailer holds one object, and the answers to its questions. It takes no cut while the target fails.
+//! - backup-pins-no-log: the log shipper holds one object, and the answers to its questions. It takes no cut while the target fails.
 
 pub(crate) mod cut;
 mod deletions;
@@ -62,12 +62,12 @@ const GAPS_MAX: usize = 32;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-/// Sizes and times of a tailer.
+/// Sizes and times of a log shipper.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Who writes, for people.
     pub name: String,
-    /// Whether to go on from the archive's last checkpoint. Otherwise the tailer begins with a full backup.
+    /// Whether to go on from the archive's last checkpoint. Otherwise the log shipper begins with a full backup.
     pub resumes: bool,
     /// How far back restores must reach, ms; `None` = nothing is removed.
     pub keep_ms: Option<u64>,
@@ -119,9 +119,9 @@ impl Settings {
     }
 }
 
-/// Counts since a tailer began.
+/// Counts since a log shipper began.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct TailerMetrics {
+pub struct LogShipperMetrics {
     /// Restore points, stored or not.
     pub points: u64,
     /// Steps that have made a gap, except for the first.
@@ -143,7 +143,7 @@ struct Due {
 }
 
 /// See the module's documentation.
-pub struct Tailer {
+pub struct LogShipper {
     source: Rc<dyn Source>,
     world: Rc<dyn World>,
     archive: Rc<Archive>,
@@ -161,7 +161,7 @@ pub struct Tailer {
     barrier_us: u64,
     /// Tries in a row that gave no cut.
     failures: u32,
-    metrics: TailerMetrics,
+    metrics: LogShipperMetrics,
     /// The states behind the last cut of which the archive has something.
     seen: Seen,
     /// Pages come from followers, since leaders have more to do. After a fork or a failed proof, a follower may be the cause.
@@ -209,20 +209,20 @@ pub async fn describe(source: &dyn Source) -> Result<Description, Error> {
     Ok(description)
 }
 
-impl Tailer {
+impl LogShipper {
     /// Prepares to write behind the archive's newest object.
     pub async fn open(
         source: Rc<dyn Source>,
         archive: Rc<Archive>,
         world: Rc<dyn World>,
         settings: Settings,
-    ) -> Result<Tailer, Error> {
+    ) -> Result<LogShipper, Error> {
         let (cluster, name) = (describe(&*source).await?.cluster, settings.name.clone());
         let (writer, checkpoint) =
             Writer::open(archive.clone(), world.clone(), cluster, name).await?;
         let has_lost_end = settings.resumes && checkpoint.is_none() && writer.number() > 1;
         let mut full_backups = checkpoint.filter(|_| settings.resumes).unwrap_or_default();
-        let mut tailer = Tailer {
+        let mut log_shipper = LogShipper {
             source,
             world,
             archive,
@@ -244,23 +244,23 @@ impl Tailer {
             due: Due::default(),
             barrier_us: *BARRIER_US.start(),
             failures: 0,
-            metrics: TailerMetrics::default(),
+            metrics: LogShipperMetrics::default(),
             trusts_followers: true,
             upkeep: Upkeep::default(),
             reports: Default::default(),
         };
         if !bugs::active(Bug::LocksNotReadAgain) {
-            tailer.gaps.add(sink::in_memory());
+            log_shipper.gaps.add(sink::in_memory());
         }
         if has_lost_end {
-            let (number, name) = (tailer.sink.writer.number() - 1, tailer.archive.name());
-            tailer.begin_anew(format!(
+            let (number, name) = (log_shipper.sink.writer.number() - 1, log_shipper.archive.name());
+            log_shipper.begin_anew(format!(
                 "object {number:012} of {name} is missing or damaged"
             ));
-        } else if tailer.cut.ranges.is_empty() {
-            tailer.begin_full_backup();
+        } else if log_shipper.cut.ranges.is_empty() {
+            log_shipper.begin_full_backup();
         }
-        Ok(tailer)
+        Ok(log_shipper)
     }
 
     /// The windows of the points that are stored, oldest first.
@@ -309,7 +309,7 @@ impl Tailer {
         (index.number > 1).then(|| (index.archive, index.number - 1))
     }
 
-    /// Returns the archive's uptime, which is at least that of an earlier tailer, `least_ms`.
+    /// Returns the archive's uptime, which is at least that of an earlier log shipper, `least_ms`.
     pub fn raise_uptime(&mut self, least_ms: u64) -> u64 {
         self.sink.writer.raise_uptime(least_ms);
         self.sink.writer.uptime_ms()
@@ -331,15 +331,15 @@ impl Tailer {
         }
     }
 
-    /// Counts since the tailer began.
-    pub fn metrics(&self) -> TailerMetrics {
+    /// Counts since the log shipper began.
+    pub fn metrics(&self) -> LogShipperMetrics {
         self.metrics
     }
 
     /// Makes one step, which takes about the time between two cuts. Returns whether its cut is a restore point. With `hurry`, the
     /// cut is taken as soon as it can be a point, and that point is stored at once.
     ///
-    /// After an error that [passes](Error::is_passing), the next step may follow. After any other, the tailer must end.
+    /// After an error that [passes](Error::is_passing), the next step may follow. After any other, the log shipper must end.
     pub async fn step(&mut self, hurry: bool) -> Result<bool, Error> {
         let tasks = self.upkeep.tasks.clone();
         let mut step = pin!(self.read_and_cut(hurry));
@@ -495,7 +495,7 @@ impl Tailer {
             self.barrier_us *= 2;
             // Clients pay for each try, also while a range has no majority for hours.
             let pause_us = PAUSE_MIN_US << (self.failures / 2).min(4);
-            // Two tailers whose barriers have met must not meet again.
+            // Two log shippers whose barriers have met must not meet again.
             let pause_us = pause_us + self.world.random() as u64 % PAUSE_MIN_US;
             self.failures += 1;
             (self.due.cut_us, self.due.hurried_cut_us) = (now_us + pause_us, now_us + pause_us);

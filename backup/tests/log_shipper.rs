@@ -1,11 +1,11 @@
-//! A tailer beside a scripted store, for what the simulation does not cause.
+//! A log shipper beside a scripted store, for what the simulation does not cause.
 
 use super::memory::{archive, Counting, Memory};
 use futures::executor::block_on;
 use futures::future::ready;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::outside::{Call, Source, World};
-use rangekv_backup::tailer::{Settings, Tailer};
+use rangekv_backup::log_shipper::{Settings, LogShipper};
 use rangekv_backup::{checksums, verify, Error};
 use rangekv_proto::backup::entries::{Entry, OfRange};
 use rangekv_proto::backup::{
@@ -100,37 +100,37 @@ impl Source for Store {
                     }],
                 })
             }
-            other => unreachable!("a tailer does not ask {other:?}"),
+            other => unreachable!("a log shipper does not ask {other:?}"),
         };
         Box::pin(ready(Ok(answer)))
     }
 }
 
-/// A tailer that keeps five seconds, and has made its first point.
-fn tailing() -> (Rc<Store>, Rc<Memory>, Tailer) {
+/// A log shipper that keeps five seconds, and has made its first point.
+fn shipping() -> (Rc<Store>, Rc<Memory>, LogShipper) {
     let (store, target) = (Rc::<Store>::default(), Rc::default());
-    let settings = Settings::continuous("tailer".into(), 5_000);
-    let mut tailer = block_on(Tailer::open(
+    let settings = Settings::continuous("log shipper".into(), 5_000);
+    let mut log_shipper = block_on(LogShipper::open(
         store.clone(),
         Rc::new(archive(&target, "")),
         store.world.clone(),
         settings,
     ))
     .unwrap();
-    assert!((0..5).any(|_| block_on(tailer.step(true)).unwrap()));
-    (store, target, tailer)
+    assert!((0..5).any(|_| block_on(log_shipper.step(true)).unwrap()));
+    (store, target, log_shipper)
 }
 
 #[test]
 fn a_range_that_is_revived_without_its_majority_is_read_again() {
-    let (store, _, mut tailer) = tailing();
+    let (store, _, mut log_shipper) = shipping();
     let mut is_point_after = |term, changes_members| {
         store.log.borrow_mut().push(Entry {
             term,
             changes_members,
             ..Entry::default()
         });
-        block_on(tailer.step(false)).unwrap()
+        block_on(log_shipper.step(false)).unwrap()
     };
     assert!(is_point_after(6, false) && is_point_after(6, true));
     assert!(!is_point_after(7, true));
@@ -139,11 +139,11 @@ fn a_range_that_is_revived_without_its_majority_is_read_again() {
 
 #[test]
 fn a_target_that_removes_nothing_still_gets_points() {
-    let (_, target, mut tailer) = tailing();
+    let (_, target, mut log_shipper) = shipping();
     for refuses in [true, false] {
         target.refuses_deletes.set(refuses);
-        assert!((0..60).all(|_| block_on(tailer.step(false)).unwrap()));
-        assert_eq!(tailer.trouble().is_some(), refuses);
+        assert!((0..60).all(|_| block_on(log_shipper.step(false)).unwrap()));
+        assert_eq!(log_shipper.trouble().is_some(), refuses);
         assert_eq!(
             target.objects.borrow().contains_key("000000000001"),
             refuses
@@ -152,16 +152,16 @@ fn a_target_that_removes_nothing_still_gets_points() {
 }
 
 /// Makes steps until `is_done`.
-fn step_until(store: &Store, tailer: &mut Tailer, mut is_done: impl FnMut(&mut Tailer) -> bool) {
+fn step_until(store: &Store, log_shipper: &mut LogShipper, mut is_done: impl FnMut(&mut LogShipper) -> bool) {
     assert!((0..200).any(|_| {
         block_on(store.world.sleep(100_000));
-        block_on(tailer.step(false)).is_ok() && is_done(tailer)
+        block_on(log_shipper.step(false)).is_ok() && is_done(log_shipper)
     }));
 }
 
-fn reopen(store: &Rc<Store>, archive: Archive, keep_ms: u64) -> Result<Tailer, Error> {
-    let settings = Settings::continuous("another tailer".into(), keep_ms);
-    block_on(Tailer::open(
+fn reopen(store: &Rc<Store>, archive: Archive, keep_ms: u64) -> Result<LogShipper, Error> {
+    let settings = Settings::continuous("another log shipper".into(), keep_ms);
+    block_on(LogShipper::open(
         store.clone(),
         Rc::new(archive),
         store.world.clone(),
@@ -171,19 +171,19 @@ fn reopen(store: &Rc<Store>, archive: Archive, keep_ms: u64) -> Result<Tailer, E
 
 #[test]
 fn an_error_that_only_the_checksums_show_is_neither_listed_nor_restored() {
-    let (store, target, mut tailer) = tailing();
-    step_until(&store, &mut tailer, |it| it.points().proof.is_some());
-    let proven_ms = tailer.points().proof.unwrap().time_ms;
+    let (store, target, mut log_shipper) = shipping();
+    step_until(&store, &mut log_shipper, |it| it.points().proof.is_some());
+    let proven_ms = log_shipper.points().proof.unwrap().time_ms;
     store.has_secret.set(true);
-    let mut tailer = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
-    step_until(&store, &mut tailer, |it| it.trouble().is_some());
-    assert!(tailer
+    let mut log_shipper = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
+    step_until(&store, &mut log_shipper, |it| it.trouble().is_some());
+    assert!(log_shipper
         .take_incident()
         .unwrap()
         .contains("differs from the cluster's checksums"));
-    let wrong_ms = tailer.stored()[0].last_ms;
+    let wrong_ms = log_shipper.stored()[0].last_ms;
     store.has_secret.set(false);
-    step_until(&store, &mut tailer, |it| it.trouble().is_none());
+    step_until(&store, &mut log_shipper, |it| it.trouble().is_none());
     let restore =
         |at_ms, force| block_on(archive(&target, "").forced(force).checked_point(at_ms)).map(drop);
     assert!(restore(Some(wrong_ms), false)
@@ -205,29 +205,29 @@ fn an_error_that_only_the_checksums_show_is_neither_listed_nor_restored() {
 
 #[test]
 fn proofs_that_cannot_be_made_are_trouble() {
-    let (store, _, mut tailer) = tailing();
+    let (store, _, mut log_shipper) = shipping();
     store.refuses_sums.set(true);
-    step_until(&store, &mut tailer, |it| it.trouble().is_some());
-    assert!(tailer.trouble().unwrap().contains("no snapshot"));
+    step_until(&store, &mut log_shipper, |it| it.trouble().is_some());
+    assert!(log_shipper.trouble().unwrap().contains("no snapshot"));
     store.refuses_sums.set(false);
-    step_until(&store, &mut tailer, |it| it.trouble().is_none());
+    step_until(&store, &mut log_shipper, |it| it.trouble().is_none());
 }
 
 #[test]
 fn a_full_target_is_freed_by_a_shorter_time_or_by_a_person() {
     for prunes in [false, true] {
-        let (store, target, _) = tailing();
-        let mut tailer = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
-        tailer.want_full_backup(2);
-        step_until(&store, &mut tailer, |it| {
+        let (store, target, _) = shipping();
+        let mut log_shipper = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
+        log_shipper.want_full_backup(2);
+        step_until(&store, &mut log_shipper, |it| {
             it.points().proof.is_some_and(|it| it.full_backup > 1)
         });
-        let second = *tailer.stored().last().unwrap();
-        step_until(&store, &mut tailer, |it| {
+        let second = *log_shipper.stored().last().unwrap();
+        step_until(&store, &mut log_shipper, |it| {
             it.points().newest_ms > second.first_ms + 3_000
         });
         target.is_full.set(true);
-        assert!(block_on(tailer.step(true)).is_err());
+        assert!(block_on(log_shipper.step(true)).is_err());
         if prunes {
             let prune = |from_ms| {
                 block_on(verify::prune(
@@ -243,10 +243,10 @@ fn a_full_target_is_freed_by_a_shorter_time_or_by_a_person() {
                 [0, second.full_backup as usize - 1, 0]
             );
         } else {
-            tailer = reopen(&store, archive(&target, ""), 1_000).unwrap();
+            log_shipper = reopen(&store, archive(&target, ""), 1_000).unwrap();
         }
-        step_until(&store, &mut tailer, |it| it.stored()[0].full_backup > 1);
-        let names_prune = tailer.take_incident().map(|it| it.contains("backup prune"));
+        step_until(&store, &mut log_shipper, |it| it.stored()[0].full_backup > 1);
+        let names_prune = log_shipper.take_incident().map(|it| it.contains("backup prune"));
         assert_eq!(names_prune, prunes.then_some(true));
         block_on(verify::verify(&archive(&target, ""), &|_, _| {})).unwrap();
     }
@@ -254,11 +254,11 @@ fn a_full_target_is_freed_by_a_shorter_time_or_by_a_person() {
 
 #[test]
 fn a_lost_end_gets_a_new_full_backup_and_a_lost_archive_nothing() {
-    let (store, target, mut tailer) = tailing();
-    step_until(&store, &mut tailer, |it| it.end().unwrap().1 > 3);
-    let (id, last) = tailer.end().unwrap();
+    let (store, target, mut log_shipper) = shipping();
+    step_until(&store, &mut log_shipper, |it| it.end().unwrap().1 > 3);
+    let (id, last) = log_shipper.end().unwrap();
     let reopen = |target| reopen(&store, archive(target, "").expecting(id, last), 3_600_000);
-    let (empty, other) = (Rc::default(), tailing().1);
+    let (empty, other) = (Rc::default(), shipping().1);
     for target in [&empty, &other] {
         assert!(reopen(target)
             .err()
@@ -268,9 +268,9 @@ fn a_lost_end_gets_a_new_full_backup_and_a_lost_archive_nothing() {
     }
     assert!(empty.objects.borrow().is_empty());
     target.objects.borrow_mut().remove(&format!("{last:012}"));
-    let mut tailer = reopen(&target).unwrap();
-    step_until(&store, &mut tailer, |it| it.trouble().is_none());
-    assert_eq!(tailer.stored().last().unwrap().full_backup, last + 1);
+    let mut log_shipper = reopen(&target).unwrap();
+    step_until(&store, &mut log_shipper, |it| it.trouble().is_none());
+    assert_eq!(log_shipper.stored().last().unwrap().full_backup, last + 1);
     target.vanishes.set(true);
     let refusal = reopen(&target).err().unwrap().to_string();
     assert!(refusal.contains("has lost the archive"), "{refusal}");
@@ -278,23 +278,23 @@ fn a_lost_end_gets_a_new_full_backup_and_a_lost_archive_nothing() {
 }
 
 /// An archive with two proven full backups, and the first object of the second one.
-fn two_full_backups() -> (Rc<Store>, Rc<Memory>, Tailer, u64) {
-    let (store, target, _) = tailing();
-    let mut tailer = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
-    step_until(&store, &mut tailer, |it| it.end().unwrap().1 > 2);
-    tailer.want_full_backup(2);
-    step_until(&store, &mut tailer, |it| {
+fn two_full_backups() -> (Rc<Store>, Rc<Memory>, LogShipper, u64) {
+    let (store, target, _) = shipping();
+    let mut log_shipper = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
+    step_until(&store, &mut log_shipper, |it| it.end().unwrap().1 > 2);
+    log_shipper.want_full_backup(2);
+    step_until(&store, &mut log_shipper, |it| {
         it.points().proof.is_some_and(|it| it.full_backup > 1)
     });
-    let second = tailer.stored().last().unwrap().full_backup;
-    (store, target, tailer, second)
+    let second = log_shipper.stored().last().unwrap().full_backup;
+    (store, target, log_shipper, second)
 }
 
 #[test]
 fn retention_reads_the_full_backup_that_stays() {
-    let (store, target, mut tailer, second) = two_full_backups();
+    let (store, target, mut log_shipper, second) = two_full_backups();
     target.is_full.set(true);
-    assert!(block_on(tailer.step(true)).is_err());
+    assert!(block_on(log_shipper.step(true)).is_err());
     let name = format!("{second:012}");
     let mut flipped = target.objects.borrow()[&name].to_vec();
     flipped[40] ^= 1;
@@ -304,18 +304,18 @@ fn retention_reads_the_full_backup_that_stays() {
         .insert(name.clone(), flipped.into());
     for _ in 0..5 {
         block_on(store.world.sleep(3_600_000_000));
-        assert!(block_on(tailer.step(true)).is_err());
+        assert!(block_on(log_shipper.step(true)).is_err());
     }
-    assert!(tailer.take_incident().unwrap().contains(&name));
+    assert!(log_shipper.take_incident().unwrap().contains(&name));
     assert!(target.objects.borrow().contains_key("000000000001"));
 }
 
 #[test]
 fn an_object_of_another_archive_in_an_older_full_backup_is_an_incident() {
-    let (store, target, mut tailer, _) = two_full_backups();
-    let foreign = tailing().1.objects.take().pop_first();
+    let (store, target, mut log_shipper, _) = two_full_backups();
+    let foreign = shipping().1.objects.take().pop_first();
     target.objects.borrow_mut().extend(foreign);
-    step_until(&store, &mut tailer, |it| {
+    step_until(&store, &mut log_shipper, |it| {
         it.take_incident()
             .is_some_and(|it| it.contains("another archive"))
     });

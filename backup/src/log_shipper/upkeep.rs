@@ -1,12 +1,12 @@
-//! What a tailer does for its archive beside its steps: it looks for damage, removes old objects, and proves points.
+//! What a log shipper does for its archive beside its steps: it looks for damage, removes old objects, and proves points.
 //!
 //! A *proof* compares a new point with [checksums] that the leaders compute from their state at its cut. It reads every object that the
-//! point needs, and some older ones. Each full backup and each tailer begins with one.
+//! point needs, and some older ones. Each full backup and each log shipper begins with one.
 //!
 //! Invariant (nothing-builds-on-damage): once a bad object, a failed proof or a fork is known, the next point has a new full backup.
 
 use super::cut::descriptor;
-use super::{failure, sink, Tailer, DAY_MS};
+use super::{failure, sink, LogShipper, DAY_MS};
 use crate::archive::contents::{is_sound, proofs_of, unpruned};
 use crate::archive::{Archive, DAMAGED, REPLACED};
 use crate::outside::{persist, Source, World};
@@ -35,7 +35,7 @@ const OBJECT_US: u64 = 500_000;
 /// Retention reads for so long after one listing, µs. A step whose object was refused waits for that.
 const READ_BACK_US: u64 = 10_000_000;
 
-/// An earlier tailer may have removed objects by an uptime that was so far ahead, ms.
+/// An earlier log shipper may have removed objects by an uptime that was so far ahead, ms.
 const UPTIME_SLACK_MS: u64 = 60_000;
 
 /// A cut with more keys in the locks of committed transactions gets no proof.
@@ -51,7 +51,7 @@ pub(super) struct Tasks {
     tidying: Task<Tidied>,
     /// Also yields an older object that can't be read.
     proving: Task<(Proof, Checksums, Option<Fault>)>,
-    /// Stores stand still for the tailer, so its thread must decode no object.
+    /// Stores stand still for the log shipper, so its thread must decode no object.
     pub is_paused: bool,
 }
 
@@ -76,7 +76,7 @@ pub(super) struct Upkeep {
     proof_error: Option<(u32, Error)>,
     /// Why the last full backup was given up, until a later one is proven.
     given_up: Option<String>,
-    /// As [`Tailer::take_incident`].
+    /// As [`LogShipper::take_incident`].
     pub incident: Option<String>,
 }
 
@@ -159,7 +159,7 @@ impl Tasks {
     }
 }
 
-impl Tailer {
+impl LogShipper {
     /// Why a full backup was given up, until the next one is proven. Or why no proof can be made, or old objects are not removed.
     pub fn trouble(&self) -> Option<String> {
         let upkeep = &self.upkeep;
@@ -170,7 +170,7 @@ impl Tailer {
         upkeep.given_up.clone().or(unproven).or(untidy)
     }
 
-    /// Waits for the proof that the last step has begun, and stores it. For a tailer that ends at its first point.
+    /// Waits for the proof that the last step has begun, and stores it. For a log shipper that ends at its first point.
     pub async fn await_proof(&mut self) -> Result<(), Error> {
         poll_fn(|context| poll(&mut self.upkeep.tasks.borrow_mut().proving, context)).await;
         let taken = self.take_proof();

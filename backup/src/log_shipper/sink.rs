@@ -1,4 +1,4 @@
-//! Sends each write to its place: the clients' data to the archive, locks and range 1 to the tailer's memory.
+//! Sends each write to its place: the clients' data to the archive, locks and range 1 to the log shipper's memory.
 //!
 //! Locks never reach the archive: they name ranges and terms of this cluster. Shards of DynamoDB's streams are left out.
 //!

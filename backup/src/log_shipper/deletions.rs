@@ -1,6 +1,6 @@
 //! Announces each restore point to all stores, and adds their [deletions](crate::deletions) to the archive.
 
-use super::Tailer;
+use super::LogShipper;
 use crate::deletions::{add, DELETIONS_MAX};
 use crate::outside::Call;
 use crate::pb::{answer, question, Deletion, PointId};
@@ -18,7 +18,7 @@ pub(super) struct Reports {
     known: BTreeMap<StoreId, Vec<Deletion>>,
 }
 
-impl Tailer {
+impl LogShipper {
     /// Follows a new point. Waits for a twentieth of a step at most: later answers count the next time.
     pub(super) async fn collect_deletions(&mut self) {
         let (writer, Reports { asked, known }) = (&mut self.sink.writer, &mut self.reports);

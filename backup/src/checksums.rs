@@ -1,4 +1,4 @@
-//! Checksums of all clients' records at one cut, by which an archive is compared with its source, as by TiDB's BR.
+//! Checksums of all clients' records at one consistent point, by which an archive is compared with its source, as by TiDB's BR.
 //!
 //! Keys fall into 256 *buckets* by their hashes. A bucket's checksum is the sum of its records' XXH3 hashes, so it depends neither on
 //! their order nor on ranges. Leaders compute them from their engines. That shares nothing with pages and log entries.

@@ -110,19 +110,19 @@ rangekv_proto::declare_bugs! {
 
     /// Those that only backups can show. Most lie in the crate `rangekv-backup`.
     OF_BACKUPS {
-        /// A cut takes the applied index of a leader that has applied no entry of its term.
-        CutBeforeFirstEntry = "cut_before_first_entry",
-        /// A cut believes whoever says that it leads.
-        CutWithoutQuorum = "cut_without_quorum",
-        /// A cut leaves out the ranges that have no leader.
-        CutWithGap = "cut_with_gap",
-        /// A cut counts a store whose barrier has ended before the release.
+        /// A consistent point takes the applied index of a leader that has applied no entry of its term.
+        PointBeforeFirstEntry = "point_before_first_entry",
+        /// A consistent point believes whoever says that it leads.
+        PointWithoutQuorum = "point_without_quorum",
+        /// A consistent point leaves out the ranges that have no leader.
+        PointWithMissingRange = "point_with_missing_range",
+        /// A consistent point counts a store whose barrier has ended before the release.
         HoldNotConfirmed = "hold_not_confirmed",
-        /// A step has pages that were read after its cut.
-        PageAfterCut = "page_after_cut",
-        /// A replica serves a page that is older than the last cut.
+        /// A step has pages that were read after its consistent point.
+        PageAfterPoint = "page_after_point",
+        /// A replica serves a page that is older than the last consistent point.
         PageTooOld = "page_too_old",
-        /// A step forgets the chunks of a large write that began before its first cut.
+        /// A step forgets the chunks of a large write that began before its first consistent point.
         EntriesFromApplied = "entries_from_applied",
         /// Chunks go to the archive before the last one has come.
         ChunksPassedEarly = "chunks_passed_early",
@@ -130,7 +130,7 @@ rangekv_proto::declare_bugs! {
         ClearNotPassed = "clear_not_passed",
         /// A step ignores what an absorbed range has written.
         MergeWithoutHole = "merge_without_hole",
-        /// A cut is a restore point although a range could not be followed.
+        /// A consistent point is a restore point although a range could not be followed.
         PointWithHoles = "point_with_holes",
         /// A restore point lacks the new values in the locks of committed transactions.
         LocksNotSettled = "locks_not_settled",

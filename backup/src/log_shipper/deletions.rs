@@ -42,7 +42,7 @@ impl LogShipper {
                 }
             }
         };
-        let time_is_up = async { self.world.sleep(self.settings.cut_every_us / 20).await };
+        let time_is_up = async { self.world.sleep(self.settings.point_every_us / 20).await };
         select(pin!(all), pin!(time_is_up)).await;
         // Somebody may look for a new one at once, unless deletions are routine.
         if (writer.index().deletions.len() + 1..DELETIONS_MAX).contains(&writer.deletions().len()) {

@@ -1,15 +1,15 @@
-//! Follows the logs of all ranges from one cut to the next.
+//! Follows the logs of all ranges from one consistent point to the next.
 //!
 //! Invariants:
-//! - entries-without-a-gap: a range's entries begin before the first chunk of a large write that was under way at the last cut,
+//! - entries-without-a-gap: a range's entries begin before the first chunk of a large write that was under way at the last consistent point,
 //!   because a page may show half of it. Chunks are passed on when the last has come, and dropped at a later term. A split adds
 //!   its right half, behind the parent's entries.
 //! - break-makes-a-gap: the keys of a range that can't be followed are a gap. So are those of an absorbed range, whose log is
 //!   gone, and those of a range that `ctl recover` has revived: the archive may have writes that the survivor lacks.
-//! - one-history: a range's entries must lead, by their [hashes](payload::history_after), from the last cut to the new one, through each state
+//! - one-history: a range's entries must lead, by their [hashes](payload::history_after), from the last consistent point to the new one, through each state
 //!   of which the archive has seen something. Otherwise the cluster has gone back in time, and its history has *forked*.
 
-use super::cut::{descriptor, Cut};
+use super::consistent_point::{descriptor, ConsistentPoint};
 use super::spans_of;
 use crate::outside::Source;
 use crate::pb::read_entries::Stretch;
@@ -27,13 +27,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// States of ranges: the range, the index and the history hash of each.
 pub(crate) type Seen = BTreeSet<(u64, u64, u64)>;
 
-/// The states of the ranges at a cut.
-pub(crate) fn states(cut: &Cut) -> impl Iterator<Item = (u64, u64, u64)> + '_ {
+/// The states of the ranges at a consistent point.
+pub(crate) fn states(consistent_point: &ConsistentPoint) -> impl Iterator<Item = (u64, u64, u64)> + '_ {
     let state = |led: &Led| {
         led.applied
             .map(|it| (descriptor(led).id.0, it.index, it.history))
     };
-    cut.ranges.iter().filter_map(state)
+    consistent_point.ranges.iter().filter_map(state)
 }
 
 /// Takes what entries do, in their order.
@@ -46,8 +46,8 @@ pub(crate) trait WriteSink {
 
 /// See the module's documentation.
 pub(crate) struct Logs<'a> {
-    cut: &'a Cut,
-    /// The ranges of the new cut, by id. A range is removed when its log is taken up.
+    consistent_point: &'a ConsistentPoint,
+    /// The ranges of the new consistent point, by id. A range is removed when its log is taken up.
     unreached: BTreeMap<u64, &'a Led>,
     /// The ranges that are being followed, by id.
     cursors: BTreeMap<u64, Cursor<'a>>,
@@ -74,10 +74,10 @@ struct Cursor<'a> {
 
 impl<'a> Logs<'a> {
     /// Begins at the ranges of `last`.
-    pub fn new(last: &Cut, cut: &'a Cut, seen: &'a Seen) -> Logs<'a> {
+    pub fn new(last: &ConsistentPoint, consistent_point: &'a ConsistentPoint, seen: &'a Seen) -> Logs<'a> {
         let mut logs = Logs {
-            cut,
-            unreached: cut
+            consistent_point,
+            unreached: consistent_point
                 .ranges
                 .iter()
                 .map(|led| (descriptor(led).id.0, led))
@@ -100,7 +100,7 @@ impl<'a> Logs<'a> {
         logs
     }
 
-    /// Follows a range from the entry behind `at` on, unless it is absorbed before the new cut.
+    /// Follows a range from the entry behind `at` on, unless it is absorbed before the new consistent point.
     fn take_up(&mut self, range: u64, at: LogPosition, end: Bytes) {
         // Nothing shows that a log without a hash continues the archive.
         if at.history == 0 {
@@ -118,7 +118,7 @@ impl<'a> Logs<'a> {
                 at,
                 end,
                 chunks: Vec::new(),
-                holders: self.cut.holders(goal, true),
+                holders: self.consistent_point.holders(goal, true),
                 is_refused: false,
             };
             self.go_on(range, cursor);
@@ -292,7 +292,7 @@ impl<'a> Logs<'a> {
         Ok(())
     }
 
-    /// The keys whose state at the new cut is not known.
+    /// The keys whose state at the new consistent point is not known.
     pub fn into_gaps(mut self) -> Spans {
         for led in self.unreached.into_values() {
             self.gaps.extend(spans_of(&descriptor(led)));

@@ -1,24 +1,24 @@
 //! The log shipper reads a running cluster into an archive. The cluster keeps nothing for it, and never waits for it.
 //!
-//! One *step* reads pages of the keyspace, takes a `cut`, and reads the log `entries` since the last cut. Entries are blind
-//! writes. So pages with the entries replayed over them give exactly the state at the cut. Keys whose entries can't be had are
-//! a *gap*, and their pages are read again. A cut without gaps is a restore point. A *full backup* is a run of steps whose pages
+//! One *step* reads pages of the keyspace, takes a `consistent_point`, and reads the log `entries` since the last consistent point. Entries are blind
+//! writes. So pages with the entries replayed over them give exactly the state at the consistent point. Keys whose entries can't be had are
+//! a *gap*, and their pages are read again. A consistent point without gaps is a restore point. A *full backup* is a run of steps whose pages
 //! cover the whole keyspace; a restore begins there.
 //!
 //! Invariants:
-//! - pages-then-entries: a step has the pages that were read between its two cuts, and then all entries between them. No page is
+//! - pages-then-entries: a step has the pages that were read between its two consistent points, and then all entries between them. No page is
 //!   under way during a barrier.
-//! - A step that fails is made again from the same cut, by this log shipper or by another one. The checkpoint of each object allows
+//! - A step that fails is made again from the same consistent point, by this log shipper or by another one. The checkpoint of each object allows
 //!   that.
-//! - backup-pins-no-log: the log shipper holds one object, and the answers to its questions. It takes no cut while the target fails.
+//! - backup-pins-no-log: the log shipper holds one object, and the answers to its questions. It takes no consistent point while the target fails.
 
-pub(crate) mod cut;
+pub(crate) mod consistent_point;
 mod deletions;
 pub(crate) mod entries;
 mod sink;
 mod upkeep;
 
-use self::cut::{descriptor, Cut};
+use self::consistent_point::{descriptor, ConsistentPoint};
 use self::entries::{Logs, Seen};
 use self::sink::Sink;
 use self::upkeep::Upkeep;
@@ -39,22 +39,22 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::rc::Rc;
 
-/// A store stands still for this long at most, µs. After a failed cut the limit doubles, and after a quick one it falls again.
+/// A store stands still for this long at most, µs. After a failed consistent point the limit doubles, and after a quick one it falls again.
 const BARRIER_US: std::ops::RangeInclusive<u64> = 10_000..=BARRIER_MAX_US;
 
 /// The longest barrier that a store grants, µs.
 pub const BARRIER_MAX_US: u64 = 80_000;
 
-/// The pause before a hurried cut, and the least one after a failed cut, µs.
+/// The pause before a hurried consistent point, and the least one after a failed consistent point, µs.
 const PAUSE_MIN_US: u64 = 100_000;
 
 /// Pages that are read at the same time, of different ranges.
 const PAGES_MAX: usize = 4;
 
-/// The list of stores is read again after this time, and after a failed cut, µs.
+/// The list of stores is read again after this time, and after a failed consistent point, µs.
 const DESCRIBE_EVERY_US: u64 = 10_000_000;
 
-/// No more pages are read while so many states wait for the next cut to confirm them. With eight times as many, all is read again.
+/// No more pages are read while so many states wait for the next consistent point to confirm them. With eight times as many, all is read again.
 const SEEN_MAX: usize = 4_096;
 
 /// The status has so many of the latest gaps.
@@ -71,8 +71,8 @@ pub struct Settings {
     pub resumes: bool,
     /// How far back restores must reach, ms; `None` = nothing is removed.
     pub keep_ms: Option<u64>,
-    /// Time between two cuts.
-    pub cut_every_us: u64,
+    /// Time between two consistent points.
+    pub point_every_us: u64,
     /// Time between two objects, unless they are full sooner.
     pub store_every_us: u64,
     /// The least time between two looks at the list of objects, for old and for bad ones.
@@ -96,7 +96,7 @@ impl Settings {
             name,
             resumes: false,
             keep_ms: None,
-            cut_every_us: 1_000_000,
+            point_every_us: 1_000_000,
             store_every_us: 7_500_000,
             tidy_every_us: 10_000_000,
             prove_every_us: Some((30_000_000, DAY_MS * 1_000)),
@@ -135,9 +135,9 @@ pub struct LogShipperMetrics {
 /// When things are next due, monotonic µs.
 #[derive(Default)]
 struct Due {
-    cut_us: u64,
-    /// The earliest time of the next cut.
-    hurried_cut_us: u64,
+    point_us: u64,
+    /// The earliest time of the next consistent point.
+    hurried_point_us: u64,
     store_us: u64,
     describe_us: u64,
 }
@@ -150,19 +150,19 @@ pub struct LogShipper {
     settings: Settings,
     sink: Sink,
     stores: Vec<StoreId>,
-    /// The last cut whose entries are all written.
-    cut: Cut,
+    /// The last consistent point whose entries are all written.
+    consistent_point: ConsistentPoint,
     gaps: Spans,
     /// What the full backup that is being read still lacks.
     unread: Spans,
-    /// The rest of the checkpoint: its cut and its spans are empty.
+    /// The rest of the checkpoint: its consistent point and its spans are empty.
     full_backups: Checkpoint,
     due: Due,
     barrier_us: u64,
-    /// Tries in a row that gave no cut.
+    /// Tries in a row that gave no consistent point.
     failures: u32,
     metrics: LogShipperMetrics,
-    /// The states behind the last cut of which the archive has something.
+    /// The states behind the last consistent point of which the archive has something.
     seen: Seen,
     /// Pages come from followers, since leaders have more to do. After a fork or a failed proof, a follower may be the cause.
     trusts_followers: bool,
@@ -229,9 +229,9 @@ impl LogShipper {
             settings,
             sink: Sink::new(writer),
             stores: Vec::new(),
-            cut: Cut {
-                ranges: std::mem::take(&mut full_backups.cut),
-                ..Cut::default()
+            consistent_point: ConsistentPoint {
+                ranges: std::mem::take(&mut full_backups.consistent_point),
+                ..ConsistentPoint::default()
             },
             gaps: full_backups.gaps.drain(..).collect(),
             unread: full_backups.unread.drain(..).collect(),
@@ -257,7 +257,7 @@ impl LogShipper {
             log_shipper.begin_anew(format!(
                 "object {number:012} of {name} is missing or damaged"
             ));
-        } else if log_shipper.cut.ranges.is_empty() {
+        } else if log_shipper.consistent_point.ranges.is_empty() {
             log_shipper.begin_full_backup();
         }
         Ok(log_shipper)
@@ -336,13 +336,13 @@ impl LogShipper {
         self.metrics
     }
 
-    /// Makes one step, which takes about the time between two cuts. Returns whether its cut is a restore point. With `hurry`, the
-    /// cut is taken as soon as it can be a point, and that point is stored at once.
+    /// Makes one step, which takes about the time between two consistent points. Returns whether its consistent point is a restore point. With `hurry`, the
+    /// consistent point is taken as soon as it can be a point, and that point is stored at once.
     ///
     /// After an error that [passes](Error::is_passing), the next step may follow. After any other, the log shipper must end.
     pub async fn step(&mut self, hurry: bool) -> Result<bool, Error> {
         let tasks = self.upkeep.tasks.clone();
-        let mut step = pin!(self.read_and_cut(hurry));
+        let mut step = pin!(self.read_to_next_point(hurry));
         let both = poll_fn(|context| {
             let stepped = step.poll_unpin(context);
             tasks.borrow_mut().poll(context);
@@ -351,7 +351,7 @@ impl LogShipper {
         both.await
     }
 
-    async fn read_and_cut(&mut self, hurry: bool) -> Result<bool, Error> {
+    async fn read_to_next_point(&mut self, hurry: bool) -> Result<bool, Error> {
         let stored = self.sink.writer.retry().await;
         self.keep_up(stored.is_err());
         if stored.is_err() {
@@ -363,20 +363,20 @@ impl LogShipper {
             self.stores = stores.iter().map(|it| StoreId(it.store)).collect();
             self.due.describe_us = self.world.now_us() + DESCRIBE_EVERY_US;
         }
-        let hurry_cut = hurry || !self.gaps.is_empty();
-        self.read_pages(hurry_cut).await?;
-        let due_us = if hurry_cut {
-            self.due.hurried_cut_us
+        let hurry_point = hurry || !self.gaps.is_empty();
+        self.read_pages(hurry_point).await?;
+        let due_us = if hurry_point {
+            self.due.hurried_point_us
         } else {
-            self.due.cut_us
+            self.due.point_us
         };
         self.world
             .sleep(due_us.saturating_sub(self.world.now_us()))
             .await;
         let pins = self.wants_proof();
-        let cut = self.take_cut(pins).await?;
-        self.read_entries(cut).await?;
-        if bugs::active(Bug::PageAfterCut) {
+        let consistent_point = self.take_consistent_point(pins).await?;
+        self.read_entries(consistent_point).await?;
+        if bugs::active(Bug::PageAfterPoint) {
             self.read_pages(true).await?;
         }
         let is_point = self.end_step(pins)?;
@@ -392,13 +392,13 @@ impl LogShipper {
         Ok(is_point)
     }
 
-    /// Reads pages of the gaps, or else of the full backup, until the next cut is due.
+    /// Reads pages of the gaps, or else of the full backup, until the next consistent point is due.
     async fn read_pages(&mut self, gaps_only: bool) -> Result<(), Error> {
-        // Ranges by their places in the cut: those that no replica has served, and the first that may lack pages.
+        // Ranges by their places in the consistent point: those that no replica has served, and the first that may lack pages.
         let (mut failed, mut first) = (BTreeSet::new(), 0);
         loop {
             let wanted = if gaps_only { &self.gaps } else { &self.unread };
-            let ranges = self.cut.ranges.iter().enumerate().skip(first);
+            let ranges = self.consistent_point.ranges.iter().enumerate().skip(first);
             let part = |(at, led): (usize, &Led)| {
                 let mut spans = spans_of(&descriptor(led)).into_iter();
                 Some((at, spans.find_map(|span| wanted.first_in(&span))?))
@@ -414,16 +414,16 @@ impl LogShipper {
             };
             first = *at;
             let read = |(at, span): &(usize, Span)| {
-                self.read_page(&self.cut.ranges[*at], span.clone(), gaps_only)
+                self.read_page(&self.consistent_point.ranges[*at], span.clone(), gaps_only)
             };
             let pages = join_all(parts.iter().map(read)).await;
             for ((at, asked), page) in parts.into_iter().zip(pages) {
                 let Some(page) = page else {
-                    // The next cut has newer bounds and members.
+                    // The next consistent point has newer bounds and members.
                     failed.insert(at);
                     continue;
                 };
-                let range = descriptor(&self.cut.ranges[at]).id.0;
+                let range = descriptor(&self.consistent_point.ranges[at]).id.0;
                 self.seen
                     .extend(page.applied.map(|it| (range, it.index, it.history)));
                 let read = span(asked.start, page.end.clone());
@@ -442,7 +442,7 @@ impl LogShipper {
                 self.sink.page(read, page.writes, of_full_backup)?;
             }
             self.store_if_full().await?;
-            if self.world.now_us() >= self.due.cut_us {
+            if self.world.now_us() >= self.due.point_us {
                 return Ok(());
             }
         }
@@ -458,7 +458,7 @@ impl LogShipper {
             bytes_max: self.settings.page_bytes,
             is_urgent,
         };
-        for store in self.cut.holders(led, !self.trusts_followers) {
+        for store in self.consistent_point.holders(led, !self.trusts_followers) {
             match self
                 .source
                 .ask(store, question::Kind::Page(wanted.clone()))
@@ -471,10 +471,10 @@ impl LogShipper {
         None
     }
 
-    async fn take_cut(&mut self, pins: bool) -> Result<Cut, Error> {
+    async fn take_consistent_point(&mut self, pins: bool) -> Result<ConsistentPoint, Error> {
         let began_us = self.world.now_us();
         self.upkeep.tasks.borrow_mut().is_paused = true;
-        let cut = cut::take(
+        let consistent_point = consistent_point::take(
             &*self.source,
             &*self.world,
             &self.stores,
@@ -484,13 +484,13 @@ impl LogShipper {
         .await;
         self.upkeep.tasks.borrow_mut().is_paused = false;
         let now_us = self.world.now_us();
-        if cut.is_ok() {
+        if consistent_point.is_ok() {
             if now_us - began_us < self.barrier_us / 4 {
                 self.barrier_us -= self.barrier_us / 8;
             }
             self.failures = 0;
-            self.due.cut_us = began_us + self.settings.cut_every_us;
-            self.due.hurried_cut_us = self.due.cut_us.min(now_us + PAUSE_MIN_US);
+            self.due.point_us = began_us + self.settings.point_every_us;
+            self.due.hurried_point_us = self.due.point_us.min(now_us + PAUSE_MIN_US);
         } else {
             self.barrier_us *= 2;
             // Clients pay for each try, also while a range has no majority for hours.
@@ -498,26 +498,26 @@ impl LogShipper {
             // Two log shippers whose barriers have met must not meet again.
             let pause_us = pause_us + self.world.random() as u64 % PAUSE_MIN_US;
             self.failures += 1;
-            (self.due.cut_us, self.due.hurried_cut_us) = (now_us + pause_us, now_us + pause_us);
+            (self.due.point_us, self.due.hurried_point_us) = (now_us + pause_us, now_us + pause_us);
             self.due.describe_us = 0;
         }
         self.barrier_us = self
             .barrier_us
             .clamp(*BARRIER_US.start(), *BARRIER_US.end());
-        cut.map_err(Error::Cluster)
+        consistent_point.map_err(Error::Cluster)
     }
 
-    /// Reads all entries up to `cut`, which then becomes the last cut.
-    async fn read_entries(&mut self, cut: Cut) -> Result<(), Error> {
+    /// Reads all entries up to `consistent_point`, which then becomes the last consistent point.
+    async fn read_entries(&mut self, consistent_point: ConsistentPoint) -> Result<(), Error> {
         if self.seen.len() > 8 * SEEN_MAX {
             self.gaps
                 .extend(sink::archived().into_iter().chain([sink::in_memory()]));
             self.seen.clear();
         }
-        self.seen.extend(entries::states(&cut));
+        self.seen.extend(entries::states(&consistent_point));
         let mut seen = self.seen.clone();
-        seen.extend(entries::states(&self.cut));
-        let mut logs = Logs::new(&self.cut, &cut, &seen);
+        seen.extend(entries::states(&self.consistent_point));
+        let mut logs = Logs::new(&self.consistent_point, &consistent_point, &seen);
         while logs
             .read(&*self.source, self.settings.entries_bytes, &mut self.sink)
             .await?
@@ -534,14 +534,14 @@ impl LogShipper {
         }
         self.seen.clear();
         let gaps = logs.into_gaps();
-        self.metrics.breaks += u64::from(!gaps.is_empty() && !self.cut.ranges.is_empty());
+        self.metrics.breaks += u64::from(!gaps.is_empty() && !self.consistent_point.ranges.is_empty());
         self.gaps.extend(gaps.iter());
         self.gaps.remove(&sink::left_out());
-        self.cut = cut;
+        self.consistent_point = consistent_point;
         Ok(())
     }
 
-    /// Makes the last cut a restore point, if it is one. Ends and begins full backups.
+    /// Makes the last consistent point a restore point, if it is one. Ends and begins full backups.
     fn end_step(&mut self, pins: bool) -> Result<bool, Error> {
         let (is_proving, time_ms) = (pins || self.is_proving(), self.sink.writer.uptime_ms());
         let full_backups = &mut self.full_backups;
@@ -559,7 +559,7 @@ impl LogShipper {
         {
             return Ok(false);
         }
-        self.sink.point(&self.cut, full_backups.full_backup)?;
+        self.sink.point(&self.consistent_point, full_backups.full_backup)?;
         self.metrics.points += 1;
         if let Some(keep_ms) = self.settings.keep_ms.filter(|_| !is_proving) {
             let is_old = time_ms >= full_backups.full_backup_ms + keep_ms.min(7 * DAY_MS);
@@ -599,7 +599,7 @@ impl LogShipper {
         };
         let checkpoint = Checkpoint {
             seen: self.seen.iter().map(seen).collect(),
-            cut: self.cut.ranges.clone(),
+            consistent_point: self.consistent_point.ranges.clone(),
             gaps: self.gaps.iter().collect(),
             unread: self.unread.iter().collect(),
             ..self.full_backups.clone()

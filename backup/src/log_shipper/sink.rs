@@ -3,9 +3,9 @@
 //! Locks never reach the archive: they name ranges and terms of this cluster. Shards of DynamoDB's streams are left out.
 //!
 //! Invariant (settled-at-each-point): a restore point ends with the new values in the locks of all transactions that are
-//! committed at its cut. Their `Commit` writes the same values again later.
+//! committed at its consistent point. Their `Commit` writes the same values again later.
 
-use super::cut::Cut;
+use super::consistent_point::ConsistentPoint;
 use super::entries::WriteSink;
 use crate::archive::writer::Writer;
 use crate::closed;
@@ -109,14 +109,14 @@ impl Sink {
         writes::decode(records, |write| self.write(write)).ok_or_else(|| damaged("a page"))
     }
 
-    /// Makes `cut` a restore point. All up to the cut has been written.
-    pub fn point(&mut self, cut: &Cut, full_backup: u64) -> Result<(), Error> {
+    /// Makes `consistent_point` a restore point. All up to the consistent point has been written.
+    pub fn point(&mut self, consistent_point: &ConsistentPoint, full_backup: u64) -> Result<(), Error> {
         let catalog = self.catalog()?;
         if !bugs::active(Bug::LocksNotSettled) {
             self.write_all(self.committed()?);
         }
         self.writer
-            .point(cut.time_ms, full_backup, cut.cluster_version, catalog);
+            .point(consistent_point.time_ms, full_backup, consistent_point.cluster_version, catalog);
         Ok(())
     }
 

@@ -1,11 +1,11 @@
 //! What a log shipper does for its archive beside its steps: it looks for damage, removes old objects, and proves points.
 //!
-//! A *proof* compares a new point with [checksums] that the leaders compute from their state at its cut. It reads every object that the
+//! A *proof* compares a new point with [checksums] that the leaders compute from their state at its consistent point. It reads every object that the
 //! point needs, and some older ones. Each full backup and each log shipper begins with one.
 //!
 //! Invariant (nothing-builds-on-damage): once a bad object, a failed proof or a fork is known, the next point has a new full backup.
 
-use super::cut::descriptor;
+use super::consistent_point::descriptor;
 use super::{failure, sink, LogShipper, DAY_MS};
 use crate::archive::contents::{is_sound, proofs_of, unpruned};
 use crate::archive::{Archive, DAMAGED, REPLACED};
@@ -38,7 +38,7 @@ const READ_BACK_US: u64 = 10_000_000;
 /// An earlier log shipper may have removed objects by an uptime that was so far ahead, ms.
 const UPTIME_SLACK_MS: u64 = 60_000;
 
-/// A cut with more keys in the locks of committed transactions gets no proof.
+/// A consistent point with more keys in the locks of committed transactions gets no proof.
 const LEFT_OUT_MAX: usize = 100_000;
 
 type Task<T> = MaybeDone<LocalBoxFuture<'static, Result<T, Error>>>;
@@ -291,7 +291,7 @@ impl LogShipper {
         self.gaps.add(sink::in_memory());
     }
 
-    /// Whether the next cut, if it is a point, is to be proven.
+    /// Whether the next consistent point, if it is a point, is to be proven.
     pub(super) fn wants_proof(&self) -> bool {
         let (full_backups, upkeep) = (&self.full_backups, &self.upkeep);
         let is_complete = full_backups.next_full_backup != 0 && self.unread.is_empty();
@@ -299,11 +299,11 @@ impl LogShipper {
         let is_new =
             (is_complete || full_backups.full_backup != upkeep.began.1) && upkeep.failures < 2;
         let is_free = self.settings.prove_every_us.is_some() && !self.is_proving();
-        let may_be_point = self.gaps.is_empty() && !self.cut.ranges.is_empty();
+        let may_be_point = self.gaps.is_empty() && !self.consistent_point.ranges.is_empty();
         is_free && may_be_point && (is_new || self.world.now_us() >= upkeep.prove_us)
     }
 
-    /// Stores the point that was just made, whose cut has pinned the leaders' states, and begins its proof.
+    /// Stores the point that was just made, whose consistent point has pinned the leaders' states, and begins its proof.
     pub(super) async fn begin_proof(&mut self) -> Result<(), Error> {
         let proof = Proof {
             full_backup: self.full_backups.full_backup,
@@ -322,10 +322,10 @@ impl LogShipper {
             self.world.clone(),
             self.archive.clone(),
         );
-        let (ranges, index) = (self.cut.ranges.clone(), self.sink.writer.index().clone());
+        let (ranges, index) = (self.consistent_point.ranges.clone(), self.sink.writer.index().clone());
         let is_urgent = !self.settings.resumes;
         let wanted = ReadSums {
-            barrier: self.cut.id,
+            barrier: self.consistent_point.id,
             left_out: sums.left_out.clone(),
             is_urgent,
             ..ReadSums::default()

@@ -1,4 +1,4 @@
-//! Makes the worker stand still for a backup's cut, until the release comes or the time is up.
+//! Makes the worker stand still for a backup's consistent point, until the release comes or the time is up.
 //!
 //! Reads under a lease go on meanwhile: they see the held state.
 //!
@@ -71,7 +71,7 @@ impl Barriers {
         ended == Some((id, true))
     }
 
-    /// Lets the next barrier begin at once. So the simulation fits many cuts into a short run.
+    /// Lets the next barrier begin at once. So the simulation fits many consistent points into a short run.
     pub fn skip_rest(&self) {
         self.state.lock().rest_until = Duration::ZERO;
     }

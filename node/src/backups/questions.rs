@@ -72,7 +72,7 @@ pub async fn answer(node: Arc<Node>, question: question::Kind) -> Result<answer:
 
 fn sums(node: &Node, wanted: ReadSums) -> Result<Sums, String> {
     let state = barriers::pinned(node, wanted.barrier, wanted.range);
-    let state = state.ok_or("the state of that cut is no longer pinned")?;
+    let state = state.ok_or("the state of that consistent point is no longer pinned")?;
     let (mut found, span) = (
         checksums::empty(wanted.left_out),
         wanted.span.unwrap_or_default(),

@@ -119,7 +119,7 @@ impl Worker {
 /// The range, if this replica leads it and has applied all that earlier leaders have committed (leader-proven).
 fn led(replica: &Replica) -> Option<Led> {
     let lead = replica.lead()?;
-    if !lead.has_own_entry && !bugs::active(Bug::CutBeforeFirstEntry) {
+    if !lead.has_own_entry && !bugs::active(Bug::PointBeforeFirstEntry) {
         return None;
     }
     Some(Led {

@@ -289,7 +289,7 @@ impl Cluster {
         }
         self.note_catalog(node);
         self.check_fence(node);
-        self.cut_after_election();
+        self.point_after_election();
         for work in out.offloaded {
             let mut usual = 5 * MS;
             match work {

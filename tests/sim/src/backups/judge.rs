@@ -1,9 +1,9 @@
 //! Replays each restore point that was ever stored. What it shows goes into the history, as reads that lasted from the first barrier
-//! of its cut to the first release. So the checkers of all workloads judge it.
+//! of its consistent point to the first release. So the checkers of all workloads judge it.
 
 use super::mischief::{self, Mischief, JUMP_MS};
 use super::outside::{Frozen, Shared, EPOCH_MS};
-use super::Cut;
+use super::ConsistentPoint;
 use crate::cluster::Cluster;
 use crate::history::{Op, Outcome, Reply};
 use crate::workloads::workload::KeyKind;
@@ -115,7 +115,7 @@ impl Cluster {
         {
             return Err("objects are removed before their time".into());
         }
-        let judged = block_on(self.judge_points(&archive(&shared.ever, "ab"), &backups.cuts));
+        let judged = block_on(self.judge_points(&archive(&shared.ever, "ab"), &backups.consistent_points));
         let flushes = super::deletions::judge(archive(&shared.ever, "ab"), &backups.flushes);
         let judged = judged.and_then(|()| block_on(flushes));
         judged.map_err(|error| error.to_string())
@@ -124,7 +124,7 @@ impl Cluster {
     async fn judge_points(
         &mut self,
         archive: &Archive,
-        cuts: &BTreeMap<u64, Cut>,
+        consistent_points: &BTreeMap<u64, ConsistentPoint>,
     ) -> Result<(), Error> {
         let (mut state, mut replayed) = (MemEngine::new(), None);
         for number in archive.list(0).await?.into_keys() {
@@ -143,17 +143,17 @@ impl Cluster {
                 while let Some(changes) = replay.next().await? {
                     verify::apply(changes, &state);
                 }
-                let earlier = cuts.values().filter(|cut| {
-                    *cut.log_shipper == stored.object.writer
-                        && cut.time_ms <= EPOCH_MS + (point.time_ms - EPOCH_MS) % JUMP_MS
+                let earlier = consistent_points.values().filter(|consistent_point| {
+                    *consistent_point.log_shipper == stored.object.writer
+                        && consistent_point.time_ms <= EPOCH_MS + (point.time_ms - EPOCH_MS) % JUMP_MS
                 });
-                let cut = earlier
-                    .max_by_key(|cut| cut.time_ms)
-                    .expect("a point has a cut");
-                self.judge_point(&state, cut).map_err(|why| {
+                let consistent_point = earlier
+                    .max_by_key(|consistent_point| consistent_point.time_ms)
+                    .expect("a point has a consistent point");
+                self.judge_point(&state, consistent_point).map_err(|why| {
                     Error::Refused(format!(
                         "the restore point at {:?} in object {number}: {why}",
-                        cut.positions
+                        consistent_point.positions
                     ))
                 })?;
             }
@@ -161,13 +161,13 @@ impl Cluster {
         Ok(())
     }
 
-    fn judge_point(&mut self, state: &dyn View, cut: &Cut) -> Result<(), String> {
+    fn judge_point(&mut self, state: &dyn View, consistent_point: &ConsistentPoint) -> Result<(), String> {
         self.counts.points += 1;
         if state.get(&mischief::ghost()).is_some() {
             return Err("it has a write of another history".into());
         }
         let catalog = Catalog {
-            tables: cut.table.iter().cloned().collect(),
+            tables: consistent_point.table.iter().cloned().collect(),
             ..Catalog::default()
         };
         self.counts.entries += verify::check(state, &catalog, &table::layout)?.entries;
@@ -178,7 +178,7 @@ impl Cluster {
                 &encode_command(Protocol::Resp2, Database::new(0), args),
             )
         };
-        let (client, (began, ended)) = (FIRST_CLIENT + self.counts.points as u32, cut.positions);
+        let (client, (began, ended)) = (FIRST_CLIENT + self.counts.points as u32, consistent_point.positions);
         // A restored key has its deadline, and no clock of the history applies to it.
         for key in self
             .workload
@@ -196,6 +196,6 @@ impl Cluster {
             self.history
                 .end(&id, Outcome::Replied { at: ended, reply }, 0);
         }
-        self.read_cross_range(&redis, client, cut.positions)
+        self.read_cross_range(&redis, client, consistent_point.positions)
     }
 }

@@ -84,7 +84,7 @@ pub(super) async fn run(shared: Shared, mischief: Mischief) {
 }
 
 /// Leaves the archive as a cluster would have that has since been rolled back: it has a write that this cluster never made, at an index and
-/// a term that this cluster has too. That write lies before the last cut, or in a page behind it.
+/// a term that this cluster has too. That write lies before the last consistent point, or in a page behind it.
 async fn roll_back(outside: &Rc<Outside>, dice: usize) -> Result<(), Error> {
     let archive = Rc::new(Archive::new(outside.clone(), keys("b")));
     let (mut writer, checkpoint) =
@@ -92,7 +92,7 @@ async fn roll_back(outside: &Rc<Outside>, dice: usize) -> Result<(), Error> {
     let mut checkpoint = checkpoint.unwrap_or_default();
     let holds = |range: &_| RangeDescriptor::from(range).contains(&ghost());
     let Some(led) = checkpoint
-        .cut
+        .consistent_point
         .iter_mut()
         .find(|it| it.range.as_ref().is_some_and(holds))
     else {

@@ -64,8 +64,8 @@ pub(crate) enum BackupEvent {
     Expired(usize),
 }
 
-/// A try at a cut.
-struct Cut {
+/// A try at a consistent point.
+struct ConsistentPoint {
     log_shipper: Rc<str>,
     /// When the first barrier left, by the clocks of restore points.
     time_ms: u64,
@@ -99,7 +99,7 @@ pub(crate) struct Backups {
     /// Calls without an answer, by token.
     open: BTreeMap<u64, Sender<Answer>>,
     /// By the ids of their barriers.
-    cuts: BTreeMap<u64, Cut>,
+    consistent_points: BTreeMap<u64, ConsistentPoint>,
     /// The token of the last long pause of a log shipper.
     pause: u64,
     /// How many elections were won so far.
@@ -112,8 +112,8 @@ fn draw_settings(seed: u64) -> Settings {
     let rng = &mut stream(seed, "tailer");
     let keep_ms = [2_000, 5_000, 3_600_000][rng.random_range(0..3)];
     let mut settings = Settings {
-        // Quick cuts fall between the chunks of a write, and into the first moments of a term.
-        cut_every_us: if rng.random_bool(0.25) {
+        // Quick consistent points fall between the chunks of a write, and into the first moments of a term.
+        point_every_us: if rng.random_bool(0.25) {
             4_000
         } else {
             log_uniform(rng, 100_000, 800_000)
@@ -228,7 +228,7 @@ impl Cluster {
             pool,
             shared,
             open: BTreeMap::new(),
-            cuts: BTreeMap::new(),
+            consistent_points: BTreeMap::new(),
             pause: 0,
             elections: 0,
             flushes: BTreeMap::new(),
@@ -282,8 +282,8 @@ impl Cluster {
         }
     }
 
-    /// In one seed of eight, a cut follows each election at once.
-    pub(crate) fn cut_after_election(&mut self) {
+    /// In one seed of eight, a consistent point follows each election at once.
+    pub(crate) fn point_after_election(&mut self) {
         let Some(backups) = self.backups.as_mut().filter(|_| self.seed % 8 == 4) else {
             return;
         };
@@ -329,7 +329,7 @@ impl Cluster {
 
     pub(crate) fn answer_backup(&mut self, token: u64, mut answer: Answer) {
         if let Ok(answer::Kind::Held(held)) = &mut answer {
-            // The judge finds the cut of a point by its time.
+            // The judge finds the consistent point of a point by its time.
             let ahead_ms = self
                 .backups
                 .as_ref()
@@ -385,7 +385,7 @@ impl Cluster {
                 }
                 Call::Ask(log_shipper, store, question) => {
                     trace!(self, "{log_shipper} asks store {store} ({token}) {question:?}");
-                    self.note_cut(log_shipper, &question);
+                    self.note_consistent_point(log_shipper, &question);
                     let node = self.node_of(store).expect("a store of the description");
                     if !(is_barrier && self.hides_new_leader(store)) {
                         self.send_for_backup(
@@ -424,15 +424,15 @@ impl Cluster {
         others.any(|(other, routes)| routes.iter().any(|route| is_deposed(other, route)))
     }
 
-    /// Notes when the barriers and the releases of a cut leave.
-    fn note_cut(&mut self, log_shipper: Rc<str>, question: &question::Kind) {
+    /// Notes when the barriers and the releases of a consistent point leave.
+    fn note_consistent_point(&mut self, log_shipper: Rc<str>, question: &question::Kind) {
         self.position += 1;
         let (position, table) = (self.position, || self.tasks.as_ref()?.usable_record());
-        let cuts = &mut self.backups.as_mut().expect("a run with a backup").cuts;
+        let consistent_points = &mut self.backups.as_mut().expect("a run with a backup").consistent_points;
         match question {
             question::Kind::Barrier(barrier) => {
                 let time_ms = EPOCH_MS + self.schedule.now() / MS;
-                cuts.entry(barrier.id).or_insert_with(|| Cut {
+                consistent_points.entry(barrier.id).or_insert_with(|| ConsistentPoint {
                     log_shipper,
                     time_ms,
                     positions: (position, 0),
@@ -440,10 +440,10 @@ impl Cluster {
                 });
             }
             question::Kind::Release(id) => {
-                if let Some(cut) = cuts.get_mut(id).filter(|cut| cut.positions.1 == 0) {
-                    cut.positions.1 = position;
+                if let Some(consistent_point) = consistent_points.get_mut(id).filter(|consistent_point| consistent_point.positions.1 == 0) {
+                    consistent_point.positions.1 = position;
                     let indexes = table().map_or(Vec::new(), |table| table.indexes);
-                    cut.table
+                    consistent_point.table
                         .iter_mut()
                         .for_each(|table| table.indexes.retain(|it| indexes.contains(it)));
                 }

@@ -1,4 +1,4 @@
-//! Takes a cut: the applied indexes that all ranges had at one instant.
+//! Takes a consistent point: the applied indexes that all ranges had at one instant.
 //!
 //! All stores are asked to stand still and to report their replicas. Nobody sees a write before its leader has applied it, and
 //! no follower is ahead of its leader. So the leaders' indexes include all that was acknowledged, and all that a client could
@@ -9,7 +9,7 @@
 //!   came. So one instant lies inside all counted barriers. No clocks are compared.
 //! - leader-proven: a range counts only if counted stores with a quorum of its voters know no later term than its leader. This
 //!   is the proof of Raft's ReadIndex (Ongaro's thesis, §6.4), and it wakes no range.
-//! - cut-tiles: the counted ranges cover the keyspace exactly.
+//! - ranges-tile: the counted ranges cover the keyspace exactly.
 
 use crate::outside::{Source, World};
 use crate::pb::{answer, question, Barrier, Held, Led};
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// See the module's documentation. The default has no range.
 #[derive(Default)]
-pub(crate) struct Cut {
+pub(crate) struct ConsistentPoint {
     /// The id of its barriers.
     pub id: u64,
     /// In key order.
@@ -34,12 +34,12 @@ pub(crate) struct Cut {
     pub cluster_version: u32,
 }
 
-/// The bounds and members of a range of a cut.
+/// The bounds and members of a range of a consistent point.
 pub(crate) fn descriptor(led: &Led) -> RangeDescriptor {
     led.range.as_ref().map(Into::into).unwrap_or_default()
 }
 
-impl Cut {
+impl ConsistentPoint {
     /// The stores with a replica of a range, in the order in which to ask them. Those that have not answered come last.
     pub fn holders(&self, led: &Led, leader_first: bool) -> Vec<StoreId> {
         let replicas = descriptor(led).replicas;
@@ -49,14 +49,14 @@ impl Cut {
     }
 }
 
-/// Tries once. Stores stand still for `limit_us` at most, and have half of that time to report. The error says why there is no cut.
+/// Tries once. Stores stand still for `limit_us` at most, and have half of that time to report. The error says why there is no consistent point.
 pub(crate) async fn take(
     source: &dyn Source,
     world: &dyn World,
     stores: &[StoreId],
     limit_us: u64,
     pins: bool,
-) -> Result<Cut, String> {
+) -> Result<ConsistentPoint, String> {
     let id = world.random() as u64;
     let barrier = |store: &StoreId| {
         let (store, barrier) = (
@@ -100,29 +100,29 @@ pub(crate) async fn take(
             silent.insert(store, "its hold ended too early".into());
         }
     }
-    prove(&reports).map(|cut| Cut { id, ..cut }).map_err(|why| {
+    prove(&reports).map(|consistent_point| ConsistentPoint { id, ..consistent_point }).map_err(|why| {
         let silent = silent
             .iter()
             .map(|(store, why)| format!("; store {store}: {why}"));
-        format!("no cut of the cluster: {why}{}", silent.collect::<String>())
+        format!("no consistent point of the cluster: {why}{}", silent.collect::<String>())
     })
 }
 
-/// The cut that these reports of one instant prove.
-fn prove(reports: &BTreeMap<StoreId, Held>) -> Result<Cut, String> {
+/// The consistent point that these reports of one instant prove.
+fn prove(reports: &BTreeMap<StoreId, Held>) -> Result<ConsistentPoint, String> {
     let replicas = reports.values().flat_map(|held| &held.replicas);
     let terms: BTreeMap<u64, u64> = replicas.map(|r| (r.replica, r.term)).collect();
     // leader-proven
     let is_proven = |(led, range): &(&Led, RangeDescriptor)| {
         let mut term = led.applied.unwrap_or_default().term;
-        if bugs::active(Bug::CutBeforeFirstEntry) {
+        if bugs::active(Bug::PointBeforeFirstEntry) {
             term = range
                 .replica_on(StoreId(led.store))
                 .map_or(term, |leader| terms[&leader.id.0]);
         }
         let agrees = |r: &&rangekv_proto::Replica| terms.get(&r.id.0).is_some_and(|it| *it <= term);
         let agreeing = range.replicas.iter().filter(agrees).map(|r| r.store);
-        has_quorum(range, &agreeing.collect()) || bugs::active(Bug::CutWithoutQuorum)
+        has_quorum(range, &agreeing.collect()) || bugs::active(Bug::PointWithoutQuorum)
     };
     let led = reports.values().flat_map(|held| &held.led);
     let mut ranges: Vec<_> = led
@@ -131,12 +131,12 @@ fn prove(reports: &BTreeMap<StoreId, Held>) -> Result<Cut, String> {
         .collect();
     ranges.sort_by(|(_, a), (_, b)| a.start.cmp(&b.start));
 
-    // cut-tiles
+    // ranges-tile
     let mut next: Option<&[u8]> = Some(b"");
     for (_, range) in &ranges {
         match next {
             Some(key) if key == range.start => {}
-            Some(key) if key < &range.start[..] && bugs::active(Bug::CutWithGap) => {}
+            Some(key) if key < &range.start[..] && bugs::active(Bug::PointWithMissingRange) => {}
             Some(key) if key < &range.start[..] => break,
             _ => return Err(format!("range {} is being merged", range.id)),
         }
@@ -149,7 +149,7 @@ fn prove(reports: &BTreeMap<StoreId, Held>) -> Result<Cut, String> {
         ));
     }
     let latest = |of: fn(&Held) -> u64| reports.values().map(of).max().unwrap_or(0);
-    Ok(Cut {
+    Ok(ConsistentPoint {
         id: 0,
         ranges: ranges.into_iter().map(|(led, _)| led.clone()).collect(),
         stores: reports.keys().copied().collect(),
@@ -165,7 +165,7 @@ mod tests {
     use rangekv_proto::{Replica, ReplicaId, ReplicaRole};
 
     /// The stores report these terms of one range with three voters. Store 1 believes to lead it in term 6.
-    fn is_cut(terms: &[u64]) -> bool {
+    fn is_consistent_point(terms: &[u64]) -> bool {
         let voter = |n| Replica {
             id: ReplicaId(n),
             store: StoreId(n),
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_leader_counts_only_with_a_majority_that_knows_no_later_term() {
-        assert!(is_cut(&[6, 6]) && is_cut(&[6, 5]) && is_cut(&[6, 7, 6]));
-        assert!(!is_cut(&[6]) && !is_cut(&[6, 7]) && !is_cut(&[6, 7, 7]));
+        assert!(is_consistent_point(&[6, 6]) && is_consistent_point(&[6, 5]) && is_consistent_point(&[6, 7, 6]));
+        assert!(!is_consistent_point(&[6]) && !is_consistent_point(&[6, 7]) && !is_consistent_point(&[6, 7, 7]));
     }
 }

@@ -8,7 +8,7 @@
 
 use crate::archive::{Archive, REPLACED};
 use crate::outside::{persist, World};
-use crate::pb::{Batch, Checksums, Proof, Span};
+use crate::pb::{Batch, Checksums, Verification, Span};
 use crate::replay::is_data;
 use crate::spans::{span, Spans};
 use crate::{writes, Error};
@@ -40,7 +40,7 @@ fn bucket(hash: u128) -> usize {
     (hash >> 120) as usize
 }
 
-/// Adds a record, if it is data of clients. Interleaved records count too, as in the proofs that release 0.2.0 has stored.
+/// Adds a record, if it is data of clients. Interleaved records count too, as in the verifications that release 0.2.0 has stored.
 fn add(checksums: &mut Checksums, key: &[u8], value: &[u8]) {
     let hash = xxh3_128(key);
     if is_data(key) && checksums.left_out.binary_search(&(hash as u64)).is_err() {
@@ -117,29 +117,29 @@ impl Backwards {
     }
 }
 
-/// Reads all objects that the point of `proof` needs, and compares it with `expected`. Returns `proof` with the result. With a `pace`, it
+/// Reads all objects that the point of `verification` needs, and compares it with `expected`. Returns `verification` with the result. With a `pace`, it
 /// reads no more than so many bytes a second, and waits a minute for a target that fails.
 pub async fn compare(
     archive: &Archive,
-    proof: Proof,
+    verification: Verification,
     expected: &Checksums,
     pace: Option<(&dyn World, u64)>,
-) -> Result<Proof, Error> {
+) -> Result<Verification, Error> {
     let mut sum = Backwards {
         checksums: empty(expected.left_out.clone()),
         cleared: Spans::default(),
         written: BTreeSet::new(),
-        order: u128::from(proof.time_ms ^ proof.object) << 120,
+        order: u128::from(verification.time_ms ^ verification.object) << 120,
         buckets: BUCKETS,
     };
-    let (end, mut next) = (proof.end.unwrap_or_default(), None);
+    let (end, mut next) = (verification.end.unwrap_or_default(), None);
     let fetch = |number| async move {
         match pace {
             Some((world, _)) => (number, persist(world, 7, || archive.fetch(number)).await),
             None => (number, archive.fetch(number).await),
         }
     };
-    let mut objects = stream::iter((proof.full_backup..=end.object).rev())
+    let mut objects = stream::iter((verification.full_backup..=end.object).rev())
         .map(fetch)
         .buffered(2);
     while let Some((number, fetched)) = objects.next().await {
@@ -169,9 +169,9 @@ pub async fn compare(
         }
     }
     let mut compared = (0..sum.buckets).map(|n| n ^ bucket(sum.order));
-    Ok(Proof {
+    Ok(Verification {
         percent: (100 * sum.buckets / BUCKETS).max(1) as u32,
         has_failed: compared.any(|n| expected.sums.get(n) != sum.checksums.sums.get(n)),
-        ..proof
+        ..verification
     })
 }

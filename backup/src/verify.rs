@@ -57,14 +57,14 @@ pub async fn verify(archive: &Archive, progress: Progress<'_>) -> Result<Content
         archive.point(&contents.listing, None).await?;
         // The checksums of a single backup lie behind its last point.
         let index = &contents.newest.object;
-        for proof in &index.proofs {
+        for verification in &index.verifications {
             let mut windows = contents.windows.iter();
             let is_known = windows
-                .any(|it| (it.full_backup..=it.last_object).contains(&proof.object))
-                || contents.faults.contains_key(&proof.full_backup)
-                || index.damaged.contains(&proof.object);
-            if !is_known && contents.listing.contains_key(&proof.full_backup) {
-                archive.read(proof.object).await?;
+                .any(|it| (it.full_backup..=it.last_object).contains(&verification.object))
+                || contents.faults.contains_key(&verification.full_backup)
+                || index.damaged.contains(&verification.object);
+            if !is_known && contents.listing.contains_key(&verification.full_backup) {
+                archive.read(verification.object).await?;
             }
         }
         read_through(archive, contents, .., progress).await?;
@@ -239,7 +239,7 @@ async fn replay_newest(
 ) -> Result<Checked, Error> {
     let point = archive.point(&contents.listing, None).await?;
     point.check_age()?;
-    let proven = archive.checksums(&contents.newest.object, &point).await?;
+    let verified = archive.checksums(&contents.newest.object, &point).await?;
     let earlier = contents
         .windows
         .iter()
@@ -260,9 +260,9 @@ async fn replay_newest(
 
     let mut digests = Vec::new();
     for full_backup in earlier.into_iter().chain([point.start.object]) {
-        let stop = proven
+        let stop = verified
             .as_ref()
-            .map(|(proof, sums)| (proof.end.unwrap_or_default(), Some(sums)));
+            .map(|(verification, sums)| (verification.end.unwrap_or_default(), Some(sums)));
         let mut from = start_of(full_backup);
         for (to, expected) in stop.into_iter().chain([(point.end, None)]) {
             let replay = Replay::raw(archive, point.archive, &Mapping::Cluster, from, to);
@@ -289,7 +289,7 @@ async fn replay_newest(
     Ok(Checked {
         time_ms: point.time_ms,
         is_compared: earlier.is_some(),
-        checksums_ms: proven.map(|(proof, _)| proof.time_ms),
+        checksums_ms: verified.map(|(verification, _)| verification.time_ms),
         ..check(scratch, &point.catalog, layout_of).map_err(wrong)?
     })
 }

@@ -11,7 +11,7 @@ use rangekv_backup::spans::span;
 use rangekv_backup::{checksums, verify, Error};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::layout::value;
-use rangekv_proto::backup::{Catalog, Checksums, Proof};
+use rangekv_proto::backup::{Catalog, Checksums, Verification};
 use rangekv_store::engine::mem::MemEngine;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -107,12 +107,12 @@ fn checks_beside_removal<T>(
         let full_backup = n - (n - 1) % 4;
         writer.point(n * 10_000, full_backup, 13, Catalog::default());
         if n == full_backup + 1 {
-            let proof = Proof {
+            let verification = Verification {
                 full_backup,
                 end: Some(writer.position()),
-                ..Proof::default()
+                ..Verification::default()
             };
-            writer.proof(proof, checksums_of(&Records::new()));
+            writer.verification(verification, checksums_of(&Records::new()));
         }
         block_on(writer.store(None)).unwrap();
     }
@@ -326,17 +326,17 @@ fn checksums_of(records: &Records) -> Checksums {
 }
 
 /// Compares a point with `expected`.
-fn prove(target: &Rc<Memory>, at_ms: u64, expected: &Checksums) -> Proof {
+fn verify_point(target: &Rc<Memory>, at_ms: u64, expected: &Checksums) -> Verification {
     let archive = archive(target, "");
     let listing = block_on(archive.list(0)).unwrap();
     let point = block_on(archive.point(&listing, Some(at_ms))).unwrap();
-    let proof = Proof {
+    let verification = Verification {
         full_backup: 1,
         end: Some(point.end),
         time_ms: at_ms,
-        ..Proof::default()
+        ..Verification::default()
     };
-    block_on(checksums::compare(&archive, proof, expected, None)).unwrap()
+    block_on(checksums::compare(&archive, verification, expected, None)).unwrap()
 }
 
 #[test]
@@ -354,10 +354,10 @@ fn of_very_many_changed_keys_a_share_is_compared() {
     }
     writer.point(77, 1, 13, Catalog::default());
     block_on(writer.store(None)).unwrap();
-    let proof = prove(&target, 77, &checksums_of(&records));
+    let verification = verify_point(&target, 77, &checksums_of(&records));
     assert!(
-        !proof.has_failed && (70..=75).contains(&proof.percent),
-        "{proof:?}"
+        !verification.has_failed && (70..=75).contains(&verification.percent),
+        "{verification:?}"
     );
 }
 
@@ -366,12 +366,12 @@ fn a_restore_and_a_deep_check_compare_the_checksums_themselves() {
     let target = eight_objects("");
     let mut writer = writer(&target, "", 1, "").unwrap();
     let (point, _) = block_on(archive(&target, "").checked_point(None)).unwrap();
-    let proof = Proof {
+    let verification = Verification {
         full_backup: 5,
         end: Some(point.end),
-        ..Proof::default()
+        ..Verification::default()
     };
-    writer.proof(proof, checksums_of(&Records::new()));
+    writer.verification(verification, checksums_of(&Records::new()));
     block_on(writer.store(None)).unwrap();
     let (archive, scratch) = (archive(&target, ""), MemEngine::new());
     let contents = block_on(archive.contents()).unwrap();
@@ -415,7 +415,7 @@ fn a_deep_check_sums_interleaved_records_but_counts_none_and_refuses_an_old_poin
         writer.point(77, 1, version, Catalog::default());
         block_on(writer.store(None)).unwrap();
         let sums = checksums_of(&records);
-        writer.proof(prove(&target, 77, &sums), sums);
+        writer.verification(verify_point(&target, 77, &sums), sums);
         block_on(writer.store(None)).unwrap();
         let (archive, scratch) = (archive(&target, ""), MemEngine::new());
         let contents = block_on(archive.contents()).unwrap();
@@ -490,8 +490,8 @@ proptest! {
                 Some((keys::record_key(Database::new(to(db.number)?), &name), value.clone()))
             }));
             prop_assert_eq!(replay(&archive, Some(last_ms), &Mapping::Cluster).unwrap(), (*time_ms, seen(&Some)));
-            prop_assert!(!prove(&target, *time_ms, &checksums_of(state)).has_failed);
-            prop_assert_eq!(prove(&target, *time_ms, &checksums_of(&points[0].1)).has_failed, *state != points[0].1);
+            prop_assert!(!verify_point(&target, *time_ms, &checksums_of(state)).has_failed);
+            prop_assert_eq!(verify_point(&target, *time_ms, &checksums_of(&points[0].1)).has_failed, *state != points[0].1);
             for (from, to) in [(0, 255), (1, 0), (2, 16)] {
                 let found = replay(&archive, Some(*time_ms), &Mapping::Database { from, to });
                 prop_assert_eq!(found.unwrap().1, seen(&|db| (db == from).then_some(to)));

@@ -172,8 +172,8 @@ fn reopen(store: &Rc<Store>, archive: Archive, keep_ms: u64) -> Result<LogShippe
 #[test]
 fn an_error_that_only_the_checksums_show_is_neither_listed_nor_restored() {
     let (store, target, mut log_shipper) = shipping();
-    step_until(&store, &mut log_shipper, |it| it.points().proof.is_some());
-    let proven_ms = log_shipper.points().proof.unwrap().time_ms;
+    step_until(&store, &mut log_shipper, |it| it.points().verification.is_some());
+    let verified_ms = log_shipper.points().verification.unwrap().time_ms;
     store.has_secret.set(true);
     let mut log_shipper = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
     step_until(&store, &mut log_shipper, |it| it.trouble().is_some());
@@ -192,19 +192,19 @@ fn an_error_that_only_the_checksums_show_is_neither_listed_nor_restored() {
         .contains("--force"));
     for (at_ms, force) in [
         (Some(wrong_ms), true),
-        (Some(proven_ms), false),
+        (Some(verified_ms), false),
         (None, false),
     ] {
         assert_eq!(restore(at_ms, force), Ok(()));
     }
     assert_eq!(
         block_on(archive(&target, "").contents()).unwrap().windows[0].last_ms,
-        proven_ms
+        verified_ms
     );
 }
 
 #[test]
-fn proofs_that_cannot_be_made_are_trouble() {
+fn verifications_that_cannot_be_made_are_trouble() {
     let (store, _, mut log_shipper) = shipping();
     store.refuses_sums.set(true);
     step_until(&store, &mut log_shipper, |it| it.trouble().is_some());
@@ -220,7 +220,7 @@ fn a_full_target_is_freed_by_a_shorter_time_or_by_a_person() {
         let mut log_shipper = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
         log_shipper.want_full_backup(2);
         step_until(&store, &mut log_shipper, |it| {
-            it.points().proof.is_some_and(|it| it.full_backup > 1)
+            it.points().verification.is_some_and(|it| it.full_backup > 1)
         });
         let second = *log_shipper.stored().last().unwrap();
         step_until(&store, &mut log_shipper, |it| {
@@ -277,14 +277,14 @@ fn a_lost_end_gets_a_new_full_backup_and_a_lost_archive_nothing() {
     assert!(target.objects.borrow().is_empty());
 }
 
-/// An archive with two proven full backups, and the first object of the second one.
+/// An archive with two verified full backups, and the first object of the second one.
 fn two_full_backups() -> (Rc<Store>, Rc<Memory>, LogShipper, u64) {
     let (store, target, _) = shipping();
     let mut log_shipper = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
     step_until(&store, &mut log_shipper, |it| it.end().unwrap().1 > 2);
     log_shipper.want_full_backup(2);
     step_until(&store, &mut log_shipper, |it| {
-        it.points().proof.is_some_and(|it| it.full_backup > 1)
+        it.points().verification.is_some_and(|it| it.full_backup > 1)
     });
     let second = log_shipper.stored().last().unwrap().full_backup;
     (store, target, log_shipper, second)

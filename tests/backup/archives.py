@@ -41,7 +41,7 @@ class Backed(Cluster):
     def recovers_from(self, words):
         until(f"the status says '{words}'", lambda: words in (self.backup()["incident"] or "") and "backup-incident" in self.checks())
         # Another node may answer next, with a status from before the incident.
-        until("a new full backup is proven", lambda: words in ((it := self.backup())["incident"] or "") and not it["trouble"] and it["proven_percent"] == 100)
+        until("a new full backup is verified", lambda: words in ((it := self.backup())["incident"] or "") and not it["trouble"] and it["proven_percent"] == 100)
         self.wait_for_point()
         assert self.restored() == set(self.redis().keys())
         assert self.ask(f"backup verify --deep --scratch . {ARCHIVE}")["deep"]["checksums"]

@@ -2,12 +2,12 @@
 //!
 //! Invariants:
 //! - listed-means-restorable: no point is listed that needs an object which is missing, is cut short, has a key that the reader lacks, or
-//!   in which a writer has found damage. Nor is one that lies between a proof that has succeeded and one that has failed, or later.
-//! - sound-full-backup-stays: objects are removed only before a full backup that is proven, has no fault and was just read, oldest first. That needs no
+//!   in which a writer has found damage. Nor is one that lies between a verification that has succeeded and one that has failed, or later.
+//! - sound-full-backup-stays: objects are removed only before a full backup that is verified, has no fault and was just read, oldest first. That needs no
 //!   write, so a full target can be freed.
 
 use super::{name_of, seal, Archive, Listing, Stored, REPLACED};
-use crate::pb::{Object, Proof, Window};
+use crate::pb::{Object, Verification, Window};
 use crate::{time_text, Error};
 use futures::{stream, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
@@ -37,9 +37,9 @@ impl Contents {
     }
 }
 
-/// The proofs of a full backup that have succeeded, oldest first.
-pub fn proofs_of(index: &Object, full_backup: u64) -> impl Iterator<Item = &Proof> {
-    let all = index.proofs.iter();
+/// The verifications of a full backup that have succeeded, oldest first.
+pub fn verifications_of(index: &Object, full_backup: u64) -> impl Iterator<Item = &Verification> {
+    let all = index.verifications.iter();
     all.filter(move |it| it.full_backup == full_backup && !it.has_failed)
 }
 
@@ -49,22 +49,22 @@ pub(crate) fn is_sound(
     faults: &BTreeMap<u64, (u64, String)>,
     full_backup: u64,
 ) -> bool {
-    !faults.contains_key(&full_backup) && proofs_of(index, full_backup).next().is_some()
+    !faults.contains_key(&full_backup) && verifications_of(index, full_backup).next().is_some()
 }
 
-/// If a proof of this full backup has failed: the first object whose points are in doubt, and its fault.
+/// If a verification of this full backup has failed: the first object whose points are in doubt, and its fault.
 pub(super) fn doubt(index: &Object, full_backup: u64) -> Option<(u64, String)> {
     let failed = index
-        .proofs
+        .verifications
         .iter()
         .find(|it| it.full_backup == full_backup && it.has_failed)?;
-    let whole = proofs_of(index, full_backup).filter(|it| it.percent == 100);
-    let proven = whole.last().and_then(|it| it.end);
+    let whole = verifications_of(index, full_backup).filter(|it| it.percent == 100);
+    let verified = whole.last().and_then(|it| it.end);
     let fault = format!(
         "or a later one is wrong: the point of {} differs from the cluster's checksums",
         time_text(failed.time_ms)
     );
-    Some((proven.map_or(full_backup, |it| it.object + 1), fault))
+    Some((verified.map_or(full_backup, |it| it.object + 1), fault))
 }
 
 /// `window`, as far as it had grown when `object` was written.

@@ -3,9 +3,9 @@
 //! Each object lists the windows of all points up to it. So the newest object says what can be restored, and a binary search
 //! over one window finds the point for a time.
 
-use super::contents::{as_of, doubt, proofs_of};
+use super::contents::{as_of, doubt, verifications_of};
 use super::{Archive, Listing, Stored, SEARCH_READS_MAX};
-use crate::pb::{ArchivePosition, Catalog, Checksums, Object, Point, Proof, Window};
+use crate::pb::{ArchivePosition, Catalog, Checksums, Object, Point, Verification, Window};
 use crate::replay::order;
 use crate::{checksums, time_text, Error};
 use rangekv_proto::ClusterVersion;
@@ -96,8 +96,8 @@ impl Archive {
         let mut is_wrong = doubt(index, first).is_some_and(|(bad, _)| bad <= last);
         match self.checksums(index, &point).await? {
             _ if is_wrong => {}
-            Some((proof, sums)) => {
-                is_wrong = checksums::compare(self, proof, &sums, None)
+            Some((verification, sums)) => {
+                is_wrong = checksums::compare(self, verification, &sums, None)
                     .await?
                     .has_failed
             }
@@ -119,14 +119,14 @@ impl Archive {
         &self,
         index: &Object,
         point: &RestorePoint,
-    ) -> Result<Option<(Proof, Checksums)>, Error> {
-        let proofs = proofs_of(index, point.start.object);
-        let proofs =
-            Vec::from_iter(proofs.filter(|it| it.end.map(order) <= Some(order(point.end))));
-        for proof in proofs.into_iter().rev() {
-            let holder = self.try_read_own(index, proof.object).await?;
+    ) -> Result<Option<(Verification, Checksums)>, Error> {
+        let verifications = verifications_of(index, point.start.object);
+        let verifications =
+            Vec::from_iter(verifications.filter(|it| it.end.map(order) <= Some(order(point.end))));
+        for verification in verifications.into_iter().rev() {
+            let holder = self.try_read_own(index, verification.object).await?;
             if let Some(checksums) = holder.ok().and_then(|it| it.object.checksums.clone()) {
-                return Ok(Some((*proof, checksums)));
+                return Ok(Some((*verification, checksums)));
             }
         }
         Ok(None)

@@ -10,7 +10,7 @@
 use super::{name_of, seal, Archive, MARKER, SEARCH_READS_MAX};
 use crate::outside::World;
 use crate::pb::{
-    ArchivePosition, Batch, Catalog, Checkpoint, Checksums, Deletion, Object, Point, Proof, Span,
+    ArchivePosition, Batch, Catalog, Checkpoint, Checksums, Deletion, Object, Point, Verification, Span,
     Window,
 };
 use crate::{writes, Error};
@@ -328,19 +328,19 @@ impl Writer {
             .is_err()
     }
 
-    /// Appends a proof. An object takes one.
-    pub fn proof(&mut self, proof: Proof, checksums: Checksums) {
-        let (object, proofs) = (self.number(), &mut self.open.proofs);
-        if !proof.has_failed
-            && proofs
+    /// Appends a verification. An object takes one.
+    pub fn verification(&mut self, verification: Verification, checksums: Checksums) {
+        let (object, verifications) = (self.number(), &mut self.open.verifications);
+        if !verification.has_failed
+            && verifications
                 .iter()
                 .rev()
                 .nth(1)
-                .is_some_and(|it| it.full_backup == proof.full_backup)
+                .is_some_and(|it| it.full_backup == verification.full_backup)
         {
-            proofs.pop_if(|it| !it.has_failed);
+            verifications.pop_if(|it| !it.has_failed);
         }
-        proofs.push(Proof { object, ..proof });
+        verifications.push(Verification { object, ..verification });
         self.open.checksums = Some(checksums);
     }
 
@@ -348,7 +348,7 @@ impl Writer {
     pub fn forget_before(&mut self, kept: u64) {
         let index = &mut self.open;
         index.windows.retain(|it| it.full_backup >= kept);
-        index.proofs.retain(|it| it.full_backup >= kept);
+        index.verifications.retain(|it| it.full_backup >= kept);
         index
             .deletions
             .retain(|it| it.before.is_none_or(|point| point.object >= kept));

@@ -77,8 +77,8 @@ pub struct Settings {
     pub store_every_us: u64,
     /// The least time between two looks at the list of objects, for old and for bad ones.
     pub tidy_every_us: u64,
-    /// The least and the greatest time between two proofs of one full backup; `None` = there are no proofs.
-    pub prove_every_us: Option<(u64, u64)>,
+    /// The least and the greatest time between two verifications of one full backup; `None` = there are no verifications.
+    pub verify_every_us: Option<(u64, u64)>,
     /// An object is full with so many bytes, before compression.
     pub object_bytes: usize,
     /// Bytes of a page.
@@ -99,7 +99,7 @@ impl Settings {
             point_every_us: 1_000_000,
             store_every_us: 7_500_000,
             tidy_every_us: 10_000_000,
-            prove_every_us: Some((30_000_000, DAY_MS * 1_000)),
+            verify_every_us: Some((30_000_000, DAY_MS * 1_000)),
             object_bytes: 8 << 20,
             page_bytes: 1 << 20,
             entries_bytes: 2 << 20,
@@ -164,7 +164,7 @@ pub struct LogShipper {
     metrics: LogShipperMetrics,
     /// The states behind the last consistent point of which the archive has something.
     seen: Seen,
-    /// Pages come from followers, since leaders have more to do. After a fork or a failed proof, a follower may be the cause.
+    /// Pages come from followers, since leaders have more to do. After a fork or a failed verification, a follower may be the cause.
     trusts_followers: bool,
     upkeep: Upkeep,
     reports: deletions::Reports,
@@ -286,12 +286,12 @@ impl LogShipper {
                 .filter(|it| it.first_ms <= newest_ms)
                 .map(|it| (it.first_ms, it.last_ms)),
         );
-        let mut proofs = self.sink.writer.index().proofs.iter();
+        let mut verifications = self.sink.writer.index().verifications.iter();
         StoredPoints {
             target: self.archive.name().to_owned(),
             oldest_ms: runs.first().map_or(0, |it| it.0.max(promised_ms)),
             newest_ms,
-            proof: proofs
+            verification: verifications
                 .rfind(|it| !it.has_failed && is_sound(it.full_backup))
                 .copied(),
             gaps: runs
@@ -373,7 +373,7 @@ impl LogShipper {
         self.world
             .sleep(due_us.saturating_sub(self.world.now_us()))
             .await;
-        let pins = self.wants_proof();
+        let pins = self.wants_verification();
         let consistent_point = self.take_consistent_point(pins).await?;
         self.read_entries(consistent_point).await?;
         if bugs::active(Bug::PageAfterPoint) {
@@ -385,7 +385,7 @@ impl LogShipper {
         }
         let is_first = is_point && self.metrics.points == 1;
         if is_point && pins {
-            self.begin_proof().await?;
+            self.begin_verification().await?;
         } else if is_first || is_point && hurry || self.world.now_us() >= self.due.store_us {
             self.store().await?;
         }
@@ -543,7 +543,7 @@ impl LogShipper {
 
     /// Makes the last consistent point a restore point, if it is one. Ends and begins full backups.
     fn end_step(&mut self, pins: bool) -> Result<bool, Error> {
-        let (is_proving, time_ms) = (pins || self.is_proving(), self.sink.writer.uptime_ms());
+        let (is_verifying, time_ms) = (pins || self.is_verifying(), self.sink.writer.uptime_ms());
         let full_backups = &mut self.full_backups;
         full_backups.other_bytes += std::mem::take(&mut self.sink.bytes);
         if full_backups.next_full_backup != 0 && self.unread.is_empty() {
@@ -561,7 +561,7 @@ impl LogShipper {
         }
         self.sink.point(&self.consistent_point, full_backups.full_backup)?;
         self.metrics.points += 1;
-        if let Some(keep_ms) = self.settings.keep_ms.filter(|_| !is_proving) {
+        if let Some(keep_ms) = self.settings.keep_ms.filter(|_| !is_verifying) {
             let is_old = time_ms >= full_backups.full_backup_ms + keep_ms.min(7 * DAY_MS);
             let is_outweighed = full_backups.other_bytes
                 > full_backups

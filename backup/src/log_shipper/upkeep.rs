@@ -1,16 +1,16 @@
-//! What a log shipper does for its archive beside its steps: it looks for damage, removes old objects, and proves points.
+//! What a log shipper does for its archive beside its steps: it looks for damage, removes old objects, and verifies points.
 //!
-//! A *proof* compares a new point with [checksums] that the leaders compute from their state at its consistent point. It reads every object that the
+//! A *verification* compares a new point with [checksums] that the leaders compute from their state at its consistent point. It reads every object that the
 //! point needs, and some older ones. Each full backup and each log shipper begins with one.
 //!
-//! Invariant (nothing-builds-on-damage): once a bad object, a failed proof or a fork is known, the next point has a new full backup.
+//! Invariant (nothing-builds-on-damage): once a bad object, a failed verification or a fork is known, the next point has a new full backup.
 
 use super::consistent_point::descriptor;
 use super::{failure, sink, LogShipper, DAY_MS};
-use crate::archive::contents::{is_sound, proofs_of, unpruned};
+use crate::archive::contents::{is_sound, verifications_of, unpruned};
 use crate::archive::{Archive, DAMAGED, REPLACED};
 use crate::outside::{persist, Source, World};
-use crate::pb::{answer, question, Checksums, Led, Object, Proof, ReadSums};
+use crate::pb::{answer, question, Checksums, Led, Object, Verification, ReadSums};
 use crate::spans::span;
 use crate::{checksums, time_text, Error};
 use bytes::Bytes;
@@ -27,9 +27,9 @@ use std::task::{Context, Poll};
 /// The pause between two listings grows by this for each object, up to five minutes, µs.
 const LISTING_US: (u64, u64) = (5_000, 300_000_000);
 
-/// A proof in the background reads the archive at this rate at most, bytes a second.
+/// A verification in the background reads the archive at this rate at most, bytes a second.
 const READ_RATE: u64 = 32 << 20;
-/// The pause between two proofs lasts 1 µs for each byte, and this for each object.
+/// The pause between two verifications lasts 1 µs for each byte, and this for each object.
 const OBJECT_US: u64 = 500_000;
 
 /// Retention reads for so long after one listing, µs. A step whose object was refused waits for that.
@@ -38,7 +38,7 @@ const READ_BACK_US: u64 = 10_000_000;
 /// An earlier log shipper may have removed objects by an uptime that was so far ahead, ms.
 const UPTIME_SLACK_MS: u64 = 60_000;
 
-/// A consistent point with more keys in the locks of committed transactions gets no proof.
+/// A consistent point with more keys in the locks of committed transactions gets no verification.
 const LEFT_OUT_MAX: usize = 100_000;
 
 type Task<T> = MaybeDone<LocalBoxFuture<'static, Result<T, Error>>>;
@@ -50,7 +50,7 @@ type Fault = (u64, String);
 pub(super) struct Tasks {
     tidying: Task<Tidied>,
     /// Also yields an older object that can't be read.
-    proving: Task<(Proof, Checksums, Option<Fault>)>,
+    verifying: Task<(Verification, Checksums, Option<Fault>)>,
     /// Stores stand still for the log shipper, so its thread must decode no object.
     pub is_paused: bool,
 }
@@ -60,21 +60,21 @@ pub(super) struct Tasks {
 pub(super) struct Upkeep {
     pub tasks: Rc<RefCell<Tasks>>,
     tidy_us: u64,
-    prove_us: u64,
+    verify_us: u64,
     /// The first object of the last listing.
     oldest: u64,
     read_back: ReadBack,
-    /// When the last proof began, and its full backup.
+    /// When the last verification began, and its full backup.
     began: (u64, u64),
-    /// Proofs in a row that have found a fault.
+    /// Verifications in a row that have found a fault.
     failures: u32,
     /// The full backups that have lost points.
     pub unsound: BTreeSet<u64>,
     /// Why old objects are still there.
     tidy_error: Option<Error>,
-    /// How many proofs in a row could not be made, and the last reason.
-    proof_error: Option<(u32, Error)>,
-    /// Why the last full backup was given up, until a later one is proven.
+    /// How many verifications in a row could not be made, and the last reason.
+    verification_error: Option<(u32, Error)>,
+    /// Why the last full backup was given up, until a later one is verified.
     given_up: Option<String>,
     /// As [`LogShipper::take_incident`].
     pub incident: Option<String>,
@@ -135,7 +135,7 @@ impl Default for Tasks {
     fn default() -> Tasks {
         Tasks {
             tidying: MaybeDone::Gone,
-            proving: MaybeDone::Gone,
+            verifying: MaybeDone::Gone,
             is_paused: false,
         }
     }
@@ -153,28 +153,28 @@ impl Tasks {
         if !self.is_paused {
             let _ = (
                 poll(&mut self.tidying, context),
-                poll(&mut self.proving, context),
+                poll(&mut self.verifying, context),
             );
         }
     }
 }
 
 impl LogShipper {
-    /// Why a full backup was given up, until the next one is proven. Or why no proof can be made, or old objects are not removed.
+    /// Why a full backup was given up, until the next one is verified. Or why no verification can be made, or old objects are not removed.
     pub fn trouble(&self) -> Option<String> {
         let upkeep = &self.upkeep;
-        // Each restart of a store may cost one proof.
-        let lasting = upkeep.proof_error.as_ref().filter(|it| it.0 > 1);
-        let unproven = lasting.map(|it| format!("no restore point can be proven: {}", it.1));
+        // Each restart of a store may cost one verification.
+        let lasting = upkeep.verification_error.as_ref().filter(|it| it.0 > 1);
+        let unverified = lasting.map(|it| format!("no restore point can be verified: {}", it.1));
         let untidy = upkeep.tidy_error.as_ref().map(Error::to_string);
-        upkeep.given_up.clone().or(unproven).or(untidy)
+        upkeep.given_up.clone().or(unverified).or(untidy)
     }
 
-    /// Waits for the proof that the last step has begun, and stores it. For a log shipper that ends at its first point.
-    pub async fn await_proof(&mut self) -> Result<(), Error> {
-        poll_fn(|context| poll(&mut self.upkeep.tasks.borrow_mut().proving, context)).await;
-        let taken = self.take_proof();
-        self.upkeep.prove_us = 0;
+    /// Waits for the verification that the last step has begun, and stores it. For a log shipper that ends at its first point.
+    pub async fn await_verification(&mut self) -> Result<(), Error> {
+        poll_fn(|context| poll(&mut self.upkeep.tasks.borrow_mut().verifying, context)).await;
+        let taken = self.take_verification();
+        self.upkeep.verify_us = 0;
         taken.ok_or_else(|| Error::Cluster("a large transaction is being committed".into()))??;
         self.store().await?;
         self.upkeep
@@ -189,15 +189,15 @@ impl LogShipper {
         poll_fn(|context| poll(&mut self.upkeep.tasks.borrow_mut().tidying, context)).await
     }
 
-    pub(super) fn is_proving(&self) -> bool {
-        !matches!(self.upkeep.tasks.borrow().proving, MaybeDone::Gone)
+    pub(super) fn is_verifying(&self) -> bool {
+        !matches!(self.upkeep.tasks.borrow().verifying, MaybeDone::Gone)
     }
 
     /// Takes the results of the tasks, and begins a listing if one is due. The target `may_be_full` if it has refused an object.
     pub(super) fn keep_up(&mut self, may_be_full: bool) {
-        if let Some(taken) = self.take_proof() {
-            let before = self.upkeep.proof_error.take().map_or(0, |it| it.0);
-            self.upkeep.proof_error = taken.err().map(|error| (before + 1, error));
+        if let Some(taken) = self.take_verification() {
+            let before = self.upkeep.verification_error.take().map_or(0, |it| it.0);
+            self.upkeep.verification_error = taken.err().map(|error| (before + 1, error));
         }
         let (tasks, now_us) = (self.upkeep.tasks.clone(), self.world.now_us());
         let tidying = &mut tasks.borrow_mut().tidying;
@@ -291,25 +291,25 @@ impl LogShipper {
         self.gaps.add(sink::in_memory());
     }
 
-    /// Whether the next consistent point, if it is a point, is to be proven.
-    pub(super) fn wants_proof(&self) -> bool {
+    /// Whether the next consistent point, if it is a point, is to be verified.
+    pub(super) fn wants_verification(&self) -> bool {
         let (full_backups, upkeep) = (&self.full_backups, &self.upkeep);
         let is_complete = full_backups.next_full_backup != 0 && self.unread.is_empty();
         // A fault that lasts must not have the cluster read all its data without a pause.
         let is_new =
             (is_complete || full_backups.full_backup != upkeep.began.1) && upkeep.failures < 2;
-        let is_free = self.settings.prove_every_us.is_some() && !self.is_proving();
+        let is_free = self.settings.verify_every_us.is_some() && !self.is_verifying();
         let may_be_point = self.gaps.is_empty() && !self.consistent_point.ranges.is_empty();
-        is_free && may_be_point && (is_new || self.world.now_us() >= upkeep.prove_us)
+        is_free && may_be_point && (is_new || self.world.now_us() >= upkeep.verify_us)
     }
 
-    /// Stores the point that was just made, whose consistent point has pinned the leaders' states, and begins its proof.
-    pub(super) async fn begin_proof(&mut self) -> Result<(), Error> {
-        let proof = Proof {
+    /// Stores the point that was just made, whose consistent point has pinned the leaders' states, and begins its verification.
+    pub(super) async fn begin_verification(&mut self) -> Result<(), Error> {
+        let verification = Verification {
             full_backup: self.full_backups.full_backup,
             end: Some(self.sink.writer.position()),
             time_ms: self.newest_ms(),
-            ..Proof::default()
+            ..Verification::default()
         };
         let locked = self.sink.committed()?;
         self.store().await?;
@@ -337,42 +337,42 @@ impl LogShipper {
                 add(&mut sums.sums, &part);
             }
             let pace = (!is_urgent).then_some((&*world, READ_RATE));
-            let proof = checksums::compare(&archive, proof, &sums, pace).await?;
-            let older = if is_urgent || proof.has_failed {
+            let verification = checksums::compare(&archive, verification, &sums, pace).await?;
+            let older = if is_urgent || verification.has_failed {
                 None
             } else {
-                scrub(&archive, &*world, &index, proof).await
+                scrub(&archive, &*world, &index, verification).await
             };
-            Ok((proof, sums, older))
+            Ok((verification, sums, older))
         };
-        self.upkeep.began = (self.world.now_us(), proof.full_backup);
-        self.upkeep.tasks.borrow_mut().proving = maybe_done(work.boxed_local());
+        self.upkeep.began = (self.world.now_us(), verification.full_backup);
+        self.upkeep.tasks.borrow_mut().verifying = maybe_done(work.boxed_local());
         Ok(())
     }
 
-    /// Takes the result of a proof, if one has ended. The error says why it could not be made.
-    fn take_proof(&mut self) -> Option<Result<(), Error>> {
-        let result = Pin::new(&mut self.upkeep.tasks.borrow_mut().proving).take_output()?;
-        let (now_us, (least_us, most_us)) = (self.world.now_us(), self.settings.prove_every_us?);
+    /// Takes the result of a verification, if one has ended. The error says why it could not be made.
+    fn take_verification(&mut self) -> Option<Result<(), Error>> {
+        let result = Pin::new(&mut self.upkeep.tasks.borrow_mut().verifying).take_output()?;
+        let (now_us, (least_us, most_us)) = (self.world.now_us(), self.settings.verify_every_us?);
         let objects = self.sink.writer.number() - self.oldest_needed();
         let pause_us = self.full_backups.full_backup_bytes
             + self.full_backups.other_bytes
             + objects * OBJECT_US;
-        self.upkeep.prove_us = now_us + pause_us.clamp(least_us, most_us);
+        self.upkeep.verify_us = now_us + pause_us.clamp(least_us, most_us);
         match result {
-            Ok((proof, sums, older)) => {
-                self.sink.writer.proof(proof, sums);
+            Ok((verification, sums, older)) => {
+                self.sink.writer.verification(verification, sums);
                 self.due.store_us = 0;
                 older.into_iter().for_each(|fault| self.heed(fault));
-                match (proof.full_backup == self.oldest_needed(), proof.has_failed) {
+                match (verification.full_backup == self.oldest_needed(), verification.has_failed) {
                     (true, false) => (self.upkeep.failures, self.upkeep.given_up) = (0, None),
                     (true, true) => {
                         (self.upkeep.failures, self.trusts_followers) =
                             (self.upkeep.failures + 1, false);
-                        self.upkeep.unsound.insert(proof.full_backup);
+                        self.upkeep.unsound.insert(verification.full_backup);
                         self.begin_anew(format!(
                             "the point of {} differs from the cluster's checksums",
-                            time_text(proof.time_ms)
+                            time_text(verification.time_ms)
                         ));
                     }
                     // The next listing finds what that means for an older full backup.
@@ -384,7 +384,7 @@ impl LogShipper {
                 self.heed((number, fault));
             }
             Err(error) => {
-                self.upkeep.prove_us = now_us + (now_us - self.upkeep.began.0).max(least_us / 6);
+                self.upkeep.verify_us = now_us + (now_us - self.upkeep.began.0).max(least_us / 6);
                 return Some(Err(error));
             }
         }
@@ -413,9 +413,9 @@ async fn tidy(
     let oldest = unpruned(&index, &listing).find(|_| !listing.is_empty());
     let (mut kept, mut is_unfinished) = (oldest.map_or(0, |it| it.full_backup), false);
     if let Some(first) = wanted.filter(|first| *first > kept) {
-        // sound-full-backup-stays: its proof may be days old.
-        let proven = proofs_of(&index, first).find_map(|it| it.end);
-        let last = proven.map_or(first, |it| it.object);
+        // sound-full-backup-stays: its verification may be days old.
+        let verified = verifications_of(&index, first).find_map(|it| it.end);
+        let last = verified.map_or(first, |it| it.object);
         if std::mem::replace(&mut read_back.full_backup, first) != first {
             (read_back.next, read_back.previous) = (first, None);
         }
@@ -445,17 +445,17 @@ async fn tidy(
     })
 }
 
-/// Reads about as many objects of older full backups as `proof` has read, from a random one on. Returns one that is bad.
+/// Reads about as many objects of older full backups as `verification` has read, from a random one on. Returns one that is bad.
 async fn scrub(
     archive: &Archive,
     world: &dyn World,
     index: &Object,
-    proof: Proof,
+    verification: Verification,
 ) -> Option<Fault> {
     let (oldest, mut read_back) = (index.windows.first()?.full_backup, ReadBack::default());
-    let first = oldest + (world.random() as u64).checked_rem(proof.full_backup - oldest)?;
-    let count = proof.end?.object - proof.full_backup + 16;
-    for number in (first..proof.full_backup)
+    let first = oldest + (world.random() as u64).checked_rem(verification.full_backup - oldest)?;
+    let count = verification.end?.object - verification.full_backup + 16;
+    for number in (first..verification.full_backup)
         .chain(oldest..first)
         .take(count as usize)
     {

@@ -149,12 +149,12 @@ async fn catch_up(
                     .read(*last)
                     .await?
                     .object
-                    .proofs
+                    .verifications
                     .last()
                     .is_some_and(|it| it.has_failed);
                 next = Some(archive.point(&listing, None).await?).filter(|_| !is_in_doubt);
             }
-            // A load from the start of a full backup, or after a failed proof, is checked as any restore is.
+            // A load from the start of a full backup, or after a failed verification, is checked as any restore is.
             let found = match next.filter(|it| it.start.object <= end.object) {
                 Some(point) => (point, listing.clone()),
                 None => find(site, archive, None).await?,

@@ -6,7 +6,7 @@ use crate::ctl::args::{ClusterArgs, CTL_EXIT};
 use crate::ctl::table::{bytes, duration, table};
 use crate::terminal::{output, Invalid};
 use futures::future::join_all;
-use rangekv_backup::archive::contents::{proofs_of, Contents};
+use rangekv_backup::archive::contents::{verifications_of, Contents};
 use rangekv_backup::archive::writer::GAP_MS;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::outside::{Progress, Source};
@@ -156,12 +156,12 @@ async fn ask_all(
     join_all(description.stores.iter().map(ask)).await
 }
 
-/// Reads the whole cluster into `archive`, up to a restore point, which it `proves` if asked. `progress` hears the bytes that are read,
+/// Reads the whole cluster into `archive`, up to a restore point, which it `verifies` if asked. `progress` hears the bytes that are read,
 /// and about how many there are.
 pub(crate) async fn back_up(
     remote: Rc<Remote>,
     archive: Rc<Archive>,
-    proves: bool,
+    verifies: bool,
     progress: Progress<'_>,
 ) -> Result<LogShipper, Error> {
     let description = log_shipper::describe(&*remote).await?;
@@ -175,14 +175,14 @@ pub(crate) async fn back_up(
         "`rangekv backup create` (process {})",
         std::process::id()
     ));
-    settings.prove_every_us.take_if(|_| !proves);
+    settings.verify_every_us.take_if(|_| !verifies);
     let mut log_shipper = LogShipper::open(remote, archive, Rc::new(Process), settings).await?;
     let (mut worked, mut has_point) = (Instant::now(), false);
     loop {
         let mut stepped = log_shipper.step(true).await;
-        if proves && stepped == Ok(true) {
-            stepped = log_shipper.await_proof().await.map(|()| true);
-            // One long proof that is cut off leaves time for another.
+        if verifies && stepped == Ok(true) {
+            stepped = log_shipper.await_verification().await.map(|()| true);
+            // One long verification that is cut off leaves time for another.
             if !std::mem::replace(&mut has_point, true) {
                 worked = Instant::now();
             }
@@ -221,7 +221,7 @@ async fn continuous(remote: &Remote, is_wanted: bool) -> Result<ContinuousBackup
     site.persist(ask).await
 }
 
-/// Has the continuous backup make a full backup, and waits until that is proven.
+/// Has the continuous backup make a full backup, and waits until that is verified.
 async fn renew(remote: &Remote, display: &Display) -> Result<Report, Error> {
     let mut record = continuous(remote, true).await?;
     let (wanted, mut stored) = (
@@ -232,13 +232,13 @@ async fn renew(remote: &Remote, display: &Display) -> Result<Report, Error> {
         let points = record.points.ok_or_else(|| {
             Error::Refused("the cluster has no continuous backup: name a target with --to".into())
         })?;
-        if let Some(proof) = points.proof.filter(|it| it.full_backup >= wanted) {
-            let (target, time) = (points.target, time_text(proof.time_ms));
+        if let Some(verification) = points.verification.filter(|it| it.full_backup >= wanted) {
+            let (target, time) = (points.target, time_text(verification.time_ms));
             return Ok((
                 format!(
                     "the continuous backup to {target} has a new full backup\nrestore point {time}"
                 ),
-                json!({ "target": target, "point": time, "point_ms": proof.time_ms }),
+                json!({ "target": target, "point": time, "point_ms": verification.time_ms }),
             ));
         }
         if record.last_object != stored.0 {
@@ -373,8 +373,8 @@ fn contents_report(from: &Location, contents: &Contents) -> Report {
         .iter()
         .rev()
         .filter(|it| !contents.faults.contains_key(&it.full_backup));
-    let proven = sound.find_map(|it| proofs_of(index, it.full_backup).last());
-    text.extend(proven.map(|it| {
+    let verified = sound.find_map(|it| verifications_of(index, it.full_backup).last());
+    text.extend(verified.map(|it| {
         format!(
             " That of {} has matched the cluster's checksums, in {} % of its keys.",
             time_text(it.time_ms),
@@ -399,7 +399,7 @@ fn contents_report(from: &Location, contents: &Contents) -> Report {
     };
     let json = json!({
         "target": from.to_string(), "cluster": cluster, "objects": objects, "bytes": size,
-        "windows": runs.iter().map(window).collect::<Json>(), "proven": proven.map(|it| time_text(it.time_ms)), "faults": lost,
+        "windows": runs.iter().map(window).collect::<Json>(), "proven": verified.map(|it| time_text(it.time_ms)), "faults": lost,
     });
     (text, json)
 }
@@ -437,7 +437,7 @@ async fn prune(common: &CommonArgs, from: &Location, keep: Duration) -> Result<R
     json["removed"] = json!({ "objects": objects, "bytes": size });
     let text = match objects {
         0 => format!(
-            "removed nothing: the points from {} on need the oldest proven full backup",
+            "removed nothing: the points from {} on need the oldest verified full backup",
             time_text(from_ms)
         ),
         _ => format!("removed {objects} objects, {}", bytes(size)),

@@ -223,13 +223,13 @@ fn backups(status: &Status, names: &Names) -> String {
             ),
             None => format!("no restore point after {age}\n"),
         };
-        text += &match backup.proven_ms {
+        text += &match backup.verified_ms {
             Some(_) => format!(
-                "the newest point was last proven {} ago: all its objects were read, and {} % of its keys compared with the cluster\n",
-                duration(backup.proof_age_ms),
-                backup.proven_percent
+                "the newest point was last verified {} ago: all its objects were read, and {} % of its keys compared with the cluster\n",
+                duration(backup.verification_age_ms),
+                backup.verified_percent
             ),
-            None => "no restore point is proven yet\n".into(),
+            None => "no restore point is verified yet\n".into(),
         };
     }
     for restore in &status.restores {

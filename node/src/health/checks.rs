@@ -169,7 +169,7 @@ checks! {
         "in the last day the archive was found damaged or wrong, or the cluster's history has forked",
         "nothing. The cluster begins a new full backup if it needs one",
         "find the cause. `rangekv backup list` shows which points are left";
-    BACKUP_UNPROVEN = "backup-unproven", Warning,
+    BACKUP_UNVERIFIED = "backup-unproven", Warning,
         "no point of the continuous backup was compared with the cluster's checksums for three days",
         "nothing, but old objects are not removed",
         "see to it that stores keep running and that the target can be read, then `rangekv backup create`";

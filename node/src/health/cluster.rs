@@ -1,7 +1,7 @@
 //! Judges the cluster as a whole: a pure function from [`Facts`] to findings.
 
 use super::checks::{
-    BACKUP_FAILING, BACKUP_INCIDENT, BACKUP_OLD, BACKUP_UNPROVEN, CLOCK, CLOSED, IMPORT_FAILING,
+    BACKUP_FAILING, BACKUP_INCIDENT, BACKUP_OLD, BACKUP_UNVERIFIED, CLOCK, CLOSED, IMPORT_FAILING,
     NO_BACKUP, NO_LEADER, NO_MAJORITY, NO_PLACEMENT_DRIVER, ONE_FAILURE_LEFT, REPLICA_REPLACED,
     REPLICA_WRONG, RESTORE_ABANDONED, STANDBY_BEHIND, STORE_DOWN, UNDER_REPLICATED, WORKER_STUCK,
     ZONE_AT_RISK,
@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 const CONTINUOUS_AGE_MAX_MS: u64 = 120_000;
 /// and of single backups, which are taken to be daily.
 const SINGLE_AGE_MAX_MS: u64 = 26 * 3_600_000;
-/// Proofs are a day apart at most, and may take hours.
-const PROOF_AGE_MAX_MS: u64 = 72 * 3_600_000;
+/// Verifications are a day apart at most, and may take hours.
+const VERIFICATION_AGE_MAX_MS: u64 = 72 * 3_600_000;
 
 /// The process of a restore notes its progress far more often.
 const ABANDONED_AFTER_MS: u64 = 60_000;
@@ -234,12 +234,12 @@ fn of_backups(status: &Status) -> Vec<Finding> {
                 .as_ref()
                 .map(|it| BACKUP_INCIDENT.of_cluster(it)),
         );
-        if backup.store.is_some() && backup.proof_age_ms > PROOF_AGE_MAX_MS {
+        if backup.store.is_some() && backup.verification_age_ms > VERIFICATION_AGE_MAX_MS {
             let text = format!(
-                "no restore point was proven for {}",
-                duration(backup.proof_age_ms)
+                "no restore point was verified for {}",
+                duration(backup.verification_age_ms)
             );
-            found.push(BACKUP_UNPROVEN.of_cluster(text));
+            found.push(BACKUP_UNVERIFIED.of_cluster(text));
         }
     } else if status.placement_leader.is_some() {
         // Only range 1 knows for sure.

@@ -235,12 +235,12 @@ fn backups_that_are_missing_old_or_failing() {
         "backup-failing: the backup fails: access denied",
     ];
     assert_eq!(aged(Some(1), 180_000, Some("access denied")), expected);
-    let unproven = BackupInfo {
+    let unverified = BackupInfo {
         store: Some(1),
-        proof_age_ms: 73 * HOUR_MS,
+        verification_age_ms: 73 * HOUR_MS,
         ..BackupInfo::default()
     };
-    assert!(shown(3, |status, _| status.backup = Some(unproven))[0].starts_with("backup-unproven"));
+    assert!(shown(3, |status, _| status.backup = Some(unverified))[0].starts_with("backup-unproven"));
 }
 
 /// The findings after each of `count` samples, as `NAME: TEXT; …`. `change` makes a sample from its number and the one before.

@@ -285,8 +285,8 @@ pub fn backup_info(node: &Node) -> Option<BackupInfo> {
     let points = status
         .newest()
         .or(continuous.and_then(|it| it.points.as_ref()))?;
-    let proven_ms = points
-        .proof
+    let verified_ms = points
+        .verification
         .map(|it| it.time_ms)
         .or(continuous.map(|it| it.since_ms));
     Some(BackupInfo {
@@ -295,9 +295,9 @@ pub fn backup_info(node: &Node) -> Option<BackupInfo> {
         oldest_ms: Some(points.oldest_ms).filter(|ms| *ms != 0),
         newest_ms: Some(points.newest_ms).filter(|ms| *ms != 0),
         age_ms,
-        proven_ms: points.proof.map(|it| it.time_ms),
-        proven_percent: points.proof.map_or(0, |it| it.percent),
-        proof_age_ms: proven_ms.map_or(age_ms, |ms| node.time_ms().abs_diff(ms)),
+        verified_ms: points.verification.map(|it| it.time_ms),
+        verified_percent: points.verification.map_or(0, |it| it.percent),
+        verification_age_ms: verified_ms.map_or(age_ms, |ms| node.time_ms().abs_diff(ms)),
         incident: continuous
             .filter(|it| node.time_ms().abs_diff(it.incident_ms) < INCIDENT_SHOWN_MS)
             .map(|it| it.incident.clone()),

@@ -458,11 +458,14 @@ pub struct BackupInfo {
     /// Since that point, or since the first backup began.
     pub age_ms: u64,
     /// The last point that was read back, and has matched the cluster's checksums.
-    pub proven_ms: Option<u64>,
+    #[serde(rename = "proven_ms")]
+    pub verified_ms: Option<u64>,
     /// The share of its keys that was compared.
-    pub proven_percent: u32,
+    #[serde(rename = "proven_percent")]
+    pub verified_percent: u32,
     /// Since that point, or since the first backup began.
-    pub proof_age_ms: u64,
+    #[serde(rename = "proof_age_ms")]
+    pub verification_age_ms: u64,
     /// Why restore points were lost in the last day, or the history has forked.
     pub incident: Option<String>,
     /// Why the continuous backup does not do all of its work.

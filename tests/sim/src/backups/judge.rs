@@ -10,7 +10,7 @@ use crate::workloads::workload::KeyKind;
 use bytes::Bytes;
 use futures::executor::block_on;
 use futures::FutureExt;
-use rangekv_backup::archive::contents::proofs_of;
+use rangekv_backup::archive::contents::verifications_of;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::replay::{Mapping, Replay};
 use rangekv_backup::{verify, Error};
@@ -55,7 +55,7 @@ pub(super) fn next_keys(shared: &Shared) -> &'static str {
     shared.used_keys
 }
 
-/// Checks that the newest point has a true date from `from_ms` on, is found by that, and is proven. All listed points must be restorable.
+/// Checks that the newest point has a true date from `from_ms` on, is found by that, and is verified. All listed points must be restorable.
 pub(super) fn has_point_after(shared: &Shared, from_ms: u64) -> Result<(), Error> {
     let (shared, fail) = (shared.borrow(), |why: String| Err(Error::Refused(why)));
     // A rival may have been the last to start, with fewer keys than the log shipper.
@@ -69,11 +69,11 @@ pub(super) fn has_point_after(shared: &Shared, from_ms: u64) -> Result<(), Error
     );
     let contents = block_on(archive.contents())?;
     let newest = contents.windows.last().copied().unwrap_or_default();
-    let is_proven = proofs_of(&contents.newest.object, newest.full_backup)
+    let is_verified = verifications_of(&contents.newest.object, newest.full_backup)
         .next()
         .is_some();
-    if !is_proven || !(from_ms..EPOCH_MS + JUMP_MS).contains(&newest.last_ms) {
-        return fail(format!("the last is {newest:?}, and proven: {is_proven}"));
+    if !is_verified || !(from_ms..EPOCH_MS + JUMP_MS).contains(&newest.last_ms) {
+        return fail(format!("the last is {newest:?}, and verified: {is_verified}"));
     }
     block_on(verify::verify(&archive, &|_, _| {}))?;
     let (found, _) = block_on(archive.checked_point(Some(newest.last_ms + 1)))?;

@@ -124,7 +124,7 @@ fn draw_settings(seed: u64) -> Settings {
         entries_bytes: log_uniform(rng, 300, 30_000),
         full_backup_after_bytes: log_uniform(rng, 500, 100_000),
         tidy_every_us: 2_000_000,
-        prove_every_us: Some((1_000_000, 2_000_000)),
+        verify_every_us: Some((1_000_000, 2_000_000)),
         ..Settings::continuous(String::new(), keep_ms)
     };
     // A regular full backup would heal the archive even if the log shipper ignored the harm.
@@ -236,7 +236,7 @@ impl Cluster {
         self.run_backups();
     }
 
-    /// Waits for a restore point of the healthy cluster whose full backup is proven, and stops the backup.
+    /// Waits for a restore point of the healthy cluster whose full backup is verified, and stops the backup.
     pub(crate) fn end_backups(&mut self) -> Result<(), String> {
         let Some(shared) = self.backups.as_ref().map(|it| it.shared.clone()) else {
             return Ok(());

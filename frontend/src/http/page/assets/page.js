@@ -93,7 +93,7 @@ function drawVerdict() {
   }
   const { backup } = cluster;
   if (backup?.newest_ms) more.push(`${backup.target} has restore points from ${moment(backup.oldest_ms)} to ${moment(backup.newest_ms)}.`);
-  if (backup?.proven_ms) more.push(`It was last proven ${age(backup.proof_age_ms)} ago.`);
+  if (backup?.proven_ms) more.push(`It was last verified ${age(backup.proof_age_ms)} ago.`);
   say(at("verdict"), text);
   set(at("verdict"), "data-tone", tone);
   say(at("verdict-more"), more.join(" "));

@@ -13,7 +13,7 @@ use rangekv_proto::backup::{
 };
 use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::{ClusterVersion, RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId};
-use rangekv_store::payload::history_after;
+use rangekv_store::payload::timeline_hash_after;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -57,13 +57,13 @@ impl Source for Store {
                     })
                         .into(),
                 );
-                let history = log
+                let timeline = log
                     .iter()
-                    .fold(1, |hash, it| history_after(hash, it.term, &it.payload));
+                    .fold(1, |hash, it| timeline_hash_after(hash, it.term, &it.payload));
                 let applied = Some(LogPosition {
                     index,
                     term,
-                    history,
+                    timeline,
                 });
                 answer::Kind::Held(Held {
                     replicas: vec![ReplicaTerm { replica: 1, term }],

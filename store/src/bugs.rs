@@ -142,7 +142,7 @@ rangekv_proto::declare_bugs! {
         LostRaceIgnored = "lost_race_ignored",
         /// Retention removes the full backup of the oldest restore points that it keeps.
         BaseRemovedEarly = "base_removed_early",
-        /// A log shipper goes on behind the entries of another history.
+        /// A log shipper goes on behind the entries of another timeline.
         ForkIgnored = "fork_ignored",
         /// New restore points build on a damaged object.
         DamageIgnored = "damage_ignored",

@@ -86,8 +86,8 @@ impl Pinned {
         let rest = checksum.add_span(state, &meta::spans(&span).data, bytes_max)?;
         span.end = rest.clone().unwrap_or(span.end);
         checksum.add_span(state, &meta::spans(&span).locks, u64::MAX)?;
-        // A replica with another history would make each backup that reads it begin anew.
-        checksum.hash ^= u128::from(self.applied.history);
+        // A replica with another timeline would make each backup that reads it begin anew.
+        checksum.hash ^= u128::from(self.applied.timeline);
         Ok((checksum, rest))
     }
 }

@@ -43,8 +43,8 @@ pub struct Applied {
     pub term: u64,
     /// The range's clock: the latest time at which it has written, ms since the Unix epoch.
     pub clock_ms: u64,
-    /// The [history hash](crate::payload::history_after) of the log up to `index`.
-    pub history: u64,
+    /// The [timeline hash](crate::payload::timeline_hash_after) of the log up to `index`.
+    pub timeline: u64,
 }
 
 impl From<Applied> for rangekv_proto::backup::LogPosition {
@@ -52,20 +52,20 @@ impl From<Applied> for rangekv_proto::backup::LogPosition {
         Self {
             index: applied.index,
             term: applied.term,
-            history: applied.history,
+            timeline: applied.timeline,
         }
     }
 }
 
 impl Applied {
-    /// 24 bytes, or 32 with a history hash.
+    /// 24 bytes, or 32 with a timeline hash.
     pub fn encode(&self) -> Bytes {
         let mut b = BytesMut::with_capacity(32);
         b.put_u64(self.index);
         b.put_u64(self.term);
         b.put_u64(self.clock_ms);
-        if self.history != 0 {
-            b.put_u64(self.history);
+        if self.timeline != 0 {
+            b.put_u64(self.timeline);
         }
         b.freeze()
     }
@@ -78,7 +78,7 @@ impl Applied {
             index: part(0)?,
             term: part(8)?,
             clock_ms: part(16)?,
-            history: part(24).unwrap_or(0),
+            timeline: part(24).unwrap_or(0),
         })
     }
 }

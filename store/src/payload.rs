@@ -226,11 +226,11 @@ pub fn encode_checksum(wanted: &pb::admin_command::Checksum) -> Vec<u8> {
     [vec![CHECKSUM], wanted.encode_to_vec()].concat()
 }
 
-/// The *history hash* of a log after an entry of `term`. A change of members counts as an empty `payload`.
+/// The *timeline hash* of a log after an entry of `term`. A change of members counts as an empty `payload`.
 ///
 /// Index and term name an entry only while no disk goes back in time. The hash also tells apart two logs that have forked. It is 0
 /// until a range's first checksum entry, which no replica of an older release sees. So all replicas have the same. A split passes it on.
-pub fn history_after(before: u64, term: u64, payload: &[u8]) -> u64 {
+pub fn timeline_hash_after(before: u64, term: u64, payload: &[u8]) -> u64 {
     if before == 0 && payload.first() != Some(&CHECKSUM) {
         return 0;
     }

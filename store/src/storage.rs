@@ -48,8 +48,8 @@ pub fn conf_state(d: &RangeDescriptor) -> ConfState {
 pub struct SnapshotData {
     /// The range's clock, see [`crate::meta::Applied`], ms.
     pub clock_ms: u64,
-    /// Its history hash.
-    pub history: u64,
+    /// Its timeline hash.
+    pub timeline: u64,
     /// The range's role in a merge.
     pub merging: Option<Merging>,
     /// Bounds and members.
@@ -57,16 +57,16 @@ pub struct SnapshotData {
 }
 
 impl SnapshotData {
-    /// Clock (u64, big-endian), length and bytes of the merge record, descriptor (protobuf). A history hash comes before the descriptor,
+    /// Clock (u64, big-endian), length and bytes of the merge record, descriptor (protobuf). A timeline hash comes before the descriptor,
     /// behind a byte 0, with which no protobuf begins.
     pub fn encode(&self) -> Bytes {
         let mut b = Vec::with_capacity(64);
         b.put_u64(self.clock_ms);
         let merging = self.merging.as_ref().map(Merging::encode);
         put_bytes(&mut b, &merging.unwrap_or_default());
-        if self.history != 0 {
+        if self.timeline != 0 {
             b.put_u8(0);
-            b.put_u64(self.history);
+            b.put_u64(self.timeline);
         }
         b.extend_from_slice(&self.descriptor.encode());
         b.into()
@@ -80,11 +80,11 @@ impl SnapshotData {
         }
         let clock_ms = bytes.get_u64();
         let merging = get_bytes(&mut bytes).ok()?;
-        let has_history = bytes.len() > 8 && bytes[0] == 0;
-        let history = has_history.then(|| bytes.split_to(9).slice(1..).get_u64());
+        let has_timeline = bytes.len() > 8 && bytes[0] == 0;
+        let timeline = has_timeline.then(|| bytes.split_to(9).slice(1..).get_u64());
         Some(SnapshotData {
             clock_ms,
-            history: history.unwrap_or(0),
+            timeline: timeline.unwrap_or(0),
             merging: if merging.is_empty() {
                 None
             } else {
@@ -420,7 +420,7 @@ impl Storage for GroupStorage {
         }
         let data = SnapshotData {
             clock_ms: shown.clock_ms,
-            history: shown.history,
+            timeline: shown.timeline,
             merging: self.merging.clone(),
             descriptor: descriptor.clone(),
         };

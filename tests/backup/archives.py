@@ -75,7 +75,7 @@ def rollback(cluster):
         cluster.start(node)
     write(cluster, "kept", 400)
     cluster.start(cluster.nodes[2])
-    cluster.recovers_from("another history")
+    cluster.recovers_from("another timeline")
     assert {it["history"] for it in cluster.windows()} == {1, 2} and cluster.restored(f"--at {last}") == before
 
 

@@ -245,7 +245,7 @@ impl Writer {
                 last_ms: time_ms,
                 last_object: number,
                 uptime_ms,
-                history: self.open.history,
+                timeline: self.open.timeline,
             }),
         }
     }
@@ -315,9 +315,9 @@ impl Writer {
         &mut self.open.deletions
     }
 
-    /// Later points belong to a new history.
+    /// Later points belong to a new timeline.
     pub fn fork(&mut self) {
-        self.open.history += 1;
+        self.open.timeline += 1;
     }
 
     /// Notes that an object can't be read. Returns whether that is news.

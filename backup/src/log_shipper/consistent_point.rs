@@ -180,7 +180,7 @@ mod tests {
             applied: Some(LogPosition {
                 index: 9,
                 term: 6,
-                history: 1,
+                timeline: 1,
             }),
             ..Led::default()
         };

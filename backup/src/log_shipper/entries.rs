@@ -6,8 +6,8 @@
 //!   its right half, behind the parent's entries.
 //! - break-makes-a-gap: the keys of a range that can't be followed are a gap. So are those of an absorbed range, whose log is
 //!   gone, and those of a range that `ctl recover` has revived: the archive may have writes that the survivor lacks.
-//! - one-history: a range's entries must lead, by their [hashes](payload::history_after), from the last consistent point to the new one, through each state
-//!   of which the archive has seen something. Otherwise the cluster has gone back in time, and its history has *forked*.
+//! - one-timeline: a range's entries must lead, by their [hashes](payload::timeline_hash_after), from the last consistent point to the new one, through each state
+//!   of which the archive has seen something. Otherwise the cluster has gone back in time, and its timeline has *forked*.
 
 use super::consistent_point::{descriptor, ConsistentPoint};
 use super::spans_of;
@@ -24,14 +24,14 @@ use rangekv_store::bugs::{self, Bug};
 use rangekv_store::payload::{self, Payload};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// States of ranges: the range, the index and the history hash of each.
+/// States of ranges: the range, the index and the timeline hash of each.
 pub(crate) type Seen = BTreeSet<(u64, u64, u64)>;
 
 /// The states of the ranges at a consistent point.
 pub(crate) fn states(consistent_point: &ConsistentPoint) -> impl Iterator<Item = (u64, u64, u64)> + '_ {
     let state = |led: &Led| {
         led.applied
-            .map(|it| (descriptor(led).id.0, it.index, it.history))
+            .map(|it| (descriptor(led).id.0, it.index, it.timeline))
     };
     consistent_point.ranges.iter().filter_map(state)
 }
@@ -53,7 +53,7 @@ pub(crate) struct Logs<'a> {
     cursors: BTreeMap<u64, Cursor<'a>>,
     gaps: Spans,
     seen: &'a Seen,
-    /// A range whose history has forked.
+    /// A range whose timeline has forked.
     pub forked: Option<u64>,
 }
 
@@ -103,7 +103,7 @@ impl<'a> Logs<'a> {
     /// Follows a range from the entry behind `at` on, unless it is absorbed before the new consistent point.
     fn take_up(&mut self, range: u64, at: LogPosition, end: Bytes) {
         // Nothing shows that a log without a hash continues the archive.
-        if at.history == 0 {
+        if at.timeline == 0 {
             return;
         }
         if let Some(goal) = self.unreached.remove(&range) {
@@ -112,7 +112,7 @@ impl<'a> Logs<'a> {
             if self.seen.range(behind).next().is_some() {
                 self.forked = Some(range);
             }
-            self.check_history(range, at);
+            self.check_timeline(range, at);
             let cursor = Cursor {
                 goal,
                 at,
@@ -125,12 +125,12 @@ impl<'a> Logs<'a> {
         }
     }
 
-    /// one-history
-    fn check_history(&mut self, range: u64, at: LogPosition) {
+    /// one-timeline
+    fn check_timeline(&mut self, range: u64, at: LogPosition) {
         let mut seen = self
             .seen
             .range((range, at.index, 0)..=(range, at.index, u64::MAX));
-        if seen.any(|(_, _, history)| *history != at.history) {
+        if seen.any(|(_, _, timeline)| *timeline != at.timeline) {
             self.forked = Some(range);
         }
     }
@@ -214,7 +214,7 @@ impl<'a> Logs<'a> {
                                 cursor.at.index
                             ))
                         })?;
-                        self.check_history(*range, cursor.at);
+                        self.check_timeline(*range, cursor.at);
                     }
                 }
                 found => {
@@ -248,7 +248,7 @@ impl<'a> Logs<'a> {
         cursor.at = LogPosition {
             index: cursor.at.index + 1,
             term: entry.term,
-            history: payload::history_after(cursor.at.history, entry.term, &entry.payload),
+            timeline: payload::timeline_hash_after(cursor.at.timeline, entry.term, &entry.payload),
         };
         if entry.payload.is_empty() {
             return Ok(());

@@ -238,7 +238,7 @@ impl LogShipper {
             seen: full_backups
                 .seen
                 .drain(..)
-                .map(|it| (it.range, it.index, it.history))
+                .map(|it| (it.range, it.index, it.timeline))
                 .collect(),
             full_backups,
             due: Due::default(),
@@ -315,7 +315,7 @@ impl LogShipper {
         self.sink.writer.uptime_ms()
     }
 
-    /// Why restore points were lost, or the history has forked, since the last call.
+    /// Why restore points were lost, or the timeline has forked, since the last call.
     pub fn take_incident(&mut self) -> Option<String> {
         self.upkeep.incident.take()
     }
@@ -403,10 +403,10 @@ impl LogShipper {
                 let mut spans = spans_of(&descriptor(led)).into_iter();
                 Some((at, spans.find_map(|span| wanted.first_in(&span))?))
             };
-            // Without a history hash, the range will be a gap again.
-            let has_history = |led: &Led| led.replayed_from.is_some_and(|it| it.history != 0);
+            // Without a timeline hash, the range will be a gap again.
+            let has_timeline = |led: &Led| led.replayed_from.is_some_and(|it| it.timeline != 0);
             let parts = ranges
-                .filter(|(at, led)| !failed.contains(at) && has_history(led))
+                .filter(|(at, led)| !failed.contains(at) && has_timeline(led))
                 .filter_map(part);
             let parts: Vec<(usize, Span)> = parts.take(PAGES_MAX).collect();
             let Some((at, _)) = parts.first().filter(|_| self.seen.len() < SEEN_MAX) else {
@@ -425,7 +425,7 @@ impl LogShipper {
                 };
                 let range = descriptor(&self.consistent_point.ranges[at]).id.0;
                 self.seen
-                    .extend(page.applied.map(|it| (range, it.index, it.history)));
+                    .extend(page.applied.map(|it| (range, it.index, it.timeline)));
                 let read = span(asked.start, page.end.clone());
                 self.gaps.remove(&read);
                 self.unread.remove(&read);
@@ -528,7 +528,7 @@ impl LogShipper {
             self.sink.writer.fork();
             self.trusts_followers = false;
             self.begin_anew(format!(
-                "the cluster has another history than the archive: range {range} does not continue it, as after a rollback of disks, or \
+                "the cluster is on another timeline than the archive: range {range} does not continue it, as after a rollback of disks, or \
                  while a clone of the cluster writes to the same target"
             ));
         }
@@ -592,10 +592,10 @@ impl LogShipper {
 
     async fn store(&mut self) -> Result<(), Error> {
         self.due.store_us = self.world.now_us() + self.settings.store_every_us;
-        let seen = |&(range, index, history)| checkpoint::Seen {
+        let seen = |&(range, index, timeline)| checkpoint::Seen {
             range,
             index,
-            history,
+            timeline,
         };
         let checkpoint = Checkpoint {
             seen: self.seen.iter().map(seen).collect(),

@@ -314,7 +314,7 @@ fn contents_report(from: &Location, contents: &Contents) -> Report {
                 .faults
                 .range(run.full_backup..)
                 .all(|(first, _)| *first >= window.full_backup);
-            is_near && is_whole && run.first_ms != run.last_ms && run.history == window.history
+            is_near && is_whole && run.first_ms != run.last_ms && run.timeline == window.timeline
         };
         match runs.last_mut().filter(is_continued) {
             Some(run) => (run.last_ms, run.last_object) = (window.last_ms, window.last_object),
@@ -343,7 +343,7 @@ fn contents_report(from: &Location, contents: &Contents) -> Report {
             time_text(run.first_ms),
             time_text(run.last_ms),
             points.to_owned(),
-            (u64::from(run.history) + 1).to_string(),
+            (u64::from(run.timeline) + 1).to_string(),
             keys,
         ]
     };
@@ -361,7 +361,7 @@ fn contents_report(from: &Location, contents: &Contents) -> Report {
         Some(newest) => format!(
             "{}\nThe newest restore point is {} old.",
             table(
-                ["FROM", "TO", "RESTORE POINTS", "HISTORY", "KEYS NEEDED"],
+                ["FROM", "TO", "RESTORE POINTS", "TIMELINE", "KEYS NEEDED"],
                 &[],
                 runs.iter().map(row)
             ),
@@ -394,7 +394,7 @@ fn contents_report(from: &Location, contents: &Contents) -> Report {
     let window = |run: &Window| {
         json!({
             "first": time_text(run.first_ms), "last": time_text(run.last_ms), "first_ms": run.first_ms, "last_ms": run.last_ms,
-            "history": u64::from(run.history) + 1, "keys": keys(run),
+            "history": u64::from(run.timeline) + 1, "keys": keys(run),
         })
     };
     let json = json!({

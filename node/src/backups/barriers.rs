@@ -35,7 +35,7 @@ type Pinned = (Duration, BTreeMap<u64, AppliedState>);
 pub struct Barriers {
     /// By the ids of barriers. The worker holds the lock while it pins, so only threads that may block wait for it.
     pins: Mutex<BTreeMap<u64, Pinned>>,
-    /// Held while ranges get their history hashes.
+    /// Held while ranges get their timeline hashes.
     seeding: futures::lock::Mutex<()>,
     state: Mutex<State>,
     released: Condvar,
@@ -94,8 +94,8 @@ pub(super) fn expire_pins(node: &Node) {
     }
 }
 
-/// Gives ranges their [history hashes](rangekv_store::payload::history_after), by a checksum entry with a random key.
-async fn seed_histories(node: Arc<Node>, ranges: Vec<RangeId>) {
+/// Gives ranges their [timeline hashes](rangekv_store::payload::timeline_hash_after), by a checksum entry with a random key.
+async fn seed_timelines(node: Arc<Node>, ranges: Vec<RangeId>) {
     let Some(_alone) = node.backups.barriers.seeding.try_lock() else {
         return;
     };
@@ -103,7 +103,7 @@ async fn seed_histories(node: Arc<Node>, ranges: Vec<RangeId>) {
         let from = node.world.random().to_be_bytes().to_vec().into();
         let entry = Kind::Checksum(Checksum { from, bytes_max: 1 });
         if let Err(error) = node.client.admin(range, entry, super::CALL_TIME_MAX).await {
-            tracing::debug!(%error, %range, "no history hash; the next barrier tries again");
+            tracing::debug!(%error, %range, "no timeline hash; the next barrier tries again");
         }
     }
 }
@@ -132,13 +132,13 @@ pub(super) async fn enter(node: &Arc<Node>, barrier: Barrier) -> Result<Held, &'
     let new = held
         .led
         .iter()
-        .filter(|led| led.applied.is_some_and(|it| it.history == 0));
+        .filter(|led| led.applied.is_some_and(|it| it.timeline == 0));
     let new = Vec::from_iter(
         new.flat_map(|led| &led.range)
             .map(|it| RangeDescriptor::from(it).id),
     );
     if !new.is_empty() {
-        node.world.spawn(seed_histories(node.clone(), new));
+        node.world.spawn(seed_timelines(node.clone(), new));
     }
     Ok(held)
 }

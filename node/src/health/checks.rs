@@ -166,7 +166,7 @@ checks! {
         "nothing",
         "mend the cause that the error names";
     BACKUP_INCIDENT = "backup-incident", Warning,
-        "in the last day the archive was found damaged or wrong, or the cluster's history has forked",
+        "in the last day the archive was found damaged or wrong, or the cluster's timeline has forked",
         "nothing. The cluster begins a new full backup if it needs one",
         "find the cause. `rangekv backup list` shows which points are left";
     BACKUP_UNVERIFIED = "backup-unproven", Warning,

@@ -466,7 +466,7 @@ pub struct BackupInfo {
     /// Since that point, or since the first backup began.
     #[serde(rename = "proof_age_ms")]
     pub verification_age_ms: u64,
-    /// Why restore points were lost in the last day, or the history has forked.
+    /// Why restore points were lost in the last day, or the timeline has forked.
     pub incident: Option<String>,
     /// Why the continuous backup does not do all of its work.
     pub trouble: Option<String>,

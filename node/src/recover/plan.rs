@@ -7,7 +7,7 @@
 //! - The survivor with the most advanced log is chosen: by the term of the last entry, then by its
 //!   index, then by the smaller store id.
 //! - A range is not recovered if another range holds some of its keys in a greater version. It was
-//!   split or merged meanwhile, and recovering it would give those keys two histories.
+//!   split or merged meanwhile, and recovering it would give those keys two timelines.
 
 use super::survey::{ReplicaFound, Survey, FORMAT};
 use rangekv_proto::hex::hex;

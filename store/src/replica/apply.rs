@@ -86,7 +86,7 @@ impl Replica {
         self.applied.term = entry.term;
         let is_normal = entry.get_entry_type() == EntryType::EntryNormal;
         let data = if is_normal { &entry.data[..] } else { &[] };
-        self.applied.history = payload::history_after(self.applied.history, entry.term, data);
+        self.applied.timeline = payload::timeline_hash_after(self.applied.timeline, entry.term, data);
         Some(entry)
     }
 

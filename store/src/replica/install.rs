@@ -131,7 +131,7 @@ impl Replica {
             index,
             term,
             clock_ms: data.clock_ms.max(self.clock_ms),
-            history: data.history,
+            timeline: data.timeline,
         };
         let mut puts = WriteBatch::default();
         puts.put(meta::applied_key(self.range), applied.encode());

@@ -69,7 +69,7 @@ impl Worker {
     }
 
     /// A log that has the end of a stretch has the same entries before it as the leader's (Raft's log matching). So
-    /// this replica need not know that they are committed. The history hash tells the caller whether they follow its own.
+    /// this replica need not know that they are committed. The timeline hash tells the caller whether they follow its own.
     fn read(&self, stretch: &Stretch, bytes_left: &mut u64) -> Result<Reading, String> {
         let replica = self.replicas.get(&RangeId(stretch.range));
         let replica = replica.ok_or("the range is not here")?;

@@ -443,7 +443,7 @@ impl Worker {
             if !ask {
                 continue;
             }
-            // A leader asks only those who get its heartbeats. Others may remember a history that `ctl recover` has given up.
+            // A leader asks only those who get its heartbeats. Others may remember a timeline that `ctl recover` has given up.
             if r.is_leader() {
                 let ask = |(id, store)| (store, r.say(id, Payload::AmIMember));
                 self.outbox.extend(r.others().into_iter().map(ask));

@@ -104,7 +104,7 @@ fn check(plan: &Plan, store: &Stopped) -> anyhow::Result<Option<RangesHere>> {
     anyhow::ensure!(
         planned.is_some_and(|s| s.fingerprint == survey.fingerprint()),
         "{} is not as it was when it was surveyed: it has run since, or another plan was applied to \
-         it, and this one could make two histories of its ranges; survey all survivors and plan again",
+         it, and this one could make two timelines of its ranges; survey all survivors and plan again",
         me.name
     );
     Ok(Some(participant))

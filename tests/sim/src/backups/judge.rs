@@ -164,7 +164,7 @@ impl Cluster {
     fn judge_point(&mut self, state: &dyn View, consistent_point: &ConsistentPoint) -> Result<(), String> {
         self.counts.points += 1;
         if state.get(&mischief::ghost()).is_some() {
-            return Err("it has a write of another history".into());
+            return Err("it has a write of another timeline".into());
         }
         let catalog = Catalog {
             tables: consistent_point.table.iter().cloned().collect(),

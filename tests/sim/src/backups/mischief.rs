@@ -1,5 +1,5 @@
 //! What befalls an archive while the faults last: objects are damaged, a key is dropped, the clocks jump, and the cluster turns out to
-//! have another history. Two seeds of three have one of these.
+//! have another timeline. Two seeds of three have one of these.
 
 use super::outside::{Outside, Shared};
 use crate::world::schedule::SEC;
@@ -43,13 +43,13 @@ pub(super) fn keys(letters: &str) -> Keys {
     Keys::parse(file.as_bytes()).expect("they are long enough")
 }
 
-/// A key that only the other history has written.
+/// A key that only the other timeline has written.
 pub(super) fn ghost() -> Bytes {
     record_key(Database::new(0), b"ghost")
 }
 
 pub(super) async fn run(shared: Shared, mischief: Mischief) {
-    let outside = Rc::new(Outside::new(shared.clone(), "another history"));
+    let outside = Rc::new(Outside::new(shared.clone(), "another timeline"));
     loop {
         outside.rest(5 * SEC).await;
         if shared.borrow().is_healed {
@@ -88,7 +88,7 @@ pub(super) async fn run(shared: Shared, mischief: Mischief) {
 async fn roll_back(outside: &Rc<Outside>, dice: usize) -> Result<(), Error> {
     let archive = Rc::new(Archive::new(outside.clone(), keys("b")));
     let (mut writer, checkpoint) =
-        Writer::open(archive, outside.clone(), 1, "another history".into()).await?;
+        Writer::open(archive, outside.clone(), 1, "another timeline".into()).await?;
     let mut checkpoint = checkpoint.unwrap_or_default();
     let holds = |range: &_| RangeDescriptor::from(range).contains(&ghost());
     let Some(led) = checkpoint
@@ -98,12 +98,12 @@ async fn roll_back(outside: &Rc<Outside>, dice: usize) -> Result<(), Error> {
     else {
         return Ok(());
     };
-    let history = dice as u64 | 1;
+    let timeline = dice as u64 | 1;
     if dice.is_multiple_of(2) {
         led.applied
             .iter_mut()
             .chain(&mut led.replayed_from)
-            .for_each(|it| it.history = history);
+            .for_each(|it| it.timeline = timeline);
     } else {
         let range = led
             .range
@@ -113,7 +113,7 @@ async fn roll_back(outside: &Rc<Outside>, dice: usize) -> Result<(), Error> {
         checkpoint.seen.push(Seen {
             range,
             index,
-            history,
+            timeline,
         });
     }
     writer.write(&ghost(), Some(b"undone"));

@@ -171,7 +171,7 @@ async fn ship_logs(shared: Shared, settings: Settings, life: Time, is_rival: boo
                             incident.contains("damaged") || incident.contains(" is missing")
                         }
                         Some(Mischief::DroppedKey) => incident.contains("is encrypted"),
-                        Some(Mischief::Rollback) => incident.contains("another history"),
+                        Some(Mischief::Rollback) => incident.contains("another timeline"),
                         Some(Mischief::ClockJump) | None => false,
                     };
                     assert!(is_caused, "the log shipper finds: {incident}");

@@ -16,12 +16,12 @@ pub(crate) mod consistent_point;
 mod deletions;
 pub(crate) mod entries;
 mod sink;
-mod upkeep;
+mod maintenance;
 
 use self::consistent_point::{descriptor, ConsistentPoint};
 use self::entries::{Logs, Seen};
 use self::sink::Sink;
-use self::upkeep::Upkeep;
+use self::maintenance::ArchiveMaintenance;
 use crate::archive::writer::{Writer, GAP_MS};
 use crate::archive::Archive;
 use crate::outside::{Source, World};
@@ -166,7 +166,7 @@ pub struct LogShipper {
     seen: Seen,
     /// Pages come from followers, since leaders have more to do. After a fork or a failed verification, a follower may be the cause.
     trusts_followers: bool,
-    upkeep: Upkeep,
+    maintenance: ArchiveMaintenance,
     reports: deletions::Reports,
 }
 
@@ -246,7 +246,7 @@ impl LogShipper {
             failures: 0,
             metrics: LogShipperMetrics::default(),
             trusts_followers: true,
-            upkeep: Upkeep::default(),
+            maintenance: ArchiveMaintenance::default(),
             reports: Default::default(),
         };
         if !bugs::active(Bug::LocksNotReadAgain) {
@@ -275,7 +275,7 @@ impl LogShipper {
 
     /// The stored points that have no known fault, for the status.
     pub fn points(&self) -> StoredPoints {
-        let is_sound = |full_backup| !self.upkeep.unsound.contains(&full_backup);
+        let is_sound = |full_backup| !self.maintenance.unsound.contains(&full_backup);
         let sound = Vec::from_iter(self.stored().iter().filter(|it| is_sound(it.full_backup)));
         let newest_ms = sound.last().map_or(0, |it| it.last_ms);
         // Older points are kept only for the jobs that have begun.
@@ -317,7 +317,7 @@ impl LogShipper {
 
     /// Why restore points were lost, or the timeline has forked, since the last call.
     pub fn take_incident(&mut self) -> Option<String> {
-        self.upkeep.incident.take()
+        self.maintenance.incident.take()
     }
 
     /// Begins a full backup, unless one has begun at this object or later.
@@ -341,7 +341,7 @@ impl LogShipper {
     ///
     /// After an error that [passes](Error::is_passing), the next step may follow. After any other, the log shipper must end.
     pub async fn step(&mut self, hurry: bool) -> Result<bool, Error> {
-        let tasks = self.upkeep.tasks.clone();
+        let tasks = self.maintenance.tasks.clone();
         let mut step = pin!(self.read_to_next_point(hurry));
         let both = poll_fn(|context| {
             let stepped = step.poll_unpin(context);
@@ -473,7 +473,7 @@ impl LogShipper {
 
     async fn take_consistent_point(&mut self, pins: bool) -> Result<ConsistentPoint, Error> {
         let began_us = self.world.now_us();
-        self.upkeep.tasks.borrow_mut().is_paused = true;
+        self.maintenance.tasks.borrow_mut().is_paused = true;
         let consistent_point = consistent_point::take(
             &*self.source,
             &*self.world,
@@ -482,7 +482,7 @@ impl LogShipper {
             pins,
         )
         .await;
-        self.upkeep.tasks.borrow_mut().is_paused = false;
+        self.maintenance.tasks.borrow_mut().is_paused = false;
         let now_us = self.world.now_us();
         if consistent_point.is_ok() {
             if now_us - began_us < self.barrier_us / 4 {

@@ -14,7 +14,7 @@ use crate::internal::{sweep, Internal};
 use crate::layout::keys::{self, ClosedDatabases, Database, DatabaseSet, Layout};
 use crate::number::parse_int;
 use crate::rdb::file::Piece;
-use crate::table::action::{Action, Broadcast, KeyspaceCommand, Local, NodeCommand, Upkeep};
+use crate::table::action::{Action, Broadcast, KeyspaceCommand, Local, NodeCommand, ServerCommand};
 use crate::table::plan::{Plan, Transfer};
 use crate::table::spec;
 use crate::types;
@@ -68,15 +68,15 @@ pub fn meaning(args: &[Bytes]) -> Meaning {
         Action::Keyspace(KeyspaceCommand::FlushDb) => Meaning::FlushDatabase,
         Action::Keyspace(KeyspaceCommand::FlushAll) => Meaning::FlushAll,
         Action::Node(NodeCommand::Function) => Meaning::Functions,
-        Action::Upkeep(Upkeep::SwapDb) if args[1] == args[2] => Meaning::Nothing,
-        Action::Upkeep(Upkeep::SwapDb) => match [&args[1], &args[2]].map(|it| database(it)) {
+        Action::Server(ServerCommand::SwapDb) if args[1] == args[2] => Meaning::Nothing,
+        Action::Server(ServerCommand::SwapDb) => match [&args[1], &args[2]].map(|it| database(it)) {
             [Some(one), Some(other)] => Meaning::Swap([one, other]),
             _ => Meaning::Unsupported,
         },
         // Clients load their scripts again after `NOSCRIPT`.
         Action::Broadcast(Broadcast::Publish(_) | Broadcast::Scripts)
         | Action::Local(Local::Ping)
-        | Action::Upkeep(Upkeep::ReplConf)
+        | Action::Server(ServerCommand::ReplConf)
         | Action::Multi(_) => Meaning::Nothing,
         _ => Meaning::Unsupported,
     }
@@ -113,7 +113,7 @@ pub fn has_command(name: &[u8]) -> bool {
     spec::lookup(name).is_some_and(|spec| {
         !matches!(
             spec.action,
-            Action::Upkeep(Upkeep::SwapDb) | Action::Node(NodeCommand::Search(_))
+            Action::Server(ServerCommand::SwapDb) | Action::Node(NodeCommand::Search(_))
         ) || spec.is_readonly()
     })
 }

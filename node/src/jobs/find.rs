@@ -1,7 +1,7 @@
 //! Derives the jobs from the records of range 1 (jobs-follow-records).
 
 use super::external::ExternalJob;
-use super::upkeep::Upkeep;
+use super::maintenance::MaintenanceJob;
 use crate::backups;
 use crate::operator::wire::JobProgress;
 use crate::operator::CALL_TIME_MAX;
@@ -39,7 +39,7 @@ pub struct Job {
 
 /// How a job is carried out.
 pub enum Work {
-    Upkeep(Upkeep),
+    Maintenance(MaintenanceJob),
     External(ExternalJob),
     /// By a process of `rangekv restore` or `rangekv import`. `abort` is the command that gives it up.
     Command {
@@ -65,7 +65,7 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, DoorError> {
     for table in &reply.tables {
         if is_abandoned(table, &backups, &transfers) {
             let what = format!("removing the table {}, which nothing can load", table.name);
-            let work = Work::Upkeep(Upkeep::Abandon(table.clone()));
+            let work = Work::Maintenance(MaintenanceJob::Abandon(table.clone()));
             jobs.add("abandon", table.id, what, work);
         } else {
             jobs.of_table(ranges, table, &backups);
@@ -81,7 +81,7 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, DoorError> {
         jobs.of_restore(name, restore, &reply.tables, node.time_ms());
     }
     let what = "forgetting the tokens of old transactions".into();
-    jobs.add("sweep", "tokens", what, Work::Upkeep(Upkeep::SweepTokens));
+    jobs.add("sweep", "tokens", what, Work::Maintenance(MaintenanceJob::SweepTokens));
     Ok(jobs.0)
 }
 
@@ -114,37 +114,37 @@ impl JobList {
 
     fn of_table(&mut self, ranges: &Ranges, table: &TableRecord, backups: &[TableBackup]) {
         let name = &table.name;
-        let mut add = |kind, doing: &str, upkeep: fn(TableRecord) -> Upkeep| {
-            let work = Work::Upkeep(upkeep(table.clone()));
+        let mut add = |kind, doing: &str, maintenance: fn(TableRecord) -> MaintenanceJob| {
+            let work = Work::Maintenance(maintenance(table.clone()));
             self.add(kind, table.id, format!("{doing} the table {name}"), work);
         };
         if !table::is_published(table) {
-            add("publish", "publishing the plan of", Upkeep::Publish);
+            add("publish", "publishing the plan of", MaintenanceJob::Publish);
         }
         if streams::is_due(ranges, table) {
-            add("streams", "rotating the streams of", Upkeep::Streams);
+            add("streams", "rotating the streams of", MaintenanceJob::Streams);
         }
         if table.deleting {
             if !table.gone {
-                add("drop-table", "removing", Upkeep::DropTable);
+                add("drop-table", "removing", MaintenanceJob::DropTable);
             }
             return;
         }
         if !table.ttl_attribute.is_empty() {
-            add("expire", "removing expired items of", Upkeep::Expire);
+            add("expire", "removing expired items of", MaintenanceJob::Expire);
         }
         // The indexes of a restored table are filled one after the other.
         let mut is_first = true;
         for index in &table.indexes {
             let what = |doing| format!("{doing} the index {} of the table {name}", index.name);
             if let Some(backfill) = &index.backfill {
-                let work = Work::Upkeep(Upkeep::Fill(table.clone(), index.id));
+                let work = Work::Maintenance(MaintenanceJob::Fill(table.clone(), index.id));
                 let job = self.add("backfill", index.id, what("filling"), work);
                 job.progress = Some(JobProgress::new(backfill.items, 0, "items"));
                 job.is_ready = std::mem::take(&mut is_first);
             }
             if index.deleting {
-                let work = Work::Upkeep(Upkeep::DropIndex(table.clone(), index.id));
+                let work = Work::Maintenance(MaintenanceJob::DropIndex(table.clone(), index.id));
                 self.add("drop-index", index.id, what("removing"), work);
             }
         }
@@ -180,7 +180,7 @@ impl JobList {
             let work = Work::External(ExternalJob::Export(transfer));
             ("export", "exporting", work)
         } else if transfer.failure_code == CANCELLED {
-            let work = Work::Upkeep(Upkeep::EndImport(transfer));
+            let work = Work::Maintenance(MaintenanceJob::EndImport(transfer));
             ("end-import", "cancelling the import of", work)
         } else {
             let work = Work::External(ExternalJob::Import(transfer));
@@ -204,7 +204,7 @@ impl JobList {
         if table.is_none() && !scope.tables.is_empty() {
             let is_ready = is_left_over(&restore, tables, now_ms);
             let what = format!("cleaning up after loading {}", restore.what);
-            let work = Work::Upkeep(Upkeep::EndRestore(name, restore));
+            let work = Work::Maintenance(MaintenanceJob::EndRestore(name, restore));
             self.add("end-restore", id, what, work).is_ready = is_ready;
             return;
         }

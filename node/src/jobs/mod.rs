@@ -1,7 +1,7 @@
 //! The registry of background jobs: backfills, removals, expiry, a standby, and the backups, restores, imports and exports of tables.
 //!
 //! **The leader of range 1 owns all jobs.** It finds them ([`find`]), starts them, tries them again and reports on them. It carries out
-//! the [`upkeep`] of tables itself. An [`external`] job needs an archive or a bucket, so the owner has a suitable store execute it.
+//! the [`maintenance`] of tables itself. An [`external`] job needs an archive or a bucket, so the owner has a suitable store execute it.
 //!
 //! Invariants:
 //! - jobs-follow-records: a job exists exactly while a record of range 1 asks for it. The registry stores nothing, so it writes nothing
@@ -16,7 +16,7 @@ mod execute;
 pub mod external;
 pub mod find;
 mod transfers;
-pub mod upkeep;
+pub mod maintenance;
 
 use crate::operator::wire::{JobInfo, JobProgress};
 use crate::tables::Ranges;
@@ -189,7 +189,7 @@ impl Jobs {
         for job in found.into_iter().filter(|job| job.is_ready) {
             let earlier = before.remove(&job.id);
             let delay = match &job.work {
-                Work::Upkeep(upkeep) => upkeep.delay(),
+                Work::Maintenance(maintenance) => maintenance.delay(),
                 Work::External(_) => Duration::ZERO,
                 Work::Command { .. } => continue,
             };
@@ -213,22 +213,22 @@ impl Jobs {
 /// Returns the pause before the next attempt, which follows if the records still ask for the job.
 async fn attempt(ranges: Ranges, job: Job) -> Result<Duration, String> {
     let node = &ranges.node;
-    let Work::Upkeep(upkeep) = &job.work else {
+    let Work::Maintenance(maintenance) = &job.work else {
         return external::supervise(node, &job.id)
             .await
             .map(|()| RETRY_AFTER);
     };
-    let _turn = match upkeep {
-        upkeep::Upkeep::Expire(_) => Some(node.jobs.expiry_turn.lock().await),
+    let _turn = match maintenance {
+        maintenance::MaintenanceJob::Expire(_) => Some(node.jobs.expiry_turn.lock().await),
         _ => None,
     };
     node.jobs.report(&job.id, node.identity.store_id(), None);
     let began = node.world.uptime();
-    let records = upkeep.run(&ranges).await.map_err(|error| error.message)?;
+    let records = maintenance.run(&ranges).await.map_err(|error| error.message)?;
     if records > 0 {
         tracing::info!(job = job.id, records, "{}", job.description);
     }
-    Ok(upkeep.rest(node.world.since(began), records))
+    Ok(maintenance.rest(node.world.since(began), records))
 }
 
 /// Runs `work` as a task of its own, until it ends or the handle is dropped.

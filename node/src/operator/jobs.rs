@@ -7,7 +7,7 @@ use super::{Cluster, CALL_TIME_MAX};
 use crate::backups::{replace_table_backup, replace_transfer};
 use crate::jobs::external::{self, ExternalJob};
 use crate::jobs::find::{self, Job, Work};
-use crate::jobs::upkeep::Upkeep;
+use crate::jobs::maintenance::MaintenanceJob;
 use crate::tables::Ranges;
 use crate::Node;
 use futures::StreamExt;
@@ -62,7 +62,7 @@ async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
         Err(Failure::Refused(why))
     };
     match &job.work {
-        Work::Upkeep(Upkeep::Fill(table, id)) => {
+        Work::Maintenance(MaintenanceJob::Fill(table, id)) => {
             let mut table = table.clone();
             for index in table.indexes.iter_mut().filter(|index| index.id == *id) {
                 if index.local {
@@ -105,8 +105,8 @@ async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
         }
         Work::External(ExternalJob::Standby) => refuse("`rangekv restore --abort` gives it up"),
         Work::Command { abort, .. } => refuse(&format!("no node runs it. Run `{abort}`")),
-        Work::Upkeep(Upkeep::Expire(_)) => refuse("`aws dynamodb update-time-to-live` ends it"),
-        Work::Upkeep(_) | Work::External(ExternalJob::Remove(_)) => {
+        Work::Maintenance(MaintenanceJob::Expire(_)) => refuse("`aws dynamodb update-time-to-live` ends it"),
+        Work::Maintenance(_) | Work::External(ExternalJob::Remove(_)) => {
             refuse("it is maintenance that the cluster needs")
         }
     }

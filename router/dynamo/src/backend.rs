@@ -157,7 +157,7 @@ pub trait Backend: Send + Sync + 'static {
         async { Ok(false) }
     }
 
-    /// Waits between two steps of [upkeep](super::upkeep), so that clients have their turn.
+    /// Waits between two steps of [table maintenance](super::table_maintenance), so that clients have their turn.
     fn pause(&self) -> impl Future<Output = ()> + Send;
 
     /// The version that all nodes understand, as far as this node knows.

@@ -5,7 +5,7 @@
 //! `transact`, `tables`, `tags`, `backups` and [`transfers`] are the operations, and `partiql` translates statements into them. [`access`]
 //! checks permissions, and `refused` names what is missing. The crate `frontend` handles HTTP and signatures.
 //! `plain` is a fast path for the most common requests.
-//! [`indexes`] has secondary indexes, [`streams`] DynamoDB Streams, and [`upkeep`] the work that no client waits for.
+//! [`indexes`] has secondary indexes, [`streams`] DynamoDB Streams, and [`table_maintenance`] the work that no client waits for.
 //!
 //! Checks come in DynamoDB's order: the request can be read, the values are within bounds, the
 //! parameters go together, the expressions are valid, the table exists, the key fits the table.
@@ -29,7 +29,7 @@ mod refused;
 pub mod request;
 pub mod streams;
 pub mod table;
-pub mod upkeep;
+pub mod table_maintenance;
 
 use api::backups;
 use api::batch;

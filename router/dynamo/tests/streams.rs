@@ -9,7 +9,7 @@ use rangekv_model_dynamo::effects::Effect;
 use rangekv_model_dynamo::stream::{position_at, Shard, TAG};
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_router_dynamo::backend::{Backend, Destination};
-use rangekv_router_dynamo::{streams, upkeep};
+use rangekv_router_dynamo::{streams, table_maintenance};
 use serde_json::{json, Value as Json};
 
 const MINUTE_MS: u64 = 60_000;
@@ -106,7 +106,7 @@ fn each_view_type_has_its_images_and_only_changes_count() {
         put(&cluster, item(cluster.now_ms() / 1000 - 1));
         let ttl = json!({ "TableName": "tab", "TimeToLiveSpecification": { "Enabled": true, "AttributeName": "n" } });
         cluster.ok("UpdateTimeToLive", ttl);
-        block_on(upkeep::expire(&cluster, &cluster.record("tab"), 9)).unwrap();
+        block_on(table_maintenance::expire(&cluster, &cluster.record("tab"), 9)).unwrap();
         let (records, _) = whole(&cluster, &arn, 0);
         let names: Vec<_> = records.iter().map(|record| &record["eventName"]).collect();
         assert_eq!(names, ["INSERT", "MODIFY", "REMOVE", "INSERT", "REMOVE"]);
@@ -255,7 +255,7 @@ fn a_stream_outlives_its_end_and_its_table_by_a_day() {
         cluster.ok("UpdateTable", switch(true))["TableDescription"]["LatestStreamArn"].take();
     put(&cluster, json!({ "pk": "second" }));
     cluster.ok("DeleteTable", json!({ "TableName": "tab" }));
-    block_on(upkeep::drop_table(&cluster, &cluster.record("tab"))).unwrap();
+    block_on(table_maintenance::drop_table(&cluster, &cluster.record("tab"))).unwrap();
     assert_eq!(cluster.ok("ListTables", json!({}))["TableNames"], json!([]));
     cluster.ok("CreateTable", create("tab", "pk", None));
     let mut list = json!({ "TableName": "tab", "Limit": 1 });

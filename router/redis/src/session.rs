@@ -305,8 +305,8 @@ impl Session {
             Action::Local(action) => {
                 return self.answer_here(action, args, context, began_us, now_ms)
             }
-            Action::Upkeep(action) => {
-                let reply = self.upkeep_command(action, spec, args);
+            Action::Server(action) => {
+                let reply = self.server_command(action, spec, args);
                 self.end_lap(began_us, args);
                 return self.push_reply(context, reply);
             }

@@ -40,7 +40,7 @@ fn operators_steer_a_cluster_by_redis() {
 fn keys_move_pauses_hold_and_nodes_end_by_redis() {
     let mut cluster = with_steady_leaders();
     let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
-    run("upkeep.py", &nodes, &mut cluster);
+    run("server_commands.py", &nodes, &mut cluster);
 }
 
 #[test]

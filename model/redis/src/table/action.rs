@@ -15,7 +15,7 @@ pub enum Action {
     /// The session answers at once.
     Local(Local),
     /// The session answers at once, as a Redis would that keeps its files and replicas by itself.
-    Upkeep(Upkeep),
+    Server(ServerCommand),
     /// The command builds or ends the connection's transaction.
     Multi(Multi),
     /// The command begins or ends subscriptions.
@@ -58,7 +58,7 @@ pub enum Local {
 /// Commands about persistence, replication and modules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // A variant has the name of its command.
-pub enum Upkeep {
+pub enum ServerCommand {
     BgRewriteAof,
     BgSave,
     Failover,
@@ -182,7 +182,7 @@ impl Action {
         match self {
             Action::Forward | Action::Get | Action::Multi(Multi::Watch) => Scope::Data,
             Action::Local(_)
-            | Action::Upkeep(_)
+            | Action::Server(_)
             | Action::Multi(_)
             | Action::Subscription(_)
             | Action::Broadcast(_) => Scope::Connection,

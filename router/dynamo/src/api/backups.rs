@@ -10,7 +10,7 @@ use crate::error::{DynamoError, Exception, Result};
 use crate::indexes::define;
 use crate::request::{check_table_name, constraint, Parameters};
 use crate::table::{self, describe, seconds};
-use crate::{refused, upkeep, Caller};
+use crate::{refused, table_maintenance, Caller};
 use rangekv_model_dynamo::restored::{copy_of, is_loading};
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
@@ -365,7 +365,7 @@ pub async fn update_recovery<B: Backend>(backend: &B, request: Parameters<'_>) -
     } else {
         (usable(backend, name).await?, 0)
     };
-    let record = upkeep::amend(backend, &record, |record| {
+    let record = table_maintenance::amend(backend, &record, |record| {
         if record.recovery_since_ms == 0 || since_ms == 0 {
             (record.recovery_since_ms, record.recovery_days) = (since_ms, RECOVERY_DAYS_MAX as u32);
         }
@@ -433,7 +433,7 @@ pub async fn restore_backup<B: Backend>(
     // A backup that is deleted from now on stays until this table is loaded.
     let failed = named(backend, &request).await.err();
     match failed.filter(|it| it.kind == Exception::BackupNotFound) {
-        Some(error) if upkeep::delete_if_loading(backend, &record).await?.deleting => Err(error),
+        Some(error) if table_maintenance::delete_if_loading(backend, &record).await?.deleting => Err(error),
         _ => Ok(restoring(&record, caller)),
     }
 }

@@ -7,7 +7,7 @@ use crate::indexes::define;
 use crate::json;
 use crate::request::{check_table_name, constraint, missing, Parameters};
 use crate::table::{describe, table_not_found};
-use crate::{streams, upkeep, Caller};
+use crate::{streams, table_maintenance, Caller};
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
 use rangekv_proto::internal::TableRecord;
@@ -97,9 +97,9 @@ pub(crate) fn in_use(why: String) -> DynamoError {
 }
 
 /// Publishes the plan of a record that was just changed. If that fails, the table stays `CREATING` or `UPDATING` until
-/// upkeep has published it.
+/// table maintenance has published it.
 async fn published<B: Backend>(backend: &B, record: TableRecord) -> TableRecord {
-    let published = upkeep::publish(backend, &record).await;
+    let published = table_maintenance::publish(backend, &record).await;
     published.unwrap_or_else(|error| {
         tracing::warn!(
             table = record.name,

@@ -10,7 +10,7 @@ use crate::backend::Backend;
 use crate::error::{DynamoError, Exception, Result};
 use crate::request::{constraint, missing, table_of_arn, Parameters};
 use crate::table::{arn_of_name, seconds};
-use crate::{upkeep, Caller};
+use crate::{table_maintenance, Caller};
 use rangekv_model_dynamo::restored::awaiting_import;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
@@ -485,7 +485,7 @@ pub(crate) async fn import<B: Backend>(
         record.restore.iter_mut().for_each(|it| it.is_job = true);
         let table = add_to_catalog(backend, record, Exception::ResourceInUse).await?;
         if let Err(error) = begin(backend, &mut import, &table).await {
-            if upkeep::delete_if_loading(backend, &table).await?.deleting {
+            if table_maintenance::delete_if_loading(backend, &table).await?.deleting {
                 return Err(error);
             }
         }

@@ -11,7 +11,7 @@ pub mod api;
 use super::backend::{not_understood, Backend, Destination};
 use super::error::{DynamoError, Result};
 use super::request::Parameters;
-use super::{table, upkeep};
+use super::{table, table_maintenance};
 use crate::api::tables::INVALID;
 use rangekv_model_dynamo::command::{Command, Reply};
 use rangekv_model_dynamo::keys;
@@ -224,18 +224,18 @@ pub fn is_due<B: Backend>(backend: &B, record: &TableRecord) -> bool {
     is_empty || next_shards(backend, record).is_some() || !doomed(backend, record).is_empty()
 }
 
-/// The [`upkeep`] of a table's streams: opens the next generation, and removes old ones. Returns how many records it has
+/// The [maintenance](table_maintenance) of a table's streams: opens the next generation, and removes old ones. Returns how many records it has
 /// seen go.
 pub async fn tend<B: Backend>(backend: &B, record: &TableRecord) -> Result<u64> {
     let (doomed, mut removed) = (doomed(backend, record), 0);
     for &generation in &doomed {
         let trim = |_| Command::Trim {
             generation,
-            max: upkeep::DROP_MAX,
+            max: table_maintenance::DROP_MAX,
         };
-        removed += upkeep::remove(backend, stream::span(generation), false, trim).await?;
+        removed += table_maintenance::remove(backend, stream::span(generation), false, trim).await?;
     }
-    let record = upkeep::amend(backend, record, |current| {
+    let record = table_maintenance::amend(backend, record, |current| {
         current.streams.retain_mut(|stream| {
             stream.generations.retain(|g| !doomed.contains(&g.id));
             !stream.generations.is_empty()
@@ -245,9 +245,9 @@ pub async fn tend<B: Backend>(backend: &B, record: &TableRecord) -> Result<u64> 
         }
     })
     .await?;
-    upkeep::publish(backend, &record).await?;
+    table_maintenance::publish(backend, &record).await?;
     if record.gone && record.streams.is_empty() {
-        upkeep::forget(backend, &record).await?;
+        table_maintenance::forget(backend, &record).await?;
     }
     Ok(removed)
 }

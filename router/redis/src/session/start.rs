@@ -66,7 +66,7 @@ impl Session {
             Action::Broadcast(action) => Asking::start(self, action, command, now_ms, stores),
             Action::Node(action) => self.start_for_node(action, command, stores),
             // Of the commands that the session answers, only an `INFO` that counts keys gets here.
-            Action::Keyspace(_) | Action::Local(_) | Action::Upkeep(_) => {
+            Action::Keyspace(_) | Action::Local(_) | Action::Server(_) => {
                 Scanning::start(self, command, stores)
             }
         }

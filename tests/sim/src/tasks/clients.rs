@@ -1,7 +1,7 @@
 //! The clients of the table, and what they check.
 //!
 //! Writers use every request that writes, half of them through a stale door. An owner adds and removes indexes. The nodes'
-//! background jobs do the upkeep. Up to two keepers do it at the same time, and are cut off at random moments.
+//! background jobs do the table maintenance. Up to two keepers do it at the same time, and are cut off at random moments.
 //!
 //! Each write has a number, which it puts into the attribute `w`. One that gives its item a group `g` puts the number
 //! into `n` as well. Indexes have the keys `g` and `n`. The checks:
@@ -19,7 +19,7 @@ use rangekv_proto::internal::IndexRecord;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::backend::Backend;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
-use rangekv_router_dynamo::{streams, table, upkeep};
+use rangekv_router_dynamo::{streams, table, table_maintenance};
 use serde_json::{json, Value as Json};
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -315,15 +315,15 @@ async fn keep(door: &Door, notes: &Notes) -> Result<(), DynamoError> {
     if streams::is_due(door, &record) {
         streams::tend(door, &record).await?;
     }
-    let filled = upkeep::fill(door, &record, 2 + door.draw(20) as u32).await?;
+    let filled = table_maintenance::fill(door, &record, 2 + door.draw(20) as u32).await?;
     notes.backfilled.set(notes.backfilled.get() + filled);
     for index in record.indexes.iter().filter(|index| index.deleting) {
-        upkeep::drop_index(door, &record, index.id).await?;
+        table_maintenance::drop_index(door, &record, index.id).await?;
     }
-    upkeep::expire(door, &record, 50).await.map(drop)
+    table_maintenance::expire(door, &record, 50).await.map(drop)
 }
 
-/// Waits until the nodes' background jobs have done all upkeep.
+/// Waits until the nodes' background jobs have done all table maintenance.
 async fn settle(door: &Door) {
     let is_settled = |record: TableRecord| {
         table::is_published(&record)
@@ -333,7 +333,7 @@ async fn settle(door: &Door) {
                 .all(|it| it.backfill.is_none() && !it.deleting)
     };
     while !is_settled(door.record()) {
-        door.trace(format_args!("upkeep is left: {:?}", door.record()));
+        door.trace(format_args!("table maintenance is left: {:?}", door.record()));
         door.rest(200 * MS).await;
     }
 }

@@ -21,4 +21,4 @@ pub(crate) mod slots;
 pub(crate) mod slowlog;
 pub(crate) mod tracking;
 pub(crate) mod transaction;
-pub(crate) mod upkeep;
+pub(crate) mod server_management;

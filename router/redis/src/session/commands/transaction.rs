@@ -547,7 +547,7 @@ impl Session {
                 Some((_, Action::Local(action))) => {
                     Some(self.queued_local(action, command, now_ms))
                 }
-                Some((row, Action::Upkeep(action))) => Some(self.upkeep_command(action, row, args)),
+                Some((row, Action::Server(action))) => Some(self.server_command(action, row, args)),
                 Some((
                     _,
                     Action::Node(_) | Action::Forward | Action::Get | Action::Keyspace(_),

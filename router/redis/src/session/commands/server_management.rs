@@ -1,4 +1,4 @@
-//! Commands by which people keep a Redis running. Most of them have nothing to do here, and say so.
+//! Redis's commands for server management, such as `BGSAVE` and `REPLICAOF`. Most of them have nothing to do here, and say so.
 //!
 //! - Every answered write is on the disks of a majority. So `BGSAVE` and `LASTSAVE` are about the restore points of backups.
 //! - Every node is a master. The cluster places replicas by itself, and no Redis can follow it.
@@ -12,7 +12,7 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::layout::keys::Layout;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::action::Upkeep;
+use rangekv_model_redis::table::action::ServerCommand;
 use rangekv_model_redis::table::modules;
 use rangekv_model_redis::table::spec::Spec;
 
@@ -33,28 +33,28 @@ const NO_BACKUP: &str = "has nowhere to save to. All answered writes are on disk
                          --backup-to, or run `rangekv backup create`";
 
 impl Session {
-    pub(crate) fn upkeep_command(&mut self, action: Upkeep, spec: &Spec, args: &[Bytes]) -> Bytes {
-        self.upkeep(action, spec, args)
+    pub(crate) fn server_command(&mut self, action: ServerCommand, spec: &Spec, args: &[Bytes]) -> Bytes {
+        self.try_server_command(action, spec, args)
             .unwrap_or_else(|error| error)
     }
 
-    fn upkeep(&mut self, action: Upkeep, spec: &Spec, args: &[Bytes]) -> Result<Bytes, Bytes> {
+    fn try_server_command(&mut self, action: ServerCommand, spec: &Spec, args: &[Bytes]) -> Result<Bytes, Bytes> {
         let refused = |why: &str| {
             let name = spec.name.to_ascii_uppercase();
             Err(reply::error(&format!("ERR {name} {why}")))
         };
         match action {
-            Upkeep::BgSave => match &args[1..] {
+            ServerCommand::BgSave => match &args[1..] {
                 [how] if !how.eq_ignore_ascii_case(b"schedule") => Err(CommandError::Syntax.to_reply()),
                 [_, _, ..] => Err(CommandError::Syntax.to_reply()),
                 _ if self.door.node.ask_for_restore_point() => Ok(reply::simple("Background saving started")),
                 _ => refused(NO_BACKUP),
             },
-            Upkeep::BgRewriteAof => Ok(reply::simple(
+            ServerCommand::BgRewriteAof => Ok(reply::simple(
                 "Background append only file rewriting started",
             )),
-            Upkeep::LastSave => Ok(reply::int((self.door.node.restore_point_ms() / 1_000) as i64)),
-            Upkeep::Role if self.login.user.name == SENTINEL_USER => {
+            ServerCommand::LastSave => Ok(reply::int((self.door.node.restore_point_ms() / 1_000) as i64)),
+            ServerCommand::Role if self.login.user.name == SENTINEL_USER => {
                 let (names, mut reply) = (self.door.master_names(), Reply::new(self.state.protocol));
                 reply.array(2).bulk(b"sentinel").array(names.len());
                 for name in names {
@@ -62,13 +62,13 @@ impl Session {
                 }
                 Ok(reply.finish())
             }
-            Upkeep::Role => {
+            ServerCommand::Role => {
                 let mut reply = Reply::new(self.state.protocol);
                 reply.array(3).bulk(b"master").int(0).array(0);
                 Ok(reply.finish())
             }
-            Upkeep::ReplicaOf => self.replica_of(&args[1], &args[2], refused),
-            Upkeep::Failover => match args {
+            ServerCommand::ReplicaOf => self.replica_of(&args[1], &args[2], refused),
+            ServerCommand::Failover => match args {
                 [_, how] if how.eq_ignore_ascii_case(b"abort") => {
                     Err(reply::error("ERR No failover in progress."))
                 }
@@ -77,10 +77,10 @@ impl Session {
                      asked their leader",
                 ),
             },
-            Upkeep::Psync => refused(NO_STREAM),
-            Upkeep::ReplConf => self.state.snapshot.configure(args),
-            Upkeep::SwapDb => swap(self.state.db.layout, &args[1], &args[2]),
-            Upkeep::Module => match &args[1].to_ascii_lowercase()[..] {
+            ServerCommand::Psync => refused(NO_STREAM),
+            ServerCommand::ReplConf => self.state.snapshot.configure(args),
+            ServerCommand::SwapDb => swap(self.state.db.layout, &args[1], &args[2]),
+            ServerCommand::Module => match &args[1].to_ascii_lowercase()[..] {
                 b"list" => {
                     let mut reply = Reply::new(self.state.protocol);
                     modules::list(&mut reply);
@@ -89,7 +89,7 @@ impl Session {
                 b"help" => Ok(reply::lines(self.state.protocol, MODULE_HELP)),
                 _ => refused("can't load or unload anything: search and JSON are built in, and there are no other modules"),
             },
-            Upkeep::Lolwut => self.lolwut(args),
+            ServerCommand::Lolwut => self.lolwut(args),
         }
     }
 

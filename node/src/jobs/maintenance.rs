@@ -1,4 +1,4 @@
-//! The jobs that need nothing but the cluster, so that their owner runs them itself. Most of their steps are in [`upkeep`].
+//! Maintenance jobs. They need nothing but the cluster, so their owner runs them itself. Most of their steps are in [`table_maintenance`].
 
 use crate::operator::Cluster;
 use crate::tables::catalog::FRESH;
@@ -10,7 +10,7 @@ use rangekv_proto::backup::{order, Restore, SetRestore, TableTransfer};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::backend::Backend;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
-use rangekv_router_dynamo::{streams, upkeep};
+use rangekv_router_dynamo::{streams, table_maintenance};
 use std::time::Duration;
 
 /// Between two scans over a table whose items expire.
@@ -32,7 +32,7 @@ const SWEEP_AFTER: Duration = Duration::from_secs(60);
 const SWEEP_MAX: u32 = 2_000;
 
 /// See the module's documentation. A number is the id of an index.
-pub enum Upkeep {
+pub enum MaintenanceJob {
     Publish(TableRecord),
     Fill(TableRecord, u32),
     DropIndex(TableRecord, u32),
@@ -49,7 +49,7 @@ pub enum Upkeep {
     Abandon(TableRecord),
 }
 
-impl Upkeep {
+impl MaintenanceJob {
     /// The least time until the first attempt, and from the start of one attempt to the next.
     pub(super) fn delay(&self) -> Duration {
         match self {
@@ -68,20 +68,20 @@ impl Upkeep {
     /// Returns how many records it has handled.
     pub(super) async fn run(&self, ranges: &Ranges) -> Result<u64, DynamoError> {
         match self {
-            Self::Publish(table) => upkeep::publish(ranges, table).await.map(|_| 0),
-            Self::Fill(table, _) => upkeep::fill(ranges, table, FILL_MAX).await,
-            Self::DropIndex(table, id) => upkeep::drop_index(ranges, table, *id).await,
-            Self::DropTable(table) => upkeep::drop_table(ranges, table).await,
-            Self::Expire(table) => upkeep::expire(ranges, table, EXPIRE_MAX).await,
+            Self::Publish(table) => table_maintenance::publish(ranges, table).await.map(|_| 0),
+            Self::Fill(table, _) => table_maintenance::fill(ranges, table, FILL_MAX).await,
+            Self::DropIndex(table, id) => table_maintenance::drop_index(ranges, table, *id).await,
+            Self::DropTable(table) => table_maintenance::drop_table(ranges, table).await,
+            Self::Expire(table) => table_maintenance::expire(ranges, table, EXPIRE_MAX).await,
             Self::Streams(table) => streams::tend(ranges, table).await,
             Self::SweepTokens => {
                 let span = keys::table_start(keys::TOKENS)..keys::table_end(keys::TOKENS);
                 let max = SWEEP_MAX;
                 // As a read: it becomes a write where something is over.
-                upkeep::remove(ranges, span, true, |start| Command::Sweep { start, max }).await
+                table_maintenance::remove(ranges, span, true, |start| Command::Sweep { start, max }).await
             }
             Self::EndRestore(name, restore) => end_restore(ranges, name, restore).await,
-            Self::Abandon(table) => upkeep::delete_if_loading(ranges, table).await.map(|_| 0),
+            Self::Abandon(table) => table_maintenance::delete_if_loading(ranges, table).await.map(|_| 0),
             Self::EndImport(import) => end_import(ranges, import).await.map(|()| 0),
         }
     }
@@ -105,7 +105,7 @@ async fn end_restore(ranges: &Ranges, name: &str, restore: &Restore) -> Result<u
     let tables = ranges.tables().await?;
     if !tables.iter().any(|it| ids.contains(&it.id) && !it.deleting) {
         for id in ids {
-            removed += upkeep::drop_records(ranges, id).await?;
+            removed += table_maintenance::drop_records(ranges, id).await?;
         }
     }
     let end = order::Kind::SetRestore(SetRestore {
@@ -121,7 +121,7 @@ async fn end_restore(ranges: &Ranges, name: &str, restore: &Restore) -> Result<u
 async fn end_import(ranges: &Ranges, import: &TableTransfer) -> Result<(), DynamoError> {
     let (tables, mut ended) = (ranges.tables().await?, import.clone());
     if let Some(table) = tables.iter().find(|it| it.id == import.table_id) {
-        let table = upkeep::delete_if_loading(ranges, table).await?;
+        let table = table_maintenance::delete_if_loading(ranges, table).await?;
         // cancel-or-finish: an import without items notes no result, so it may have opened its table.
         if !table.deleting {
             (ended.failure_code, ended.failure) = Default::default();
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn expiry_rests_unless_it_has_much_to_do() {
-        let expiry = Upkeep::Expire(TableRecord::default());
+        let expiry = MaintenanceJob::Expire(TableRecord::default());
         let rest = |seconds, removed| expiry.rest(Duration::from_secs(seconds), removed).as_secs();
         assert_eq!(
             [rest(20, 0), rest(20, 100), rest(20, 50_000), rest(9_000, 0)],

@@ -1,5 +1,5 @@
 """Commands that reach beyond one connection: MIGRATE, CLIENT PAUSE for all nodes, SHUTDOWN.
-`upkeep.py HOST:PORT HOST:PORT HOST:PORT` are the nodes of a cluster whose leaders stay."""
+`server_commands.py HOST:PORT HOST:PORT HOST:PORT` are the nodes of a cluster whose leaders stay."""
 
 import sys
 import threading

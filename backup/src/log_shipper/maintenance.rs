@@ -57,7 +57,7 @@ pub(super) struct Tasks {
 
 /// See the module's documentation. Times are monotonic.
 #[derive(Default)]
-pub(super) struct Upkeep {
+pub(super) struct ArchiveMaintenance {
     pub tasks: Rc<RefCell<Tasks>>,
     tidy_us: u64,
     verify_us: u64,
@@ -162,22 +162,22 @@ impl Tasks {
 impl LogShipper {
     /// Why a full backup was given up, until the next one is verified. Or why no verification can be made, or old objects are not removed.
     pub fn trouble(&self) -> Option<String> {
-        let upkeep = &self.upkeep;
+        let maintenance = &self.maintenance;
         // Each restart of a store may cost one verification.
-        let lasting = upkeep.verification_error.as_ref().filter(|it| it.0 > 1);
+        let lasting = maintenance.verification_error.as_ref().filter(|it| it.0 > 1);
         let unverified = lasting.map(|it| format!("no restore point can be verified: {}", it.1));
-        let untidy = upkeep.tidy_error.as_ref().map(Error::to_string);
-        upkeep.given_up.clone().or(unverified).or(untidy)
+        let untidy = maintenance.tidy_error.as_ref().map(Error::to_string);
+        maintenance.given_up.clone().or(unverified).or(untidy)
     }
 
     /// Waits for the verification that the last step has begun, and stores it. For a log shipper that ends at its first point.
     pub async fn await_verification(&mut self) -> Result<(), Error> {
-        poll_fn(|context| poll(&mut self.upkeep.tasks.borrow_mut().verifying, context)).await;
+        poll_fn(|context| poll(&mut self.maintenance.tasks.borrow_mut().verifying, context)).await;
         let taken = self.take_verification();
-        self.upkeep.verify_us = 0;
+        self.maintenance.verify_us = 0;
         taken.ok_or_else(|| Error::Cluster("a large transaction is being committed".into()))??;
         self.store().await?;
-        self.upkeep
+        self.maintenance
             .given_up
             .clone()
             .map(Error::Refused)
@@ -186,29 +186,29 @@ impl LogShipper {
 
     /// Waits until old objects are removed.
     pub(super) async fn await_tidied(&self) {
-        poll_fn(|context| poll(&mut self.upkeep.tasks.borrow_mut().tidying, context)).await
+        poll_fn(|context| poll(&mut self.maintenance.tasks.borrow_mut().tidying, context)).await
     }
 
     pub(super) fn is_verifying(&self) -> bool {
-        !matches!(self.upkeep.tasks.borrow().verifying, MaybeDone::Gone)
+        !matches!(self.maintenance.tasks.borrow().verifying, MaybeDone::Gone)
     }
 
     /// Takes the results of the tasks, and begins a listing if one is due. The target `may_be_full` if it has refused an object.
     pub(super) fn keep_up(&mut self, may_be_full: bool) {
         if let Some(taken) = self.take_verification() {
-            let before = self.upkeep.verification_error.take().map_or(0, |it| it.0);
-            self.upkeep.verification_error = taken.err().map(|error| (before + 1, error));
+            let before = self.maintenance.verification_error.take().map_or(0, |it| it.0);
+            self.maintenance.verification_error = taken.err().map(|error| (before + 1, error));
         }
-        let (tasks, now_us) = (self.upkeep.tasks.clone(), self.world.now_us());
+        let (tasks, now_us) = (self.maintenance.tasks.clone(), self.world.now_us());
         let tidying = &mut tasks.borrow_mut().tidying;
         if let Some(tidied) = Pin::new(&mut *tidying).take_output() {
             let pause_us = tidied
                 .as_ref()
                 .map_or(0, |it| LISTING_US.1.min(it.objects * LISTING_US.0));
-            self.upkeep.tidy_us = now_us + pause_us.max(self.settings.tidy_every_us);
-            self.upkeep.tidy_error = tidied.and_then(|it| self.take_tidied(it)).err();
+            self.maintenance.tidy_us = now_us + pause_us.max(self.settings.tidy_every_us);
+            self.maintenance.tidy_error = tidied.and_then(|it| self.take_tidied(it)).err();
         }
-        let is_due = matches!(tidying, MaybeDone::Gone) && now_us >= self.upkeep.tidy_us;
+        let is_due = matches!(tidying, MaybeDone::Gone) && now_us >= self.maintenance.tidy_us;
         if let Some(keep_ms) = self.settings.keep_ms.filter(|_| is_due) {
             // A restore that runs may still need what was promised when it began.
             let from_ms = self
@@ -218,7 +218,7 @@ impl LogShipper {
                 .checked_sub(keep_ms.saturating_add(keep_ms.min(DAY_MS)));
             let work = tidy(
                 (self.archive.clone(), self.world.clone()),
-                self.upkeep.read_back.clone(),
+                self.maintenance.read_back.clone(),
                 self.sink.writer.index().clone(),
                 self.oldest_needed(),
                 (from_ms, may_be_full),
@@ -236,9 +236,9 @@ impl LogShipper {
     }
 
     fn take_tidied(&mut self, tidied: Tidied) -> Result<(), Error> {
-        self.upkeep.read_back = tidied.read_back;
+        self.maintenance.read_back = tidied.read_back;
         if tidied.is_unfinished {
-            self.upkeep.tidy_us = 0;
+            self.maintenance.tidy_us = 0;
             self.metrics.read_backs += 1;
         }
         // Retention gives up no point that is still promised.
@@ -250,15 +250,15 @@ impl LogShipper {
             let age_ms = self.sink.writer.uptime_ms().saturating_sub(first.uptime_ms);
             if Some(age_ms + UPTIME_SLACK_MS) < self.settings.keep_ms {
                 let (name, time) = (self.archive.name(), time_text(first.first_ms));
-                self.upkeep.incident = Some(format!(
+                self.maintenance.incident = Some(format!(
                     "the oldest full backup of {name} is missing: it was lost, or `rangekv backup prune` has removed it. The restore \
                      points before {time} are gone"
                 ));
             }
         }
-        self.upkeep.unsound = tidied.faults.keys().copied().collect();
+        self.maintenance.unsound = tidied.faults.keys().copied().collect();
         // While the oldest objects are going, `backup prune` may be at work.
-        let is_pruning = std::mem::replace(&mut self.upkeep.oldest, tidied.oldest) != tidied.oldest;
+        let is_pruning = std::mem::replace(&mut self.maintenance.oldest, tidied.oldest) != tidied.oldest;
         for fault in tidied.faults.into_values() {
             if !is_pruning || fault.0 >= tidied.oldest.min(self.oldest_needed()) {
                 self.heed(fault);
@@ -272,11 +272,11 @@ impl LogShipper {
     fn heed(&mut self, (number, fault): Fault) {
         let why = format!("object {number:012} of {} {fault}", self.archive.name());
         if self.sink.writer.note_damage(number) {
-            self.upkeep.incident = Some(format!("{why}. The restore points that need it are lost"));
+            self.maintenance.incident = Some(format!("{why}. The restore points that need it are lost"));
             self.due.store_us = 0;
         }
         if number >= self.oldest_needed() && !bugs::active(Bug::DamageIgnored) {
-            self.upkeep.unsound.insert(self.oldest_needed());
+            self.maintenance.unsound.insert(self.oldest_needed());
             self.begin_anew(why);
         }
     }
@@ -284,7 +284,7 @@ impl LogShipper {
     /// Makes no point until a new full backup is complete.
     pub(super) fn begin_anew(&mut self, why: String) {
         let why = Some(format!("{why}. A new full backup was begun"));
-        (self.upkeep.given_up, self.upkeep.incident) = (why.clone(), why);
+        (self.maintenance.given_up, self.maintenance.incident) = (why.clone(), why);
         (self.full_backups.full_backup, self.due.store_us) = (0, 0);
         self.begin_full_backup();
         self.gaps.extend(sink::archived());
@@ -293,14 +293,14 @@ impl LogShipper {
 
     /// Whether the next consistent point, if it is a point, is to be verified.
     pub(super) fn wants_verification(&self) -> bool {
-        let (full_backups, upkeep) = (&self.full_backups, &self.upkeep);
+        let (full_backups, maintenance) = (&self.full_backups, &self.maintenance);
         let is_complete = full_backups.next_full_backup != 0 && self.unread.is_empty();
         // A fault that lasts must not have the cluster read all its data without a pause.
         let is_new =
-            (is_complete || full_backups.full_backup != upkeep.began.1) && upkeep.failures < 2;
+            (is_complete || full_backups.full_backup != maintenance.began.1) && maintenance.failures < 2;
         let is_free = self.settings.verify_every_us.is_some() && !self.is_verifying();
         let may_be_point = self.gaps.is_empty() && !self.consistent_point.ranges.is_empty();
-        is_free && may_be_point && (is_new || self.world.now_us() >= upkeep.verify_us)
+        is_free && may_be_point && (is_new || self.world.now_us() >= maintenance.verify_us)
     }
 
     /// Stores the point that was just made, whose consistent point has pinned the leaders' states, and begins its verification.
@@ -345,31 +345,31 @@ impl LogShipper {
             };
             Ok((verification, sums, older))
         };
-        self.upkeep.began = (self.world.now_us(), verification.full_backup);
-        self.upkeep.tasks.borrow_mut().verifying = maybe_done(work.boxed_local());
+        self.maintenance.began = (self.world.now_us(), verification.full_backup);
+        self.maintenance.tasks.borrow_mut().verifying = maybe_done(work.boxed_local());
         Ok(())
     }
 
     /// Takes the result of a verification, if one has ended. The error says why it could not be made.
     fn take_verification(&mut self) -> Option<Result<(), Error>> {
-        let result = Pin::new(&mut self.upkeep.tasks.borrow_mut().verifying).take_output()?;
+        let result = Pin::new(&mut self.maintenance.tasks.borrow_mut().verifying).take_output()?;
         let (now_us, (least_us, most_us)) = (self.world.now_us(), self.settings.verify_every_us?);
         let objects = self.sink.writer.number() - self.oldest_needed();
         let pause_us = self.full_backups.full_backup_bytes
             + self.full_backups.other_bytes
             + objects * OBJECT_US;
-        self.upkeep.verify_us = now_us + pause_us.clamp(least_us, most_us);
+        self.maintenance.verify_us = now_us + pause_us.clamp(least_us, most_us);
         match result {
             Ok((verification, sums, older)) => {
                 self.sink.writer.verification(verification, sums);
                 self.due.store_us = 0;
                 older.into_iter().for_each(|fault| self.heed(fault));
                 match (verification.full_backup == self.oldest_needed(), verification.has_failed) {
-                    (true, false) => (self.upkeep.failures, self.upkeep.given_up) = (0, None),
+                    (true, false) => (self.maintenance.failures, self.maintenance.given_up) = (0, None),
                     (true, true) => {
-                        (self.upkeep.failures, self.trusts_followers) =
-                            (self.upkeep.failures + 1, false);
-                        self.upkeep.unsound.insert(verification.full_backup);
+                        (self.maintenance.failures, self.trusts_followers) =
+                            (self.maintenance.failures + 1, false);
+                        self.maintenance.unsound.insert(verification.full_backup);
                         self.begin_anew(format!(
                             "the point of {} differs from the cluster's checksums",
                             time_text(verification.time_ms)
@@ -380,11 +380,11 @@ impl LogShipper {
                 }
             }
             Err(Error::Object { number, fault, .. }) => {
-                self.upkeep.failures += 1;
+                self.maintenance.failures += 1;
                 self.heed((number, fault));
             }
             Err(error) => {
-                self.upkeep.verify_us = now_us + (now_us - self.upkeep.began.0).max(least_us / 6);
+                self.maintenance.verify_us = now_us + (now_us - self.maintenance.began.0).max(least_us / 6);
                 return Some(Err(error));
             }
         }

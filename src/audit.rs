@@ -53,7 +53,7 @@ struct AuditLog {
     /// Each written refusal uses up one second. This is the first unused one, counted from the start.
     unused_second: u64,
     /// Refusals that were not written since the last line.
-    left_out: u64,
+    omitted: u64,
 }
 
 #[derive(Serialize)]
@@ -67,8 +67,8 @@ struct Line<'a> {
     outcome: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    refusals_left_out: Option<u64>,
+    #[serde(rename = "refusals_left_out", skip_serializing_if = "Option::is_none")]
+    refusals_omitted: Option<u64>,
 }
 
 impl AuditLog {
@@ -77,7 +77,7 @@ impl AuditLog {
             Outcome::Done => ("done", None, FIELD_CHARS_MAX),
             Outcome::Failed(why) => ("failed", Some(why), FIELD_CHARS_MAX),
             Outcome::Refused(_) if self.unused_second >= second + REFUSALS_MAX => {
-                self.left_out += 1;
+                self.omitted += 1;
                 return;
             }
             Outcome::Refused(why) => {
@@ -101,7 +101,7 @@ impl AuditLog {
             object: cut(entry.object),
             outcome,
             reason: reason.map(cut),
-            refusals_left_out: Some(std::mem::take(&mut self.left_out)).filter(|n| *n > 0),
+            refusals_omitted: Some(std::mem::take(&mut self.omitted)).filter(|n| *n > 0),
         };
         let line = serde_json::to_string(&line).expect("our own types serialise");
         if let Err(error) = self.write(format!("{line}\n").as_bytes()) {

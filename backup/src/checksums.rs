@@ -31,9 +31,9 @@ pub fn without<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Checksums {
 }
 
 /// The checksums of no records.
-pub fn empty(left_out: Vec<u64>) -> Checksums {
+pub fn empty(excluded: Vec<u64>) -> Checksums {
     let sums = vec![0; BUCKETS];
-    Checksums { sums, left_out }
+    Checksums { sums, excluded }
 }
 
 fn bucket(hash: u128) -> usize {
@@ -43,7 +43,7 @@ fn bucket(hash: u128) -> usize {
 /// Adds a record, if it is data of clients. Interleaved records count too, as in the verifications that release 0.2.0 has stored.
 fn add(checksums: &mut Checksums, key: &[u8], value: &[u8]) {
     let hash = xxh3_128(key);
-    if is_data(key) && checksums.left_out.binary_search(&(hash as u64)).is_err() {
+    if is_data(key) && checksums.excluded.binary_search(&(hash as u64)).is_err() {
         let sum = &mut checksums.sums[bucket(hash)];
         *sum = sum.wrapping_add(xxh3_64_with_seed(value, hash as u64));
     }
@@ -126,7 +126,7 @@ pub async fn compare(
     pace: Option<(&dyn World, u64)>,
 ) -> Result<Verification, Error> {
     let mut sum = Backwards {
-        checksums: empty(expected.left_out.clone()),
+        checksums: empty(expected.excluded.clone()),
         cleared: Spans::default(),
         written: BTreeSet::new(),
         order: u128::from(verification.time_ms ^ verification.object) << 120,

@@ -3,7 +3,7 @@
 //! Batches are blind writes, and a full backup clears all keys. So any stretch can be replayed again, and a replay from the start of a
 //! full backup gives the same state whatever was there before.
 //!
-//! Invariant (old-records-are-left-out): a full backup of release 0.2.0 may have begun before the databases migrated, and then has
+//! Invariant (old-records-are-skipped): a full backup of release 0.2.0 may have begun before the databases migrated, and then has
 //! [interleaved](keys::is_interleaved) records. The replay [of a point](Replay::of_point) leaves them out. It refuses a point that needs them.
 
 use crate::archive::points::RestorePoint;

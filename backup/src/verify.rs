@@ -37,7 +37,7 @@ pub struct Checked {
     /// Entries of all complete indexes.
     pub entries: u64,
     /// The databases and tables that were being loaded, and so are not checked.
-    pub left_out: Option<String>,
+    pub excluded: Option<String>,
     /// Whether a replay from an earlier full backup was compared.
     pub is_compared: bool,
     /// The time of the cluster's checksums that the replay has matched on its way; `None` = the archive has none.
@@ -273,7 +273,7 @@ async fn replay_newest(
                 progress(done, total);
             }
             if let Some(expected) = expected.filter(|_| full_backup == point.start.object) {
-                if digest(scratch, &expected.left_out)? != *expected {
+                if digest(scratch, &expected.excluded)? != *expected {
                     return Err(wrong("it differs from the cluster's checksums".into()));
                 }
             }
@@ -294,8 +294,8 @@ async fn replay_newest(
     })
 }
 
-fn digest(view: &dyn View, left_out: &[u64]) -> Result<Checksums, Error> {
-    let mut sums = checksums::empty(left_out.to_vec());
+fn digest(view: &dyn View, excluded: &[u64]) -> Result<Checksums, Error> {
+    let mut sums = checksums::empty(excluded.to_vec());
     checksums::add_span(&mut sums, view, &everything(), u64::MAX).map_err(Error::Refused)?;
     Ok(sums)
 }
@@ -309,7 +309,7 @@ pub fn check(
     let mut checked = Checked {
         // Half a restore has half collections.
         keys: check_all(view, closed_databases(catalog))?,
-        left_out: crate::restore::left_out(catalog, &Mapping::Cluster.scope()),
+        excluded: crate::restore::excluded(catalog, &Mapping::Cluster.scope()),
         ..Checked::default()
     };
     for table in catalog.tables.iter().filter(|table| is_whole(table)) {

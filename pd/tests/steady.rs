@@ -143,7 +143,7 @@ fn a_queue_beside_many_sets_merges_nothing() {
 }
 
 #[test]
-fn a_split_that_slows_its_clients_down_is_undone_and_then_left_out() {
+fn a_split_that_slows_its_clients_down_is_undone_and_then_skipped() {
     let coupled = Demand {
         sets: 38_000.0,
         jobs: 300.0,

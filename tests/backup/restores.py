@@ -73,7 +73,7 @@ def half_loaded_points_are_named(cluster):
     """Databases 4 and 5 are closed."""
     cluster.wait_for_point()
     deep = cluster.ask("backup verify --deep --scratch . --from archive")["deep"]
-    assert deep["left_out"] == "database 4, database 5" and deep["keys"] > KEYS, deep
+    assert deep["excluded"] == "database 4, database 5" and deep["keys"] > KEYS, deep
     for command in "restore", "restore --database 4 --as 6", "export --rdb half.rdb":
         assert "still loading database 4" in cluster.ask(f"{command} --from archive", 1)
     assert cluster.ask("restore --from archive --database 4 --as 6 --force")["keys"] == 0

@@ -109,7 +109,7 @@ def files(cluster):
         source.connect(db=14)("DEL", "leaves")
     assert ours.get("value") == b"2"
     refused("BusyLoadingError", cluster.redis(db=9).get, "moved")
-    assert importer.cut_over("--database 9 --pause 0")["left_out"] > 0
+    assert importer.cut_over("--database 9 --pause 0")["excluded"] > 0
     assert sorted(cluster.redis(db=9).keys()) == sorted(theirs("KEYS", "*"))
 
     # Scripts for Redis's backups, and an export from a backup.

@@ -39,7 +39,7 @@ const READ_BACK_US: u64 = 10_000_000;
 const UPTIME_SLACK_MS: u64 = 60_000;
 
 /// A consistent point with more keys in the locks of committed transactions gets no verification.
-const LEFT_OUT_MAX: usize = 100_000;
+const EXCLUDED_MAX: usize = 100_000;
 
 type Task<T> = MaybeDone<LocalBoxFuture<'static, Result<T, Error>>>;
 
@@ -313,7 +313,7 @@ impl LogShipper {
         };
         let locked = self.sink.committed()?;
         self.store().await?;
-        if locked.len() > LEFT_OUT_MAX {
+        if locked.len() > EXCLUDED_MAX {
             return Ok(());
         }
         let mut sums = checksums::without(locked.iter().map(|(key, _)| key));
@@ -326,7 +326,7 @@ impl LogShipper {
         let is_urgent = !self.settings.resumes;
         let wanted = ReadSums {
             barrier: self.consistent_point.id,
-            left_out: sums.left_out.clone(),
+            excluded: sums.excluded.clone(),
             is_urgent,
             ..ReadSums::default()
         };

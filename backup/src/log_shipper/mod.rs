@@ -536,7 +536,7 @@ impl LogShipper {
         let gaps = logs.into_gaps();
         self.metrics.breaks += u64::from(!gaps.is_empty() && !self.consistent_point.ranges.is_empty());
         self.gaps.extend(gaps.iter());
-        self.gaps.remove(&sink::left_out());
+        self.gaps.remove(&sink::excluded());
         self.consistent_point = consistent_point;
         Ok(())
     }

@@ -41,7 +41,7 @@ pub(super) fn in_memory() -> Span {
 
 /// The keys of the archive.
 pub(super) fn archived() -> [Span; 2] {
-    let streams = left_out();
+    let streams = excluded();
     [
         span(PLACEMENT_END, streams.start),
         span(streams.end, USER_END),
@@ -49,7 +49,7 @@ pub(super) fn archived() -> [Span; 2] {
 }
 
 /// The keys that are not read.
-pub(super) fn left_out() -> Span {
+pub(super) fn excluded() -> Span {
     span(vec![STREAM_TAG], vec![STREAM_TAG + 1])
 }
 

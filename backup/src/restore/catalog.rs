@@ -44,7 +44,7 @@ pub(crate) fn closed_databases(catalog: &Catalog) -> DatabaseSet {
 }
 
 /// Names the databases and tables of `scope` that an import or a restore was loading at the point of `catalog`; `None` = there are none.
-pub fn left_out(catalog: &Catalog, scope: &Scope) -> Option<String> {
+pub fn excluded(catalog: &Catalog, scope: &Scope) -> Option<String> {
     let (closed, meant) = (closed_databases(catalog), databases(scope));
     let closed = DatabaseSet::from_iter(closed.iter().filter(|db| meant.contains(*db)));
     let mut names: Vec<_> = closed.iter().map(|db| format!("database {db}")).collect();
@@ -60,7 +60,7 @@ pub fn left_out(catalog: &Catalog, scope: &Scope) -> Option<String> {
 
 /// Refuses a point that has only a part of the data of `scope`.
 pub fn check_whole(point: &RestorePoint, scope: &Scope) -> Result<(), Error> {
-    left_out(&point.catalog, scope).map_or(Ok(()), |names| {
+    excluded(&point.catalog, scope).map_or(Ok(()), |names| {
         let time = time_text(point.time_ms);
         Err(Error::Refused(format!(
             "at {time}, an import or a restore was still loading {names}: choose another time"

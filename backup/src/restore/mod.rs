@@ -15,7 +15,7 @@ mod loader;
 pub mod standby;
 pub mod table;
 
-pub use catalog::{check_whole, left_out, new_stream, tables};
+pub use catalog::{check_whole, excluded, new_stream, tables};
 pub(crate) use catalog::{closed_databases, is_whole};
 pub use loader::{everything, silent_ms, Loader, Site};
 
@@ -224,7 +224,7 @@ pub async fn restore(
         let hint = |why| Error::Refused(format!("{why}, or leave that out with --force"));
         check_whole(&point, &source).map_err(hint)?;
     }
-    let lacking = left_out(&point.catalog, &source);
+    let lacking = excluded(&point.catalog, &source);
     if let Some(names) = &lacking {
         observer.warning(&format!("left out, because it was being loaded: {names}"));
     }

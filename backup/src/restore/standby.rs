@@ -4,7 +4,7 @@
 //! that has one point can always reach a whole point by itself (whole-stays-whole, in `loader.rs`).
 
 use super::loader::{Loader, Site, PAUSE_US};
-use super::{check_version, close, find, finish, left_out, Observer, Part};
+use super::{check_version, close, find, finish, excluded, Observer, Part};
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, Listing};
 use crate::closed::{whole_cluster, CLUSTER};
@@ -197,7 +197,7 @@ async fn advance(
     }
     check_version(site, &point).await?;
     let lacking = |it| format!("it lacks what its source is still importing or restoring: {it}");
-    let lacking = left_out(&point.catalog, &whole_cluster()).map(lacking);
+    let lacking = excluded(&point.catalog, &whole_cluster()).map(lacking);
     loader
         .record
         .standby

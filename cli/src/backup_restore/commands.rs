@@ -519,7 +519,7 @@ async fn verify(
         let time = time_text(checked.time_ms);
         let (keys, items, entries) = (checked.keys, checked.items, checked.entries);
         text += &format!("\nThe point of {time} has {keys} keys, {items} items and {entries} entries of indexes, all sound.");
-        if let Some(names) = &checked.left_out {
+        if let Some(names) = &checked.excluded {
             text +=
                 &format!(" Not checked, because an import or a restore was loading it: {names}.");
         }
@@ -534,7 +534,7 @@ async fn verify(
         json["deep"] = json!({
             "point": time, "keys": keys, "items": items, "index_entries": entries, "compared": checked.is_compared,
             "checksums": checksums,
-            "left_out": checked.left_out,
+            "excluded": checked.excluded, "left_out": checked.excluded,
         });
     }
     Ok((text, json))

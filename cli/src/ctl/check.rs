@@ -18,13 +18,13 @@ pub fn render(sweep: &Sweep, names: &Names) -> String {
             it.range, it.kind, it.facts
         )
     };
-    let left_out = sweep
-        .left_out
+    let skipped = sweep
+        .skipped
         .iter()
         .map(|why| format!("not compared: {why}\n"));
-    let lines: String = sweep.findings.iter().map(line).chain(left_out).collect();
+    let lines: String = sweep.findings.iter().map(line).chain(skipped).collect();
     let verdict = match sweep.findings.len() {
-        0 if sweep.left_out.is_empty() => "no difference found".into(),
+        0 if sweep.skipped.is_empty() => "no difference found".into(),
         0 => "NOT all replicas were compared".into(),
         found => format!("wrong replicas: {found}"),
     };

@@ -93,7 +93,7 @@ fn exit_status(command: &CtlCommand, json: &str) -> Option<u8> {
         CtlCommand::Status if health() == Some(Severity::Critical) => Some(CTL_EXIT.unhealthy),
         CtlCommand::RangeCheck { .. } => match serde_json::from_str::<Sweep>(json) {
             Ok(sweep) if !sweep.findings.is_empty() => Some(CTL_EXIT.unhealthy),
-            Ok(sweep) if sweep.left_out.is_empty() => None,
+            Ok(sweep) if sweep.skipped.is_empty() => None,
             _ => Some(CTL_EXIT.refused),
         },
         _ => None,

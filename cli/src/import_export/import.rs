@@ -294,14 +294,14 @@ fn from_redis(
                        libraries,
                        commands,
                        skipped,
-                       left_out,
+                       excluded,
                    }| {
         let mut text = format!("{keys} keys");
         text.extend((libraries > 0).then(|| format!(", {libraries} libraries of functions")));
         text.extend((commands > 0).then(|| format!(" and {commands} later commands")));
         (
             text,
-            json!({ "keys": keys, "libraries": libraries, "commands": commands, "skipped": skipped, "left_out": left_out }),
+            json!({ "keys": keys, "libraries": libraries, "commands": commands, "skipped": skipped, "excluded": excluded, "left_out": excluded }),
         )
     };
     if args.compare {
@@ -318,14 +318,14 @@ fn from_redis(
     let (began, done) = (Instant::now(), run.import(cluster)?);
     let (mut text, mut json) = imported(counted(done.tally), began, done.compared);
     let Tally {
-        skipped, left_out, ..
+        skipped, excluded, ..
     } = done.tally;
     text.extend((skipped > 0).then(|| {
         format!("\nskipped {skipped} keys, libraries or commands that RangeKV can't hold or run")
     }));
     text.extend(
-        (left_out > 0)
-            .then(|| format!("\nleft out {left_out} keys or libraries outside the one database")),
+        (excluded > 0)
+            .then(|| format!("\nleft out {excluded} keys or libraries outside the one database")),
     );
     if let Some(stopped_ms) = done.writes_stopped.map(|it| it.as_millis() as u64) {
         text += &format!(

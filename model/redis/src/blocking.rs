@@ -266,7 +266,7 @@ mod tests {
     use super::super::harness::Keyspace;
 
     #[test]
-    fn only_the_option_block_of_xreadgroup_is_left_out() {
+    fn only_the_option_block_of_xreadgroup_is_omitted() {
         let words =
             |line: &'static str| line.split(' ').map(bytes::Bytes::from).collect::<Vec<_>>();
         let plain = |line| crate::types::stream::follow::without_block(&words(line));

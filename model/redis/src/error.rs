@@ -19,7 +19,7 @@ pub enum CommandError {
     },
     /// RangeKV leaves out this command of Redis or Valkey on purpose.
     #[error("ERR unknown {what} '{name}': {reason}")]
-    LeftOut {
+    Unsupported {
         /// `command` or `subcommand`.
         what: &'static str,
         /// As typed, at most 128 bytes.
@@ -189,7 +189,7 @@ impl CommandError {
     /// For a command that is not in the table; quotes it as Redis does.
     pub fn unknown_command(args: &[Bytes]) -> Self {
         const QUOTED_BYTES_MAX: usize = 128;
-        if let Some(error) = args.first().and_then(|name| crate::left_out::command(name)) {
+        if let Some(error) = args.first().and_then(|name| crate::unsupported::command(name)) {
             return error;
         }
         let name = args.first().map_or(String::new(), |name| printable(name));

@@ -39,7 +39,7 @@ mod harness;
 pub mod import;
 pub mod internal;
 pub mod layout;
-mod left_out;
+mod unsupported;
 #[cfg(test)]
 mod memory_tests;
 pub mod number;

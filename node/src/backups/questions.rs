@@ -74,7 +74,7 @@ fn sums(node: &Node, wanted: ReadSums) -> Result<Sums, String> {
     let state = barriers::pinned(node, wanted.barrier, wanted.range);
     let state = state.ok_or("the state of that consistent point is no longer pinned")?;
     let (mut found, span) = (
-        checksums::empty(wanted.left_out),
+        checksums::empty(wanted.excluded),
         wanted.span.unwrap_or_default(),
     );
     let mut read = Ok(Default::default());

@@ -244,7 +244,7 @@ async fn step(node: &Node, both: &mut [Work; 2]) -> Result<bool, Failure> {
     if matches!(compared, Ok(true)) || !work.comparison.wrong.is_empty() {
         report(node, sweep.id, &work.comparison).await?;
     }
-    let (range, bytes, left_out) = match (compared, route) {
+    let (range, bytes, skipped) = match (compared, route) {
         (Ok(false), _) => return Ok(true),
         (Ok(true), _) => {
             let (of, is_repeated) = (work.of.clone(), work.is_repeated);
@@ -256,8 +256,8 @@ async fn step(node: &Node, both: &mut [Work; 2]) -> Result<bool, Failure> {
             let (id, silent) = (comparison.range.id, comparison.silent.iter());
             let silent = silent
                 .map(|(store, why)| format!("range {id} on {} ({why})", store_name(node, *store)));
-            let left_out = Vec::from_iter(silent).join("; ");
-            (comparison.range, comparison.bytes, left_out)
+            let skipped = Vec::from_iter(silent).join("; ");
+            (comparison.range, comparison.bytes, skipped)
         }
         (Err(error), _) if work.retries() => return Err(error),
         (Err(error), Some(route)) => (
@@ -274,11 +274,11 @@ async fn step(node: &Node, both: &mut [Work; 2]) -> Result<bool, Failure> {
             )
         }
     };
-    if !left_out.is_empty() {
-        tracing::info!(why = left_out, "not all replicas were compared");
+    if !skipped.is_empty() {
+        tracing::info!(why = skipped, "not all replicas were compared");
     }
     let passed =
-        |record: &mut Record| record.pass(&sweep, (&range, bytes), &left_out, node.time_ms());
+        |record: &mut Record| record.pass(&sweep, (&range, bytes), &skipped, node.time_ms());
     record::update(node, passed).await?;
     Ok(true)
 }
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_without_a_route_are_left_out_up_to_the_next_range() {
+    fn keys_without_a_route_are_skipped_up_to_the_next_range() {
         let known = ["a", "p", "x"].map(|start| RangeDescriptor {
             start: start.into(),
             ..RangeDescriptor::default()

@@ -27,7 +27,7 @@ const KEPT_MS: u64 = 7 * 86_400_000;
 /// Bounds of the record's lists.
 const SWEEPS_MAX: usize = 16;
 const FINDINGS_MAX: usize = 50;
-const LEFT_OUT_MAX: usize = 20;
+const SKIPPED_MAX: usize = 20;
 /// A change is given up if the record has changed so often between its read and its write.
 const ATTEMPTS_MAX: usize = 10;
 
@@ -124,7 +124,8 @@ pub struct Sweep {
     pub bytes: u64,
     pub findings: Vec<Finding>,
     /// The first ranges of which not all replicas were compared, a sentence each.
-    pub left_out: Vec<String>,
+    #[serde(rename = "left_out")]
+    pub skipped: Vec<String>,
 }
 
 impl Sweep {
@@ -261,12 +262,12 @@ impl Record {
         self.sweep(BACKGROUND).cloned()
     }
 
-    /// Moves a sweep behind `range`, unless it has moved since it `was`. `left_out` says what was not compared, and why.
+    /// Moves a sweep behind `range`, unless it has moved since it `was`. `skipped` says what was not compared, and why.
     pub fn pass(
         &mut self,
         was: &Sweep,
         (range, bytes): (&RangeDescriptor, u64),
-        left_out: &str,
+        skipped: &str,
         now_ms: u64,
     ) {
         let Some(sweep) = self
@@ -279,8 +280,8 @@ impl Record {
         sweep.done = sweep.next.is_empty() || !sweep.end.is_empty() && sweep.next >= sweep.end;
         (sweep.ranges, sweep.bytes) = (sweep.ranges + 1, sweep.bytes + bytes);
         sweep.waits_for = format!("ranges so far: {}", sweep.ranges);
-        if !left_out.is_empty() && sweep.left_out.len() < LEFT_OUT_MAX {
-            sweep.left_out.push(left_out.into());
+        if !skipped.is_empty() && sweep.skipped.len() < SKIPPED_MAX {
+            sweep.skipped.push(skipped.into());
         }
         if sweep.done {
             self.ended_ms = now_ms;

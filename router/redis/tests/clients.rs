@@ -323,7 +323,7 @@ fn ids_name_their_store_fit_into_53_bits_and_do_not_repeat_after_a_restart() {
 }
 
 #[test]
-fn replies_are_left_out_when_the_client_says_so() {
+fn replies_are_omitted_when_the_client_says_so() {
     let mut world = World::new(13, 3, Faults::default());
     for command in [
         "CLIENT REPLY OFF",

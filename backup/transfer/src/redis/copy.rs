@@ -127,7 +127,7 @@ impl<'a> Copier<'a> {
             Entry::Piece(piece) => {
                 let (name, is_wanted) = (piece.name.clone(), self.is_wanted(piece.name.db));
                 let db = self.layout.database(name.db);
-                self.tally.left_out += u64::from(piece.is_first && !is_wanted);
+                self.tally.excluded += u64::from(piece.is_first && !is_wanted);
                 match db {
                     None if is_wanted && piece.is_first => self.no_database(&name)?,
                     Some(db)
@@ -151,7 +151,7 @@ impl<'a> Copier<'a> {
                     _ => {}
                 }
             }
-            Entry::Library(_) if self.only.is_some() => self.tally.left_out += 1,
+            Entry::Library(_) if self.only.is_some() => self.tally.excluded += 1,
             Entry::Library(code) => {
                 let first = String::from_utf8_lossy(
                     code.split(|byte| *byte == b'\n').next().unwrap_or_default(),
@@ -171,7 +171,7 @@ impl<'a> Copier<'a> {
             Entry::Unsupported {
                 key: Some(name), ..
             } if !self.is_wanted(name.db) => {
-                self.tally.left_out += 1;
+                self.tally.excluded += 1;
                 self.lost.insert(name.db);
             }
             Entry::Unsupported {

@@ -119,7 +119,7 @@ impl RedisTransfer<'_> {
                 Ok(())
             },
         )?;
-        copier.tally.left_out += others;
+        copier.tally.excluded += others;
         copier.replica.flush()?;
 
         let (tally, compared, halt) = match opened {

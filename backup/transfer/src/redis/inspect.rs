@@ -43,7 +43,7 @@ impl RedisTransfer<'_> {
             Err(Error::Refused(why)) if process.stop.check().is_ok() => {
                 copier.fatal(format!("{why}. Nothing behind that was read"))?
             }
-            read => copier.tally.left_out += read.map_err(|error| self.about(error))?,
+            read => copier.tally.excluded += read.map_err(|error| self.about(error))?,
         }
         if let Opened::Links(live, _) | Opened::Scan(live) = &opened {
             for why in unknown_commands(live, process)? {

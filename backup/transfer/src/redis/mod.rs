@@ -93,7 +93,7 @@ pub struct Tally {
     /// Keys, libraries and commands that RangeKV can't hold or run.
     pub skipped: u64,
     /// Keys and libraries outside the one database that was wanted.
-    pub left_out: u64,
+    pub excluded: u64,
 }
 
 /// What an import has done.

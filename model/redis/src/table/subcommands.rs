@@ -10,7 +10,7 @@ use super::key_specs::{Use, DELETES, INSERTS, LOOKS, READS, UPDATES};
 use super::row::{in_router, NONE};
 use super::spec::{Flags, Group, Spec};
 use crate::error::CommandError;
-use crate::left_out;
+use crate::unsupported;
 use bytes::Bytes;
 
 /// A row of the table.
@@ -427,7 +427,7 @@ pub fn check(spec: &Spec, args: &[Bytes]) -> Result<(), CommandError> {
     match named(spec, args) {
         Some(sub) if sub.accepts(args.len()) => Ok(()),
         Some(sub) => Err(CommandError::Arity(sub.name.to_owned())),
-        None => Err(left_out::subcommand(spec.name, &args[1])
+        None => Err(unsupported::subcommand(spec.name, &args[1])
             .unwrap_or_else(|| CommandError::unknown_subcommand(spec.name, &args[1]))),
     }
 }

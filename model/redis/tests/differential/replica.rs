@@ -64,9 +64,9 @@ fn is_replicated_exactly(command: &Command) -> bool {
 /// Whether two replies of `XINFO STREAM … FULL` differ only in what is not replicated: the count of duplicates, and consumers
 /// without pending entries. The group's list of pending entries names the other consumers.
 pub fn same_as_replicated(ours: &[u8], theirs: &[u8]) -> bool {
-    let is_left_out = |name: &&str| !ours.windows(name.len()).any(|it| it == name.as_bytes());
-    let left_out = NEW_FIELDS.iter().copied().filter(is_left_out);
-    let ignored = Vec::from_iter(left_out.chain(["iids-duplicates", "consumers"]));
+    let is_omitted = |name: &&str| !ours.windows(name.len()).any(|it| it == name.as_bytes());
+    let omitted = NEW_FIELDS.iter().copied().filter(is_omitted);
+    let ignored = Vec::from_iter(omitted.chain(["iids-duplicates", "consumers"]));
     let essence = |reply| {
         let tree = reply::parse(reply).without_times();
         tree.without_fields(&ignored)

@@ -241,7 +241,7 @@ impl Cluster {
         }
         let (sweep, findings) = (self.check(None, None)?, self.findings());
         let are_closed = findings.iter().all(|it| it.state != FindingState::Open);
-        if !sweep.findings.is_empty() || !sweep.left_out.is_empty() || !are_closed {
+        if !sweep.findings.is_empty() || !sweep.skipped.is_empty() || !are_closed {
             return Err(format!("all replicas are equal: {sweep:?}, {findings:?}"));
         }
         Ok(())

@@ -202,7 +202,7 @@ fn dry_run(user: &User, db: u8, command: &[Bytes]) -> Result<Bytes, Bytes> {
         return Err(CommandError::Arity(spec.name.to_owned()).to_reply());
     }
     subcommands::check(spec, command).map_err(|error| match error {
-        CommandError::UnknownSubcommand { .. } | CommandError::LeftOut { .. } => not_found(),
+        CommandError::UnknownSubcommand { .. } | CommandError::Unsupported { .. } => not_found(),
         error => error.to_reply(),
     })?;
     Ok(match user.rights.check(spec, db, command) {

@@ -18,7 +18,7 @@ const HASH_BITS: u32 = 48;
 pub(crate) const HASH_MAX: u64 = (1 << HASH_BITS) - 1;
 /// Bits of a hash that a cursor has.
 const KEPT_BITS: u32 = 28;
-const LEFT_OUT_BITS: u32 = HASH_BITS - KEPT_BITS;
+const OMITTED_BITS: u32 = HASH_BITS - KEPT_BITS;
 const MARK_BITS: u32 = 11;
 const MARK: u64 = 0b101_0101_0101;
 
@@ -33,7 +33,7 @@ pub(crate) struct ScanPosition {
 
 /// The last hash at or before this one that a cursor can express.
 pub(crate) fn at_or_before(hash: u64) -> u64 {
-    hash >> LEFT_OUT_BITS << LEFT_OUT_BITS
+    hash >> OMITTED_BITS << OMITTED_BITS
 }
 
 /// The cursor of a place; never 0. A cursor must be able to express the place's hash.
@@ -41,7 +41,7 @@ pub(crate) fn write(place: ScanPosition) -> u64 {
     let ScanPosition { slot, hash } = place;
     debug_assert!(slot < keys::SLOTS, "slot {slot} of {}", keys::SLOTS);
     debug_assert_eq!(hash, at_or_before(hash), "a scan would go back");
-    let place = u64::from(slot) << KEPT_BITS | hash >> LEFT_OUT_BITS;
+    let place = u64::from(slot) << KEPT_BITS | hash >> OMITTED_BITS;
     place << MARK_BITS | MARK
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn read(cursor: u64) -> Option<ScanPosition> {
     let slot = u16::try_from(place >> KEPT_BITS).ok();
     Some(ScanPosition {
         slot: slot.filter(|slot| *slot < keys::SLOTS)?,
-        hash: (place << LEFT_OUT_BITS) & HASH_MAX,
+        hash: (place << OMITTED_BITS) & HASH_MAX,
     })
 }
 

@@ -5,9 +5,9 @@
 
 use crate::error::{printable, CommandError};
 
-/// Names in lower case, and why they are left out. A name that ends with a dot stands for all that begin so.
+/// Names in lower case, and why they are unsupported. A name that ends with a dot stands for all that begin so.
 #[rustfmt::skip]
-const LEFT_OUT: &[(&str, &str)] = &[
+const UNSUPPORTED: &[(&str, &str)] = &[
     ("arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring arscan \
       arseek arset",
         "RangeKV has no arrays"),
@@ -26,11 +26,11 @@ const LEFT_OUT: &[(&str, &str)] = &[
     ("client|import-source", "RangeKV has no import mode. `rangekv import` copies and follows a server"),
 ];
 
-/// The error for a command that is left out; `None` for any other name.
+/// The error for an unsupported command; `None` for any other name.
 pub(crate) fn command(name: &[u8]) -> Option<CommandError> {
     let typed = printable(name);
     let reason = reason(&typed).filter(|_| !typed.contains('|'))?;
-    Some(CommandError::LeftOut {
+    Some(CommandError::Unsupported {
         what: "command",
         name: typed,
         reason,
@@ -41,7 +41,7 @@ pub(crate) fn command(name: &[u8]) -> Option<CommandError> {
 pub(crate) fn subcommand(command: &str, name: &[u8]) -> Option<CommandError> {
     let typed = printable(name);
     let reason = reason(&format!("{command}|{typed}"))?;
-    Some(CommandError::LeftOut {
+    Some(CommandError::Unsupported {
         what: "subcommand",
         name: typed,
         reason,
@@ -51,7 +51,7 @@ pub(crate) fn subcommand(command: &str, name: &[u8]) -> Option<CommandError> {
 fn reason(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     let is_it = |known: &str| name == known || known.ends_with('.') && name.starts_with(known);
-    let row = LEFT_OUT
+    let row = UNSUPPORTED
         .iter()
         .find(|(names, _)| names.split(' ').any(is_it));
     row.map(|(_, reason)| *reason)
@@ -63,7 +63,7 @@ mod tests {
     use crate::table::{spec, subcommands};
 
     #[test]
-    fn what_is_left_out_has_no_row() {
+    fn an_unsupported_command_has_no_row() {
         for spec in spec::all() {
             let subcommands = subcommands::all_of(spec).iter().map(|sub| sub.name);
             for name in subcommands.chain([spec.name]) {

@@ -261,7 +261,7 @@ pub const WOKEN: Bytes = Bytes::from_static(b":2\r\n");
 /// What a request waits for. No two waits have the same name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Parking {
-    /// The reply is to be sent when a unit that the command [names](Evaluator::named) has been written: its own record, not
+    /// The reply is to be sent when a unit that the command [names](Evaluator::named) has been written: its metadata record, not
     /// only others that belong to it. The leader may also send it earlier.
     Wait {
         /// The wait's name.
@@ -294,7 +294,7 @@ pub enum UnitChange {
     Keeps,
     /// It takes elements, and is no command that waits. So the woken clients go first.
     Takes,
-    /// It may be the command of a woken client, and leaves the unit's own record alone.
+    /// It may be the command of a woken client, and leaves the unit's metadata record alone.
     Serves,
     /// Anything else, such as the pop of a woken client.
     Other,
@@ -910,7 +910,7 @@ pub trait Evaluator: Send + Sync {
         Vec::new()
     }
 
-    /// Classifies the writes of `command` to `unit`. `records` has the unit's own record before and after them. The leader asks only
+    /// Classifies the writes of `command` to `unit`. `records` has the unit's metadata record before and after them. The leader asks only
     /// while a client that waited for the unit has been woken.
     fn change(&self, command: &Bytes, unit: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
         let _ = (command, unit, records);

@@ -25,7 +25,7 @@ impl Default for Footprint {
 }
 
 impl Footprint {
-    /// Adds the key of a Redis key's own record, of an item, or of something that is written with an item.
+    /// Adds the key of a Redis key's metadata record, of an item, or of something that is written with an item.
     pub fn add(&mut self, key: &[u8]) {
         let last = key.last_chunk().map_or(0, |end| u64::from_be_bytes(*end));
         let number = u128::from(head(key)) << 64 | u128::from(last ^ key.len() as u64);

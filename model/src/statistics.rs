@@ -58,15 +58,15 @@ impl SubAssign for Counts {
     }
 }
 
-/// The sub-records that an own record keeps alive, or the place of one sub-record.
+/// The element records that a metadata record keeps alive, or the place of one element record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Extent {
-    /// No sub-records.
+    /// No element records.
     #[default]
     Empty,
     /// A version, with the first and the last position in it.
     Positions(u64, u64, u64),
-    /// Only a look at the sub-records tells which are live.
+    /// Only a look at the element records tells which are live.
     Unknown,
 }
 
@@ -98,10 +98,10 @@ pub trait RecordModel: Send + Sync {
     /// Any bytes are valid.
     fn summarize(&self, key: &[u8], record: &[u8]) -> Summary;
 
-    /// The key of the own record, if `key` is that of a sub-record.
+    /// The key of the metadata record, if `key` is that of an element record.
     fn owner<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]>;
 
-    /// Whether there is a sub-record of `owner` that its own record does not keep alive.
+    /// Whether there is an element record of `owner` that its metadata record does not keep alive.
     fn has_garbage(&self, view: &dyn View, owner: &[u8]) -> bool;
 }
 

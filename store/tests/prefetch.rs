@@ -37,7 +37,7 @@ fn a_prefetch_reads_the_elements_of_its_command_and_writes_nothing() {
     let prefetch = |line: &str| store.reader.prefetch(&ask(line), now(store.began));
     assert!(is_cold("HLEN h"));
     prefetch("HLEN h");
-    assert!(!is_cold("HLEN h"), "the key's own record is there");
+    assert!(!is_cold("HLEN h"), "the key's metadata record is there");
     // One field shares the block of that record.
     let mut on_disk = (0..10).filter(|field| is_cold(&format!("HEXISTS h {field}")));
     for command in ["HSTRLEN", "HDEL", "HLEN h ; HEXISTS"] {

@@ -135,7 +135,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Sets the key's own record. Emits `new` if the key did not exist.
+    /// Sets the key's metadata record. Emits `new` if the key did not exist.
     pub fn put(&mut self, key: Bytes, record: Bytes) {
         if self.contains(&key) {
             self.before_put(&key);
@@ -143,7 +143,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Removes the key's own record.
+    /// Removes the key's metadata record.
     pub fn delete(&mut self, key: Bytes) {
         if self.contains(&key) {
             self.txn.delete(key);

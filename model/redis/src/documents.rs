@@ -24,7 +24,7 @@ pub struct Hash<'a> {
 }
 
 impl<'a> Hash<'a> {
-    /// The hash whose own record is `value`; `None` if that has another type.
+    /// The hash whose metadata record is `value`; `None` if that has another type.
     pub fn new(view: &'a dyn View, key: &Bytes, value: &Value<Bytes>, now_ms: u64) -> Option<Self> {
         let collection = Collection::parse(key, value)
             .filter(|it| it.meta.kind == crate::layout::value::ValueKind::Hash)?;

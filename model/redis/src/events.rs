@@ -215,7 +215,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Emits the events of a key whose own record is about to be set.
+    /// Emits the events of a key whose metadata record is about to be set.
     #[inline]
     pub(crate) fn before_put(&mut self, key: &[u8]) {
         crate::cache::touch(self.context, key, true);

@@ -68,7 +68,7 @@ impl<'a> Reader<'a> {
         self.parse(key, self.view.get(key)?)
     }
 
-    /// As [`read`](Self::read), given the key's own record.
+    /// As [`read`](Self::read), given the key's metadata record.
     pub fn parse(&self, key: &Bytes, record: Bytes) -> Option<Source<'a>> {
         guard::spend(8);
         let record = Some(Record::parse(record)).filter(|it| !it.is_expired(self.now_ms))?;

@@ -114,7 +114,7 @@ impl Page {
                     .statistics
                     .rank(order, key, it.expires_at_ms, search.seed),
             ),
-            // A value that is being uploaded has no own record yet, and stays.
+            // A value that is being uploaded has no metadata record yet, and stays.
             None => (!keys::is_upload(key)).then_some(0),
         };
         let Some(rank) = rank else {

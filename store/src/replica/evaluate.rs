@@ -496,7 +496,7 @@ impl Replica {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         lead.memory.end(written.units(model), watched);
         if !written.is_empty() {
-            lead.wake(written.own_records(model));
+            lead.wake(written.metadata_records(model));
             lead.slow.wrote(written.units(model));
         }
         let writes = match written {

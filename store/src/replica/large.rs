@@ -132,8 +132,8 @@ impl Written {
         }
     }
 
-    /// As [`units`](Self::units), but only units whose own record may be written, not just others that belong to them.
-    pub fn own_records<'a>(
+    /// As [`units`](Self::units), but only units whose metadata record may be written, not just others that belong to them.
+    pub fn metadata_records<'a>(
         &'a self,
         model: &'a dyn Evaluator,
     ) -> Box<dyn Iterator<Item = u64> + 'a> {

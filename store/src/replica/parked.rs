@@ -373,7 +373,7 @@ impl Lead {
                 UnitChange::Takes | UnitChange::Other => {}
             }
         }
-        // A woken client passes its turn on if it leaves the unit's own record alone. It may have taken its element from another unit,
+        // A woken client passes its turn on if it leaves the unit's metadata record alone. It may have taken its element from another unit,
         // have put it back, or have failed. It has one turn, however often it names the unit.
         let spared = |unit: &Bytes| !writes.contains_key(unit);
         for unit in BTreeSet::from_iter(model.named(command).into_iter().filter(spared)) {

@@ -56,7 +56,7 @@ impl<'a> Changed<'a> {
         }
     }
 
-    /// Sets or removes the mark of the key whose own record is `id`. An empty mark means that it is yet to be compared.
+    /// Sets or removes the mark of the key whose metadata record is `id`. An empty mark means that it is yet to be compared.
     pub fn mark(&mut self, id: &[u8], mark: Option<Bytes>) {
         if mark.is_none() {
             self.differing.remove(id);

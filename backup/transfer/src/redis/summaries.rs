@@ -149,7 +149,7 @@ pub fn of_destination(
     view.error.take().map_or(made, Err)
 }
 
-/// Makes the summaries of all values of `view`, or of those whose own records are `only`.
+/// Makes the summaries of all values of `view`, or of those whose metadata records are `only`.
 pub fn of_view(
     view: &dyn View,
     only: Option<&[Bytes]>,

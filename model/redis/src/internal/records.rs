@@ -132,7 +132,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         let Some(value) = call.read(&key) else {
             continue;
         };
-        let record = own_record(call, &key, &value)?;
+        let record = metadata_record(call, &key, &value)?;
         bytes += key.len() + record.len();
         found.insert(key.clone(), record);
         let wanted = match value.kind {
@@ -177,7 +177,7 @@ pub(crate) fn evaluate_named(call: &mut Call<'_, '_>) -> Outcome {
         let Some(value) = call.read(&key) else {
             continue;
         };
-        let record = own_record(call, &key, &value)?;
+        let record = metadata_record(call, &key, &value)?;
         if let (ValueKind::Hash, Some([b'+', field @ ..])) = (value.kind, field.map(|f| &f[..])) {
             if let Some(meta) = Meta::parse(&value).filter(|meta| meta.version != NO_VERSION) {
                 let element = Collection::new(key.clone(), meta).member_key(field);
@@ -200,7 +200,7 @@ pub(crate) fn evaluate_named(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// The record at a key. A string in pieces is put together into one record.
-fn own_record(
+fn metadata_record(
     call: &Call<'_, '_>,
     key: &Bytes,
     value: &Value<Bytes>,

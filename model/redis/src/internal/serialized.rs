@@ -17,7 +17,7 @@
 //! `\0TAKE` and `\0MAKE` write nothing. `\0MAKE` saves the way of large sources: only the result travels.
 //!
 //! ```text
-//! length | the key's own record | (length | end of the key | length | record) × any number        a serialized value
+//! length | the key's metadata record | (length | end of the key | length | record) × any number        a serialized value
 //! ```
 //!
 //! The other records are the elements of a collection, or the pieces of a string. Their keys are what follows the
@@ -116,13 +116,13 @@ fn next(serialized: &mut Bytes) -> Option<Bytes> {
     Some(bytes)
 }
 
-/// The value of a key whose own record is `record`.
+/// The value of a key whose metadata record is `record`.
 fn pack(view: &dyn View, key: &Bytes, record: Bytes) -> Result<Bytes, CommandError> {
     let value = Value::parse(record.clone());
     let mut serialized = Vec::with_capacity(record.len() + 4);
     push(&mut serialized, &record);
     let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
-    data_type.sub_records(view, key, &value, &mut |sub_key, record| {
+    data_type.element_records(view, key, &value, &mut |sub_key, record| {
         push(&mut serialized, sub_key);
         push(&mut serialized, record);
         continue_if(serialized.len() <= BYTES_MAX)
@@ -197,7 +197,7 @@ pub(crate) fn digest(call: &mut Call<'_, '_>) -> Outcome {
         return Ok(reply::bulk(&hash.digest128().to_be_bytes()));
     }
     let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
-    data_type.sub_records(&*call.txn, &key, &value, &mut |sub_key, record| {
+    data_type.element_records(&*call.txn, &key, &value, &mut |sub_key, record| {
         for part in [sub_key, record] {
             hash.update(&(part.len() as u32).to_be_bytes());
             hash.update(part);
@@ -248,8 +248,8 @@ fn unpack(call: &mut Call<'_, '_>, key: Bytes) -> Result<(), CommandError> {
     let mut serialized = call.args[2].clone();
     let record = next(&mut serialized).ok_or(DAMAGED)?;
     let value = Value::parse(record);
-    let has_sub_records = |data_type: &&dyn DataType| data_type.version(&key, &value).is_some();
-    let Some(data_type) = types::of(value.kind).filter(has_sub_records) else {
+    let has_element_records = |data_type: &&dyn DataType| data_type.version(&key, &value).is_some();
+    let Some(data_type) = types::of(value.kind).filter(has_element_records) else {
         call.put(key, value.without_skip_marks());
         return Ok(());
     };

@@ -1,7 +1,7 @@
 //! Garbage collection: expired keys, elements of deleted, replaced or trimmed collections, pieces of deleted
 //! or replaced strings, and [uploads](super::upload) that no command has adopted.
 //!
-//! `\0SWEEP start limit [own record …]` goes through a range's records of its layout's databases from a record key on (empty = the start of
+//! `\0SWEEP start limit [metadata record …]` goes through a range's records of its layout's databases from a record key on (empty = the start of
 //! the range), or only through those of the named keys, which are in order. It looks at no more than `limit` records, and removes those
 //! that no command can see any more. It answers a [`Page`]. A store sends the command only to itself, so it needs no cluster version.
 //!
@@ -34,7 +34,7 @@ pub fn command(layout: Layout, start: &Bytes, records_max: u32) -> Bytes {
     command_for(layout, &[], start, records_max)
 }
 
-/// As [`command`], for the records of these keys only, unless there are none. Of an expired key, it removes only the own record.
+/// As [`command`], for the records of these keys only, unless there are none. Of an expired key, it removes only the metadata record.
 pub fn command_for(layout: Layout, owners: &[Bytes], start: &Bytes, records_max: u32) -> Bytes {
     let head = [
         Internal::Sweep.arg(),
@@ -82,7 +82,7 @@ const FIELDS_MAX: usize = 10_000;
 /// A page ends after so many bytes of records, because garbage may be large.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// What a key's own record says about the records under the key.
+/// What a key's metadata record says about the records under the key.
 fn owner(key: &[u8], value: &Value<&[u8]>, now_ms: u64) -> Owner {
     match types::of(value.kind) {
         None => Owner::Unknown(Bytes::copy_from_slice(key)),
@@ -158,7 +158,7 @@ impl Sweeper {
         // The elements of a key without metadata are its first records, so the owner may belong to an earlier key.
         let judged = match &self.owner {
             Owner::Unknown(owner) if key.starts_with(owner) => return None,
-            Owner::SubRecords { prefix, judge } if key.starts_with(prefix) => judge(key),
+            Owner::ElementRecords { prefix, judge } if key.starts_with(prefix) => judge(key),
             _ => Judged::Garbage,
         };
         match judged {
@@ -229,7 +229,7 @@ pub(crate) fn has_garbage(view: &dyn View, owner: &[u8]) -> bool {
     is_found(&page)
 }
 
-/// `\0SWEEP start limit [own record …]`.
+/// `\0SWEEP start limit [metadata record …]`.
 pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     let (limit, owners) = (paging::limit(call)?, &call.args[3..]);
     let (start, end) = paging::bounds(call, true, &call.args[1]);
@@ -277,7 +277,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     });
     let mut removed = page.doomed.len();
     for key in std::mem::take(&mut page.doomed) {
-        // The own record of a key is removed for no other reason.
+        // The metadata record of a key is removed for no other reason.
         if call.txn.subscriptions() != 0 && keys::is_metadata(&key) {
             events::note(call.txn, Classes::EXPIRED, "expired", &key);
         }

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! The chunks become [pieces](crate::layout::text) beside the key, under a fresh version that no key has. The command then
-//! *adopts* them: it writes the key's own record with that version, and removes the mark.
+//! *adopts* them: it writes the key's metadata record with that version, and removes the mark.
 //!
 //! Invariants:
 //! - An upload is the pieces under a version that has a mark. It is not a value yet: no command sees it.

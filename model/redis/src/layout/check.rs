@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
-/// Counts the keys of all databases that are not `closed`, expired ones included. The error names the first key whose own record does not
+/// Counts the keys of all databases that are not `closed`, expired ones included. The error names the first key whose metadata record does not
 /// decode, or whose collection has another number of elements than that record says.
 pub fn check_all(view: &dyn View, closed: DatabaseSet) -> Result<u64, String> {
     let (mut count, mut result) = (0, Ok(()));
@@ -19,7 +19,7 @@ pub fn check_all(view: &dyn View, closed: DatabaseSet) -> Result<u64, String> {
         if is_open && keys::is_metadata(key) {
             count += 1;
             result = check(view, key, record).map_err(|why| {
-                let (_, db, name) = keys::decode(key).expect("it is a key's own record");
+                let (_, db, name) = keys::decode(key).expect("it is a key's metadata record");
                 format!("the key \"{}\" of database {db} {why}", name.escape_ascii())
             });
         }
@@ -42,7 +42,7 @@ fn check(view: &dyn View, key: &[u8], record: &[u8]) -> Result<(), String> {
         _ => return Ok(()),
     };
     let meta = Meta::parse(&value).ok_or("has a record that does not decode")?;
-    // The sweep removes the elements of an expired key in several steps, but its own record in the first.
+    // The sweep removes the elements of an expired key in several steps, but its metadata record in the first.
     for sub_key in sub_keys.iter().filter(|_| !value.is_packed()) {
         let bound = |sub_key| -> Bytes {
             let prefix = keys::version_prefix(key, meta.version);

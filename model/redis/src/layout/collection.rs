@@ -1,9 +1,9 @@
 //! Code for all collections. Each has a metadata record. A collection without elements does not exist.
 //!
 //! Elements are stored in one of two forms. A small hash, set or sorted set is
-//! [`packed`] into its key's own record: a command reads one record and writes one, and
+//! [`packed`] into its key's metadata record: a command reads one record and writes one, and
 //! removed members leave no tombstones for later scans to step over. A larger collection, and every
-//! list or suggestion dictionary, is *spread*: each element has its own record, so using one element costs the same at any
+//! list or suggestion dictionary, is *spread*: each element has a record of its own, so using one element costs the same at any
 //! size.
 //!
 //! Opening a collection reads one record, whatever its size. Deleting it deletes that record. The
@@ -96,7 +96,7 @@ impl Call<'_, '_> {
         self.context.latest_ms << DISTINCT_SEED_BITS | low
     }
 
-    /// Writes the key's own record if it has changed, or removes it if no elements are left.
+    /// Writes the key's metadata record if it has changed, or removes it if no elements are left.
     ///
     /// A new value or score of a spread element does not change this record.
     pub fn save(&mut self, collection: &Collection) {
@@ -189,7 +189,7 @@ impl Collection {
         })
     }
 
-    /// The elements if they stand in the key's own record.
+    /// The elements if they stand in the key's metadata record.
     pub fn packed(&self) -> Option<&Packed> {
         self.packed.as_ref()
     }
@@ -283,7 +283,7 @@ impl Collection {
         all
     }
 
-    /// Sets a member or field; returns whether it is new. Updates the size, but does not write the key's own record.
+    /// Sets a member or field; returns whether it is new. Updates the size, but does not write the key's metadata record.
     pub fn put_member(&mut self, call: &mut Call<'_, '_>, member: &[u8], value: &[u8]) -> bool {
         if let Some(new) = self.put_packed(call, member, value) {
             return new;
@@ -361,7 +361,7 @@ impl Collection {
         }
     }
 
-    /// Gives each element a record of its own, even if there is room in the key's own record.
+    /// Gives each element a record of its own, even if there is room in the key's metadata record.
     pub fn use_records(&mut self, call: &mut Call<'_, '_>) {
         if self.packed.is_some() {
             self.spread(call);
@@ -618,7 +618,7 @@ mod tests {
         }
     }
 
-    /// 1 if the elements of `k` stand in its own record.
+    /// 1 if the elements of `k` stand in its metadata record.
     fn record_count(keyspace: &Keyspace) -> usize {
         let record = &keyspace.records[&keys::record_key(Database::new(0), b"k")];
         if super::Value::parse(record).is_packed() {

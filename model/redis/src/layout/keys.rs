@@ -10,7 +10,7 @@
 //!   Cluster specification says. Keys of one `{tag}` are therefore neighbours.
 //! - In the user key, `00` becomes `00 FF`, and `00 01` ends it. Since no escaped key contains
 //!   `00 01`, no record key is a prefix of another key's record, and order is kept.
-//! - A record key that ends with the terminator is the user key's own record: a string, a small
+//! - A record key that ends with the terminator is the user key's metadata record: a string, a small
 //!   collection with its elements ([`packed`](super::packed)), or the metadata of a larger value.
 //!   The elements or pieces of a larger value follow under non-empty sub-keys. All records of one
 //!   user key are therefore neighbours: they lie in `[prefix, after_user_key(prefix))`.
@@ -75,7 +75,7 @@ const TERMINATOR: [u8; 2] = [0x00, 0x01];
 /// Replaces the terminator's last byte in the first key after all records of a user key.
 const AFTER_TERMINATOR: u8 = 0x02;
 
-/// The key of a user key's own record, in one allocation of exactly its size. It is also the
+/// The key of a user key's metadata record, in one allocation of exactly its size. It is also the
 /// prefix of the records of its elements.
 pub fn record_key(db: Database, user_key: &[u8]) -> Bytes {
     let zeros = match memchr::memchr(0, user_key) {
@@ -144,7 +144,7 @@ pub fn user_key_prefix(key: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Whether `key` is a user key's own record, rather than an element's or no record at all.
+/// Whether `key` is a user key's metadata record, rather than an element's or no record at all.
 pub fn is_metadata(key: &[u8]) -> bool {
     user_key_prefix(key).is_some_and(|prefix| prefix.len() == key.len())
 }

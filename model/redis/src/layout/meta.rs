@@ -1,4 +1,4 @@
-//! The metadata of a collection: the payload of its key's own record.
+//! The payload of a collection's metadata record.
 //!
 //! ```text
 //! version, 8 bytes | size, 8 bytes                            hash, set
@@ -55,7 +55,7 @@ pub(crate) struct Meta {
     pub encoding: Encoding,
     pub expires_at_ms: Option<u64>,
     /// The version in the sub-keys of its elements. It was never used before under the same user
-    /// key. [`NO_VERSION`] if the elements are in the key's own record.
+    /// key. [`NO_VERSION`] if the elements are in the key's metadata record.
     pub version: u64,
     /// Number of elements.
     pub size: u64,
@@ -64,7 +64,7 @@ pub(crate) struct Meta {
     pub last: i64,
     /// Lists: there may be elements whose positions are not whole.
     pub fractional: bool,
-    /// The elements are few, but did not fit into the key's own record.
+    /// The elements are few, but did not fit into the key's metadata record.
     pub long: bool,
     /// Hashes: no field expires before this time, in milliseconds since the Unix epoch. `None` if no field expires.
     pub next_expiry_ms: Option<u64>,
@@ -146,7 +146,7 @@ impl Meta {
         rest.is_empty().then_some(meta)
     }
 
-    /// The key's own record if the elements are spread.
+    /// The key's metadata record if the elements are spread.
     pub fn record(&self) -> Bytes {
         debug_assert!(self.size > 0, "an empty collection does not exist");
         let mut payload = Vec::with_capacity(33);
@@ -174,7 +174,7 @@ impl Meta {
         value.clone().into_payload().slice(PACKED_SIZE_BYTES..)
     }
 
-    /// The key's own record if it holds the elements as well.
+    /// The key's metadata record if it holds the elements as well.
     pub fn packed_record(&self, elements: &Packed) -> Bytes {
         let size = (self.size as u16).to_be_bytes();
         let payload = [&size, elements.bytes()];

@@ -1,4 +1,4 @@
-//! The elements of a small collection, one after another in its key's own record.
+//! The elements of a small collection, one after another in its key's metadata record.
 //!
 //! ```text
 //! hash        (length | field | length | value) × size       in the order in which fields came

@@ -1,10 +1,10 @@
 //! Strings, in one record or in pieces.
 //!
 //! A large string is stored in pieces of [`PIECE_BYTES`], so changing or reading a part costs as much as
-//! the part. Its own record holds version and length:
+//! the part. Its metadata record holds version and length:
 //!
 //! ```text
-//! version, 8 bytes big-endian | length, 8 bytes big-endian      payload of the key's own record
+//! version, 8 bytes big-endian | length, 8 bytes big-endian      payload of the key's metadata record
 //! version, 8 bytes | 50 | number, 4 bytes big-endian            sub-key of a piece
 //! ```
 //!
@@ -49,7 +49,7 @@ static ZEROS: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
 /// Called with an offset and the bytes there, until it breaks.
 pub(crate) type PieceVisitor<'a> = &'a mut dyn FnMut(u64, &[u8]) -> ControlFlow<()>;
 
-/// The content of the own record of a string in pieces.
+/// The content of the metadata record of a string in pieces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Large {
     /// The version in the sub-keys of its pieces.
@@ -137,7 +137,7 @@ impl<'k> Text<'k> {
         self.value.expires_at_ms
     }
 
-    /// The key's own record, for changes that do not concern the string itself.
+    /// The key's metadata record, for changes that do not concern the string itself.
     pub fn into_value(self) -> Value<Bytes> {
         self.value
     }

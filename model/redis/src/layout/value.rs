@@ -1,4 +1,4 @@
-//! The format of a key's own record.
+//! The format of a key's metadata record.
 //!
 //! ```text
 //! type, 1 byte | flags, 1 byte | expiry, 8 bytes big-endian, if flagged | skip marks, if flagged | payload
@@ -103,7 +103,7 @@ impl ValueKind {
         self.may_be_packed() || matches!(self, ValueKind::List | ValueKind::Suggestions)
     }
 
-    /// Whether a small collection of this kind has its elements in the key's own record.
+    /// Whether a small collection of this kind has its elements in the key's metadata record.
     pub(crate) fn may_be_packed(self) -> bool {
         matches!(
             self,
@@ -262,12 +262,12 @@ pub fn string(flags: u8, expires_at_ms: Option<u64>, parts: &[&[u8]]) -> Bytes {
     encode(STRING, flags, expires_at_ms, parts)
 }
 
-/// The own record of a string in pieces, whose payload is the concatenation of `parts`.
+/// The metadata record of a string in pieces, whose payload is the concatenation of `parts`.
 pub(crate) fn large_string(expires_at_ms: Option<u64>, parts: &[&[u8]]) -> Bytes {
     encode(LARGE_STRING, 0, expires_at_ms, parts)
 }
 
-/// The own record of a stream.
+/// The metadata record of a stream.
 pub(crate) fn stream(expires_at_ms: Option<u64>, payload: &[u8]) -> Bytes {
     encode(STREAM, 0, expires_at_ms, &[payload])
 }

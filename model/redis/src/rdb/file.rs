@@ -393,7 +393,7 @@ pub fn write(selection: &Selection<'_>, sink: Box<dyn Write>) -> Result<Written,
     write_keys(selection, None, sink)
 }
 
-/// As [`write()`]. With `only`, the file has no functions, and only the keys whose own records these are.
+/// As [`write()`]. With `only`, the file has no functions, and only the keys whose metadata records these are.
 pub fn write_keys(
     selection: &Selection<'_>,
     only: Option<&[Bytes]>,
@@ -470,13 +470,13 @@ fn unreadable(what: &dyn std::fmt::Display) -> Fault {
 }
 
 impl FileWriter<'_> {
-    /// Writes the value whose own record this is.
+    /// Writes the value whose metadata record this is.
     fn key(&mut self, key: &[u8], record: &[u8]) -> Result<(), Fault> {
         let (key, value) = (
             Bytes::copy_from_slice(key),
             Value::parse(Bytes::copy_from_slice(record)),
         );
-        let (slot, db, name) = keys::decode(&key).expect("it is a key's own record");
+        let (slot, db, name) = keys::decode(&key).expect("it is a key's metadata record");
         if value.is_expired(self.selection.now_ms) {
             return Ok(());
         }

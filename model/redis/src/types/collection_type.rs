@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 
 /// What differs between the types of collections. It implements [`DataType`].
 pub(super) trait CollectionType {
-    /// Sub-records for each element, all of about the same size.
+    /// Element records for each element, all of about the same size.
     const RECORDS_PER_ELEMENT: u64;
 
     /// What `OBJECT ENCODING` answers.
@@ -76,7 +76,7 @@ impl<T: CollectionType> DataType for T {
         Some(Meta::parse(value)?.version).filter(|version| *version != NO_VERSION)
     }
 
-    fn sub_records(
+    fn element_records(
         &self,
         view: &dyn View,
         key: &Bytes,
@@ -140,6 +140,6 @@ impl<T: CollectionType> DataType for T {
                 Judged::Garbage
             }
         });
-        Owner::SubRecords { prefix, judge }
+        Owner::ElementRecords { prefix, judge }
     }
 }

@@ -1,7 +1,7 @@
 //! What commands on keys of any type need from a type. Each type implements [`DataType`], and [`of`](super::of) finds it.
 //!
-//! A value has its key's own record, and may have *sub-records*. Their keys begin with the record key and a version that
-//! the own record names ([`keys`]). Records of any other version are garbage.
+//! A value has its key's metadata record, and may have *element records*. Their keys begin with the record key and a version that
+//! the metadata record names ([`keys`]). Records of any other version are garbage.
 //!
 //! Invariant: a value that this version can't read is never copied in part, and none of its records is garbage.
 
@@ -26,12 +26,12 @@ pub(crate) const BAD_CONTENT: CommandError = CommandError::Of("ERR Bad data form
 /// The result of a method that fails with `WRONGTYPE` if it can't read the value.
 pub(crate) type Checked<T = ()> = Result<T, CommandError>;
 
-/// See the module's documentation. In each method, `key` is a record key and `value` is its own record.
+/// See the module's documentation. In each method, `key` is a record key and `value` is its metadata record.
 pub(crate) trait DataType {
     /// What `OBJECT ENCODING` answers; `None` if the value can't be read.
     fn encoding(&self, value: &Value<Bytes>) -> Option<&'static str>;
 
-    /// The bytes of the sub-records, for `MEMORY USAGE`. It reads at most `samples` of them, and estimates the others.
+    /// The bytes of the element records, for `MEMORY USAGE`. It reads at most `samples` of them, and estimates the others.
     fn size(&self, view: &dyn View, key: &Bytes, value: &Value<Bytes>, samples: u64) -> u64;
 
     /// Writes the value as `DUMP` and snapshot files have it. It stops when `out` does not [go on](Writer::goes_on).
@@ -50,11 +50,11 @@ pub(crate) trait DataType {
     /// Adds a later piece of a value whose first piece was [restored](Self::restore).
     fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, piece: Content) -> Checked;
 
-    /// The version of the sub-records; `None` if the value is one record, or can't be read.
+    /// The version of the element records; `None` if the value is one record, or can't be read.
     fn version(&self, key: &Bytes, value: &Value<Bytes>) -> Option<u64>;
 
-    /// Visits the sub-records without garbage. `visit` gets the part of each key behind the version.
-    fn sub_records(
+    /// Visits the element records without garbage. `visit` gets the part of each key behind the version.
+    fn element_records(
         &self,
         view: &dyn View,
         key: &Bytes,
@@ -62,7 +62,7 @@ pub(crate) trait DataType {
         visit: Visitor<'_>,
     ) -> Checked;
 
-    /// Sets `key` to `value`, whose sub-records the caller has written there under another `version`.
+    /// Sets `key` to `value`, whose element records the caller has written there under another `version`.
     fn put_with_version(
         &self,
         call: &mut Call<'_, '_>,
@@ -82,7 +82,7 @@ pub(crate) trait DataType {
         let version = call.fresh_version();
         let prefix = keys::version_prefix(to, version);
         let mut records = Vec::new();
-        self.sub_records(&*call.txn, key, value, &mut |sub_key, record| {
+        self.element_records(&*call.txn, key, value, &mut |sub_key, record| {
             records.push(([&prefix, sub_key].concat(), Bytes::copy_from_slice(record)));
             ControlFlow::Continue(())
         })?;
@@ -97,19 +97,19 @@ pub(crate) trait DataType {
     fn sweep(&self, key: &[u8], value: &Value<&[u8]>) -> Owner;
 }
 
-/// What a key's own record says about the records under the key.
+/// What a key's metadata record says about the records under the key.
 #[derive(Default)]
 pub(crate) enum Owner {
-    /// There is no such key, or it has no sub-records. All records under it are garbage.
+    /// There is no such key, or it has no element records. All records under it are garbage.
     #[default]
     None,
     /// The value can't be read. No record under this key may be touched.
     Unknown(Bytes),
     /// The function judges the records whose keys begin with `prefix`. All others are garbage.
-    SubRecords { prefix: Vec<u8>, judge: Judge },
+    ElementRecords { prefix: Vec<u8>, judge: Judge },
 }
 
-/// Judges a sub-record by its key.
+/// Judges an element record by its key.
 pub(crate) type Judge = Box<dyn Fn(&[u8]) -> Judged>;
 
 /// What a sweep does about a record.
@@ -122,7 +122,7 @@ pub(crate) enum Judged {
     FewLiveUntil(Bytes),
 }
 
-/// For [`DataType::size`]: the bytes of `records` sub-records of a version, if they all have about the same size.
+/// For [`DataType::size`]: the bytes of `records` element records of a version, if they all have about the same size.
 pub(crate) fn sampled_size(
     view: &dyn View,
     key: &[u8],

@@ -1,7 +1,7 @@
 //! The two indexes by which a store finds its garbage without a scan.
 //!
 //! ```text
-//! 00 FD | key of an own record | 00                          it may have dead sub-records; the value differs at each write
+//! 00 FD | key of a metadata record | 00                          it may have dead element records; the value differs at each write
 //! 00 FE | bucket, 8 bytes | time, 8 bytes | key | 00         it may be due at that time
 //! ```
 //!
@@ -50,17 +50,17 @@ pub(super) fn scan_expiries(
     });
 }
 
-/// Finds dead sub-records among records that come in key order.
+/// Finds dead element records among records that come in key order.
 #[derive(Default)]
 pub(super) struct Owners {
-    /// The last own record that has sub-records.
+    /// The last metadata record that has element records.
     key: Vec<u8>,
     /// `None` = it is reported already.
     extent: Option<Extent>,
 }
 
 impl Owners {
-    /// Takes in a record. Returns its owner, once, if no own record before it keeps it alive.
+    /// Takes in a record. Returns its owner, once, if no metadata record before it keeps it alive.
     pub fn suspect<'k>(
         &mut self,
         model: &dyn RecordModel,
@@ -85,7 +85,7 @@ impl Owners {
 
 /// A page of an index.
 pub struct Found {
-    /// The keys of own records, in order.
+    /// The keys of metadata records, in order.
     pub keys: Vec<Bytes>,
     /// Where the next page begins; `None` = this is the last one.
     pub next: Option<Bytes>,
@@ -172,7 +172,7 @@ impl Statistics {
         })
     }
 
-    /// Own records from `start` on with dead sub-records, among the next `reads_max` that may have some. Blocks.
+    /// Metadata records from `start` on with dead element records, among the next `reads_max` that may have some. Blocks.
     pub fn garbage(&self, start: &[u8], reads_max: usize) -> Found {
         let (view, mut entries) = (self.engine.snapshot(), Vec::new());
         view.scan(&garbage_key(start), &EXPIRIES, &mut |entry, stamp| {

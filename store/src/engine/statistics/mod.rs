@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - exact-or-marked: the counts of a bucket that is marked exact are those of its records, plus the old records of its deferred keys.
-//!   Each of its records that expires is in the expiry index. Each owner of dead sub-records is in the garbage index, or is deferred.
+//!   Each of its records that expires is in the expiry index. Each owner of dead element records is in the garbage index, or is deferred.
 //! - counted-in-the-batch: counts and index entries are written in the batch of their records, so a crash keeps both or neither.
 //! - writes-read-no-file: a write needs the record that it replaces. If that is not in memory, the key is *deferred*, and another thread
 //!   reads it from a snapshot.

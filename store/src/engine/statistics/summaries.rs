@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 /// From this size on, a record's summary is stored, bytes.
 pub(super) const LARGE_BYTES: i64 = 1 << 10;
 
-/// The bytes, with a bit each for `keys` and `expiring`; the expiry. Of a sub-record it keeps only the counts.
+/// The bytes, with a bit each for `keys` and `expiring`; the expiry. Of an element record it keeps only the counts.
 type Packed = [u64; 2];
 
 /// With 64 bits of the key's hash. All zeros = unused.

@@ -387,7 +387,7 @@ impl Resolving {
     }
 
     /// The changes of the lock records, and the keys of the records with the new values. Unless the participant `is_large`, the changes
-    /// include the values in the anchor's record. `left` are the units whose own records stay.
+    /// include the values in the anchor's record. `left` are the units whose metadata records stay.
     fn changes(&self, view: &dyn View, left: Vec<Bytes>, is_large: bool) -> (Writes, Vec<Bytes>) {
         let (attempt, anchor) = (self.id.0, &self.id.1);
         let (mut writes, mut values) = (Vec::with_capacity(self.locked.len() + 2), Vec::new());

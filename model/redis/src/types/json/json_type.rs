@@ -1,4 +1,4 @@
-//! JSON documents as a [`DataType`]. They have no sub-records.
+//! JSON documents as a [`DataType`]. They have no element records.
 
 use super::input::Input;
 use super::output::Output;
@@ -50,7 +50,7 @@ impl DataType for Documents {
         None
     }
 
-    fn sub_records(&self, _: &dyn View, _: &Bytes, _: &Value<Bytes>, _: Visitor<'_>) -> Checked {
+    fn element_records(&self, _: &dyn View, _: &Bytes, _: &Value<Bytes>, _: Visitor<'_>) -> Checked {
         Ok(())
     }
 

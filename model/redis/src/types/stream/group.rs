@@ -19,7 +19,7 @@
 //!   is pending. The sweep collects the records behind a mark that is gone.
 //! - No pending entry lies before the first pending id of its group, or of its consumer. So a group whose entries are
 //!   acknowledged in their order never steps over those that are gone.
-//! - No command on a group but `XGROUP`, and an `XREADGROUP` that leaves entries behind, writes the stream's own record. Requests that
+//! - No command on a group but `XGROUP`, and an `XREADGROUP` that leaves entries behind, writes the stream's metadata record. Requests that
 //!   wait for entries are woken by writes of that record.
 
 use super::id::{Id, ID_BYTES};

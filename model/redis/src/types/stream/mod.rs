@@ -1,7 +1,7 @@
 //! Streams: a record for each entry, in the order of the ids.
 //!
 //! ```text
-//! version, 8 bytes | length, 8 | entries ever added, 8 | groups, 8        the key's own record, after its header
+//! version, 8 bytes | length, 8 | entries ever added, 8 | groups, 8        the key's metadata record, after its header
 //!                  | last id, 16 | greatest deleted id, 16 | first id, 16
 //!                  | see producers/; nothing if the stream has never used them
 //! 60 | id, 16 bytes                           number of fields and values | (length | bytes) × number       an entry
@@ -10,7 +10,7 @@
 //! 63 | …                                                                  see producers/
 //! ```
 //!
-//! Numbers in the key's own record, and ids, are big-endian; those in an entry are varints. The sub-keys follow the
+//! Numbers in the key's metadata record, and ids, are big-endian; those in an entry are varints. The sub-keys follow the
 //! version, as in other [collections](crate::layout::collection).
 //!
 //! | file | commands |
@@ -114,7 +114,7 @@ impl Call<'_, '_> {
         stream
     }
 
-    /// Writes the key's own record.
+    /// Writes the key's metadata record.
     pub fn save_stream(&mut self, stream: &Stream) {
         self.put(stream.key.clone(), stream.record());
     }
@@ -148,7 +148,7 @@ impl Stream {
         })
     }
 
-    /// The key's own record.
+    /// The key's metadata record.
     pub fn record(&self) -> Bytes {
         let mut payload = Vec::with_capacity(4 * 8 + 3 * id::ID_BYTES);
         for number in [self.version, self.length, self.added, self.groups] {

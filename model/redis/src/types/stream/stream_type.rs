@@ -1,4 +1,4 @@
-//! Streams as a [`DataType`]. The sub-records of a stream are its entries and the records of its groups and producers.
+//! Streams as a [`DataType`]. The element records of a stream are its entries and the records of its groups and producers.
 
 use super::{dump, Stream};
 use crate::call::Call;
@@ -67,7 +67,7 @@ impl DataType for Streams {
         Stream::parse(key, value).map(|stream| stream.version)
     }
 
-    fn sub_records(
+    fn element_records(
         &self,
         view: &dyn View,
         key: &Bytes,
@@ -97,7 +97,7 @@ impl DataType for Streams {
         let Some(stream) = Stream::parse(&key, value) else {
             return Owner::Unknown(key);
         };
-        Owner::SubRecords {
+        Owner::ElementRecords {
             prefix: stream.prefix(),
             judge: Box::new(move |record| stream.judge(record)),
         }

@@ -1,4 +1,4 @@
-//! Strings as a [`DataType`]. The sub-records of a large string are its [pieces](crate::layout::text).
+//! Strings as a [`DataType`]. The element records of a large string are its [pieces](crate::layout::text).
 
 use super::string_edit;
 use crate::call::Call;
@@ -93,7 +93,7 @@ impl DataType for Strings {
         Large::parse(value).map(|large| large.version)
     }
 
-    fn sub_records(
+    fn element_records(
         &self,
         view: &dyn View,
         key: &Bytes,
@@ -150,7 +150,7 @@ impl DataType for Strings {
         };
         // All pieces of this version are live, and need not be read.
         let end = Bytes::from(keys::version_prefix(key, version + 1));
-        Owner::SubRecords {
+        Owner::ElementRecords {
             prefix: keys::version_prefix(key, version),
             judge: Box::new(move |_| Judged::LivesUntil(end.clone())),
         }

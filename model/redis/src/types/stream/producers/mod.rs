@@ -4,7 +4,7 @@
 //! one adds nothing, and answers the id of that entry, even if the entry was deleted since.
 //!
 //! ```text
-//! duration, 8 bytes | size, 8 | ids ever added, 8 | duplicates, 8      the end of the stream's own record
+//! duration, 8 bytes | size, 8 | ids ever added, 8 | duplicates, 8      the end of the stream's metadata record
 //! 63 | 01 | hash, 6 bytes | producer                first number, 8 | next number, 8
 //!    | 02 | length, 4 | producer | number, 8        id of the entry, 16 | idempotent id
 //!    | 03 | length, 4 | producer | idempotent id    id of the entry, 16
@@ -16,7 +16,7 @@
 //!
 //! Invariants:
 //! - A producer has exactly the numbers from its first to before its next one. It has at least one.
-//! - A stream whose own record lacks the four numbers has no producers.
+//! - A stream whose metadata record lacks the four numbers has no producers.
 
 mod saved;
 #[cfg(test)]
@@ -74,7 +74,7 @@ impl Default for Idempotence {
 }
 
 impl Idempotence {
-    /// Reads the end of a stream's own record.
+    /// Reads the end of a stream's metadata record.
     pub(super) fn parse(bytes: &[u8]) -> Option<Idempotence> {
         match bytes.as_chunks::<8>() {
             ([], []) => Some(Idempotence::default()),

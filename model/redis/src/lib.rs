@@ -48,7 +48,7 @@ pub mod rdb;
 pub mod reply;
 pub mod script;
 pub mod search;
-pub mod short_get;
+pub mod get_fast_path;
 pub mod table;
 pub mod types;
 pub mod wait;
@@ -134,7 +134,7 @@ fn quarantined() -> Bytes {
 }
 
 fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes {
-    if let Some(reply) = short_get::evaluate(context, encoded, txn) {
+    if let Some(reply) = get_fast_path::evaluate(context, encoded, txn) {
         return reply;
     }
     let command = match codec::decode_command(encoded) {

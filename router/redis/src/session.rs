@@ -66,7 +66,7 @@ use jobs::upload::Input;
 use pipeline::{Context, Pending, Pipeline, Stage};
 use pushed::Pushed;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::short_get;
+use rangekv_model_redis::get_fast_path;
 use rangekv_model_redis::table::action::{Action, Local, Multi};
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Spec};
@@ -109,7 +109,7 @@ pub struct Session {
     /// The last command that had to wait began a batch. So the first command of the next pipeline waits for those behind it.
     expects_batch: bool,
 
-    short_gets: short_get::Writer,
+    get_fast_path: get_fast_path::Writer,
     seed: u64,
     telemetry: Telemetry,
 }
@@ -159,7 +159,7 @@ impl Session {
             invalidations: Invalidations::default(),
             last_write: None,
             expects_batch: false,
-            short_gets: short_get::Writer::default(),
+            get_fast_path: get_fast_path::Writer::default(),
             seed: seed | 1,
             telemetry: Telemetry {
                 tally: Tally::new(client.id),

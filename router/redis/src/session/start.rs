@@ -82,8 +82,8 @@ impl Session {
         let first_key = match (record_keys.first(), args.get(first)) {
             (Some(key), _) => key.clone(),
             (None, Some(key)) if spec.action == Action::Get => {
-                let short = self.short_gets.record_key(db, key);
-                short.unwrap_or_else(|| keys::record_key(db, key))
+                let fast = self.get_fast_path.record_key(db, key);
+                fast.unwrap_or_else(|| keys::record_key(db, key))
             }
             (None, Some(key)) if first > 0 => keys::record_key(db, key),
             // `OBJECT HELP` and others have no key. They depend on no range of another database.

@@ -137,7 +137,7 @@ fn missing_keys_are_reported_as_in_one_range() {
 
 #[test]
 fn a_get_reports_its_key_as_the_door_sends_it() {
-    let mut writer = rangekv_model_redis::short_get::Writer::default();
+    let mut writer = rangekv_model_redis::get_fast_path::Writer::default();
     let mut keyspace = Keyspace::default();
     keyspace.evaluate(
         &writer

@@ -316,8 +316,8 @@ impl Session {
         reads_alone: bool,
     ) -> Bytes {
         let whole_max = self.door.downloading.whole_max[usize::from(!reads_alone)];
-        let short = self.short_gets.request(protocol, db, key, whole_max);
-        short.unwrap_or_else(|| {
+        let fast = self.get_fast_path.request(protocol, db, key, whole_max);
+        fast.unwrap_or_else(|| {
             encode_slices(protocol, db, &[Internal::Get.name(), key, &whole_max])
         })
     }

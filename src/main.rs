@@ -40,7 +40,7 @@ fn main() -> ExitCode {
         Command::Import(args) => import_export::import(&args),
         Command::Export(args) => import_export::export(&args),
         Command::Probe(args) => ctl::probe(&args),
-        Command::Bench(args) => rangekv_bench::main(&args, |figures| output::print(figures)),
+        Command::Bench(args) => rangekv_bench::main(&args, |metrics| output::print(metrics)),
         Command::Completions { shell } => exit_code(output::print(cli::completions(shell))),
         Command::Man { directory } => exit_code(cli::write_manual(&directory)),
         Command::Version => {

@@ -110,8 +110,8 @@ impl Elements<'_> {
 
 /// CPU time of this thread, µs.
 fn now() -> f64 {
-    let figures = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
-    let nanoseconds = figures.split(' ').next().expect("a figure");
+    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
+    let nanoseconds = schedstat.split(' ').next().expect("a number");
     nanoseconds.parse::<f64>().expect("a number") / 1e3
 }
 
@@ -128,19 +128,19 @@ fn scattered(i: u64, n: u64) -> u64 {
 }
 
 fn measure(subject: &dyn Subject) -> Vec<(&'static str, f64)> {
-    let mut figures = Vec::new();
+    let mut timings = Vec::new();
     let of = |id: u8| Elements { subject, id };
 
     let jobs = of(20);
     jobs.add(0..60_000);
-    figures.push(("first of 60,000 jobs, taken", time(1_000, |_| jobs.pop(0))));
+    timings.push(("first of 60,000 jobs, taken", time(1_000, |_| jobs.pop(0))));
     (1_000..12_000).for_each(|place| jobs.remove(place));
     // The first scan after these removals walks over all their tombstones.
     jobs.pop(0);
-    figures.push(("after 12,000", time(200, |_| jobs.pop(0))));
+    timings.push(("after 12,000", time(200, |_| jobs.pop(0))));
     (12_201..59_000).for_each(|place| jobs.remove(place));
     jobs.pop(0);
-    figures.push(("after 59,000", time(200, |_| jobs.pop(0))));
+    timings.push(("after 59,000", time(200, |_| jobs.pop(0))));
 
     let window = of(30);
     window.add(0..5_000);
@@ -148,29 +148,29 @@ fn measure(subject: &dyn Subject) -> Vec<(&'static str, f64)> {
         window.add([5_000 + i]);
         window.pop(0);
     };
-    figures.push(("a hit in a window of 5,000", time(1_000, hit)));
+    timings.push(("a hit in a window of 5,000", time(1_000, hit)));
     for i in 1_000..150_000 {
         window.add([5_000 + i]);
         window.remove(i);
     }
     hit(150_000);
     let late = |i| hit(150_001 + i);
-    figures.push(("after 300,000 changes", time(200, late)));
+    timings.push(("after 300,000 changes", time(200, late)));
     let count = |_| assert_eq!(window.find(0, usize::MAX).len(), 5_000);
-    figures.push(("the whole window", time(50, count)));
+    timings.push(("the whole window", time(50, count)));
 
     let set = of(40);
     set.add(0..100_000);
     let pop = |i| set.pop(scattered(i, 100_000));
-    figures.push(("anyone of 100,000, taken", time(1_000, pop)));
+    timings.push(("anyone of 100,000, taken", time(1_000, pop)));
     (1_000..90_000).for_each(pop);
-    figures.push(("after 90,000", time(1_000, |i| pop(90_000 + i))));
+    timings.push(("after 90,000", time(1_000, |i| pop(90_000 + i))));
     let all = |_| assert!(set.find(0, usize::MAX).len() > 5_000);
-    figures.push(("all that are left", time(50, all)));
+    timings.push(("all that are left", time(50, all)));
     subject.flush();
     std::thread::sleep(Duration::from_secs(3));
-    figures.push(("flushed, and compacted", time(50, all)));
-    figures
+    timings.push(("flushed, and compacted", time(50, all)));
+    timings
 }
 
 /// Scans without tombstones in their way. The subjects take turns, and the best of several rounds counts.

@@ -117,7 +117,7 @@ rangekv_proto::declare_bugs! {
         /// A consistent point leaves out the ranges that have no leader.
         PointWithMissingRange = "point_with_missing_range",
         /// A consistent point counts a store whose barrier has ended before the release.
-        HoldNotConfirmed = "hold_not_confirmed",
+        BarrierNotConfirmed = "barrier_not_confirmed",
         /// A step has pages that were read after its consistent point.
         PageAfterPoint = "page_after_point",
         /// A replica serves a page that is older than the last consistent point.
@@ -129,9 +129,9 @@ rangekv_proto::declare_bugs! {
         /// Cleared spans stay in the archive.
         ClearNotPassed = "clear_not_passed",
         /// A step ignores what an absorbed range has written.
-        MergeWithoutHole = "merge_without_hole",
+        MergeWithoutGap = "merge_without_gap",
         /// A consistent point is a restore point although a range could not be followed.
-        PointWithHoles = "point_with_holes",
+        PointWithGaps = "point_with_gaps",
         /// A restore point lacks the new values in the locks of committed transactions.
         LocksNotSettled = "locks_not_settled",
         /// A restore point has the new values of a transaction that is not prepared everywhere.
@@ -141,7 +141,7 @@ rangekv_proto::declare_bugs! {
         /// A log shipper goes on although another one has written its object.
         LostRaceIgnored = "lost_race_ignored",
         /// Retention removes the full backup of the oldest restore points that it keeps.
-        BaseRemovedEarly = "base_removed_early",
+        FullBackupRemovedEarly = "full_backup_removed_early",
         /// A log shipper goes on behind the entries of another timeline.
         ForkIgnored = "fork_ignored",
         /// New restore points build on a damaged object.

@@ -22,7 +22,7 @@ fn put(key: &[u8], value: Option<&[u8]>) -> WriteBatch {
 fn metric(cached: &Cached<MemEngine>, name: &str) -> u64 {
     let families = cached.families();
     let family = families.iter().find(|family| family.name == name);
-    match family.expect("a figure of the cache").samples[0].value {
+    match family.expect("a metric of the cache").samples[0].value {
         Value::Whole(number) => number,
         _ => panic!("{name} is no number"),
     }

@@ -11,7 +11,7 @@ use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
 use std::io::Read;
 
-/// The type, deadline and digest of each key, by database and name.
+/// The type, expiry and digest of each key, by database and name.
 type Values = BTreeMap<(u64, Bytes), (&'static str, Option<u64>, Option<u128>)>;
 
 fn load(input: &mut dyn Read) -> Result<(BTreeMap<Bytes, Bytes>, Values), Fault> {

@@ -119,7 +119,7 @@ to = relay(after=[("RESTORE", lambda: migrate("back", options=REPLACE, source=th
 assert "changed on both servers" in migrate("back", to=to)
 assert both("back") == ("v", None)
 
-# A key that changes here is sent again, with its expiry and the deadlines of its fields.
+# A key that changes here is sent again, with its expiry and the TTLs of its fields.
 here.hset("changed", mapping={"a": 1, "b": 2})
 here.execute_command("HPEXPIREAT", "changed", 4 * 10**12, "FIELDS", 1, "a")
 here.expire("changed", 1000)

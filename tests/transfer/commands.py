@@ -55,7 +55,7 @@ class Writer:
         pick, between = self.random.choice, self.random.randint
         if word in set("sltzhxpgck"):
             return [f"{self.tag}{pick('sltzhxp') if word == 'k' else word}{between(0, 3)}"]
-        # A deadline is short or far, so that it is clear which keys the test may find at its end.
+        # A TTL is short or long, so that it is clear which keys the test may find at its end.
         ms, now = pick([between(1, 300), 3_600_000]), int(time.time() * 1000)
         makers = {
             "v": lambda: [pick([between(0, 9), pick("abcde"), "", b"\0\xff\r\n", "long" * 40, 2**40])],

@@ -82,15 +82,15 @@ def files(cluster):
 
     # A comparison finds each kind of difference, in both directions.
     ours, theirs = cluster.redis(db=3), source.connect(db=3)
-    for key in "type", "value", "deadline", "theirs":
+    for key in "type", "value", "expiry", "theirs":
         theirs("SET", key, 1)
     ours.mset({"value": 2, "ours": 1})
     ours.rpush("type", 1)
-    ours.set("deadline", 1, ex=1000)
+    ours.set("expiry", 1, ex=1000)
     for flag in "", "--scan":
         listed = [it["differs"] + " " + it["how"] for it in Import(cluster, f"{source.url} --compare {flag}").end(1)["listed"]]
         expected = ['"type" of database 3 is a string in the source, and a list', '"value" of database 3 has another', '"ours" of database 3 is only in RangeKV',
-                    '"theirs" of database 3 is only in the source', '"deadline" of database 3 expires never']
+                    '"theirs" of database 3 is only in the source', '"expiry" of database 3 expires never']
         assert len(listed) == 5 and all(any(part in line for line in listed) for part in expected), listed
 
     # One database goes beside what is there, which serves meanwhile.

@@ -95,9 +95,9 @@ pub(crate) async fn take(
         .filter(|(store, _)| reports.contains_key(store));
     let counted = counted.map(|(store, released)| async move { (store, released.await) });
     for (store, released) in join_all(counted).await {
-        if released != Ok(answer::Kind::Released(true)) && !bugs::active(Bug::HoldNotConfirmed) {
+        if released != Ok(answer::Kind::Released(true)) && !bugs::active(Bug::BarrierNotConfirmed) {
             reports.remove(&store);
-            silent.insert(store, "its hold ended too early".into());
+            silent.insert(store, "its barrier ended too early".into());
         }
     }
     prove(&reports).map(|consistent_point| ConsistentPoint { id, ..consistent_point }).map_err(|why| {

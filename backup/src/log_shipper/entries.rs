@@ -282,7 +282,7 @@ impl<'a> Logs<'a> {
             Payload::MergeCommit(commit) => {
                 let absorbed =
                     RangeDescriptor::from(&commit.source.ok_or("a merge without a source")?);
-                if !bugs::active(Bug::MergeWithoutHole) {
+                if !bugs::active(Bug::MergeWithoutGap) {
                     self.gaps.extend(spans_of(&absorbed));
                 }
                 cursor.end = absorbed.end;

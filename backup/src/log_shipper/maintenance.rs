@@ -433,7 +433,7 @@ async fn tidy(
     // If it can, an object first tells readers that these points are given up.
     let unlisted = index.windows.first().map_or(0, |it| it.full_backup);
     let before =
-        if may_be_full { kept } else { unlisted } + u64::from(bugs::active(Bug::BaseRemovedEarly));
+        if may_be_full { kept } else { unlisted } + u64::from(bugs::active(Bug::FullBackupRemovedEarly));
     Ok(Tidied {
         objects: listing.len() as u64,
         oldest: listing.keys().next().copied().unwrap_or(0),

@@ -555,7 +555,7 @@ impl LogShipper {
         }
         // break-makes-a-gap
         if full_backups.full_backup == 0
-            || !self.gaps.is_empty() && !bugs::active(Bug::PointWithHoles)
+            || !self.gaps.is_empty() && !bugs::active(Bug::PointWithGaps)
         {
             return Ok(false);
         }

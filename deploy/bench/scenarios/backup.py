@@ -2,7 +2,7 @@
 
     ./x compare backup [MIB]
 
-  holds    two clusters take turns under SETs, one of them with a continuous backup: at full load, and at half of that rate
+  barriers    two clusters take turns under SETs, one of them with a continuous backup: at full load, and at half of that rate
   age      the newest stored restore point, under load, and after the node that runs the backup is killed
   restore  MIB of values (default 256) are loaded by pipelined SETs, backed up, and restored into an equal cluster
 
@@ -32,8 +32,8 @@ def spread(values, digits=2):
     return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f}–{max(values):.{digits}f})"
 
 
-def holds(cluster):
-    """The number of all stores' holds that were no longer than each bound, by the bound in seconds."""
+def barriers(cluster):
+    """The number of all stores' barriers that were no longer than each bound, by the bound in seconds."""
     counts = {}
     for store in cluster.running:
         with urllib.request.urlopen(f"http://{store.http}/metrics") as page:
@@ -45,12 +45,12 @@ def holds(cluster):
 
 def compare(plain, backed, flags):
     """A row of the table, and the median rate without a backup."""
-    pairs, counts = [], dict.fromkeys(holds(backed), 0)
+    pairs, counts = [], dict.fromkeys(barriers(backed), 0)
     for _ in range(ROUNDS):
         without = plain.bench(*LOAD, *flags, "--duration", f"{SECONDS}s")
-        before = holds(backed)
+        before = barriers(backed)
         pairs.append((backed.bench(*LOAD, *flags, "--duration", f"{SECONDS}s"), without))
-        counts = {bound: counts[bound] + count - before[bound] for bound, count in holds(backed).items()}
+        counts = {bound: counts[bound] + count - before[bound] for bound, count in barriers(backed).items()}
     total = counts[float("inf")]
     quantiles = [f"≤ {next(bound for bound, count in counts.items() if count >= share * total) * 1000:g} ms" for share in (0.5, 0.9)]
     rate = statistics.median(without["throughput"] for _, without in pairs)
@@ -76,7 +76,7 @@ def continuous():
             cluster.bench(*LOAD, "--duration", "10s")
         full, rate = compare(plain, backed, [])
         half, _ = compare(plain, backed, ["--rate", round(rate / 2)])
-        header = ["load", "SETs a second", "with ÷ without", "p99, with ÷ without", "median hold", "90 % of holds", "holds a second"]
+        header = ["load", "SETs a second", "with ÷ without", "p99, with ÷ without", "median barrier", "90 % of barriers", "barriers a second"]
         print(table(header, [["full", *full], ["half", *half]]))
         usual, log_shipper = oldest_age(backed, 20), backed.ctl("status")["backup"]["store"]
         name = next(store["name"] for store in backed.ctl("store", "list") if store["id"] == log_shipper)

@@ -170,7 +170,7 @@ fn a_file_has_the_oldest_version_that_holds_its_data() {
     assert_eq!(header(&records, Dialect::Valkey9).unwrap(), "VALKEY080");
     let refusal = header(&records, Dialect::Redis7_2).unwrap_err().to_string();
     assert!(
-        refusal.starts_with("the key \"h\" of database 0 has fields with deadlines"),
+        refusal.starts_with("the key \"h\" of database 0 has fields with TTLs"),
         "{refusal}"
     );
 }

@@ -128,7 +128,7 @@ pub(super) async fn enter(node: &Arc<Node>, barrier: Barrier) -> Result<Held, &'
     });
     let held = held
         .await
-        .map_err(|_| "the release came before the hold began")?;
+        .map_err(|_| "the release came before the barrier began")?;
     let new = held
         .led
         .iter()

@@ -1,6 +1,6 @@
 //! What a store's leaders have lately done, for the heat map and the lists of hot keys. The process takes it every second.
 //!
-//! The uses of keys are sampled with a probability in proportion to their cost (threshold sampling, Duffield, Lund and Thorup 2005).
+//! Accesses to keys are sampled with a probability in proportion to their cost (threshold sampling, Duffield, Lund and Thorup 2005).
 //! A cheap use has one chance in 256. Each KiB of its request and reply adds a chance, and so do each 4 µs of its evaluation. So a use
 //! of 256 KiB or of a millisecond is always noted. A sample counts for the inverse of its probability.
 //!
@@ -53,7 +53,7 @@ pub struct Cost {
 }
 
 impl Cost {
-    /// How many of 256 such uses are sampled, if there were no upper bound. At least 1.
+    /// How many of 256 such accesses are sampled, if there were no upper bound. At least 1.
     #[inline]
     pub fn chances(self) -> u64 {
         1 + self.bytes / BYTES_PER_CHANCE + self.ns / NS_PER_CHANCE
@@ -104,7 +104,7 @@ pub enum Note {
         unit: Bytes,
         /// The use has written.
         writes: bool,
-        /// For how many uses it stands, from 1 to 256.
+        /// For how many accesses it stands, from 1 to 256.
         weight: u64,
         /// Of this one use.
         cost: Cost,
@@ -166,7 +166,7 @@ impl Activity {
         }
     }
 
-    /// Notes some of a request's uses of keys, or most often none. `seed` is that of its [evaluation](rangekv_model::eval::Context::seed).
+    /// Notes some of a request's accesses to keys, or most often none. `seed` is that of its [evaluation](rangekv_model::eval::Context::seed).
     #[inline]
     pub fn observe(&self, model: &dyn Evaluator, seed: u64, served: Served<'_>) {
         let sizes = zip(served.commands, served.replies).map(|it| size(it.0, it.1));

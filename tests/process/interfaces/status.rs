@@ -354,7 +354,7 @@ fn look_at_the_keys(page: &mut Browser, cluster: &Cluster) {
     page.until("document.querySelector('#largest li') === null");
     page.evaluate("document.querySelector('#find-largest').click()");
     page.until("document.querySelector('#largest code')?.textContent === 'large'");
-    page.until("document.querySelector('#largest .figure').textContent.endsWith(' KiB')");
+    page.until("document.querySelector('#largest .metric').textContent.endsWith(' KiB')");
     page.until("!document.querySelector('#find-largest').disabled");
 }
 

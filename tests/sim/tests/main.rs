@@ -288,7 +288,7 @@ fn fixed_seeds_of_search() {
     ]);
 }
 
-/// Each restore point is a state that the cluster had between the first hold of its consistent point and the first release.
+/// Each restore point is a state that the cluster had between the first barrier of its consistent point and the first release.
 #[test]
 fn fixed_seeds_of_backups() {
     let sum = sums(48, RunParameters::of_backups);

@@ -19,7 +19,7 @@
 //! - An upload is the pieces under a version that has a mark. It is not a value yet: no command sees it.
 //! - A mark of length n says that exactly the first n bytes are stored. So a chunk that arrives twice changes nothing,
 //!   and a chunk that arrives too early is ignored: the answer says where to continue.
-//! - A version is adopted once, and only at the length of its mark: never with a hole, never after it was swept.
+//! - A version is adopted once, and only at the length of its mark: never with a gap, never after it was swept.
 //! - The mark precedes its pieces in key order, so a sweep meets the mark first and skips the whole upload. The sweep
 //!   removes an upload that got no new chunk for [`KEEP_MS`], and removes the mark no later than the pieces.
 //! - A `FLUSHDB` either skips an upload, or [clears](super::flush) its mark and all its pieces at once. The command then
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_may_come_twice_but_never_leave_a_hole() {
+    fn chunks_may_come_twice_but_never_leave_a_gap() {
         let mut keyspace = Keyspace::new();
         let value = filling(3 * PART, 1);
         let chunks: Vec<Bytes> = value

@@ -515,7 +515,7 @@ impl FileWriter<'_> {
             }
             _ if self.selection.dialect.reads(version) => return Ok(()),
             10 => "needs Redis 7.0",
-            12 => "has fields with deadlines, which need Redis 7.4 or Valkey 9",
+            12 => "has fields with TTLs, which need Redis 7.4 or Valkey 9",
             _ => "is a stream with idempotent ids or released entries, which need Redis 8.8",
         };
         Err(Fault::Data(format!("{what} {needed}")))

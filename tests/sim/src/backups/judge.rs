@@ -179,7 +179,7 @@ impl Cluster {
             )
         };
         let (client, (began, ended)) = (FIRST_CLIENT + self.counts.points as u32, consistent_point.positions);
-        // A restored key has its deadline, and no clock of the history applies to it.
+        // A restored key has its expiry, and no clock of the history applies to it.
         for key in self
             .workload
             .keys

@@ -36,19 +36,19 @@ async function refresh() {
   }
 }
 
-/** Rows are kept by rank. `figure` writes a row's weight. */
-function list(parent, none, rows, figure) {
+/** Rows are kept by rank. `metric` writes a row's weight. */
+function list(parent, none, rows, metric) {
   const ranked = rows.length > 0 ? rows.map((row, rank) => ({ row, rank })) : [{ rank: "none" }];
   sync(parent, ranked, (it) => it.rank,
     (it) => it.row
-      ? make("li", {}, make("code"), make("span", { class: "figure" }), make("small"), make("div", { class: "meter" }, make("i")))
+      ? make("li", {}, make("code"), make("span", { class: "metric" }), make("small"), make("div", { class: "meter" }, make("i")))
       : make("li", { class: "none" }, none),
     (item, { row }) => {
       if (!row) return;
       const [title, amount, detail, meter] = item.children;
       say(title, row.title);
       set(title, "title", row.title);
-      say(amount, figure(row.weight));
+      say(amount, metric(row.weight));
       say(detail, row.detail);
       set(meter, "--share", (row.weight / rows[0].weight).toFixed(3));
     });

@@ -21,22 +21,22 @@ async function refresh(open) {
     const answer = await fetchJson("/hot-keys");
     list(at("hottest"), answer.hottest, answer.has_names, open, {
       weight: (key) => key.reads + key.writes,
-      figure: (key) => `${short(key.reads)} r · ${short(key.writes)} w`,
+      metric: (key) => `${short(key.reads)} r · ${short(key.writes)} w`,
       none: "No key stands out.",
     });
     list(at("most-time"), answer.most_time, answer.has_names, open, {
       weight: (key) => key.time_us,
-      figure: (key) => duration(key.time_us),
+      metric: (key) => duration(key.time_us),
       none: "No key stands out.",
     });
     list(at("most-bytes"), answer.most_bytes, answer.has_names, open, {
       weight: (key) => key.bytes,
-      figure: (key) => bytes(key.bytes),
+      metric: (key) => bytes(key.bytes),
       none: "No key stands out.",
     });
     list(at("waited-for"), answer.waited_for, answer.has_names, open, {
       weight: (key) => key.waited_us,
-      figure: (key) => duration(key.waited_us),
+      metric: (key) => duration(key.waited_us),
       none: "No request has waited for a lock.",
     });
     const hidden = answer.has_names ? "" : "Your role may not read the names of keys.";
@@ -56,7 +56,7 @@ async function findLargest(open) {
       const answer = await fetchJson("/hot-keys?largest=1");
       list(at("largest"), answer.largest, answer.has_names, open, {
         weight: (key) => key.size_bytes,
-        figure: (key) => bytes(key.size_bytes),
+        metric: (key) => bytes(key.size_bytes),
         none: "No key was found.",
       });
       say(note, `${answer.done ? `As of ${new Date().toLocaleTimeString()}` : `Not complete yet: ${answer.waits_for}`}. ${unanswered(answer)}`);
@@ -70,7 +70,7 @@ async function findLargest(open) {
 }
 
 /** Rows are kept by rank, because hidden keys can't be told apart. */
-function list(parent, keys, hasNames, open, { weight, figure, none }) {
+function list(parent, keys, hasNames, open, { weight, metric, none }) {
   const rows = keys.length > 0 ? keys.map((key, rank) => ({ key, rank })) : [{ rank: "none" }];
   const choose = (event) => {
     event.preventDefault();
@@ -78,7 +78,7 @@ function list(parent, keys, hasNames, open, { weight, figure, none }) {
   };
   sync(parent, rows, (row) => row.rank,
     (row) => row.key
-      ? make("li", {}, make("code"), make("span", { class: "figure" }), make("small", {}, make("span"), make("a", { onclick: choose })),
+      ? make("li", {}, make("code"), make("span", { class: "metric" }), make("small", {}, make("span"), make("a", { onclick: choose })),
         make("div", { class: "meter" }, make("i")))
       : make("li", { class: "none" }, none),
     (item, { key }) => {
@@ -88,7 +88,7 @@ function list(parent, keys, hasNames, open, { weight, figure, none }) {
       say(name, key.key || unnamed);
       set(name, "title", key.key);
       set(name, "class", key.key ? null : "none");
-      say(amount, figure(key));
+      say(amount, metric(key));
       say(where.firstChild, key.range === null ? key.place : `${key.place} · `);
       set(where.lastChild, "hidden", key.range === null);
       set(where.lastChild, "href", `#range=${key.range}`);

@@ -22,7 +22,7 @@ export function drawKeyspace(next, chosen, open) {
   const most = Math.max(1, ...cluster.ranges.map((range) => range.reads + range.writes));
   const full = Math.max(1, ...cluster.ranges.map((range) => range.size_bytes));
   if (!cells.some((cell) => cell.id === focused)) focused = cells.find((cell) => cell.id)?.id ?? null;
-  sync(strip, cells, (cell) => cell.id ?? `hole-${cell.start}`, (cell) => create(cell, open), (element, cell) => {
+  sync(strip, cells, (cell) => cell.id ?? `gap-${cell.start}`, (cell) => create(cell, open), (element, cell) => {
     if (cell.id) update(element, cell, most, full);
   });
   legend();
@@ -37,7 +37,7 @@ export function drawKeyspace(next, chosen, open) {
   describe(described);
 }
 
-/** Where no range is known between two, a hole. */
+/** Where no range is known between two, a gap. */
 function withHoles(ranges) {
   const cells = [];
   let end = "";
@@ -52,7 +52,7 @@ function withHoles(ranges) {
 
 function create(cell, open) {
   if (!cell.id) {
-    return make("div", { class: "cell", "data-hole": true, role: "presentation", title: "no range is known here" },
+    return make("div", { class: "cell", "data-gap": true, role: "presentation", title: "no range is known here" },
       make("span", { class: "load" }), make("span", { class: "ground" }));
   }
   const id = cell.id;
@@ -102,12 +102,12 @@ function describe(id) {
 
 function rove() {
   for (const cell of strip.children) {
-    if (cell.dataset.hole === undefined) set(cell, "tabindex", cell.dataset.key === String(focused) ? "0" : "-1");
+    if (cell.dataset.gap === undefined) set(cell, "tabindex", cell.dataset.key === String(focused) ? "0" : "-1");
   }
 }
 
 function press(event, id, open) {
-  const cells = [...strip.children].filter((cell) => cell.dataset.hole === undefined);
+  const cells = [...strip.children].filter((cell) => cell.dataset.gap === undefined);
   const at = cells.findIndex((cell) => cell.dataset.key === String(id));
   const perRow = () => {
     const top = cells[0].offsetTop;
@@ -157,7 +157,7 @@ export function drawTable(next, open) {
       cells[2].firstChild.className = `swatch ${colour(next, range.leader)}`;
       say(cells[2].lastChild, range.leader ? name(next, range.leader) : "none");
       say(cells[3], range.replicas.map((replica) => name(next, replica.store) + (replica.lagging ? " (lags)" : "")).join(", "));
-      const figures = [bytes(range.size_bytes), short(range.reads), short(range.writes)];
-      figures.forEach((text, at) => say(cells[4 + at], next.known ? text : "–"));
+      const metrics = [bytes(range.size_bytes), short(range.reads), short(range.writes)];
+      metrics.forEach((text, at) => say(cells[4 + at], next.known ? text : "–"));
     });
 }

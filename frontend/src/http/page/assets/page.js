@@ -34,10 +34,10 @@ function hear(page) {
     known: page.source.seen_by === "placement-driver",
   };
   cluster.findings = findingsByRange(cluster);
-  const sum = (figure) => cluster.ranges.reduce((all, range) => all + range[figure], 0);
-  for (const figure of ["reads", "writes"]) {
-    history[figure].push(sum(figure));
-    if (history[figure].length > HISTORY) history[figure].shift();
+  const sum = (metric) => cluster.ranges.reduce((all, range) => all + range[metric], 0);
+  for (const metric of ["reads", "writes"]) {
+    history[metric].push(sum(metric));
+    if (history[metric].length > HISTORY) history[metric].shift();
   }
   draw();
 }
@@ -101,7 +101,7 @@ function drawVerdict() {
 }
 
 function drawFacts() {
-  const sum = (figure) => cluster.ranges.reduce((all, range) => all + range[figure], 0);
+  const sum = (metric) => cluster.ranges.reduce((all, range) => all + range[metric], 0);
   const known = (text) => (cluster.known ? text : "–");
   const facts = [
     { key: "ranges", label: "Ranges", text: number(cluster.ranges.length) },

@@ -41,7 +41,7 @@ function build(id, close) {
   const head = ["replica", "role", "term", "commit", "applied", "behind", "log", "lease"];
   article.replaceChildren(
     make("header", {}, make("h3", { id: "range-title", tabindex: "-1" }, `Range ${id}`),
-      make("span", { class: "quiet", "data-part": "figures" }),
+      make("span", { class: "quiet", "data-part": "metrics" }),
       make("button", { type: "button", onclick: close }, "Close")),
     make("p", { class: "quiet bounds", "data-part": "bounds" }),
     make("p", { class: "quiet", "data-part": "transactions" }),
@@ -53,7 +53,7 @@ function build(id, close) {
 
 function drawKnown(cluster, range) {
   const known = cluster.known ? ` · ${bytes(range.size_bytes)} · ${short(range.reads)} reads/s · ${short(range.writes)} writes/s` : "";
-  say(part("figures"), `${slots(range)}${known}`);
+  say(part("metrics"), `${slots(range)}${known}`);
   const share = (some) => `${(100 * some / Math.max(1, some, range.reads + range.writes)).toFixed(1)} %`;
   const shares = range.multi_key > 0 && `${share(range.multi_key)} of its requests use several keys, and ${share(range.cross_range)} write across ranges`;
   say(part("transactions"), [shares, range.not_split].filter(Boolean).join(" · "));

@@ -26,19 +26,19 @@ function load(cluster, store) {
 
 function create() {
   const meter = (which) => make("div", { class: "meter", "data-meter": which }, make("i"), make("i"));
-  const row = (label, which) => [make("dt", {}, label), make("dd", { "data-figure": which })];
+  const row = (label, which) => [make("dt", {}, label), make("dd", { "data-metric": which })];
   return make("li", { class: "store" },
     make("header", {}, make("h3"), make("span", { class: "zone" }), make("span", { class: "chip" })),
     make("p", { class: "id" }),
-    make("dl", { class: "figures" },
+    make("dl", { class: "metrics" },
       row("ranges led", "leads"), row("replicas", "holds"),
       row("load per s", "load"), make("dd", { class: "wide" }, meter("load")),
       row("disk used", "used"), row("disk free", "free"), make("dd", { class: "wide" }, meter("disk"))),
-    make("footer", {}, make("span", { "data-figure": "heard" }), make("a", { "data-figure": "page" })));
+    make("footer", {}, make("span", { "data-metric": "heard" }), make("a", { "data-metric": "page" })));
 }
 
 function update(card, cluster, store, most) {
-  const figure = (which) => card.querySelector(`[data-figure=${which}]`);
+  const metric = (which) => card.querySelector(`[data-metric=${which}]`);
   const meter = (which) => card.querySelector(`[data-meter=${which}]`);
   const [tone, word] = STATES[store.state] ?? ["warn", store.state];
   card.className = `store ${colour(cluster, store.id)}`;
@@ -50,16 +50,16 @@ function update(card, cluster, store, most) {
   set(chip, "data-tone", tone);
   say(chip, word);
 
-  say(figure("leads"), number(store.leaders));
-  say(figure("holds"), number(store.replicas));
+  say(metric("leads"), number(store.leaders));
+  say(metric("holds"), number(store.replicas));
   const known = cluster.known && store.heartbeat_age_ms !== null;
   const { reads, writes } = load(cluster, store);
-  say(figure("load"), known ? `${short(reads)} r · ${short(writes)} w` : "not known");
+  say(metric("load"), known ? `${short(reads)} r · ${short(writes)} w` : "not known");
   bars(meter("load"), known ? [reads / most, writes / most] : [0, 0], null);
   set(meter("load"), "hidden", !known);
   const disk = store.disk_used_bytes + store.disk_free_bytes;
-  say(figure("used"), known && disk > 0 ? bytes(store.disk_used_bytes) : "not known");
-  say(figure("free"), known && disk > 0 ? bytes(store.disk_free_bytes) : "not known");
+  say(metric("used"), known && disk > 0 ? bytes(store.disk_used_bytes) : "not known");
+  say(metric("free"), known && disk > 0 ? bytes(store.disk_free_bytes) : "not known");
   const filled = disk > 0 ? store.disk_used_bytes / disk : 0;
   const check = cluster.checks.find((check) => check.store === store.id && check.name.startsWith("disk-"));
   bars(meter("disk"), [filled, 0], check ? TONES[check.severity] : null);
@@ -70,8 +70,8 @@ function update(card, cluster, store, most) {
   else if (store.state === "removed") heard = "removed for good";
   else if (known && store.state === "down") heard = `silent for ${age(store.heartbeat_age_ms)}`;
   else if (known) heard = `up for ${age(store.uptime_ms)}`;
-  say(figure("heard"), heard);
-  const page = figure("page");
+  say(metric("heard"), heard);
+  const page = metric("page");
   set(page, "href", store.http_address && store.state !== "removed" ? `//${store.http_address}/` : null);
   say(page, store.redis_address);
   set(page, "title", `Redis at ${store.redis_address}, gRPC at ${store.grpc_address}`);

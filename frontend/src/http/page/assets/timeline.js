@@ -25,7 +25,7 @@ const WITH_MINUTES = new Intl.DateTimeFormat([], { timeStyle: "short" });
 
 const rate = (n) => (n > 0 && n < 10 ? String(Number(n.toPrecision(2))) : short(n));
 
-/** In the order of a band's figures. Each formats a value per second. */
+/** In the order of a band's metrics. Each formats a value per second. */
 const MEASURES = [
   (n) => `${rate(n)} reads/s`,
   (n) => `${rate(n)} writes/s`,
@@ -305,8 +305,8 @@ function describe(place) {
   if (!column) return;
   const lines = [["b", `${clock(column.start_ms, true)} – ${clock(column.end_ms, true)}`]];
   if (place.band) {
-    const figures = (column.heat[place.band.id] ?? []).flatMap((sum, i) => (sum > 0 ? MEASURES[i](perSecond(column, sum)) : []));
-    lines.push(["b", place.band.name], ["p", figures.join(" · ") || "no request was sampled"], ["b", "Whole cluster"]);
+    const metrics = (column.heat[place.band.id] ?? []).flatMap((sum, i) => (sum > 0 ? MEASURES[i](perSecond(column, sum)) : []));
+    lines.push(["b", place.band.name], ["p", metrics.join(" · ") || "no request was sampled"], ["b", "Whole cluster"]);
   }
   lines.push(["p", `${rate(perSecond(column, column.requests))} requests/s · ${rate(perSecond(column, column.errors))} errors/s`]);
   if (column.p50_us !== null) lines.push(["p", `p50 ≤ ${duration(column.p50_us)} · p99 ≤ ${duration(column.p99_us)}`]);

@@ -1,6 +1,6 @@
 //! What a log shipper does for its archive beside its steps: it looks for damage, removes old objects, and verifies points.
 //!
-//! A *verification* compares a new point with [checksums] that the leaders compute from their state at its consistent point. It reads every object that the
+//! A *verification* compares a new restore point with [checksums] that the leaders compute from their state at its consistent point. It reads every object that the
 //! point needs, and some older ones. Each full backup and each log shipper begins with one.
 //!
 //! Invariant (nothing-builds-on-damage): once a bad object, a failed verification or a fork is known, the next point has a new full backup.
@@ -291,7 +291,7 @@ impl LogShipper {
         self.gaps.add(sink::in_memory());
     }
 
-    /// Whether the next consistent point, if it is a point, is to be verified.
+    /// Whether the next consistent point, if it is a restore point, is to be verified.
     pub(super) fn wants_verification(&self) -> bool {
         let (full_backups, maintenance) = (&self.full_backups, &self.maintenance);
         let is_complete = full_backups.next_full_backup != 0 && self.unread.is_empty();
@@ -303,7 +303,7 @@ impl LogShipper {
         is_free && may_be_point && (is_new || self.world.now_us() >= maintenance.verify_us)
     }
 
-    /// Stores the point that was just made, whose consistent point has pinned the leaders' states, and begins its verification.
+    /// Stores the restore point that was just made, whose consistent point has pinned the leaders' states, and begins its verification.
     pub(super) async fn begin_verification(&mut self) -> Result<(), Error> {
         let verification = Verification {
             full_backup: self.full_backups.full_backup,

@@ -337,7 +337,7 @@ impl LogShipper {
     }
 
     /// Makes one step, which takes about the time between two consistent points. Returns whether its consistent point is a restore point. With `hurry`, the
-    /// consistent point is taken as soon as it can be a point, and that point is stored at once.
+    /// consistent point is taken as soon as it can be a restore point, and that point is stored at once.
     ///
     /// After an error that [passes](Error::is_passing), the next step may follow. After any other, the log shipper must end.
     pub async fn step(&mut self, hurry: bool) -> Result<bool, Error> {

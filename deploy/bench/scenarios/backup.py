@@ -2,7 +2,7 @@
 
     ./x compare backup [MIB]
 
-  barriers    two clusters take turns under SETs, one of them with a continuous backup: at full load, and at half of that rate
+  barriers two clusters take turns under SETs, one of them with a continuous backup: at full load, and at half of that rate
   age      the newest stored restore point, under load, and after the node that runs the backup is killed
   restore  MIB of values (default 256) are loaded by pipelined SETs, backed up, and restored into an equal cluster
 

@@ -188,7 +188,7 @@ impl Continuous {
         let mut log_shipper = LogShipper::open(source, archive, world, self.settings.clone()).await?;
         let mut worked = node.world.uptime();
         loop {
-            // Before the consistent point, so that its point has all that was written before these requests.
+            // Before the consistent point, so that its restore point has all that was written before these requests.
             let serving = requested.get();
             let hurry = serving > next.borrow().served;
             log_shipper.want_full_backup(next.borrow().full_backup_wanted);

@@ -97,7 +97,7 @@ pub(crate) fn in_use(why: String) -> DynamoError {
 }
 
 /// Publishes the plan of a record that was just changed. If that fails, the table stays `CREATING` or `UPDATING` until
-/// table maintenance has published it.
+/// a maintenance job has published it.
 async fn published<B: Backend>(backend: &B, record: TableRecord) -> TableRecord {
     let published = table_maintenance::publish(backend, &record).await;
     published.unwrap_or_else(|error| {

@@ -149,7 +149,7 @@ impl Cluster {
                 });
                 let consistent_point = earlier
                     .max_by_key(|consistent_point| consistent_point.time_ms)
-                    .expect("a point has a consistent point");
+                    .expect("a restore point has a consistent point");
                 self.judge_point(&state, consistent_point).map_err(|why| {
                     Error::Refused(format!(
                         "the restore point at {:?} in object {number}: {why}",

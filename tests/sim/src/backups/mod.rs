@@ -329,7 +329,7 @@ impl Cluster {
 
     pub(crate) fn answer_backup(&mut self, token: u64, mut answer: Answer) {
         if let Ok(answer::Kind::Held(held)) = &mut answer {
-            // The judge finds the consistent point of a point by its time.
+            // The judge finds the consistent point of a restore point by its time.
             let ahead_ms = self
                 .backups
                 .as_ref()

@@ -13,7 +13,7 @@ use rangekv_pd::state::encode;
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::{admin_command, AdminCommand, PlacementReply};
 use rangekv_proto::{
-    Body, EvaluatorId, LaneTag, Mark, PeerCall, RangeId, ReplySink, Request, RequestError,
+    Body, EvaluatorId, RequestStreamTag, Mark, PeerCall, RangeId, ReplySink, Request, RequestError,
     Response, Route, StoreId, UserTag, PLACEMENT_RANGE,
 };
 use rangekv_router::cache::{SentTo, SharedCache};
@@ -74,7 +74,7 @@ impl ClusterClient for Client {
         // Callers copy this future several times, also for local reads. So its large parts are boxed.
         let mut call = Box::new(call);
         if let Some(user) = self.user {
-            call.name(user.lane_name(self.transactions.next_id()));
+            call.name(user.request_stream_name(self.transactions.next_id()));
         }
         let mark = trace::mark();
         if mark != Mark::NONE {
@@ -323,7 +323,7 @@ pub(crate) fn request(range: RangeId, version: u64, term: u64, body: Body) -> Re
         version,
         term,
         mark: Mark::NONE,
-        lane: LaneTag::NONE,
+        request_stream: RequestStreamTag::NONE,
         body,
     }
 }

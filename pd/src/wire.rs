@@ -8,7 +8,7 @@ use rangekv_proto::internal::admin_command::{
 };
 use rangekv_proto::internal::placement_command::AllocateIds;
 use rangekv_proto::{
-    Body, Epoch, LaneTag, Mark, RangeId, Replica, ReplicaId, ReplicaRole, Request, StoreId,
+    Body, Epoch, RequestStreamTag, Mark, RangeId, Replica, ReplicaId, ReplicaRole, Request, StoreId,
 };
 
 impl From<&Order> for pb::Order {
@@ -174,7 +174,7 @@ impl Order {
             version: self.epoch.version,
             term: 0,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body: Body::Admin(command.encode_to_vec().into()),
         }
     }

@@ -1,7 +1,7 @@
 //! The encoding of requests and responses in a frame of a link between stores (`net/src/frame.rs`).
 //!
 //! ```text
-//! request  = token | range | version | term | kind:u8 | (mark:u64) | (lane:u64) | (id) | length | bytes
+//! request  = token | range | version | term | kind:u8 | (mark:u64) | (request_stream:u64) | (id) | length | bytes
 //! response = token | kind:u8 | length | bytes
 //! ```
 //!
@@ -9,7 +9,7 @@
 //! byte), 2 admin, 3 heartbeat, 4 Pub/Sub, 5 transaction, 6 named write (as a command), 7 question about a named write
 //! (its term), 8 transaction for a sequencer, 9 reads of several ranges, 10 eviction report. Kinds 6 and 7 have the write's id before the length. Kinds of responses: 0 reply, 1 `Error` in protobuf. A traced request has 64
 //! added to its kind, followed by its mark, little-endian. Traced requests are sent only to stores that have said that
-//! they understand them. A request with a lane has 32 added, followed by its tag, little-endian.
+//! they understand them. A request with a request stream has 32 added, followed by its tag, little-endian.
 //!
 //! Most of the traffic between stores is requests and responses. In this encoding, writing one appends a few bytes, and
 //! reading one takes a slice of the frame.
@@ -35,8 +35,8 @@ const EVICTION: u8 = 10;
 static NOTHING: Bytes = Bytes::new();
 /// Added to the kind of a traced request.
 const TRACED: u8 = 64;
-/// Added to the kind of a request with a lane.
-const IN_LANE: u8 = 32;
+/// Added to the kind of a request with a request stream.
+const IN_REQUEST_STREAM: u8 = 32;
 const REPLY: u8 = 0;
 const ERROR: u8 = 1;
 
@@ -108,13 +108,13 @@ fn put_request(out: &mut BytesMut, request: &Request) {
         Body::Admin(bytes) => (ADMIN, None, bytes),
         Body::Txn(bytes) => (TXN, None, bytes),
     };
-    let (is_traced, is_in_lane) = (request.mark.is_some(), request.lane != LaneTag::NONE);
-    out.put_u8(kind + TRACED * u8::from(is_traced) + IN_LANE * u8::from(is_in_lane));
+    let (is_traced, is_in_request_stream) = (request.mark.is_some(), request.request_stream != RequestStreamTag::NONE);
+    out.put_u8(kind + TRACED * u8::from(is_traced) + IN_REQUEST_STREAM * u8::from(is_in_request_stream));
     if is_traced {
         out.put_u64_le(request.mark.0);
     }
-    if is_in_lane {
-        out.put_u64_le(request.lane.0);
+    if is_in_request_stream {
+        out.put_u64_le(request.request_stream.0);
     }
     match &request.body {
         Body::Write { id, .. } => id.put(out),
@@ -143,8 +143,8 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), Malformed> {
         0 => Ok(0),
         _ => from.try_get_u64_le().map_err(|_| Malformed("ends early")),
     };
-    let (mark, lane) = (Mark(number_if(TRACED)?), LaneTag(number_if(IN_LANE)?));
-    let kind = kind & !(TRACED | IN_LANE);
+    let (mark, request_stream) = (Mark(number_if(TRACED)?), RequestStreamTag(number_if(IN_REQUEST_STREAM)?));
+    let kind = kind & !(TRACED | IN_REQUEST_STREAM);
     let id = match kind {
         WRITE | OUTCOME => WriteId::take(from).ok_or(Malformed("id of a write"))?,
         _ => WriteId { boot: 0, number: 0 },
@@ -187,7 +187,7 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), Malformed> {
         version,
         term,
         mark,
-        lane,
+        request_stream,
         body,
     };
     Ok((token, PeerCall::Range(request)))
@@ -305,7 +305,7 @@ mod tests {
             version: 127 + n as u64,
             term: n as u64,
             mark: Mark(n as u64 % 2 * u64::MAX),
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body,
         };
         let requests = bodies.into_iter().enumerate().map(request);

@@ -4,7 +4,7 @@
 //! Only [`convert`] and [`frame`] convert domain types to and from their wire form. All hand-written formats share one
 //! encoding of numbers ([`varint`]). All crates reserve memory by one type ([`reservation`]).
 
-mod broken_lanes;
+mod rejected_streams;
 mod bugs;
 pub mod cluster_version;
 pub mod convert;
@@ -45,7 +45,7 @@ pub mod etcd {
 /// Descriptors of the services that a store offers, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-pub use broken_lanes::BrokenLanes;
+pub use rejected_streams::RejectedStreams;
 pub use cluster_version::ClusterVersion;
 pub use outcome::{Fate, WriteId};
 pub use types::*;

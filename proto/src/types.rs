@@ -172,7 +172,7 @@ impl EvaluatorId {
     pub const LOAD: EvaluatorId = EvaluatorId(3);
     /// Searches in Redis's hashes and JSON documents.
     pub const SEARCH: EvaluatorId = EvaluatorId(4);
-    /// No model. Such a request is refused: only its [`LaneTag`] has an effect.
+    /// No model. Such a request is refused: only its [`RequestStreamTag`] has an effect.
     pub const NONE: EvaluatorId = EvaluatorId(u8::MAX);
 }
 
@@ -193,16 +193,16 @@ impl Mark {
 
 /// Names the connection of a request that must not overtake the connection's earlier ones (pipeline-in-order).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct LaneTag(pub u64);
+pub struct RequestStreamTag(pub u64);
 
-impl LaneTag {
+impl RequestStreamTag {
     /// The request may take effect in any order.
-    pub const NONE: LaneTag = LaneTag(0);
+    pub const NONE: RequestStreamTag = RequestStreamTag(0);
 
     /// The tag of a request of `connection`, whose highest bit is ignored. `is_first`: all its earlier requests to the range are
     /// answered or given up.
     pub fn new(connection: NonZeroU64, is_first: bool) -> Self {
-        LaneTag(connection.get() << 1 | u64::from(is_first))
+        RequestStreamTag(connection.get() << 1 | u64::from(is_first))
     }
 
     /// The connection; `None` for [`NONE`](Self::NONE).
@@ -215,7 +215,7 @@ impl LaneTag {
         self.0 & 1 == 1
     }
 
-    /// The user who has [named](UserTag::lane_name) the lane.
+    /// The user who has [named](UserTag::request_stream_name) the request stream.
     pub fn user(self) -> UserTag {
         UserTag(self.0 as u16 >> 1)
     }
@@ -233,8 +233,8 @@ impl UserTag {
         UserTag(1 + (name.iter().fold(0x811C_9DC5, step) % 0x7FFF) as u16)
     }
 
-    /// A name for [`LaneTag::new`] that no other caller in the cluster has, made from an unused id. Its lowest bits are this tag.
-    pub fn lane_name(self, id: AttemptId) -> NonZeroU64 {
+    /// A name for [`RequestStreamTag::new`] that no other caller in the cluster has, made from an unused id. Its lowest bits are this tag.
+    pub fn request_stream_name(self, id: AttemptId) -> NonZeroU64 {
         // Boot ids are random, so the numbers that follow them don't meet.
         let first = (id.boot ^ id.store.0 << 48).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16;
         let name = first.wrapping_add(id.number) << 15 | u64::from(self.0);
@@ -315,7 +315,7 @@ pub struct Request {
     /// Set if the request is traced. It doesn't affect how the request is executed.
     pub mark: Mark,
     /// Which earlier requests it follows.
-    pub lane: LaneTag,
+    pub request_stream: RequestStreamTag,
     /// What the range's leader is asked to do.
     pub body: Body,
 }

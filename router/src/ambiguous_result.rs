@@ -16,7 +16,7 @@
 use crate::cache::{Routes, SentTo};
 use crate::retry::Policy;
 use rangekv_proto::{
-    Body, Fate, LaneTag, LeaderHint, Mark, Request, RequestError, Response, Route, StoreId, WriteId,
+    Body, Fate, RequestStreamTag, LeaderHint, Mark, Request, RequestError, Response, Route, StoreId, WriteId,
 };
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -199,7 +199,7 @@ impl AmbiguousResult {
             version: self.sent.version,
             term: 0,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body,
         };
         (store, request, now_ms + QUESTION_MS)

@@ -2,20 +2,20 @@
 //! of one caller's calls. All doors share it: a Redis connection has a [`Dispatcher`], and each request of
 //! DynamoDB or over HTTP has one inside a [`SingleCall`].
 //!
-//! A *call* is one request to one range. Calls of one caller travel in *lanes*. A lane belongs to a
+//! A *call* is one request to one range. Calls of one caller travel in *request streams*. A stream belongs to a
 //! range while calls to it are unanswered, and fixes their route: version, store and term.
 //!
 //! Invariants:
-//! - Two calls whose keys may coincide share a lane, or the later one is not started
-//!   ([`admits`](Dispatcher::admits)). The calls of a lane are sent in order, under one route.
-//! - The keys of a call lie within the bounds of its lane (lanes-cover-their-keys).
+//! - Two calls whose keys may coincide share a request stream, or the later one is not started
+//!   ([`admits`](Dispatcher::admits)). The calls of a stream are sent in order, under one route.
+//! - The keys of a call lie within the bounds of its request stream (request streams-cover-their-keys).
 //! - A store refuses every request of a term that is not its own. So if it refuses a call, it also
-//!   refuses all calls that were sent behind it. A lane with a refused call sends nothing more.
+//!   refuses all calls that were sent behind it. A request stream with a refused call sends nothing more.
 //!   When all its calls are answered, the refused ones start over, in order.
-//! - If the caller has [a name](Dispatcher::keep_order), the leader lets no call of a lane take effect before an earlier one.
-//! - A call without a route holds up all others. It starts over when the lanes are empty.
-//! - A call is not sent again if a later call of its lane was accepted, as when the store was short of memory
-//!   for the first call only. The caller gets an error instead. Backpressure [avoids that](rangekv_proto::BrokenLanes).
+//! - If the caller has [a name](Dispatcher::keep_order), the leader lets no call of a request stream take effect before an earlier one.
+//! - A call without a route holds up all others. It starts over when the request streams are empty.
+//! - A call is not sent again if a later call of its request stream was accepted, as when the store was short of memory
+//!   for the first call only. The caller gets an error instead. Backpressure [avoids that](rangekv_proto::RejectedStreams).
 //! - A write is sent again only after an error that proves that nothing was proposed, or when the range's replicas have
 //!   said that it is [absent](crate::ambiguous_result). Until then nothing is sent behind it.
 //! - Each started call ends in exactly one [`Outcome`], at its deadline at the latest. [`Backpressure`] puts that off.
@@ -25,12 +25,12 @@
 mod abandon;
 mod ambiguous_results;
 mod call;
-mod lane;
+mod request_stream;
 mod single;
 
 pub use call::{Call, CallId, Outcome};
-pub use lane::IdHasher;
-pub(crate) use lane::PROBE_TERM;
+pub use request_stream::IdHasher;
+pub(crate) use request_stream::PROBE_TERM;
 pub use single::{Destination, RangeCommand, SingleCall};
 
 use crate::ambiguous_result::Names;
@@ -39,9 +39,9 @@ use crate::retry::{Action, Ask, Attempt, Backpressure, DoorError, Policy};
 use crate::stores::Stores;
 use crate::trace::{self, Open};
 use bytes::Bytes;
-use lane::{target, Lane};
+use request_stream::{target, RequestStream};
 use rangekv_proto::{
-    Body, LaneTag, Mark, RangeDescriptor, RangeId, ReplySink, Request, RequestError, Response,
+    Body, RequestStreamTag, Mark, RangeDescriptor, RangeId, ReplySink, Request, RequestError, Response,
     Route, StoreId, UserTag,
 };
 use std::collections::{HashMap, VecDeque};
@@ -55,12 +55,12 @@ pub struct Dispatcher {
     sink: Arc<dyn ReplySink>,
     policy: Policy,
     routes: Snapshot,
-    lanes: HashMap<RangeId, Lane, BuildHasherDefault<IdHasher>>,
-    /// Lanes with refused calls, or with writes whose outcome is being found out.
+    request_streams: HashMap<RangeId, RequestStream, BuildHasherDefault<IdHasher>>,
+    /// Request streams with refused calls, or with writes whose outcome is being found out.
     recovering: usize,
-    /// Generation of the routes under which all lanes were made, or with which they were found to
+    /// Generation of the routes under which all request streams were made, or with which they were found to
     /// agree.
-    lanes_generation: u64,
+    streams_generation: u64,
     /// Calls that found no route. They start over together when the first is due.
     unrouted: Vec<Call>,
     unrouted_at_ms: u64,
@@ -87,9 +87,9 @@ impl Dispatcher {
             shared,
             sink,
             policy,
-            lanes_generation: routes.generation,
+            streams_generation: routes.generation,
             routes,
-            lanes: HashMap::default(),
+            request_streams: HashMap::default(),
             recovering: 0,
             unrouted: Vec::new(),
             unrouted_at_ms: 0,
@@ -103,7 +103,7 @@ impl Dispatcher {
         }
     }
 
-    /// From now on, leaders keep the order of the calls in each lane. No other caller may have this name, which is below 2⁶³. No
+    /// From now on, leaders keep the order of the calls in each request stream. No other caller may have this name, which is below 2⁶³. No
     /// call may be unanswered.
     pub fn keep_order(&mut self, connection: NonZeroU64) {
         debug_assert!(self.is_idle(), "a call without a tag could be overtaken");
@@ -118,7 +118,7 @@ impl Dispatcher {
     /// The user in the caller's [name](Self::keep_order), if it has one.
     #[inline]
     pub fn user(&self) -> Option<UserTag> {
-        self.connection.map(|name| LaneTag::new(name, false).user())
+        self.connection.map(|name| RequestStreamTag::new(name, false).user())
     }
 
     /// Traces the calls of this command until [`end_trace`](Self::end_trace).
@@ -160,7 +160,7 @@ impl Dispatcher {
 
     /// Whether all calls are answered.
     pub fn is_idle(&self) -> bool {
-        self.lanes.is_empty() && self.unrouted.is_empty()
+        self.request_streams.is_empty() && self.unrouted.is_empty()
     }
 
     /// Whether a new call over `route` may start now without overtaking an earlier one. `None`
@@ -169,44 +169,44 @@ impl Dispatcher {
         if !self.unrouted.is_empty() {
             return false;
         }
-        if self.lanes.is_empty() {
-            self.lanes_generation = self.routes.generation;
+        if self.request_streams.is_empty() {
+            self.streams_generation = self.routes.generation;
             return true;
         }
         let Some(route) = route else { return false };
         if self.recovering == 0 {
-            if self.lanes_generation == self.routes.generation {
+            if self.streams_generation == self.routes.generation {
                 return true;
             }
             // The routes have changed. Most often only a leader is new, and all bounds still hold.
             let cache = &self.routes.cache;
             if self
-                .lanes
+                .request_streams
                 .values()
-                .all(|lane| lane.agrees(cache.lookup(&lane.start()[..])))
+                .all(|request_stream| request_stream.agrees(cache.lookup(&request_stream.start()[..])))
             {
-                self.lanes_generation = self.routes.generation;
+                self.streams_generation = self.routes.generation;
                 return true;
             }
         }
         let descriptor = &route.range;
-        self.lanes.values().all(|lane| {
-            !lane.route.range.overlaps(descriptor)
-                || (!lane.is_recovering() && lane.same_bounds(route))
+        self.request_streams.values().all(|request_stream| {
+            !request_stream.route.range.overlaps(descriptor)
+                || (!request_stream.is_recovering() && request_stream.same_bounds(route))
         })
     }
 
     /// Whether no call is unanswered that may have a key in this range. `None` stands for a range that is not known.
     pub fn is_clear(&self, range: Option<&RangeDescriptor>) -> bool {
-        let overlaps = |lane: &Lane| range.is_none_or(|range| lane.route.range.overlaps(range));
-        self.unrouted.is_empty() && !self.lanes.values().any(overlaps)
+        let overlaps = |request_stream: &RequestStream| range.is_none_or(|range| request_stream.route.range.overlaps(range));
+        self.unrouted.is_empty() && !self.request_streams.values().any(overlaps)
     }
 
     /// Whether all unanswered calls went over this route.
     pub fn are_all_over(&self, route: Option<&Route>) -> bool {
         let is_over =
-            |lane: &Lane| route.is_some_and(|route| lane.route.range.id == route.range.id);
-        self.unrouted.is_empty() && self.lanes.values().all(is_over)
+            |request_stream: &RequestStream| route.is_some_and(|route| request_stream.route.range.id == route.range.id);
+        self.unrouted.is_empty() && self.request_streams.values().all(is_over)
     }
 
     /// Adds the calls that a traced command has made past the dispatcher.
@@ -239,20 +239,20 @@ impl Dispatcher {
         };
         let range = route.range.id;
         let version = route.range.epoch.version;
-        let lane = match self.lanes.get_mut(&range) {
-            // Only a call that starts over meets such lanes. Its keys may lie outside this one's bounds, where later calls
-            // would not see it (lanes-cover-their-keys).
-            Some(lane) if !lane.same_bounds(&route) => {
+        let request_stream = match self.request_streams.get_mut(&range) {
+            // Only a call that starts over meets such request streams. Its keys may lie outside this one's bounds, where later calls
+            // would not see it (request streams-cover-their-keys).
+            Some(request_stream) if !request_stream.same_bounds(&route) => {
                 self.hold_unrouted(call, now_ms, stores);
                 return None;
             }
-            Some(lane) if lane.is_recovering() => {
+            Some(request_stream) if request_stream.is_recovering() => {
                 call.attempts.token = self.first_token + self.in_flight.len() as u64;
                 self.in_flight.push_back(None);
-                lane.refused.push(call);
+                request_stream.refused.push(call);
                 return None;
             }
-            Some(lane) => lane,
+            Some(request_stream) => request_stream,
             None => {
                 let (store, term) = target(&route, &call, stores.local());
                 if call.read_only && store == stores.local() {
@@ -262,7 +262,7 @@ impl Dispatcher {
                         return reply;
                     }
                 }
-                self.lanes.entry(range).or_insert(Lane {
+                self.request_streams.entry(range).or_insert(RequestStream {
                     route,
                     store,
                     term,
@@ -274,10 +274,10 @@ impl Dispatcher {
                 })
             }
         };
-        let (store, term) = (lane.store, lane.term);
-        let is_first = lane.in_flight == 0;
-        let tag = self.connection.map(|name| LaneTag::new(name, is_first));
-        lane.in_flight += 1;
+        let (store, term) = (request_stream.store, request_stream.term);
+        let is_first = request_stream.in_flight == 0;
+        let tag = self.connection.map(|name| RequestStreamTag::new(name, is_first));
+        request_stream.in_flight += 1;
         let mark = note(&mut self.traced, call.id.command, range, store);
         let token = self.first_token + self.in_flight.len() as u64;
         let attempts = &mut call.attempts;
@@ -320,7 +320,7 @@ impl Dispatcher {
             version,
             term,
             mark,
-            lane: tag.unwrap_or(LaneTag::NONE),
+            request_stream: tag.unwrap_or(RequestStreamTag::NONE),
             body,
         };
         self.push(store, request, token);
@@ -386,7 +386,7 @@ impl Dispatcher {
         }
     }
 
-    /// Extends the deadline of a call on which its leader is working, and of those that wait behind it in an ordered lane.
+    /// Extends the deadline of a call on which its leader is working, and of those that wait behind it in an ordered request stream.
     fn extend(&mut self, token: u64, now_ms: u64) {
         let at = token.wrapping_sub(self.first_token) as usize;
         let Some(Some(call)) = self.in_flight.get_mut(at) else {
@@ -396,10 +396,10 @@ impl Dispatcher {
         call.attempts.times_at_work = call.attempts.times_at_work.saturating_add(1);
         let (asked, until_ms) = (call.attempts.last, now_ms + self.policy.at_work_ms);
         let count = self.connection.map_or(1, |_| usize::MAX);
-        let lane = self.in_flight.range_mut(at..).take(count).flatten();
-        let lane =
-            lane.filter(|it| it.attempts.last == asked && it.attempts.ambiguous_result.is_none());
-        for call in lane.take_while(|it| it.attempts.try_until_ms < until_ms) {
+        let calls = self.in_flight.range_mut(at..).take(count).flatten();
+        let calls =
+            calls.filter(|it| it.attempts.last == asked && it.attempts.ambiguous_result.is_none());
+        for call in calls.take_while(|it| it.attempts.try_until_ms < until_ms) {
             call.deadline_ms = call.deadline_ms.max(until_ms);
             (call.attempts.try_until_ms, call.attempts.is_extended) = (until_ms, true);
         }
@@ -456,30 +456,30 @@ impl Dispatcher {
     fn give_up_expired(&mut self, now_ms: u64, outcomes: &mut Vec<Outcome>) {
         let mut expired = Vec::new();
         let is_due = |call: &mut Call| call.expiry_ms() <= now_ms;
-        for lane in self
-            .lanes
+        for request_stream in self
+            .request_streams
             .values_mut()
-            .filter(|lane| !lane.refused.is_empty())
+            .filter(|request_stream| !request_stream.refused.is_empty())
         {
-            expired.extend(lane.refused.extract_if(.., is_due));
-            if !lane.is_recovering() {
+            expired.extend(request_stream.refused.extract_if(.., is_due));
+            if !request_stream.is_recovering() {
                 self.recovering -= 1;
             }
         }
         if !expired.is_empty() {
-            self.lanes.retain(|_, lane| !lane.is_empty());
+            self.request_streams.retain(|_, request_stream| !request_stream.is_empty());
         }
         expired.extend(self.unrouted.extract_if(.., is_due));
-        // Lanes are in a hash table; the order of the outcomes must not depend on it.
+        // Request streams are in a hash table; the order of the outcomes must not depend on it.
         expired.sort_by_key(|call| call.id);
         let failed = |call: Call| Outcome::failed(call.id, call.gave_up());
         outcomes.extend(expired.into_iter().map(failed));
     }
 
-    /// Returns the refused calls of one lane that are to start over now, in order. Call it until it
+    /// Returns the refused calls of one request stream that are to start over now, in order. Call it until it
     /// returns `None`, and start each call before the next call of this function.
     pub fn take_due(&mut self, now_ms: u64, outcomes: &mut Vec<Outcome>) -> Option<Vec<Call>> {
-        if !self.unrouted.is_empty() && self.lanes.is_empty() && self.unrouted_at_ms <= now_ms {
+        if !self.unrouted.is_empty() && self.request_streams.is_empty() && self.unrouted_at_ms <= now_ms {
             // A process that has stood still hears responses before its timers. What has expired would be due for ever.
             self.give_up_expired(now_ms, outcomes);
             self.shared.refresh(&mut self.routes);
@@ -489,22 +489,22 @@ impl Dispatcher {
         if self.recovering == 0 {
             return None;
         }
-        let due = |lane: &Lane| {
-            lane.in_flight == 0 && !lane.refused.is_empty() && lane.retry_at_ms <= now_ms
+        let due = |request_stream: &RequestStream| {
+            request_stream.in_flight == 0 && !request_stream.refused.is_empty() && request_stream.retry_at_ms <= now_ms
         };
         let range = self
-            .lanes
+            .request_streams
             .iter()
-            .filter(|(_, lane)| due(lane))
+            .filter(|(_, request_stream)| due(request_stream))
             .map(|(id, _)| *id)
             .min()?;
-        let mut lane = self.lanes.remove(&range)?;
+        let mut request_stream = self.request_streams.remove(&range)?;
         self.recovering -= 1;
         self.shared.refresh(&mut self.routes);
-        lane.refused.sort_by_key(|call| call.id);
-        for call in lane
+        request_stream.refused.sort_by_key(|call| call.id);
+        for call in request_stream
             .refused
-            .extract_if(.., |call| call.attempts.token < lane.accepted)
+            .extract_if(.., |call| call.attempts.token < request_stream.accepted)
         {
             let error = match &call.attempts.why {
                 Some(RequestError::Busy { reason, .. }) => DoorError::Busy(reason.clone()),
@@ -515,26 +515,26 @@ impl Dispatcher {
             };
             outcomes.push(Outcome::failed(call.id, error));
         }
-        for call in &mut lane.refused {
+        for call in &mut request_stream.refused {
             if std::mem::take(&mut call.attempts.is_held_back) {
                 call.deadline_ms = call.deadline_ms.max(now_ms + self.policy.at_work_ms);
             }
-            if lane.accepted > 0 {
+            if request_stream.accepted > 0 {
                 call.attempts.backpressure = Backpressure::default();
             }
         }
-        Some(lane.refused)
+        Some(request_stream.refused)
     }
 
     /// When [`on_timer`](Self::on_timer) or [`take_due`](Self::take_due) has something to do.
     pub fn next_timer(&self) -> Option<u64> {
         let mut next = self.expiry_ms;
         if self.recovering > 0 {
-            for lane in self.lanes.values().filter(|lane| !lane.refused.is_empty()) {
-                if lane.in_flight == 0 {
-                    next = next.min(lane.retry_at_ms);
+            for request_stream in self.request_streams.values().filter(|request_stream| !request_stream.refused.is_empty()) {
+                if request_stream.in_flight == 0 {
+                    next = next.min(request_stream.retry_at_ms);
                 }
-                next = lane
+                next = request_stream
                     .refused
                     .iter()
                     .map(Call::expiry_ms)
@@ -542,7 +542,7 @@ impl Dispatcher {
             }
         }
         if !self.unrouted.is_empty() {
-            if self.lanes.is_empty() {
+            if self.request_streams.is_empty() {
                 next = next.min(self.unrouted_at_ms);
             }
             next = self
@@ -598,7 +598,7 @@ impl Dispatcher {
                 let attempts = &mut call.attempts;
                 (attempts.tries, attempts.another, attempts.is_held_back) =
                     (attempts.tries - 1, false, true);
-                let extra_ms = self.lanes.get(&asked.range).map_or(0, Lane::extra_pause_ms);
+                let extra_ms = self.request_streams.get(&asked.range).map_or(0, RequestStream::extra_pause_ms);
                 return self.start_over(call, error, now_ms + pause_ms + extra_ms);
             }
             Some(Err(error)) => return Some(self.end(call, Err(error))),
@@ -633,19 +633,19 @@ impl Dispatcher {
     fn start_over(&mut self, mut call: Call, why: RequestError, when_ms: u64) -> Option<Outcome> {
         call.attempts.why = Some(why);
         let range = call.attempts.last.map(|asked| asked.range);
-        let Some(lane) = range.and_then(|range| self.lanes.get_mut(&range)) else {
+        let Some(request_stream) = range.and_then(|range| self.request_streams.get_mut(&range)) else {
             return Some(Outcome::failed(call.id, call.gave_up()));
         };
-        lane.in_flight -= 1;
-        lane.retry_at_ms = if lane.refused.is_empty() {
+        request_stream.in_flight -= 1;
+        request_stream.retry_at_ms = if request_stream.refused.is_empty() {
             when_ms
         } else {
-            lane.retry_at_ms.max(when_ms)
+            request_stream.retry_at_ms.max(when_ms)
         };
-        if !lane.is_recovering() {
+        if !request_stream.is_recovering() {
             self.recovering += 1;
         }
-        lane.refused.push(call);
+        request_stream.refused.push(call);
         None
     }
 
@@ -653,14 +653,14 @@ impl Dispatcher {
     fn end(&mut self, call: Call, result: Result<Bytes, DoorError>) -> Outcome {
         let mut range_end = Bytes::new();
         if let Some(asked) = call.attempts.last {
-            if let Some(lane) = self.lanes.get_mut(&asked.range) {
-                range_end = lane.route.range.end.clone();
-                lane.in_flight -= 1;
+            if let Some(request_stream) = self.request_streams.get_mut(&asked.range) {
+                range_end = request_stream.route.range.end.clone();
+                request_stream.in_flight -= 1;
                 if result.as_ref().err().is_none_or(DoorError::may_have_effect) {
-                    lane.accepted = lane.accepted.max(call.attempts.token);
+                    request_stream.accepted = request_stream.accepted.max(call.attempts.token);
                 }
-                if lane.is_empty() {
-                    self.lanes.remove(&asked.range);
+                if request_stream.is_empty() {
+                    self.request_streams.remove(&asked.range);
                 }
             }
         }
@@ -705,20 +705,20 @@ impl Dispatcher {
         }
     }
 
-    /// Panics unless lanes, calls and counts agree.
+    /// Panics unless request streams, calls and counts agree.
     pub fn check_invariants(&self) {
         let in_flight = self.in_flight.iter().flatten().count();
-        let by_lane: usize = self.lanes.values().map(|lane| lane.in_flight).sum();
-        assert_eq!(in_flight, by_lane, "calls in flight, and in lanes");
+        let by_stream: usize = self.request_streams.values().map(|request_stream| request_stream.in_flight).sum();
+        assert_eq!(in_flight, by_stream, "calls in flight, and in request streams");
         let recovering = self
-            .lanes
+            .request_streams
             .values()
-            .filter(|lane| lane.is_recovering())
+            .filter(|request_stream| request_stream.is_recovering())
             .count();
-        assert_eq!(recovering, self.recovering, "lanes with refused calls");
+        assert_eq!(recovering, self.recovering, "request streams with refused calls");
         assert!(
-            self.lanes.values().all(|lane| !lane.is_empty()),
-            "an empty lane is left"
+            self.request_streams.values().all(|request_stream| !request_stream.is_empty()),
+            "an empty request stream is left"
         );
     }
 }

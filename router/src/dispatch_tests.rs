@@ -56,7 +56,7 @@ fn a_call_is_not_overtaken_when_its_range_is_absorbed_and_split_off_again() {
         calls.start(call, calls.lookup(key.as_bytes()), 0, &Silent);
     }
 
-    // The call for x starts over in the left range, whose lane still has the old bounds.
+    // The call for x starts over in the left range, whose request stream still has the old bounds.
     let current = vec![route(2, "a", "z", 2).range];
     calls.on_response(2, Err(RequestError::EpochNotMatch { current }), 0, &Silent);
     for call in calls.take_due(100, &mut Vec::new()).unwrap() {

@@ -2,7 +2,7 @@
 //!
 //! The messages come on the links between stores. To hand one to ten thousand subscribers takes long, and
 //! Raft's messages wait on the same link. So a thread of its own hands them out, in the order in which they
-//! came. The senders bound how many messages are under way (`PUBSUB_MESSAGES_MAX` in `net/src/lane.rs`).
+//! came. The senders bound how many messages are under way (`PUBSUB_MESSAGES_MAX` in `net/src/send_queue.rs`).
 
 use super::quarantine;
 use parking_lot::Mutex;

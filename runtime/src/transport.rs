@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rangekv_net::dial::Backoff;
 use rangekv_net::frame::Frame;
-use rangekv_net::lane::Lane;
+use rangekv_net::send_queue::SendQueue;
 use rangekv_net::link::{self, Open};
 use rangekv_net::poll::ports::Entrance;
 use rangekv_net::reader::Reader;
@@ -64,7 +64,7 @@ pub struct Transport {
 struct Peer {
     store: StoreId,
     /// By [`Way`].
-    lanes: Vec<Arc<Lane>>,
+    send_queues: Vec<Arc<SendQueue>>,
     reported_ns: AtomicU64,
     /// The name of the relay of the worker's latest link; `None` = that is direct.
     relay: Mutex<Option<String>>,
@@ -72,7 +72,7 @@ struct Peer {
 
 impl Peer {
     fn is_direct(&self) -> bool {
-        self.lanes[MAIN].is_open() && self.relay.lock().is_none()
+        self.send_queues[MAIN].is_open() && self.relay.lock().is_none()
     }
 }
 
@@ -140,7 +140,7 @@ impl Transport {
     pub fn relayed(&self) -> Vec<(StoreEntry, String)> {
         let relayed = |peer: &Arc<Peer>| {
             let relay = peer.relay.lock().clone();
-            let relay = relay.filter(|_| peer.lanes[MAIN].is_open())?;
+            let relay = relay.filter(|_| peer.send_queues[MAIN].is_open())?;
             Some((self.book.get(peer.store)?, relay))
         };
         let peers = Vec::from_iter(self.peers.read().values().cloned());
@@ -153,7 +153,7 @@ impl Transport {
             // Its address comes with the next heartbeat.
             return false;
         };
-        let queued = peer.lanes[MAIN].push_raft(envelopes);
+        let queued = peer.send_queues[MAIN].push_raft(envelopes);
         if !queued {
             self.report(&peer);
         }
@@ -169,7 +169,7 @@ impl Transport {
         calls: impl Iterator<Item = SentCall>,
     ) {
         match self.known_peer(store) {
-            Some(peer) if way == MAIN => peer.lanes[MAIN].push_calls(calls),
+            Some(peer) if way == MAIN => peer.send_queues[MAIN].push_calls(calls),
             Some(peer) => {
                 let mut messages = Vec::new();
                 let mut calls = calls.filter_map(|call| match call.0.message() {
@@ -180,10 +180,10 @@ impl Transport {
                     None => Some(call),
                 });
                 if let Some(first) = calls.next() {
-                    peer.lanes[way].push_calls(std::iter::once(first).chain(calls));
+                    peer.send_queues[way].push_calls(std::iter::once(first).chain(calls));
                 }
                 if !messages.is_empty() {
-                    peer.lanes[MAIN].push_calls(messages.into_iter());
+                    peer.send_queues[MAIN].push_calls(messages.into_iter());
                 }
             }
             None => {
@@ -210,7 +210,7 @@ impl Transport {
     /// Whether the worker's link to `store` is up.
     pub fn is_connected(&self, store: StoreId) -> bool {
         let peers = self.peers.read();
-        peers.get(&store).is_some_and(|p| p.lanes[MAIN].is_open())
+        peers.get(&store).is_some_and(|p| p.send_queues[MAIN].is_open())
     }
 
     /// A store has opened a stream to this one.
@@ -243,10 +243,10 @@ impl Transport {
         }
         let mut peers = self.peers.write();
         let new = || {
-            let lanes = self.readers.iter().map(|_| Arc::default()).collect();
+            let send_queues = self.readers.iter().map(|_| Arc::default()).collect();
             let peer = Arc::new(Peer {
                 store,
-                lanes,
+                send_queues,
                 reported_ns: AtomicU64::new(0),
                 relay: Mutex::default(),
             });
@@ -280,7 +280,7 @@ impl Transport {
         let mut last_error = String::new();
         loop {
             let error = self.converse(&peer, way).await;
-            if peer.lanes[way].close() {
+            if peer.send_queues[way].close() {
                 backoff.reset();
                 last_error.clear();
                 // Raft's messages go by the worker's alone.
@@ -324,22 +324,22 @@ impl Transport {
             Ok(socket) => Arc::new(socket),
             Err(error) => return error.to_string(),
         };
-        let lane = peer.lanes[way].clone();
-        let session = lane.open(stream.clone(), capabilities);
+        let send_queue = peer.send_queues[way].clone();
+        let session = send_queue.open(stream.clone(), capabilities);
         self.callers.send_modify(|_| {});
         tracing::info!(store = %peer.store, way, address, relay, tls = stream.is_tls(), "link to store is up");
         let link = Open {
             stream,
-            sending: lane.clone(),
+            sending: send_queue.clone(),
             session,
         };
-        let (memory, asked) = (self.memory.clone(), lane.clone());
+        let (memory, asked) = (self.memory.clone(), send_queue.clone());
         let reader = Reader::new(Box::new(move |token, bytes| {
             memory.reserve_for_reply(bytes, || asked.is_write(token))
         }));
         let take = move |frame: Frame| match frame.skipped {
-            Some((token, bytes)) => lane.complete_skipped(token, bytes),
-            None => lane.complete(frame.responses),
+            Some((token, bytes)) => send_queue.complete_skipped(token, bytes),
+            None => send_queue.complete(frame.responses),
         };
         // Its ranges get other leaders then, and the requests that wait here should go there.
         let is_silent = || self.shared.presence(peer.store) == Some(Presence::Silent);

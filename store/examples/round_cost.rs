@@ -186,7 +186,7 @@ impl Cluster {
                     version: 1,
                     term: 0,
                     mark: Mark::NONE,
-                    lane: LaneTag::NONE,
+                    request_stream: RequestStreamTag::NONE,
                     body,
                 };
                 let leader = ((range + 2) % STORES) as usize;

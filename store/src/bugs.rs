@@ -91,9 +91,9 @@ rangekv_proto::declare_bugs! {
         /// The `Commit` of a group also writes the values of members that another participant has refused.
         GroupCommitsAll = "group_commits_all",
         /// Later commands of a connection pass one that waits at the leader.
-        LaneOvertaken = "lane_overtaken",
+        RequestStreamOvertaken = "request_stream_overtaken",
         /// The commands behind a script take effect, although the script is handed back to its door.
-        LaneNotBroken = "lane_not_broken",
+        RequestStreamNotRejected = "request_stream_not_rejected",
         /// What was written earlier in the same round survives when a span is cleared.
         ClearedTooEarly = "cleared_too_early",
         /// Watched keys do not count as written when their span is cleared.
@@ -168,8 +168,8 @@ impl Bug {
         Bug::ReceiptNotCompared,
         Bug::LocksNotUnpacked,
         Bug::GroupCommitsAll,
-        Bug::LaneOvertaken,
-        Bug::LaneNotBroken,
+        Bug::RequestStreamOvertaken,
+        Bug::RequestStreamNotRejected,
     ];
 }
 

@@ -67,7 +67,7 @@ fn requests_keep_their_order_whoever_handles_them() {
             version: shared.cell(RANGE).expect("its range").version(),
             term: 0,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body: Body::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,

@@ -98,7 +98,7 @@ impl Store {
             version: 1,
             term: 0,
             mark: Default::default(),
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body: Body::Command {
                 evaluator: *evaluator,
                 read_only: false,

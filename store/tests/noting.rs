@@ -114,7 +114,7 @@ impl Store {
             version: 1,
             term,
             mark: Default::default(),
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body,
         };
         let event = Event::Request {

@@ -43,7 +43,7 @@ pub struct Store {
     now: Now,
     sent: u64,
     /// Of the next request.
-    lane: LaneTag,
+    request_stream: RequestStreamTag,
     /// Evaluations that have not ended, oldest first.
     evaluations: VecDeque<Offloaded>,
 }
@@ -73,7 +73,7 @@ impl Store {
             replies: Arc::default(),
             now,
             sent: 0,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             evaluations: VecDeque::new(),
         };
         store.settle();
@@ -131,7 +131,7 @@ impl Store {
             version: cell.version(),
             term: if is_participant { self.term(range) } else { 0 },
             mark: Mark::NONE,
-            lane: std::mem::take(&mut self.lane),
+            request_stream: std::mem::take(&mut self.request_stream),
             body,
         };
         self.handle(Event::Request {
@@ -158,7 +158,7 @@ impl Store {
     /// Sends commands of one connection to range 2. Returns their tokens.
     pub fn pipeline(&mut self, lines: &[&str]) -> Vec<u64> {
         let send = |(n, line): (usize, &&str)| {
-            self.lane = LaneTag::new(std::num::NonZeroU64::MIN, n == 0);
+            self.request_stream = RequestStreamTag::new(std::num::NonZeroU64::MIN, n == 0);
             self.send(RangeId(2), line)
         };
         lines.iter().enumerate().map(send).collect()
@@ -521,10 +521,10 @@ fn a_slow_read_is_refused_if_its_expired_key_has_gone_to_another_range() {
 
 #[test]
 fn a_slow_read_that_begins_again_sees_no_later_write_of_its_connection() {
-    for has_lane in [true, false] {
+    for has_request_stream in [true, false] {
         let (mut store, read) = with_expired_key();
         let lines = [&read[..], "SET k old"];
-        let tokens = if has_lane {
+        let tokens = if has_request_stream {
             store.pipeline(&lines)
         } else {
             lines.map(|line| store.send(RangeId(2), line)).to_vec()
@@ -709,7 +709,7 @@ fn no_command_passes_an_earlier_one_of_its_connection() {
 }
 
 #[test]
-fn commands_behind_a_script_that_needs_other_ranges_are_refused_until_the_lane_begins_anew() {
+fn commands_behind_a_script_that_needs_other_ranges_are_refused_until_the_request_stream_begins_anew() {
     let mut store = Store::new(|_| {});
     let tokens = store.pipeline(&["EVAL return(redis.call('dbsize')) 0", "SET flag new"]);
     store.settle();
@@ -787,7 +787,7 @@ fn commands_that_wait_for_a_script_get_busy_after_the_threshold() {
 }
 
 #[test]
-fn the_first_request_of_a_lane_cancels_its_slow_read_but_no_write() {
+fn the_first_request_of_a_request_stream_cancels_its_slow_read_but_no_write() {
     let mut store = Store::new(|config| config.evaluation_steps_max = 5);
     let keys = String::from_iter((0..40).map(|n| format!(" {{t}}{n}")));
     for (name, is_cancelled) in [("MSET", false), ("MGET", true)] {

@@ -13,7 +13,7 @@
 //! - Each command has exactly one reply (none under `CLIENT REPLY OFF` and `SKIP`). Replies keep
 //!   the order of the commands, although several ranges may evaluate commands at once.
 //! - A command sees the effects of all earlier commands of its connection, also when pipelined.
-//!   Commands on the same key share a lane of the [`Dispatcher`], and a read is served on this
+//!   Commands on the same key share a request stream of the [`Dispatcher`], and a read is served on this
 //!   thread only if no call to its range is unanswered.
 //! - Commands start in order. A command that may not start yet holds back those behind it.
 //! - Unanswered commands are bounded in number and bytes (backpressure): see

@@ -1,13 +1,13 @@
 //! Gives reads up, so that their leaders stop working on them.
 //!
-//! The [first](LaneTag::is_first) request of a lane says that nobody waits for earlier ones, and the leader cancels their slow reads.
+//! The [first](RequestStreamTag::is_first) request of a request stream says that nobody waits for earlier ones, and the leader cancels their slow reads.
 //! So a retry replaces the try before it, and an empty first request cancels it. Writes are never given up.
 
 use super::{Call, Dispatcher, Outcome};
 use crate::retry::DoorError;
 use crate::stores::Stores;
 use bytes::Bytes;
-use rangekv_proto::{Body, EvaluatorId, LaneTag, Mark, Request};
+use rangekv_proto::{Body, EvaluatorId, RequestStreamTag, Mark, Request};
 use std::collections::BTreeSet;
 
 /// No call has this token, so its response is dropped.
@@ -16,12 +16,12 @@ const NO_TOKEN: u64 = 0;
 const SLOW_TIMES: u8 = 3;
 
 impl Dispatcher {
-    /// Ends the calls of all lanes that have nothing but reads.
+    /// Ends the calls of all request streams that have nothing but reads.
     pub fn abandon_reads(&mut self, stores: &dyn Stores) -> Vec<Outcome> {
         self.abandon(|_| true, stores)
     }
 
-    /// As [`abandon_reads`](Self::abandon_reads), for lanes whose leader has said several times that it is still at work.
+    /// As [`abandon_reads`](Self::abandon_reads), for request streams whose leader has said several times that it is still at work.
     pub fn abandon_slow_reads(&mut self, stores: &dyn Stores) -> Vec<Outcome> {
         self.abandon(|call| call.attempts.times_at_work >= SLOW_TIMES, stores)
     }
@@ -36,20 +36,20 @@ impl Dispatcher {
             BTreeSet::from_iter(calls.filter(|call| has(call)).filter_map(range_of))
         };
         let ranges = &ranges_with(is_meant) - &ranges_with(|call| !call.read_only);
-        for (range, lane) in ranges.iter().filter_map(|it| self.lanes.get_key_value(it)) {
+        for (range, request_stream) in ranges.iter().filter_map(|it| self.request_streams.get_key_value(it)) {
             let request = Request {
                 range: *range,
-                version: lane.route.range.epoch.version,
-                term: lane.term,
+                version: request_stream.route.range.epoch.version,
+                term: request_stream.term,
                 mark: Mark::NONE,
-                lane: LaneTag::new(name, true),
+                request_stream: RequestStreamTag::new(name, true),
                 body: Body::Command {
                     evaluator: EvaluatorId::NONE,
                     read_only: true,
                     command: Bytes::new(),
                 },
             };
-            stores.send(lane.store, request, &self.sink, NO_TOKEN);
+            stores.send(request_stream.store, request, &self.sink, NO_TOKEN);
         }
         let ends = |call: &mut Call| range_of(call).is_some_and(|it| ranges.contains(&it));
         let calls = Vec::from_iter(self.in_flight.iter_mut().filter_map(|it| it.take_if(ends)));

@@ -1,10 +1,10 @@
 //! Writes whose outcome is unknown: asks the range's replicas, and ends the call or lets it start over.
 //!
-//! Meanwhile the call keeps its place in the lane, and nothing is sent behind it. Its entry among the calls in flight stands
+//! Meanwhile the call keeps its place in the request stream, and nothing is sent behind it. Its entry among the calls in flight stands
 //! for the question, or for the wait before the next one.
 
 use super::call::{Call, Outcome};
-use super::lane::PROBE_TERM;
+use super::request_stream::PROBE_TERM;
 use super::Dispatcher;
 use crate::ambiguous_result::{AmbiguousResult, Finding, Names, WriteNames};
 use crate::bugs::{self, Bug};
@@ -43,16 +43,16 @@ impl Dispatcher {
             names.all().note_unknown();
             return Some((call, error));
         }
-        let Some(lane) = self.lanes.get_mut(&sent.range) else {
+        let Some(request_stream) = self.request_streams.get_mut(&sent.range) else {
             return Some((call, error));
         };
         let ambiguous_result =
-            AmbiguousResult::new(names.all(), id, sent, sent_ms, &lane.route, why);
+            AmbiguousResult::new(names.all(), id, sent, sent_ms, &request_stream.route, why);
         call.attempts.ambiguous_result = Some(Box::new(ambiguous_result));
-        if !lane.is_recovering() {
+        if !request_stream.is_recovering() {
             self.recovering += 1;
         }
-        lane.ambiguous_results += 1;
+        request_stream.ambiguous_results += 1;
         self.ask(call, now_ms);
         None
     }
@@ -157,9 +157,9 @@ impl Dispatcher {
     fn forget_ambiguous_result(&mut self, call: &mut Call) {
         call.attempts.ambiguous_result = None;
         let range = call.attempts.last.map(|sent| sent.range);
-        if let Some(lane) = range.and_then(|range| self.lanes.get_mut(&range)) {
-            lane.ambiguous_results -= 1;
-            if !lane.is_recovering() {
+        if let Some(request_stream) = range.and_then(|range| self.request_streams.get_mut(&range)) {
+            request_stream.ambiguous_results -= 1;
+            if !request_stream.is_recovering() {
                 self.recovering -= 1;
             }
         }

@@ -46,14 +46,14 @@ pub(super) struct Attempts {
     pub at_once: u32,
     pub last: Option<SentTo>,
     pub another: bool,
-    /// Token of the last send. Tokens give the order within the lane.
+    /// Token of the last send. Tokens give the order within the request stream.
     pub token: u64,
     /// When an unanswered try counts as lost.
     pub try_until_ms: u64,
     pub why: Option<RequestError>,
     /// Whether the store of the last send has said that it works on the call.
     pub is_at_work: bool,
-    /// The same, or on an earlier call of its lane.
+    /// The same, or on an earlier call of its request stream.
     pub is_extended: bool,
     /// How often leaders have said that they are at work, in all tries.
     pub times_at_work: u8,

@@ -68,7 +68,7 @@ impl SingleCall {
         SingleCall { dispatcher }
     }
 
-    /// Gives the call a [name](rangekv_proto::UserTag::lane_name) before it begins. Each try of a read then cancels the one before.
+    /// Gives the call a [name](rangekv_proto::UserTag::request_stream_name) before it begins. Each try of a read then cancels the one before.
     pub fn name(&mut self, name: NonZeroU64) {
         self.dispatcher.keep_order(name);
     }
@@ -230,7 +230,7 @@ mod tests {
             let (cache, sent) = (Arc::new(SharedCache::new()), Arc::new(Sent::default()));
             cache.apply_routes([route(3, "m", "z", 1)]);
             let mut call = SingleCall::new(cache, Arc::new(WriteNames::new(1)), sent.clone());
-            call.name(user.lane_name(rangekv_proto::AttemptId {
+            call.name(user.request_stream_name(rangekv_proto::AttemptId {
                 store,
                 boot,
                 number,
@@ -238,12 +238,12 @@ mod tests {
             let key = Bytes::from("m");
             let command = RangeCommand::at(key, EvaluatorId::SEARCH, read_only, Bytes::new());
             assert_eq!(call.begin(command, 5_000, 0, &*sent), None);
-            let lane = sent.only().1.lane;
-            assert_eq!((lane.user(), lane.is_first()), (user, true));
+            let request_stream = sent.only().1.request_stream;
+            assert_eq!((request_stream.user(), request_stream.is_first()), (user, true));
             call.abandon(&*sent);
             call.dispatcher.check_invariants();
-            let cancelled = sent.0.lock().pop().map(|it| it.1.lane);
-            assert_eq!(cancelled, read_only.then_some(lane));
+            let cancelled = sent.0.lock().pop().map(|it| it.1.request_stream);
+            assert_eq!(cancelled, read_only.then_some(request_stream));
         }
     }
 

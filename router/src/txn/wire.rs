@@ -7,7 +7,7 @@ use prost::Message;
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::{txn_reply, TxnReply, TxnRequest};
 use rangekv_proto::{
-    Body, LaneTag, Mark, RangeId, ReplySink, Request, RequestError, Response, Route, StoreId,
+    Body, RequestStreamTag, Mark, RangeId, ReplySink, Request, RequestError, Response, Route, StoreId,
 };
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ impl Place {
             version: self.version,
             term: self.term,
             mark,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body,
         };
         stores.send(self.store, request, sink, token);

@@ -18,7 +18,7 @@ use rangekv_net::frame::request_bytes;
 use rangekv_net::poll::Waker;
 use rangekv_net::Sent;
 use rangekv_pd::pace::{Pacer, STALL_US};
-use rangekv_proto::{Body, BrokenLanes, ReplySink, Request, RequestError, StoreId};
+use rangekv_proto::{Body, RejectedStreams, ReplySink, Request, RequestError, StoreId};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Metrics, Refusal};
 use rangekv_store::worker::stuck::{is_turned_away, turn_away};
@@ -62,7 +62,7 @@ pub struct Mailbox {
     limits: Limits,
     /// Requests that wait for the consumer's helpers, and their bytes.
     passed_on: [AtomicUsize; 2],
-    /// See [`BEHIND_ROUNDS`]. Commands in lanes then wait at their doors: the limits would let in many seconds of costly ones.
+    /// See [`BEHIND_ROUNDS`]. Commands in request streams then wait at their doors: the limits would let in many seconds of costly ones.
     is_behind: AtomicBool,
     metrics: Arc<Metrics>,
     /// How quick the consumer is, and its disk.
@@ -84,7 +84,7 @@ struct Mail {
     /// See [`AT_WORK_NS`].
     told_ns: u64,
     request_bytes: usize,
-    broken: BrokenLanes,
+    rejected: RejectedStreams,
     /// The consumer sleeps, or is about to.
     asleep: bool,
     closed: bool,
@@ -212,10 +212,10 @@ impl Mailbox {
                 && waiting < 2 * self.limits.requests_max;
             if closed
                 || full && !frees_locks
-                || is_behind && request.lane.connection().is_some()
-                || queue.broken.refusal(request.lane).is_some()
+                || is_behind && request.request_stream.connection().is_some()
+                || queue.rejected.refusal(request.request_stream).is_some()
             {
-                queue.broken.break_off(request.lane);
+                queue.rejected.reject(request.request_stream);
                 refused.push((sink, token));
                 continue;
             }
@@ -350,7 +350,7 @@ impl Inbox {
         self.mailbox.is_behind.store(is_behind, Ordering::Relaxed);
         let (now_ns, mut senders) = (clock::mono_ns(), Vec::new());
         if now_ns >= queue.told_ns.max(queue.taken_since_ns) + AT_WORK_NS {
-            (queue.told_ns, senders) = (now_ns, first_of_lanes(&requests));
+            (queue.told_ns, senders) = (now_ns, first_of_request_streams(&requests));
         }
         queue.events.splice(..0, requests);
         drop(queue);
@@ -382,8 +382,8 @@ impl Inbox {
     }
 }
 
-/// The sinks and tokens of these requests, without those that follow another one of their lane.
-fn first_of_lanes(requests: &[Event]) -> Vec<(Arc<dyn ReplySink>, u64)> {
+/// The sinks and tokens of these requests, without those that follow another one of their request stream.
+fn first_of_request_streams(requests: &[Event]) -> Vec<(Arc<dyn ReplySink>, u64)> {
     let mut seen = BTreeSet::new();
     let first = |event: &Event| match event {
         Event::Request {
@@ -393,7 +393,7 @@ fn first_of_lanes(requests: &[Event]) -> Vec<(Arc<dyn ReplySink>, u64)> {
             ..
         } => {
             let is_first = request
-                .lane
+                .request_stream
                 .connection()
                 .is_none_or(|it| seen.insert((it, request.range)));
             is_first.then(|| (sink.clone(), *token))
@@ -407,7 +407,7 @@ fn first_of_lanes(requests: &[Event]) -> Vec<(Arc<dyn ReplySink>, u64)> {
 mod tests {
     use super::*;
     use rangekv_net::poll::{Events, Poll};
-    use rangekv_proto::{Body, EvaluatorId, LaneTag, Mark, RangeId, Response};
+    use rangekv_proto::{Body, EvaluatorId, RequestStreamTag, Mark, RangeId, Response};
     use std::time::{Duration, Instant};
 
     #[derive(Default)]
@@ -426,7 +426,7 @@ mod tests {
             version: 1,
             term: 0,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body: Body::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,
@@ -476,12 +476,12 @@ mod tests {
     fn commands_wait_at_their_doors_until_a_worker_has_caught_up() {
         let (mailbox, inbox) = mailbox(Limits::default());
         let sink = Arc::new(Answers::default());
-        let lane = rangekv_proto::LaneTag::new(std::num::NonZeroU64::MIN, true);
-        let send = |token| mailbox.request(Request { lane, ..request(1) }, sink.clone(), token);
+        let request_stream = rangekv_proto::RequestStreamTag::new(std::num::NonZeroU64::MIN, true);
+        let send = |token| mailbox.request(Request { request_stream, ..request(1) }, sink.clone(), token);
         (0..3_000).for_each(send);
         let mut events = Vec::new();
         assert_eq!(inbox.take(&mut events), Taken::Open);
-        assert_eq!(first_of_lanes(&events).len(), 1);
+        assert_eq!(first_of_request_streams(&events).len(), 1);
         inbox.put_back(events.split_off(10));
         assert_eq!(inbox.take(&mut Vec::new()), Taken::Open);
         send(3_000);
@@ -498,9 +498,9 @@ mod tests {
     fn no_request_overtakes_a_refused_one_of_its_connection() {
         let (mailbox, inbox) = mailbox(small());
         let send = |token, connection: u64, is_first| {
-            let lane = rangekv_proto::LaneTag::new(connection.try_into().unwrap(), is_first);
+            let request_stream = rangekv_proto::RequestStreamTag::new(connection.try_into().unwrap(), is_first);
             mailbox.request(
-                Request { lane, ..request(1) },
+                Request { request_stream, ..request(1) },
                 Arc::new(Answers::default()),
                 token,
             );

@@ -189,7 +189,7 @@ fn by_store<T>(messages: impl Iterator<Item = (StoreId, T)>) -> Vec<(StoreId, Ve
 pub(super) mod tests {
     use super::*;
     use bytes::Bytes;
-    use rangekv_proto::{Body, LaneTag, Mark, RangeId, ReplySink, Request, Response};
+    use rangekv_proto::{Body, RequestStreamTag, Mark, RangeId, ReplySink, Request, Response};
     use std::sync::Arc;
 
     struct Nobody;
@@ -213,7 +213,7 @@ pub(super) mod tests {
             version,
             term: 0,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body: Body::Admin(Bytes::new()),
         };
         Event::Request {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rangekv_model::eval::Evaluator;
 use rangekv_model::footprint::Footprint;
 use rangekv_proto::internal::TransactionLoad;
-use rangekv_proto::{LaneTag, RangeDescriptor};
+use rangekv_proto::{RequestStreamTag, RangeDescriptor};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Rates are averaged over at least this long.
@@ -63,8 +63,8 @@ impl TransactionCounters {
 
     /// Counts a write if it is pipelined. Over several ranges, an ordered pipeline of writes becomes a transaction.
     #[inline]
-    pub fn in_lane(&self, lane: LaneTag, writes: bool) {
-        if writes && !lane.is_first() && lane.connection().is_some() {
+    pub fn in_request_stream(&self, request_stream: RequestStreamTag, writes: bool) {
+        if writes && !request_stream.is_first() && request_stream.connection().is_some() {
             self.pipelined.fetch_add(1, Relaxed);
         }
     }
@@ -237,10 +237,10 @@ mod tests {
     #[test]
     fn only_a_write_behind_another_is_pipelined() {
         let counters = TransactionCounters::default();
-        let tag = |is_first| LaneTag::new(std::num::NonZeroU64::MIN, is_first);
-        for lane in [LaneTag::NONE, tag(true), tag(false)] {
-            counters.in_lane(lane, true);
-            counters.in_lane(lane, false);
+        let tag = |is_first| RequestStreamTag::new(std::num::NonZeroU64::MIN, is_first);
+        for request_stream in [RequestStreamTag::NONE, tag(true), tag(false)] {
+            counters.in_request_stream(request_stream, true);
+            counters.in_request_stream(request_stream, false);
         }
         assert_eq!(counters.pipelined.into_inner(), 1);
     }

@@ -99,9 +99,9 @@ impl Replica {
             return self.tell_outcome(ctx, waiter, id, term);
         }
         if let Some(lead) = &mut self.lead {
-            lead.slow.cancel_before(waiter.request.lane);
+            lead.slow.cancel_before(waiter.request.request_stream);
         }
-        match self.overflowed.refusal(waiter.request.lane) {
+        match self.overflowed.refusal(waiter.request.request_stream) {
             Some(error) => self.refuse(waiter, Refusal::Blocked, error),
             None => self.take_up(ctx, waiter),
         }
@@ -157,7 +157,7 @@ impl Replica {
         if confirmed || waiter.place != NEW {
             return self.dispatch(ctx, waiter, confirmed);
         }
-        if let Some(waiter) = self.enter_lane(ctx, waiter) {
+        if let Some(waiter) = self.enter_request_stream(ctx, waiter) {
             self.dispatch(ctx, waiter, false);
         }
     }
@@ -178,9 +178,9 @@ impl Replica {
         )
     }
 
-    /// Refuses a request that has no room to wait for its turn, and those of its lane that have yet to arrive.
+    /// Refuses a request that has no room to wait for its turn, and those of its request stream that have yet to arrive.
     pub(super) fn refuse_at_arrival(&mut self, waiter: Waiter, waiting: usize) {
-        self.overflowed.break_off(waiter.request.lane);
+        self.overflowed.reject(waiter.request.request_stream);
         self.refuse(waiter, Refusal::Blocked, self.crowded(waiting));
     }
 
@@ -189,10 +189,10 @@ impl Replica {
         self.refuse_in_turn(waiter, Refusal::Blocked, self.crowded(waiting));
     }
 
-    /// Refuses a request that has its turn. After backpressure it is sent again, so later ones of its lane must not pass it.
+    /// Refuses a request that has its turn. After backpressure it is sent again, so later ones of its request stream must not pass it.
     pub(super) fn refuse_in_turn(&mut self, waiter: Waiter, reason: Refusal, error: RequestError) {
         if let Some(lead) = self.lead.as_mut().filter(|_| error.is_backpressure()) {
-            lead.lanes.break_off(waiter.request.lane);
+            lead.request_streams.reject(waiter.request.request_stream);
         }
         self.refuse(waiter, reason, error);
     }
@@ -402,7 +402,7 @@ impl Replica {
             }
         }
         if is_handed_back {
-            lead.lanes.break_off(waiter.request.lane);
+            lead.request_streams.reject(waiter.request.request_stream);
         }
         let served = |writes| Served::one(&command, &reply, writes, steps, measured_ns);
         if !cleared.is_empty() {
@@ -427,7 +427,7 @@ impl Replica {
         let writes = !written.is_empty();
         ctx.metrics.activity.observe(&**model, seed, served(writes));
         self.cell.count_keys(footprint, steps, writes);
-        self.cell.transactions.in_lane(waiter.request.lane, writes);
+        self.cell.transactions.in_request_stream(waiter.request.request_stream, writes);
         let evaluation = Evaluation {
             reply,
             written,

@@ -295,7 +295,7 @@ impl Replica {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         let number = lead.table.next_place();
         let holder = Holder::Chunks(number);
-        lead.lanes.stall(waiter.request.lane, number);
+        lead.request_streams.stall(waiter.request.request_stream, number);
         for guard in &chunks.guards {
             lead.table.hold(guard.clone(), holder, How::Shared);
         }

@@ -19,7 +19,7 @@ mod clear;
 mod election;
 pub mod evaluate;
 pub mod install;
-mod lanes;
+mod request_streams;
 mod large;
 mod lock_table;
 mod logical_clock;
@@ -62,7 +62,7 @@ use quiesce::Sleep;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{RawNode, StateRole};
 use rangekv_proto::{
-    Body, BrokenLanes, ClusterVersion, Epoch, LeaderHint, RangeDescriptor, RangeId, ReplicaId,
+    Body, RejectedStreams, ClusterVersion, Epoch, LeaderHint, RangeDescriptor, RangeId, ReplicaId,
     ReplySink, Request, RequestError, Response, StoreId, WriteId,
 };
 use ready::{InReady, Syncing};
@@ -185,7 +185,7 @@ pub struct Lead {
     /// Which units are held, and who waits for them.
     table: LockTable<Waiter>,
     /// Requests that wait for earlier ones of their connections.
-    lanes: lanes::Lanes,
+    request_streams: request_streams::RequestStreams,
     /// Transactions that have a participant in this range.
     txns: Transactions,
     /// Requests that wait until a unit is written.
@@ -282,8 +282,8 @@ pub struct Replica {
     /// The applied index and the last one, when clients were last [told to wait](Self::tell_at_work).
     told_at: (u64, u64),
     waiting: VecDeque<Waiter>,
-    /// Lanes of which a request has not fitted into a queue. Their earlier requests may still wait there.
-    overflowed: BrokenLanes,
+    /// Request streams of which a request has not fitted into a queue. Their earlier requests may still wait there.
+    overflowed: RejectedStreams,
     /// Index of a proposed split or step of a merge. Nothing is proposed until it is applied
     /// (nothing-behind-a-split, E3).
     barrier: Option<u64>,
@@ -357,7 +357,7 @@ impl Replica {
             pending: VecDeque::new(),
             told_at: (0, 0),
             waiting: VecDeque::new(),
-            overflowed: BrokenLanes::default(),
+            overflowed: RejectedStreams::default(),
             barrier: None,
             lead: None,
             peers: BTreeMap::new(),
@@ -797,7 +797,7 @@ impl Replica {
             }
             waiters.extend(lead.slow.into_waiters());
             waiters.extend(lead.table.into_requests());
-            waiters.extend(lead.lanes.into_waiters());
+            waiters.extend(lead.request_streams.into_waiters());
             waiters.extend(lead.parked.into_waiters());
             let rounds = lead.rounds.into_iter().flat_map(|r| r.reads);
             waiters.extend(rounds.chain(lead.reads).map(|held| held.waiter));

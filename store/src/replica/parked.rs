@@ -8,7 +8,7 @@
 //! A woken client needs a round trip to take its element. Meanwhile the element is *promised*: a new request waits behind it, and is
 //! woken by that client's write. So a client that pushes an element and then waits does not take it from those who were there before.
 //! A command that [takes](UnitChange::Takes) without waiting, such as `LPOP`, is suspended until the promise ends. That happens once
-//! to a command, and its [lane](super::lanes) keeps later ones behind it. Commands that only add never wait.
+//! to a command, and its [request stream](super::request_streams) keeps later ones behind it. Commands that only add never wait.
 //!
 //! A client may wait in several ranges. When one of them has woken it, its door [leaves](Parked::leave) the others. If one of
 //! those has just woken it as well, it wakes the next client instead.
@@ -340,9 +340,9 @@ impl Lead {
             Some((model.change(command, &unit, [before, after]), *place, unit))
         };
         let changes: Vec<_> = units.into_iter().filter_map(classify).collect();
-        // Without a lane, later commands of its connection would pass it.
-        let (lane, place) = (waiter.request.lane, waiter.place);
-        let may_wait = lane.connection().is_some() && !self.table.was_suspended(place);
+        // Without a request stream, later commands of its connection would pass it.
+        let (request_stream, place) = (waiter.request.request_stream, waiter.place);
+        let may_wait = request_stream.connection().is_some() && !self.table.was_suspended(place);
         let taken = changes
             .iter()
             .find(|(change, ..)| *change == UnitChange::Takes);
@@ -350,7 +350,7 @@ impl Lead {
             let place = self
                 .table
                 .suspend(waiter, place, unit.clone(), self.active_ns);
-            self.lanes.stall(lane, place);
+            self.request_streams.stall(request_stream, place);
             promises
                 .get_mut(promised)
                 .expect("just seen")
@@ -404,7 +404,7 @@ impl Lead {
 mod tests {
     use super::*;
     use parking_lot::Mutex;
-    use rangekv_proto::{Body, EvaluatorId, LaneTag, Mark, RangeId, ReplySink, Request, Response};
+    use rangekv_proto::{Body, EvaluatorId, RequestStreamTag, Mark, RangeId, ReplySink, Request, Response};
     use std::sync::Arc;
 
     /// The tokens of the requests that were answered, each with 1 if it was woken, else 0.
@@ -436,7 +436,7 @@ mod tests {
                 version: 1,
                 term: 1,
                 mark: Mark::NONE,
-                lane: LaneTag::NONE,
+                request_stream: RequestStreamTag::NONE,
                 body: Body::Command {
                     evaluator: EvaluatorId::REDIS,
                     read_only: true,

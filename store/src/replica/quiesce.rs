@@ -121,7 +121,7 @@ impl Replica {
             silent
                 && l.slow.is_idle()
                 && l.table.is_empty()
-                && l.lanes.is_idle()
+                && l.request_streams.is_idle()
                 && l.txns.is_empty()
                 && l.parked.is_empty()
         });

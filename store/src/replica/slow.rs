@@ -6,10 +6,10 @@
 //! the overlay, and the worker takes in the result.
 //!
 //! The reply of a command that only reads shows the moment of the snapshot, and leaves when a ReadIndex round has shown
-//! that this replica led then. It delays no other request, unless it has no [lane](super::lanes). A read that
+//! that this replica led then. It delays no other request, unless it has no [request stream](super::request_streams). A read that
 //! finds expired records removes them, so its result is that of a command that writes.
 //!
-//! A read is cancelled when its door has given it up, which the next [first](LaneTag::is_first) request of its lane says.
+//! A read is cancelled when its door has given it up, which the next [first](RequestStreamTag::is_first) request of its request stream says.
 //! Any evaluation is cancelled when the leadership is lost.
 //!
 //! Commands that write *hold* the units that they name, from the moment at which the worker gives them up. Requests that
@@ -55,7 +55,7 @@ use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, SEED_STEP}
 use rangekv_model::footprint::Footprint;
 use rangekv_model::memory::{guarded, is_safe, Counted, Guard};
 use rangekv_model::time_budget::now_ns;
-use rangekv_proto::{Body, ClusterVersion, LaneTag, RangeId, RequestError, UserTag, WriteId};
+use rangekv_proto::{Body, ClusterVersion, RequestStreamTag, RangeId, RequestError, UserTag, WriteId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
@@ -277,14 +277,14 @@ impl SlowWork {
         self.running.is_empty() && self.changes.is_empty() && self.large.is_empty()
     }
 
-    /// Cancels the read of this lane, if a request with this tag says that nobody waits for it.
+    /// Cancels the read of this request stream, if a request with this tag says that nobody waits for it.
     #[inline]
-    pub fn cancel_before(&mut self, tag: LaneTag) {
+    pub fn cancel_before(&mut self, tag: RequestStreamTag) {
         if self.running.is_empty() || !tag.is_first() {
             return;
         }
         for running in &mut self.running {
-            if running.reads && running.waiter.request.lane.connection() == tag.connection() {
+            if running.reads && running.waiter.request.request_stream.connection() == tag.connection() {
                 running.wanted = None;
             }
         }
@@ -292,7 +292,7 @@ impl SlowWork {
 
     /// Whether a request finds no room among `count_max` evaluations. Each user has room for one.
     fn is_full_for(&self, waiter: &Waiter, count_max: usize) -> bool {
-        let is_own = |it: &Running| it.waiter.request.lane.user() == waiter.request.lane.user();
+        let is_own = |it: &Running| it.waiter.request.request_stream.user() == waiter.request.request_stream.user();
         self.running.len() >= count_max && self.running.iter().any(is_own)
     }
 
@@ -426,9 +426,9 @@ impl Replica {
         let mut wanted = known.unwrap_or_default();
         let access = if reads { Access::Read } else { Access::Write };
         name(model, command, access, &mut wanted);
-        // A read may have to begin again, and must not see later writes of its connection then. Its lane keeps those back.
-        // Without a lane it holds the units that it names.
-        let holds = !reads || waiter.request.lane.connection().is_none();
+        // A read may have to begin again, and must not see later writes of its connection then. Its request stream keeps those back.
+        // Without a request stream it holds the units that it names.
+        let holds = !reads || waiter.request.request_stream.connection().is_none();
         if holds {
             // The hold would be in the way of a transaction that has reserved the unit, at each of its tries.
             let reserved = wanted.units.keys().filter(|u| lead.table.is_reserved(u));
@@ -477,7 +477,7 @@ impl Replica {
             // If it begins again, it goes before those that have come meanwhile.
             waiter.place = lead.table.next_place();
         }
-        lead.lanes.stall(waiter.request.lane, waiter.place);
+        lead.request_streams.stall(waiter.request.request_stream, waiter.place);
         lead.slow.began += 1;
         let number = lead.slow.began;
         let how = if reads { Hold::Shared } else { Hold::Exclusive };
@@ -487,11 +487,11 @@ impl Replica {
         }
         *ctx.counter += SEEDS;
         let locks: Arc<[_]> = lead.table.locks().into();
-        let is_given_up = reads && lead.lanes.is_given_up(waiter.request.lane);
+        let is_given_up = reads && lead.request_streams.is_given_up(waiter.request.request_stream);
         let wanted = (!is_given_up).then(Arc::<()>::default);
         ctx.offloaded
             .push(Offloaded::Evaluate(Box::new(SlowEvaluation {
-                user: waiter.request.lane.user(),
+                user: waiter.request.request_stream.user(),
                 wanted: wanted.as_ref().map(Arc::downgrade).unwrap_or_default(),
                 of: (self.range, lead.term, number),
                 bounds_version: descriptor.epoch.version,
@@ -551,7 +551,7 @@ impl Replica {
         } else {
             waiter.place
         };
-        lead.lanes.stall(waiter.request.lane, place);
+        lead.request_streams.stall(waiter.request.request_stream, place);
         table.wait(waiter, Who::Command, place, touched, is_slow, now_ns);
     }
 
@@ -575,7 +575,7 @@ impl Replica {
         let mut reads = running.reads;
         if let Done::Command(done) = &evaluated.result {
             if done.is_handed_back {
-                lead.lanes.break_off(running.waiter.request.lane);
+                lead.request_streams.reject(running.waiter.request.request_stream);
             }
             let writes = !done.written.is_empty();
             self.cell.count_keys(done.footprint, done.steps, writes);
@@ -769,7 +769,7 @@ impl Replica {
     /// each tick.
     pub(super) fn has_turns(&self) -> bool {
         let ready =
-            |lead: &Lead| lead.table.has_turns(false) || lead.resumable_lanes().next().is_some();
+            |lead: &Lead| lead.table.has_turns(false) || lead.resumable_request_streams().next().is_some();
         self.lead.as_ref().is_some_and(ready) && !self.blocked()
     }
 
@@ -807,7 +807,7 @@ impl Replica {
                 }
             }
         }
-        self.resume_lanes(ctx);
+        self.resume_request_streams(ctx);
     }
 
     /// A transaction across ranges has waited so long for units.
@@ -854,7 +854,7 @@ impl Replica {
             backlog
                 .filter(|it| it.token != NOTES)
                 .for_each(|it| it.sink.at_work(it.token));
-            let behind = lead.table.requests().chain(lead.lanes.waiters());
+            let behind = lead.table.requests().chain(lead.request_streams.waiters());
             for waiter in lead.slow.at_work().chain(behind) {
                 waiter.sink.at_work(waiter.token);
             }

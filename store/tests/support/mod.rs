@@ -300,7 +300,7 @@ impl Cluster {
                     version: number(version),
                     term: 0,
                     mark: Mark::NONE,
-                    lane: LaneTag::NONE,
+                    request_stream: RequestStreamTag::NONE,
                     body: Body::Command {
                         evaluator: EvaluatorId::REDIS,
                         read_only: command[0] == "get",
@@ -777,7 +777,7 @@ impl Cluster {
             version: d.epoch.version,
             term: 0,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body: Body::Admin(command),
         };
         self.request(s, request, line);
@@ -809,7 +809,7 @@ impl Cluster {
             version: version.unwrap_or(d.epoch.version),
             term: 0,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body,
         };
         self.request(s, request, line);

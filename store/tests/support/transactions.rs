@@ -279,7 +279,7 @@ impl Cluster {
             version,
             term,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body: Body::Txn(request.encode_to_vec().into()),
         };
         self.request(store, request, line);

@@ -46,7 +46,7 @@ impl Cluster {
             version: to.version,
             term: to.term,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body: Body::Write {
                 id: id(name),
                 evaluator: EvaluatorId::REDIS,
@@ -63,7 +63,7 @@ impl Cluster {
             version: to.version,
             term: 0,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body: Body::Outcome {
                 id: id(name),
                 term: to.term,

@@ -20,7 +20,7 @@ use rangekv_proto::internal::admin_command::{
 };
 use rangekv_proto::internal::AdminCommand;
 use rangekv_proto::{
-    Body, LaneTag, LeaderHint, Mark, RangeDescriptor, RangeId, Replica, ReplicaRole, Request,
+    Body, RequestStreamTag, LeaderHint, Mark, RangeDescriptor, RangeId, Replica, ReplicaRole, Request,
     StoreId, PLACEMENT_RANGE,
 };
 
@@ -46,7 +46,7 @@ fn request(led: &Led, kind: Kind) -> (StoreId, Request) {
         version: descriptor.epoch.version,
         term: 0,
         mark: Mark::NONE,
-        lane: LaneTag::NONE,
+        request_stream: RequestStreamTag::NONE,
         body: Body::Admin(encode(kind)),
     };
     (hint.store, request)

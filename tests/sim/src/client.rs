@@ -19,7 +19,7 @@ use rand::Rng;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::{
-    Body, EvaluatorId, LaneTag, Mark, Request, RequestError, Response, Route, StoreId, WriteId,
+    Body, EvaluatorId, RequestStreamTag, Mark, Request, RequestError, Response, Route, StoreId, WriteId,
     INITIAL_TERM,
 };
 use rangekv_router::ambiguous_result::{AmbiguousResult, Finding, WriteNames};
@@ -302,7 +302,7 @@ impl Client {
             version: asked.version,
             term,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body,
         };
         Step::Send {

@@ -75,9 +75,9 @@ pub(crate) struct Pipeline {
 /// What must be answered before a job starts.
 #[derive(Clone, Copy)]
 pub(crate) enum WaitsFor<'a> {
-    /// The calls that it might overtake on its way to this range. Calls in the same lane keep their order. `None` stands
+    /// The calls that it might overtake on its way to this range. Calls in the same request stream keep their order. `None` stands
     /// for a range that is not known yet.
-    Lane(Option<&'a Route>),
+    RequestStream(Option<&'a Route>),
     /// The calls to all ranges but this one.
     OtherRanges(Option<&'a Route>),
     /// The calls to the ranges of these record keys.
@@ -291,7 +291,7 @@ impl Pipeline {
     pub fn may_start(&self, number: u64, waits_for: WaitsFor<'_>, calls: &mut Dispatcher) -> bool {
         debug_assert!(self.is_next(number), "command {number} starts out of turn");
         match waits_for {
-            WaitsFor::Lane(route) => calls.admits(route),
+            WaitsFor::RequestStream(route) => calls.admits(route),
             WaitsFor::OtherRanges(route) => calls.are_all_over(route),
             WaitsFor::RangesOf(keys) => {
                 let is_clear = |key: &Bytes| {

@@ -130,7 +130,7 @@ impl Session {
     fn keeps_order(&mut self, command: &Pending, placed: &Placed) -> bool {
         if self.calls.is_idle() {
             if self.calls.user() != Some(self.login.tag) {
-                self.name_lanes();
+                self.name_request_streams();
             }
             return true;
         }
@@ -143,9 +143,9 @@ impl Session {
 
     /// Gives the connection's calls a name that no other connection of the cluster has.
     #[cold]
-    fn name_lanes(&mut self) {
+    fn name_request_streams(&mut self) {
         let id = self.door.transactions.next_id();
-        self.calls.keep_order(self.login.tag.lane_name(id));
+        self.calls.keep_order(self.login.tag.request_stream_name(id));
     }
 
     /// Starts the next waiting command. Returns whether that command waits no more.
@@ -183,7 +183,7 @@ impl Session {
         true
     }
 
-    /// Starts refused calls over when their lane is answered and their wait is over.
+    /// Starts refused calls over when their request stream is answered and their wait is over.
     pub(super) fn restart(&mut self, now_ms: u64, stores: &dyn Stores) {
         let mut outcomes = Vec::new();
         loop {
@@ -241,7 +241,7 @@ impl Session {
         {
             return None;
         }
-        // The calls that shared its lane may go to other ranges now. It must follow the earlier ones, and precede the later
+        // The calls that shared its request stream may go to other ranges now. It must follow the earlier ones, and precede the later
         // ones.
         let route = self.calls.lookup(&call.key);
         let has_moved = route.is_some_and(|route| call.has_moved_to(&route.range));

@@ -126,7 +126,7 @@ struct Inner {
     clock: fn(u64) -> u64,
     outcomes: Outcomes,
     /// The connections whose last command to a range was handed back.
-    broken_lanes: BTreeSet<(RangeId, std::num::NonZeroU64)>,
+    rejected_streams: BTreeSet<(RangeId, std::num::NonZeroU64)>,
     /// Transactions across ranges.
     locks: Locks,
     memories: BTreeMap<RangeId, Memory>,
@@ -206,7 +206,7 @@ impl Fake {
                 written: BTreeMap::new(),
                 clock: |now| 1_700_000_000_000 + now,
                 outcomes: Outcomes::default(),
-                broken_lanes: BTreeSet::new(),
+                rejected_streams: BTreeSet::new(),
                 locks: Locks::default(),
                 memories: BTreeMap::new(),
                 prepared: BTreeSet::new(),
@@ -244,7 +244,7 @@ impl Fake {
             version: range.epoch.version,
             term: 0,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            request_stream: RequestStreamTag::NONE,
             body: Body::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,
@@ -423,12 +423,12 @@ impl Inner {
                 let Some((_, read_only, _)) = request.body.command() else {
                     return self.respond(soon, token, Err(RequestError::Invalid("body".into())));
                 };
-                let lane = request.lane.connection().map(|name| (request.range, name));
-                if let Some(lane) = lane.filter(|_| request.lane.is_first()) {
-                    self.broken_lanes.remove(&lane);
+                let request_stream = request.request_stream.connection().map(|name| (request.range, name));
+                if let Some(request_stream) = request_stream.filter(|_| request.request_stream.is_first()) {
+                    self.rejected_streams.remove(&request_stream);
                 }
-                if lane.is_some_and(|lane| self.broken_lanes.contains(&lane)) {
-                    let (reason, retry_after_ms) = ("broken lane".into(), 0);
+                if request_stream.is_some_and(|request_stream| self.rejected_streams.contains(&request_stream)) {
+                    let (reason, retry_after_ms) = ("rejected stream".into(), 0);
                     return self.respond(
                         soon,
                         token,
@@ -443,7 +443,7 @@ impl Inner {
                     return self.wait(store, (request, token));
                 }
                 if Answer::decode(reply.clone()) == Answer::NeedsOtherRanges {
-                    self.broken_lanes.extend(lane);
+                    self.rejected_streams.extend(request_stream);
                 }
                 let hang = self.rng.chance(self.faults.hang);
                 let lost = hang || self.rng.chance(self.faults.lost);

@@ -356,7 +356,7 @@ impl Replica {
         for waiter in lead.table.forget_transactions().into_iter().rev() {
             // They have come before all that wait for other reasons.
             let place = NEW;
-            if let Some(waiter) = lead.lanes.requeue(Waiter { place, ..waiter }) {
+            if let Some(waiter) = lead.request_streams.requeue(Waiter { place, ..waiter }) {
                 self.waiting.push_front(waiter);
             }
         }

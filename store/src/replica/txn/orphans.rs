@@ -195,7 +195,7 @@ impl Replica {
             };
             // The commands behind it have waited as long.
             let lead = self.lead.as_mut().expect("a refusal changes no leader");
-            let behind = lead.lanes.take_queue(waiter.request.lane);
+            let behind = lead.request_streams.take_queue(waiter.request.request_stream);
             for waiter in std::iter::once(waiter).chain(behind) {
                 self.refuse(waiter, Refusal::Locked, error.clone());
             }

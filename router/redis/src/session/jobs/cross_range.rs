@@ -1,7 +1,7 @@
 //! The job of a command whose keys lie in several ranges: it runs as a [transaction](rangekv_router::txn).
 //!
 //! [`crate::cross_range`] cuts the command into the ranges' shares, and runs its scripts. The requests go past the
-//! [`Dispatcher`](rangekv_router::dispatch::Dispatcher), which would send some of them twice. So no lane keeps their order,
+//! [`Dispatcher`](rangekv_router::dispatch::Dispatcher), which would send some of them twice. So no request stream keeps their order,
 //! and the job is a barrier.
 
 use super::independent::Pieces;

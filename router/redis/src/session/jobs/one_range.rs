@@ -38,7 +38,7 @@ impl OneRange {
         now_ms: u64,
         stores: &dyn Stores,
     ) -> Stage {
-        if !session.may_start(command, WaitsFor::Lane(route.as_deref())) {
+        if !session.may_start(command, WaitsFor::RequestStream(route.as_deref())) {
             return Stage::Waiting;
         }
         // Its range finds out what else it uses. By then, the range may have absorbed one that has yet to carry out an

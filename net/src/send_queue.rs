@@ -17,7 +17,7 @@ use crate::socket::Socket;
 use crate::SentCall;
 use bytes::Bytes;
 use rangekv_proto::frame::{get_response, put_call};
-use rangekv_proto::{BrokenLanes, LaneTag, Mark, PeerCall, ReplySink, RequestError, Response};
+use rangekv_proto::{RejectedStreams, RequestStreamTag, Mark, PeerCall, ReplySink, RequestError, Response};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -25,12 +25,12 @@ use std::sync::Arc;
 const RAFT_BYTES_MAX: usize = 32 << 20;
 /// Requests in flight to one store, sent or not.
 const REQUESTS_MAX: usize = 32_768;
-/// Commands in lanes may fill only this much of that. They may wait for a lock, whose `Commit` must still get through.
-const IN_LANES_MAX: usize = REQUESTS_MAX / 2;
+/// Commands in request streams may fill only this much of that. They may wait for a lock, whose `Commit` must still get through.
+const IN_STREAMS_MAX: usize = REQUESTS_MAX / 2;
 /// Bytes of requests not yet sent.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// The same for commands in lanes. Here their deadlines run, and at their doors they can wait.
-const IN_LANES_BYTES_MAX: usize = FRAME_BYTES;
+/// The same for commands in request streams. Here their deadlines run, and at their doors they can wait.
+const IN_STREAMS_BYTES_MAX: usize = FRAME_BYTES;
 /// Pub/Sub messages in flight to one store, sent or not,
 const PUBSUB_MESSAGES_MAX: usize = 65_536;
 /// and their bytes.
@@ -40,10 +40,10 @@ const PUBSUB_FRAME_BYTES: usize = 256 << 10;
 
 /// The queue towards one store.
 #[derive(Default)]
-pub struct Lane(Outlet<LaneQueue>);
+pub struct SendQueue(Outlet<SendQueueState>);
 
-/// What waits.
-pub struct LaneQueue {
+/// The envelopes and requests that wait to be sent.
+pub struct SendQueueState {
     raft: VecDeque<Bytes>,
     raft_bytes: usize,
     requests: Messages,
@@ -58,13 +58,13 @@ pub struct LaneQueue {
     /// The next frame is one of Pub/Sub, if there is any.
     pubsub_turn: bool,
     tokens: Tokens,
-    broken: BrokenLanes,
+    rejected: RejectedStreams,
     capabilities: PeerCapabilities,
 }
 
-impl Default for LaneQueue {
+impl Default for SendQueueState {
     fn default() -> Self {
-        LaneQueue {
+        SendQueueState {
             raft: VecDeque::new(),
             raft_bytes: 0,
             requests: Messages::default(),
@@ -75,21 +75,21 @@ impl Default for LaneQueue {
             pubsub_bytes: 0,
             pubsub_turn: false,
             tokens: Tokens::default(),
-            broken: BrokenLanes::default(),
+            rejected: RejectedStreams::default(),
             capabilities: PeerCapabilities::default(),
         }
     }
 }
 
-impl LaneQueue {
-    /// Why a request of this size is not taken by an open lane.
-    fn refusal(&self, bytes: usize, tag: LaneTag) -> Option<RequestError> {
+impl SendQueueState {
+    /// Why a request of this size is not taken by an open queue.
+    fn refusal(&self, bytes: usize, tag: RequestStreamTag) -> Option<RequestError> {
         if bytes > MESSAGE_BYTES_MAX {
             let why = format!("a request of {bytes} bytes is over {MESSAGE_BYTES_MAX}");
             return Some(RequestError::Invalid(why));
         }
         let (count_max, bytes_max) = match tag.connection() {
-            Some(_) => (IN_LANES_MAX, IN_LANES_BYTES_MAX),
+            Some(_) => (IN_STREAMS_MAX, IN_STREAMS_BYTES_MAX),
             None => (REQUESTS_MAX, REQUEST_BYTES_MAX),
         };
         let full = self.tokens.len() - self.pubsub_count >= count_max
@@ -142,7 +142,7 @@ impl LaneQueue {
     }
 }
 
-impl Lane {
+impl SendQueue {
     /// Queues envelopes (encoded); `false` = dropped.
     pub fn push_raft(&self, envelopes: Bytes) -> bool {
         let mut queue = self.0.lock();
@@ -178,10 +178,10 @@ impl Lane {
                 continue;
             }
             let tag = match &call.0 {
-                PeerCall::Range(request) => request.lane,
-                _ => LaneTag::NONE,
+                PeerCall::Range(request) => request.request_stream,
+                _ => RequestStreamTag::NONE,
             };
-            if let Some(error) = queue.broken.refusal(tag) {
+            if let Some(error) = queue.rejected.refusal(tag) {
                 unheard.push((call.1, call.2, error));
                 continue;
             }
@@ -195,8 +195,8 @@ impl Lane {
                 None => queue.refusal(call_bytes(&call.0), tag),
             };
             match error {
-                Some(error) if error.is_backpressure() && tag != LaneTag::NONE => {
-                    queue.broken.break_off(tag);
+                Some(error) if error.is_backpressure() && tag != RequestStreamTag::NONE => {
+                    queue.rejected.reject(tag);
                     unheard.push((call.1, call.2, error));
                 }
                 Some(error) => refused.push((call.1, call.2, error)),
@@ -284,7 +284,7 @@ impl Lane {
     pub fn close(&self) -> bool {
         let (was_open, mut queue) = self.0.close();
         let tokens = std::mem::take(&mut queue.tokens);
-        **queue = LaneQueue::default();
+        **queue = SendQueueState::default();
         // Its generations go on: an answer that comes late meets nobody else's request.
         queue.tokens = tokens;
         let waiting = queue.tokens.drain();
@@ -311,7 +311,7 @@ impl Lane {
     }
 }
 
-impl Sending for Lane {
+impl Sending for SendQueue {
     fn resume(&self, session: u64) {
         self.0.resume(session);
     }
@@ -320,7 +320,7 @@ impl Sending for Lane {
     }
 }
 
-impl Source for LaneQueue {
+impl Source for SendQueueState {
     fn take(&mut self) -> Option<Buffers> {
         let nothing_else = self.raft.is_empty() && self.requests.is_empty();
         if (nothing_else || self.pubsub_turn) && !self.pubsub.is_empty() {
@@ -389,33 +389,33 @@ mod tests {
             version: 1,
             term: 0,
             mark: Mark::NONE,
-            lane: rangekv_proto::LaneTag::NONE,
+            request_stream: rangekv_proto::RequestStreamTag::NONE,
             body,
         }
     }
 
-    fn push(lane: &Lane, call: impl Into<PeerCall>, sink: &Arc<dyn ReplySink>, token: u64) {
-        lane.push_calls(std::iter::once((call.into(), sink.clone(), token)));
+    fn push(send_queue: &SendQueue, call: impl Into<PeerCall>, sink: &Arc<dyn ReplySink>, token: u64) {
+        send_queue.push_calls(std::iter::once((call.into(), sink.clone(), token)));
     }
 
-    fn open(lane: &Arc<Lane>) -> Far {
-        open_to(lane, PeerCapabilities::default())
+    fn open(send_queue: &Arc<SendQueue>) -> Far {
+        open_to(send_queue, PeerCapabilities::default())
     }
 
-    fn open_to(lane: &Arc<Lane>, capabilities: PeerCapabilities) -> Far {
-        opened(lane.clone(), |link| lane.open(link, capabilities))
+    fn open_to(send_queue: &Arc<SendQueue>, capabilities: PeerCapabilities) -> Far {
+        opened(send_queue.clone(), |link| send_queue.open(link, capabilities))
     }
 
     #[test]
     fn only_a_store_that_understands_it_hears_that_a_request_is_traced() {
         for traces in [false, true] {
-            let (lane, _, sink) = lane();
-            let mut far = open_to(&lane, PeerCapabilities { traces });
+            let (send_queue, _, sink) = send_queue();
+            let mut far = open_to(&send_queue, PeerCapabilities { traces });
             let traced = Request {
                 mark: Mark(9),
                 ..request(false)
             };
-            push(&lane, traced, &sink, 1);
+            push(&send_queue, traced, &sink, 1);
             let mut requests = far.next_frame().unwrap().requests;
             let Ok((_, PeerCall::Range(request))) = get_call(&mut requests) else {
                 panic!("no request");
@@ -432,61 +432,61 @@ mod tests {
         tokens
     }
 
-    fn lane() -> (Arc<Lane>, Arc<Answers>, Arc<dyn ReplySink>) {
+    fn send_queue() -> (Arc<SendQueue>, Arc<Answers>, Arc<dyn ReplySink>) {
         let answers = Arc::new(Answers::default());
         (Arc::default(), answers.clone(), answers)
     }
 
     #[test]
     fn what_is_queued_together_leaves_in_one_frame_in_order() {
-        let (lane, answers, sink) = lane();
-        let mut far = open(&lane);
+        let (send_queue, answers, sink) = send_queue();
+        let mut far = open(&send_queue);
         {
-            let mut queue = lane.0.lock();
+            let mut queue = send_queue.0.lock();
             queue
                 .raft
                 .extend([&b"ab"[..], b"c"].map(Bytes::from_static));
             queue.raft_bytes = 3;
         }
         let calls = [70, 71].map(|token| (request(false).into(), sink.clone(), token));
-        lane.push_calls(calls.into_iter());
+        send_queue.push_calls(calls.into_iter());
         let frame = far.next_frame().unwrap();
         assert_eq!(&frame.raft[..], b"abc");
         let mut responses = BytesMut::new();
         for token in tokens(&frame).into_iter().rev() {
             put_response(&mut responses, token, &Ok(Bytes::new()));
         }
-        lane.complete(responses.freeze());
+        send_queue.complete(responses.freeze());
         let answers: Vec<u64> = answers.0.lock().iter().map(|a| a.0).collect();
         assert_eq!(answers, [71, 70]);
-        assert!(lane.0.lock().take().is_none(), "nothing is left");
+        assert!(send_queue.0.lock().take().is_none(), "nothing is left");
     }
 
     #[test]
     fn a_token_says_whether_its_request_may_have_written() {
-        let (lane, _, sink) = lane();
-        let mut far = open(&lane);
+        let (send_queue, _, sink) = send_queue();
+        let mut far = open(&send_queue);
         for read_only in [false, true] {
-            push(&lane, request(read_only), &sink, 1);
+            push(&send_queue, request(read_only), &sink, 1);
             let token = tokens(&far.next_frame().unwrap())[0];
-            assert_eq!(lane.is_write(token), !read_only);
+            assert_eq!(send_queue.is_write(token), !read_only);
         }
     }
 
     #[test]
     fn when_the_link_breaks_only_sent_writes_are_unknown() {
-        let (lane, answers, sink) = lane();
-        let _far = open(&lane);
-        push(&lane, request(false), &sink, 1);
-        push(&lane, request(true), &sink, 2);
+        let (send_queue, answers, sink) = send_queue();
+        let _far = open(&send_queue);
+        push(&send_queue, request(false), &sink, 1);
+        push(&send_queue, request(true), &sink, 2);
         {
             // As if the socket were full.
-            let mut queue = lane.0.lock();
+            let mut queue = send_queue.0.lock();
             queue.push((request(false).into(), sink.clone(), 3));
         }
-        assert!(lane.close());
-        assert!(!lane.close());
-        push(&lane, request(false), &sink, 4);
+        assert!(send_queue.close());
+        assert!(!send_queue.close());
+        push(&send_queue, request(false), &sink, 4);
         let answers = answers.0.lock();
         assert!(
             matches!(
@@ -500,20 +500,20 @@ mod tests {
             ),
             "{answers:?}"
         );
-        assert!(!lane.push_raft(Bytes::from_static(b"x")));
+        assert!(!send_queue.push_raft(Bytes::from_static(b"x")));
     }
 
     #[test]
     fn a_new_connection_gets_nothing_of_the_old_one() {
-        let (lane, answers, sink) = lane();
-        let mut old = open(&lane);
-        lane.0.lock().raft.push_back(Bytes::from_static(b"o"));
-        lane.0.lock().raft_bytes = 1;
-        lane.close();
+        let (send_queue, answers, sink) = send_queue();
+        let mut old = open(&send_queue);
+        send_queue.0.lock().raft.push_back(Bytes::from_static(b"o"));
+        send_queue.0.lock().raft_bytes = 1;
+        send_queue.close();
         old.hang_up();
-        let mut new = open(&lane);
-        lane.push_raft(Bytes::from_static(b"x"));
-        push(&lane, request(false), &sink, 9);
+        let mut new = open(&send_queue);
+        send_queue.push_raft(Bytes::from_static(b"x"));
+        push(&send_queue, request(false), &sink, 9);
         assert_eq!(&new.next_frame().unwrap().raft[..], b"x");
         assert!(old.next_frame().is_none());
         assert!(answers.0.lock().is_empty());
@@ -521,11 +521,11 @@ mod tests {
 
     #[test]
     fn drops_envelopes_over_the_bound_and_writes_the_rest_when_there_is_room() {
-        let (lane, _, _) = lane();
-        let mut far = open(&lane);
+        let (send_queue, _, _) = send_queue();
+        let mut far = open(&send_queue);
         let part = Bytes::from(vec![1; FRAME_BYTES / 2]);
         let mut taken = 0;
-        while lane.push_raft(part.clone()) {
+        while send_queue.push_raft(part.clone()) {
             taken += 1;
         }
         assert!(taken >= RAFT_BYTES_MAX / part.len(), "{taken} parts");
@@ -536,18 +536,18 @@ mod tests {
             received += frame.raft.len();
         }
         assert!(
-            lane.push_raft(Bytes::from(vec![1; RAFT_BYTES_MAX + 1])),
+            send_queue.push_raft(Bytes::from(vec![1; RAFT_BYTES_MAX + 1])),
             "alone it fits, whatever its size"
         );
     }
 
     #[test]
     fn messages_take_turns_with_the_rest_and_have_a_bound_of_their_own() {
-        let (lane, answers, sink) = lane();
+        let (send_queue, answers, sink) = send_queue();
         let message = |bytes: usize| PeerCall::PubSub(Bytes::from(vec![7; bytes]));
         let frames: Vec<(usize, usize)> = {
-            let _far = open(&lane);
-            let mut queue = lane.0.lock();
+            let _far = open(&send_queue);
+            let mut queue = send_queue.0.lock();
             for token in 0..3 {
                 queue.push((message(PUBSUB_FRAME_BYTES), sink.clone(), token));
             }
@@ -567,14 +567,14 @@ mod tests {
         };
         let unsent: Vec<usize> = frames.iter().map(|frame| frame.1).collect();
         assert_eq!(unsent, [3, 2, 2, 1, 1, 0], "{frames:?}");
-        lane.close();
+        send_queue.close();
         answers.0.lock().clear();
-        let _far = open(&lane);
+        let _far = open(&send_queue);
         let half = PUBSUB_BYTES_MAX / 2 + 1;
         for token in 0..2 {
-            push(&lane, message(half), &sink, token);
+            push(&send_queue, message(half), &sink, token);
         }
-        push(&lane, request(false), &sink, 2);
+        push(&send_queue, request(false), &sink, 2);
         let answers = answers.0.lock();
         assert!(
             matches!(answers[..], [(1, Err(RequestError::Busy { .. }))]),
@@ -584,10 +584,10 @@ mod tests {
 
     #[test]
     fn answers_busy_when_too_much_is_in_flight() {
-        let (lane, answers, sink) = lane();
-        let _far = open(&lane);
+        let (send_queue, answers, sink) = send_queue();
+        let _far = open(&send_queue);
         for token in 0..=REQUESTS_MAX as u64 {
-            push(&lane, request(false), &sink, token);
+            push(&send_queue, request(false), &sink, token);
         }
         let answers = answers.0.lock();
         assert!(

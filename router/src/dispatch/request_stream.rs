@@ -1,4 +1,4 @@
-//! Lanes: the calls to one range, which go to one store in one term.
+//! Request streams: the calls to one range, which go to one store in one term.
 
 use super::call::Call;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ pub(crate) const PROBE_TERM: u64 = INITIAL_TERM - 1;
 
 /// A range with unanswered calls.
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(super) struct RequestStream {
     pub route: Arc<Route>,
     pub store: StoreId,
     pub term: u64,
@@ -44,7 +44,7 @@ impl Hasher for IdHasher {
     }
 }
 
-impl Lane {
+impl RequestStream {
     pub fn start(&self) -> &Bytes {
         &self.route.range.start
     }
@@ -54,7 +54,7 @@ impl Lane {
         self.ambiguous_results > 0 || !self.refused.is_empty()
     }
 
-    /// What a lane that a full queue has refused adds to its pause, in milliseconds. Otherwise long pipelines would keep the store busy
+    /// What a request stream that a full queue has refused adds to its pause, in milliseconds. Otherwise long pipelines would keep the store busy
     /// with refusing them.
     pub fn extra_pause_ms(&self) -> u64 {
         match self.refused.first().and_then(|it| it.attempts.why.as_ref()) {

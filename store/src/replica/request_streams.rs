@@ -1,0 +1,185 @@
+//! Keeps the commands of one connection in their order at the leader (pipeline-in-order).
+//!
+//! Requests arrive in order, and most are evaluated at once. But one may wait for a lock, be evaluated on another thread, or travel
+//! in chunks. It then *stalls* its request stream: later requests with the same [`RequestStreamTag`] queue here until it has ended. Other connections
+//! are not delayed.
+//!
+//! A command may also be [handed back](rangekv_model::eval::Txn::hand_back), as a script is that reaches into another range. That
+//! [rejects](RejectedStreams) its request stream, and so does backpressure.
+//!
+//! Invariants:
+//! - A request is evaluated only if all earlier ones of its request stream are evaluated or refused.
+//! - A queued request is older than those of its request stream in `Replica::waiting`.
+//! - Nothing waits for a queued request, except later ones of its request stream. So no cycle can form.
+
+use super::{Ctx, Lead, Replica, Waiter};
+use crate::bugs::{self, Bug};
+use crate::metrics::Refusal;
+use rangekv_proto::{RejectedStreams, RequestStreamTag};
+use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU64;
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct RequestStreams {
+    stalled: BTreeMap<NonZeroU64, Stalled>,
+    /// The requests in all queues.
+    queued: usize,
+    rejected: RejectedStreams,
+}
+
+#[derive(Default)]
+struct Stalled {
+    /// The place in the lock table of the request that stalls the request stream.
+    place: u64,
+    queue: VecDeque<Waiter>,
+}
+
+impl RequestStreams {
+    /// Whether no request stream is stalled.
+    pub fn is_idle(&self) -> bool {
+        self.stalled.is_empty()
+    }
+
+    /// The request with this tag and this place in the lock table can't end now.
+    pub fn stall(&mut self, tag: RequestStreamTag, place: u64) {
+        if let Some(connection) = tag
+            .connection()
+            .filter(|_| !bugs::active(Bug::RequestStreamOvertaken))
+        {
+            self.stalled.entry(connection).or_default().place = place;
+        }
+    }
+
+    /// The request with this tag has had its turn, and its door will send it again.
+    pub fn reject(&mut self, tag: RequestStreamTag) {
+        if !bugs::active(Bug::RequestStreamNotRejected) {
+            self.rejected.reject(tag);
+        }
+    }
+
+    /// Takes back a request that has lost its place in the lock table. It goes before its request stream's queue. Returns it if it has
+    /// stalled no request stream.
+    pub fn requeue(&mut self, waiter: Waiter) -> Option<Waiter> {
+        let connection = waiter.request.request_stream.connection();
+        let Some(stalled) = connection.and_then(|it| self.stalled.get_mut(&it)) else {
+            return Some(waiter);
+        };
+        stalled.queue.push_front(waiter);
+        self.queued += 1;
+        None
+    }
+
+    /// Removes the requests that are queued behind the one with this tag.
+    pub fn take_queue(&mut self, tag: RequestStreamTag) -> VecDeque<Waiter> {
+        let stalled = tag.connection().and_then(|it| self.stalled.remove(&it));
+        let queue = stalled.unwrap_or_default().queue;
+        self.queued -= queue.len();
+        queue
+    }
+
+    /// Whether the door has given up the request that stalls this request stream: a first request is queued behind it.
+    pub fn is_given_up(&self, tag: RequestStreamTag) -> bool {
+        let stalled = tag.connection().and_then(|it| self.stalled.get(&it));
+        stalled.is_some_and(|it| it.queue.iter().any(|next| next.request.request_stream.is_first()))
+    }
+
+    /// All queued requests.
+    pub fn waiters(&self) -> impl Iterator<Item = &Waiter> {
+        self.stalled.values().flat_map(|stalled| &stalled.queue)
+    }
+
+    /// All queued requests, each request stream in its order.
+    pub fn into_waiters(self) -> impl Iterator<Item = Waiter> {
+        self.stalled.into_values().flat_map(|stalled| stalled.queue)
+    }
+}
+
+impl Lead {
+    /// Whether the request that has stalled this request stream has ended.
+    fn may_resume(&self, connection: NonZeroU64, stalled: &Stalled) -> bool {
+        let is_its = |waiter: &Waiter| waiter.request.request_stream.connection() == Some(connection);
+        self.table.touched(stalled.place).is_none() && !self.slow.at_work().any(is_its)
+    }
+
+    /// The request streams that may go on.
+    pub(super) fn resumable_request_streams(&self) -> impl Iterator<Item = NonZeroU64> + '_ {
+        let all = self.request_streams.stalled.iter();
+        all.filter(|(connection, stalled)| self.may_resume(**connection, stalled))
+            .map(|(connection, _)| *connection)
+    }
+}
+
+impl Replica {
+    /// Queues or refuses a new request if its request stream is stalled or rejected. Otherwise returns it.
+    #[inline]
+    pub(super) fn enter_request_stream(&mut self, ctx: &Ctx<'_>, waiter: Waiter) -> Option<Waiter> {
+        let request_streams = &self.lead.as_ref().expect("only a leader admits").request_streams;
+        if request_streams.stalled.is_empty() && request_streams.rejected.is_empty() {
+            return Some(waiter);
+        }
+        self.enter_disturbed_stream(ctx, waiter)
+    }
+
+    #[cold]
+    fn enter_disturbed_stream(&mut self, ctx: &Ctx<'_>, waiter: Waiter) -> Option<Waiter> {
+        let request_streams = &mut self.lead.as_mut().expect("only a leader admits").request_streams;
+        let connection = waiter.request.request_stream.connection();
+        match connection.and_then(|it| request_streams.stalled.get_mut(&it)) {
+            None => return self.unless_broken(waiter),
+            Some(stalled) if request_streams.queued < ctx.config.waiting_max => {
+                stalled.queue.push_back(waiter);
+                request_streams.queued += 1;
+            }
+            Some(_) => self.refuse_at_arrival(waiter, ctx.config.waiting_max),
+        }
+        None
+    }
+
+    fn unless_broken(&mut self, waiter: Waiter) -> Option<Waiter> {
+        let request_streams = &mut self.lead.as_mut().expect("only a leader admits").request_streams;
+        let Some(error) = request_streams.rejected.refusal(waiter.request.request_stream) else {
+            return Some(waiter);
+        };
+        self.refuse(waiter, Refusal::Blocked, error);
+        None
+    }
+
+    /// Handles the queued requests of the request streams that may go on, until each stalls again or is empty.
+    pub(super) fn resume_request_streams(&mut self, ctx: &mut Ctx<'_>) {
+        let Some(lead) = self.lead.as_ref().filter(|lead| !lead.request_streams.is_idle()) else {
+            return;
+        };
+        for connection in lead.resumable_request_streams().collect::<Vec<_>>() {
+            while let Some(waiter) = self.next_in_request_stream(connection) {
+                let descriptor = self.descriptor.as_ref().expect("it leads");
+                if waiter.request.version != descriptor.epoch.version {
+                    let error = self.epoch_error(descriptor);
+                    self.refuse(waiter, Refusal::Epoch, error);
+                } else if let Some(waiter) = self
+                    .unless_broken(waiter)
+                    .and_then(|it| self.unless_out_of_memory(it))
+                {
+                    self.dispatch(ctx, waiter, false);
+                }
+            }
+        }
+    }
+
+    /// The next request of a stalled request stream, if it may be handled now. A stream without requests is stalled no longer.
+    fn next_in_request_stream(&mut self, connection: NonZeroU64) -> Option<Waiter> {
+        if self.blocked() || self.in_ready.is_some() {
+            return None;
+        }
+        let lead = self.lead.as_mut()?;
+        if !lead.may_resume(connection, lead.request_streams.stalled.get(&connection)?) {
+            return None;
+        }
+        let next = lead.request_streams.stalled.get_mut(&connection)?.queue.pop_front();
+        match next {
+            Some(_) => lead.request_streams.queued -= 1,
+            None => drop(lead.request_streams.stalled.remove(&connection)),
+        }
+        next
+    }
+}

@@ -102,7 +102,7 @@ pub enum Event {
         /// Duration of the sync, ns.
         took_ns: u64,
     },
-    /// What a helper hears of an [`Event::Synced`]: the job's sequence.
+    /// What a secondary worker hears of an [`Event::Synced`]: the job's sequence.
     Durable(u64),
     /// A [`SlowEvaluation`] has ended.
     Evaluated(Evaluated),

@@ -1,4 +1,4 @@
-//! A worker and its helper, step by step. One store, virtual time.
+//! The first worker and a secondary worker, step by step. One store, virtual time.
 
 use crate::alone;
 
@@ -40,7 +40,7 @@ fn round(worker: &mut Worker, now: Now, events: Vec<Event>) {
     worker.check_invariants();
 }
 
-/// loans-keep-order. The helper gets a core so seldom that ticks take requests back from it.
+/// loans-keep-order. The secondary worker gets a core so seldom that ticks take requests back from it.
 #[test]
 fn requests_keep_their_order_whoever_handles_them() {
     const REQUESTS: u64 = 2_000;
@@ -58,8 +58,8 @@ fn requests_keep_their_order_whoever_handles_them() {
         now,
     );
     (0..10).for_each(|_| round(&mut worker, now, Vec::new()));
-    let helper = worker.add_helper(|_| {});
-    worker.use_helpers(1);
+    let secondary = worker.add_secondary_worker(|_| {});
+    worker.use_secondary_workers(1);
     let replies = Arc::new(Replies::default());
     let increment = |token| Event::Request {
         request: Request {
@@ -90,7 +90,7 @@ fn requests_keep_their_order_whoever_handles_them() {
         taken_back += events.len().saturating_sub(1);
         round(&mut worker, now, events);
         worker.assign();
-        if let Some(mut turn) = (step % 7 == 0).then(|| helper.turn(|| now)).flatten() {
+        if let Some(mut turn) = (step % 7 == 0).then(|| secondary.turn(|| now)).flatten() {
             helped += turn.events.len();
             round(&mut turn.worker, now, std::mem::take(&mut turn.events));
         }

@@ -1,7 +1,7 @@
 //! The worker's thread: reads links, drains the mailbox, and runs [rounds](super::round).
 //!
 //! One round is one group commit. While it waits for the disk, the mailbox fills, and the next round takes all of it.
-//! Requests may first wait for their records ([`super::warming`]), and may go on to a helper ([`super::pool`]).
+//! Requests may first wait for their records ([`super::warming`]), and may go on to a secondary worker ([`super::pool`]).
 
 use super::batching_delay::BatchingDelay;
 use super::lockstep::Rest;
@@ -82,7 +82,7 @@ pub fn run(
         let now = clock::now();
         if is_closed {
             warming.release_all(&mut events);
-            worker.use_helpers(0);
+            worker.use_secondary_workers(0);
         } else {
             pool.follow_load(worker, now.mono_ns);
         }

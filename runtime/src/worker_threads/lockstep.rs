@@ -94,16 +94,16 @@ mod tests {
             );
         };
         std::thread::scope(|scope| {
-            let helpers = [(); 3].map(|()| {
+            let secondaries = [(); 3].map(|()| {
                 let (call, calls) = channel();
                 scope.spawn(move || calls.into_iter().for_each(round));
                 call
             });
             for number in 0..2_000 {
-                let (first, called) = (4 * number as u64, &helpers[..number % 4]);
+                let (first, called) = (4 * number as u64, &secondaries[..number % 4]);
                 lockstep.begin(called.len() + 1);
-                for (sequence, helper) in (first + 1..).zip(called) {
-                    helper.send(sequence).unwrap();
+                for (sequence, secondary) in (first + 1..).zip(called) {
+                    secondary.send(sequence).unwrap();
                 }
                 round(first);
                 lockstep.wait();

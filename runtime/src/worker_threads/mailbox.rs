@@ -60,14 +60,14 @@ pub struct Mailbox {
     queue: Mutex<Mail>,
     waker: Arc<Waker>,
     limits: Limits,
-    /// Requests that wait for the consumer's helpers, and their bytes.
+    /// Requests that wait for the consumer's secondary workers, and their bytes.
     passed_on: [AtomicUsize; 2],
     /// See [`BEHIND_ROUNDS`]. Commands in request streams then wait at their doors: the limits would let in many seconds of costly ones.
     is_behind: AtomicBool,
     metrics: Arc<Metrics>,
     /// How quick the consumer is, and its disk.
     pub pacer: Mutex<Pacer>,
-    /// What part of a core the consumer takes, or its busiest helper.
+    /// What part of a core the consumer takes, or its busiest secondary worker.
     pub busy_percent: Arc<AtomicU64>,
 }
 
@@ -359,7 +359,7 @@ impl Inbox {
             .for_each(|(sink, token)| sink.at_work(*token));
     }
 
-    /// So many requests that were taken, and so many bytes, wait for helpers. They count towards the limits.
+    /// So many requests that were taken, and so many bytes, wait for secondary workers. They count towards the limits.
     pub fn count_in(&self, (requests, bytes): (usize, usize)) {
         for (count, now) in self.mailbox.passed_on.iter().zip([requests, bytes]) {
             count.store(now, Ordering::Relaxed);

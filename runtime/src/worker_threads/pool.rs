@@ -1,8 +1,8 @@
-//! The threads of the worker's [helpers](rangekv_store::worker::Helper), and how many of them get work.
+//! The threads of the [secondary workers](rangekv_store::worker::SecondaryWorker), and how many of them get work.
 //!
 //! A round costs much, whatever is in it, and each worker has rounds of its own. So a store uses as few workers as its
 //! load needs. It adds one when the busiest needs most of a core. It gives one up when the others could do all the work
-//! in less than half of their time. A helper without work sleeps.
+//! in less than half of their time. A secondary worker without work sleeps.
 //!
 //! While rounds are short, workers go in [lockstep](super::lockstep). That saves processor time, but all wait for the
 //! slowest. If this limits the store, its rounds grow. From [`SLOW_ROUND_NS`] on, each worker goes at its own pace.
@@ -13,7 +13,7 @@ use super::round::Rounds;
 use crate::clock;
 use crossbeam::channel::{bounded, Receiver, Sender};
 use rangekv_store::event::Outbox;
-use rangekv_store::worker::{Helper, Turn, Worker};
+use rangekv_store::worker::{SecondaryWorker, Turn, Worker};
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,7 +42,7 @@ pub enum WorkerMode {
 #[derive(Default)]
 struct Shared {
     lockstep: Lockstep,
-    /// The mean processor time of a helper's round, ns.
+    /// The mean processor time of a secondary worker's round, ns.
     round_ns: Mean<8>,
 }
 
@@ -51,8 +51,8 @@ pub struct WorkerPool {
     workers: RangeInclusive<usize>,
     /// Workers that get work, the first one included.
     count: usize,
-    /// For each helper: what wakes it, and the processor time of its rounds since the last measurement, ns.
-    helpers: Vec<(Sender<WorkerMode>, Arc<AtomicU64>)>,
+    /// For each secondary worker: what wakes it, and the processor time of its rounds since the last measurement, ns.
+    secondaries: Vec<(Sender<WorkerMode>, Arc<AtomicU64>)>,
     /// When the load was last measured, monotonic ns, and the first worker's processor time then.
     measured_ns: (u64, u64),
     busiest_percent: Arc<AtomicU64>,
@@ -60,7 +60,7 @@ pub struct WorkerPool {
 }
 
 impl WorkerPool {
-    /// Starts the helpers for at most `workers.end()` workers. To be called on the thread of `worker`. The pool publishes
+    /// Starts the secondary workers for at most `workers.end()` workers. To be called on the thread of `worker`. The pool publishes
     /// in `busiest_percent` what part of a core the busiest one takes.
     pub fn start<'scope>(
         scope: &'scope Scope<'scope, '_>,
@@ -69,42 +69,42 @@ impl WorkerPool {
         rounds: &'scope Rounds<'_>,
         busiest_percent: Arc<AtomicU64>,
     ) -> io::Result<Self> {
-        let (mut helpers, shared) = (Vec::new(), Arc::<Shared>::default());
+        let (mut secondaries, shared) = (Vec::new(), Arc::<Shared>::default());
         for number in 2..=*workers.end() {
-            let helper = worker.add_helper(|it| it.measure_with(Box::new(clock::mono_ns)));
+            let secondary = worker.add_secondary_worker(|it| it.measure_with(Box::new(clock::mono_ns)));
             let ((wake, calls), used_ns) = (bounded(1), Arc::<AtomicU64>::default());
-            helpers.push((wake, used_ns.clone()));
+            secondaries.push((wake, used_ns.clone()));
             let thread = Builder::new().name(format!("worker-{number}"));
             let shared = shared.clone();
             thread.spawn_scoped(scope, move || {
-                help(&helper, &calls, rounds, &shared, &used_ns)
+                run_secondary(&secondary, &calls, rounds, &shared, &used_ns)
             })?;
         }
         let count = *workers.start();
-        worker.use_helpers(count - 1);
+        worker.use_secondary_workers(count - 1);
         Ok(WorkerPool {
             workers,
             count,
-            helpers,
+            secondaries,
             measured_ns: (clock::mono_ns(), clock::thread_ns()),
             busiest_percent,
             shared,
         })
     }
 
-    /// Wakes the helpers that have got work. The first worker must [`finish`](Self::finish) then, with or without a round.
+    /// Wakes the secondary workers that have got work. The first worker must [`finish`](Self::finish) then, with or without a round.
     pub fn begin(&self, worker: &mut Worker) -> WorkerMode {
         let called = worker.take_called();
-        let calls = called.iter().map(|number| &self.helpers[*number].0);
+        let calls = called.iter().map(|number| &self.secondaries[*number].0);
         if !worker.shares_log() || self.shared.round_ns.get() >= SLOW_ROUND_NS {
-            // If the channel is full, the helper has been called already.
+            // If the channel is full, the secondary worker has been called already.
             calls.for_each(|call| _ = call.try_send(WorkerMode::Free));
             return WorkerMode::Free;
         }
         self.shared.lockstep.begin(called.len() + 1);
         for call in calls {
             let sent = call.send(WorkerMode::InStep);
-            sent.expect("a helper lives as long as its crew");
+            sent.expect("a secondary worker lives as long as its pool");
         }
         WorkerMode::InStep
     }
@@ -127,11 +127,11 @@ impl WorkerPool {
             return;
         }
         self.measured_ns = (now_ns, clock::thread_ns());
-        let of_helpers = self
-            .helpers
+        let of_secondaries = self
+            .secondaries
             .iter()
             .map(|(_, ns)| ns.swap(0, Ordering::Relaxed));
-        let used_ns = of_helpers.chain([self.measured_ns.1 - own_before_ns]);
+        let used_ns = of_secondaries.chain([self.measured_ns.1 - own_before_ns]);
         let percents: Vec<u64> = used_ns.map(|ns| ns * 100 / (now_ns - began_ns)).collect();
         let busiest = percents.iter().copied().max().unwrap_or(0);
         self.busiest_percent.store(busiest, Ordering::Relaxed);
@@ -143,7 +143,7 @@ impl WorkerPool {
                 "the load has changed"
             );
             self.count = count;
-            worker.use_helpers(count - 1);
+            worker.use_secondary_workers(count - 1);
         }
     }
 }
@@ -162,18 +162,18 @@ fn needed(count: usize, percents: &[u64]) -> usize {
     }
 }
 
-fn help(
-    helper: &Helper,
+fn run_secondary(
+    secondary: &SecondaryWorker,
     calls: &Receiver<WorkerMode>,
     rounds: &Rounds<'_>,
     shared: &Shared,
     used_ns: &AtomicU64,
 ) {
-    // A helper has no watchdog: the first worker waits for one that hangs.
+    // A secondary worker has no watchdog: the first worker waits for one that hangs.
     let mut outbox = Outbox::default();
     let mut run = |turn: &mut Turn<'_>| {
         let late = rounds.handle(&mut turn.worker, &mut turn.events, turn.now);
-        helper.put_back(turn, late);
+        secondary.put_back(turn, late);
         rounds.run(&mut turn.worker, turn.now, &mut outbox)
     };
     let mut before_ns = clock::thread_ns();
@@ -185,14 +185,14 @@ fn help(
     };
     for mode in calls {
         if mode == WorkerMode::InStep {
-            let rest = helper.turn(clock::now).map(|mut turn| run(&mut turn));
+            let rest = secondary.turn(clock::now).map(|mut turn| run(&mut turn));
             let conclude = |rest| rounds.conclude_lockstep_round(rest);
             shared.lockstep.finish(rest.unwrap_or_default(), conclude);
             count_round();
             continue;
         }
         // Messages leave within the turn, so before the replica can change hands.
-        while let Some(mut turn) = helper.turn(clock::now) {
+        while let Some(mut turn) = secondary.turn(clock::now) {
             rounds.conclude(run(&mut turn));
             count_round();
         }

@@ -1,4 +1,4 @@
-//! One round of the worker, or of a helper: handle, write, send, sync, send, reply.
+//! One round of the worker, or of a secondary worker: handle, write, send, sync, send, reply.
 //!
 //! A leader's appends may leave before its own sync, and do, so that followers write at the same time. If the sync comes
 //! after the round ([`super::syncers`], [`super::lockstep`]), each store gets one frame for the whole round.
@@ -23,7 +23,7 @@ use std::vec::Drain;
 
 /// How long a round takes requests. It is long beside a sync, and short beside an election timeout.
 const REQUESTS_MAX: Duration = Duration::from_millis(20);
-/// The same with several workers. Helpers get nothing new during a round of the first worker, and nothing at all during
+/// The same with several workers. Secondary workers get nothing new during a round of the first worker, and nothing at all during
 /// one with a tick.
 const REQUESTS_WITH_SHARED_LOG_MAX: Duration = Duration::from_millis(3);
 

@@ -1,6 +1,6 @@
-//! Assigns replicas to helpers, so that a store can use several cores.
+//! Assigns replicas to secondary workers, so that a store can use several cores.
 //!
-//! The worker stays the owner of all replicas, and takes in all events. A [`Helper`] is a worker on another thread that
+//! The worker stays the owner of all replicas, and takes in all events. A [`SecondaryWorker`] is a worker on another thread that
 //! has been assigned some replicas. It does only *plain* work: it evaluates requests, appends and acknowledges entries that
 //! write data, and applies them. All workers share the log and the state engine.
 //!
@@ -10,13 +10,13 @@
 //!
 //! Invariants:
 //! - one-holder: a replica is with one worker at a time, and changes hands only between that worker's rounds.
-//! - loans-keep-order: events for a range are handled in the order in which they came. Those that a helper has not
+//! - loans-keep-order: events for a range are handled in the order in which they came. Those that a secondary worker has not
 //!   handled come back with the replica, before all later ones.
 //! - loans-are-plain: an assigned replica has no admin entry to apply, and nothing that it gets changes its term, its members
 //!   or its bounds. Nothing is assigned while a merge or a snapshot is under way.
 //! - loans-go-forward: a replica never sees an earlier time than before, nor a number for seeds and read contexts twice.
-//! - loans-end: a helper stops when the time by a majority's clocks is stale. The worker ticks only with all replicas, so
-//!   a helper that hangs silences the store.
+//! - loans-end: a secondary worker stops when the time by a majority's clocks is stale. The worker ticks only with all replicas, so
+//!   a secondary worker that hangs silences the store.
 
 use super::{Worker, STALL_NS};
 use crate::event::{Event, Now};
@@ -38,7 +38,7 @@ const DISPATCH_SHARE: u64 = 4;
 const REQUEST_BYTES: usize = 512;
 
 /// See the module's documentation.
-pub struct Helper {
+pub struct SecondaryWorker {
     /// Held for a whole round. Taken before `mail`.
     worker: Mutex<Worker>,
     mail: Mutex<Mail>,
@@ -72,7 +72,7 @@ impl Mail {
     }
 }
 
-/// One round of a helper. The owner can't take the helper's replicas back until this is dropped.
+/// One round of a secondary worker. The owner can't take the secondary worker's replicas back until this is dropped.
 pub struct Turn<'a> {
     /// To be driven like any worker: it handles the events, and then runs a round.
     pub worker: MutexGuard<'a, Worker>,
@@ -82,8 +82,8 @@ pub struct Turn<'a> {
     pub now: Now,
 }
 
-impl Helper {
-    /// Begins a round; `None` if there is nothing to do. Then [`Worker::take_called`] names this helper when there is.
+impl SecondaryWorker {
+    /// Begins a round; `None` if there is nothing to do. Then [`Worker::take_called`] names this secondary worker when there is.
     pub fn turn(&self, clock: impl FnOnce() -> Now) -> Option<Turn<'_>> {
         let worker = self.worker.lock();
         let mut mail = self.mail.lock();
@@ -110,29 +110,29 @@ impl Helper {
 
 /// An assigned replica.
 struct Assignment {
-    helper: usize,
+    secondary: usize,
     replica: ReplicaId,
     term: u64,
 }
 
-/// What a worker knows of its helpers.
+/// The first worker's record of its secondary workers.
 #[derive(Default)]
 pub(super) struct Assignments {
-    helpers: Vec<Arc<Helper>>,
-    /// So many of the first helpers get assignments.
+    secondaries: Vec<Arc<SecondaryWorker>>,
+    /// So many secondary workers, from number 0 on, get assignments.
     wanted: usize,
     assigned: BTreeMap<RangeId, Assignment>,
-    /// Helpers that have assignments.
+    /// Secondary workers that have assignments.
     holders: BTreeSet<usize>,
     /// When they stop, monotonic ns (loans-end).
     until_ns: u64,
-    /// Which helper is to have which range.
+    /// Which secondary worker is to have which range.
     deal: BTreeMap<RangeId, usize>,
     /// The tick from which on the ranges are dealt out anew.
     deal_at: u64,
     /// The work for each range since the last deal, in requests.
     work: BTreeMap<RangeId, u64>,
-    /// Helpers that have got work.
+    /// Secondary workers that have got work.
     called: BTreeSet<usize>,
 }
 
@@ -141,10 +141,10 @@ impl Assignments {
         self.assigned.is_empty()
     }
 
-    /// The helpers' workers. Waits for the end of each one's round.
+    /// The secondary workers that have assignments. Waits for the end of each one's round.
     pub fn workers(&self) -> impl Iterator<Item = MutexGuard<'_, Worker>> {
         let holders = self.holders.iter();
-        holders.map(|number| self.helpers[*number].worker.lock())
+        holders.map(|number| self.secondaries[*number].worker.lock())
     }
 
     /// Gives each range to the worker with the least work so far, the busiest range first.
@@ -167,16 +167,16 @@ impl Assignments {
 }
 
 impl Worker {
-    /// Adds a helper. Helpers are numbered from 0. A driver that has some passes all events through
+    /// Adds a secondary worker. Secondary workers are numbered from 0. A driver that has some passes all events through
     /// [`sort`](Self::sort), and calls [`assign`](Self::assign) after each round.
-    pub fn add_helper(&mut self, prepare: impl FnOnce(&mut Worker)) -> Arc<Helper> {
+    pub fn add_secondary_worker(&mut self, prepare: impl FnOnce(&mut Worker)) -> Arc<SecondaryWorker> {
         let mut worker = Worker {
-            is_helper: true,
+            is_secondary: true,
             next_tick_ns: u64::MAX,
             applying: self.applying.clone(),
             ..Worker::new(
                 self.config.clone(),
-                Box::new(|_| unreachable!("a helper neither ticks nor makes replicas")),
+                Box::new(|_| unreachable!("a secondary worker neither ticks nor makes replicas")),
                 self.engine.clone(),
                 self.log.clone(),
                 self.shared.clone(),
@@ -184,18 +184,18 @@ impl Worker {
             )
         };
         prepare(&mut worker);
-        let helper = Arc::new(Helper {
+        let secondary = Arc::new(SecondaryWorker {
             worker: Mutex::new(worker),
             mail: Mutex::default(),
         });
-        self.assignments.helpers.push(helper.clone());
-        helper
+        self.assignments.secondaries.push(secondary.clone());
+        secondary
     }
 
-    /// Shares the work with the first `count` helpers, beginning within two ticks. With 0, the next
+    /// Shares the work with the first `count` secondary workers, beginning within two ticks. With 0, the next
     /// [`sort`](Self::sort) takes all assigned replicas back.
-    pub fn use_helpers(&mut self, count: usize) {
-        assert!(count <= self.assignments.helpers.len(), "{count} helpers");
+    pub fn use_secondary_workers(&mut self, count: usize) {
+        assert!(count <= self.assignments.secondaries.len(), "{count} secondary workers");
         self.assignments.wanted = count;
         self.assignments.deal.clear();
         self.assignments.deal_at = self.ticks + 2;
@@ -204,25 +204,25 @@ impl Worker {
 
     /// Whether this worker shares its log with others now. It should then not wait for a sync unless it must.
     pub fn shares_log(&self) -> bool {
-        self.is_helper || self.assignments.wanted > 0
+        self.is_secondary || self.assignments.wanted > 0
     }
 
-    /// The helpers that have got work since the last call.
+    /// The secondary workers that have got work since the last call.
     pub fn take_called(&mut self) -> BTreeSet<usize> {
         std::mem::take(&mut self.assignments.called)
     }
 
-    /// Whether there are such helpers.
+    /// Whether there are such secondary workers.
     pub fn has_called(&self) -> bool {
         !self.assignments.called.is_empty()
     }
 
-    /// Calls the helpers that have work left, for a driver that has let each run one round only. Waits for their rounds.
+    /// Calls the secondary workers that have work left, for a driver that has let each run one round only. Waits for their rounds.
     pub fn call_unfinished(&mut self) {
         let assignments = &mut self.assignments;
         let has_work = |number: &&usize| {
-            let helper = &assignments.helpers[**number];
-            helper.worker.lock().has_work() || !helper.mail.lock().events.is_empty()
+            let secondary = &assignments.secondaries[**number];
+            secondary.worker.lock().has_work() || !secondary.mail.lock().events.is_empty()
         };
         assignments
             .called
@@ -230,8 +230,8 @@ impl Worker {
     }
 
     /// Passes events for assigned replicas on, and leaves the others in `events`. If one of them needs the whole store, all
-    /// assigned replicas come back instead, and their events are added. Waits for the helpers' rounds then. Returns the
-    /// time for the next round: `now`, or later if a helper has had a round since.
+    /// assigned replicas come back instead, and their events are added. Waits for the secondary workers' rounds then. Returns the
+    /// time for the next round: `now`, or later if a secondary worker has had a round since.
     #[must_use]
     pub fn sort(&mut self, now: Now, events: &mut Vec<Event>) -> Now {
         if self.assignments.wanted == 0 && self.assignments.is_empty() {
@@ -253,11 +253,11 @@ impl Worker {
         now.max(self.latest)
     }
 
-    /// The events that helpers have yet to begin with, and the bytes of the commands among them.
+    /// The events that secondary workers have yet to begin with, and the bytes of the commands among them.
     pub fn passed_on(&self) -> (usize, usize) {
         let holders = self.assignments.holders.iter();
         holders.fold((0, 0), |(events, bytes), number| {
-            let mail = self.assignments.helpers[*number].mail.lock();
+            let mail = self.assignments.secondaries[*number].mail.lock();
             (events + mail.events.len(), bytes + mail.bytes)
         })
     }
@@ -344,7 +344,7 @@ impl Worker {
 
     fn pass_on(&mut self, events: &mut Vec<Event>) {
         let assignments = &mut self.assignments;
-        let mut passed: Vec<Vec<Event>> = assignments.helpers.iter().map(|_| Vec::new()).collect();
+        let mut passed: Vec<Vec<Event>> = assignments.secondaries.iter().map(|_| Vec::new()).collect();
         for event in std::mem::take(events) {
             let range = match &event {
                 Event::Request { request, .. } => Some(request.range),
@@ -359,13 +359,13 @@ impl Worker {
                 }
             }
             match range.and_then(|range| assignments.assigned.get(&range)) {
-                Some(assignment) => passed[assignment.helper].push(event),
+                Some(assignment) => passed[assignment.secondary].push(event),
                 None => events.push(event),
             }
         }
         for (number, passed) in passed.into_iter().enumerate() {
             if !passed.is_empty() {
-                let mut mail = assignments.helpers[number].mail.lock();
+                let mut mail = assignments.secondaries[number].mail.lock();
                 let end = mail.events.len();
                 mail.insert(end, passed);
                 assignments.called.insert(number);
@@ -373,19 +373,19 @@ impl Worker {
         }
     }
 
-    /// Takes all assigned replicas back. Returns the events that the helpers have not handled.
+    /// Takes all assigned replicas back. Returns the events that the secondary workers have not handled.
     fn take_back(&mut self) -> Vec<Event> {
         let holders = std::mem::take(&mut self.assignments.holders).into_iter();
         let holders: Vec<_> = holders
-            .map(|n| self.assignments.helpers[n].clone())
+            .map(|n| self.assignments.secondaries[n].clone())
             .collect();
         // First all are told, so that their rounds end at the same time.
-        for helper in &holders {
-            helper.mail.lock().until_ns = 0;
+        for secondary in &holders {
+            secondary.mail.lock().until_ns = 0;
         }
         let mut events = Vec::new();
-        for helper in holders {
-            let mut worker = helper.worker.lock();
+        for secondary in holders {
+            let mut worker = secondary.worker.lock();
             while let Some(range) = worker.replicas.keys().next().copied() {
                 worker.hand_over(range, self);
             }
@@ -394,13 +394,13 @@ impl Worker {
             self.outbox.append(&mut worker.outbox);
             worker.poked = false;
             worker.staged_before.clear();
-            events.extend(helper.mail.lock().take());
+            events.extend(secondary.mail.lock().take());
         }
         self.assignments.assigned.clear();
         events
     }
 
-    /// Assigns replicas to helpers, if none is assigned. To be called when the messages of a round have been sent.
+    /// Assigns replicas to secondary workers, if none is assigned. To be called when the messages of a round have been sent.
     pub fn assign(&mut self) {
         if self.assignments.wanted == 0 || !self.assignments.is_empty() {
             return;
@@ -421,7 +421,7 @@ impl Worker {
                 .filter(|(_, to)| **to == number);
             let dealt = dealt.filter_map(|(range, _)| self.replicas.get(range));
             let assignment = |r: &Replica| Assignment {
-                helper: number,
+                secondary: number,
                 replica: r.id,
                 term: r.raw.raft.term,
             };
@@ -430,15 +430,15 @@ impl Worker {
             if assignments.is_empty() {
                 continue;
             }
-            let helper = self.assignments.helpers[number].clone();
-            let mut worker = helper.worker.lock();
+            let secondary = self.assignments.secondaries[number].clone();
+            let mut worker = secondary.worker.lock();
             worker.full_stores.clone_from(&self.full_stores);
             worker.config.timing = self.config.timing;
             for (range, assignment) in assignments {
                 self.hand_over(range, &mut worker);
                 self.assignments.assigned.insert(range, assignment);
             }
-            helper.mail.lock().until_ns = self.assignments.until_ns;
+            secondary.mail.lock().until_ns = self.assignments.until_ns;
             self.assignments.holders.insert(number);
             if worker.has_work() {
                 self.assignments.called.insert(number);
@@ -469,18 +469,18 @@ impl Worker {
 mod tests {
     use super::*;
 
-    /// The work of each helper and, last, of the owner.
-    fn dealt(helpers: usize, work: &[u64]) -> Vec<u64> {
+    /// The work of each secondary worker and, last, of the owner.
+    fn dealt(secondaries: usize, work: &[u64]) -> Vec<u64> {
         let ranges = || (1..).map(RangeId).zip(work.iter().copied());
         let mut assignments = Assignments {
-            wanted: helpers,
+            wanted: secondaries,
             work: ranges().collect(),
             ..Assignments::default()
         };
         assignments.deal_out();
-        let mut sums = vec![0; helpers + 1];
+        let mut sums = vec![0; secondaries + 1];
         for (range, work) in ranges() {
-            sums[assignments.deal.get(&range).copied().unwrap_or(helpers)] += work;
+            sums[assignments.deal.get(&range).copied().unwrap_or(secondaries)] += work;
         }
         sums
     }

@@ -8,7 +8,7 @@
 //! on. [`crate::replica::ready`] lists the steps of a round.
 //!
 //! Files: `lifecycle` (messages, creation and destruction of replicas), `merge`, `recovery`,
-//! `collect` (log collection), `measure`, `quiesce` (quiescence of groups, liveness of stores), `assignments` (helpers on
+//! `collect` (log collection), `measure`, `quiesce` (quiescence of groups, liveness of stores), `assignments` (secondary workers on
 //! other threads), `backup` (what a backup asks).
 //!
 //! Invariants: a store has at most one replica per range id, ever (one-replica-per-range, I14).
@@ -25,7 +25,7 @@ mod quiesce;
 mod recovery;
 pub mod stuck;
 
-pub use assignments::{Helper, Turn};
+pub use assignments::{SecondaryWorker, Turn};
 pub use recovery::StartError;
 
 use self::assignments::Assignments;
@@ -166,7 +166,7 @@ pub struct Worker {
     /// When the last round ended, or that of a worker from which replicas have come.
     latest: Now,
     /// It has only borrowed its replicas.
-    is_helper: bool,
+    is_secondary: bool,
     shared: Arc<StoreShared>,
     evaluators: Evaluators,
     replicas: BTreeMap<RangeId, Replica>,
@@ -784,7 +784,7 @@ impl Worker {
         &self.shared
     }
 
-    /// All replicas, those assigned to helpers included, by range id.
+    /// All replicas, those assigned to secondary workers included, by range id.
     pub fn groups(&self, now: Now) -> Vec<GroupView> {
         let mut all = Vec::new();
         self.each_replica(|r| all.push(GroupView::new(r, r.descriptor.clone(), now)));
@@ -799,8 +799,8 @@ impl Worker {
 
     fn each_replica(&self, mut visit: impl FnMut(&Replica)) {
         self.replicas.values().for_each(&mut visit);
-        for helper in self.assignments.workers() {
-            helper.replicas.values().for_each(&mut visit);
+        for secondary in self.assignments.workers() {
+            secondary.replicas.values().for_each(&mut visit);
         }
     }
 
@@ -862,7 +862,7 @@ impl Worker {
         self.check_quiescence();
     }
 
-    /// Asserts the invariants of the ranges' bounds, those of the helpers' replicas included.
+    /// Asserts the invariants of the ranges' bounds, those of the secondary workers' replicas included.
     pub fn check_bounds(&self) {
         let mut bounds: Vec<RangeDescriptor> = Vec::new();
         self.each_replica(|r| bounds.extend(r.descriptor.clone()));

@@ -250,9 +250,9 @@ impl Worker {
         }
     }
 
-    /// Computes the time by a majority's clocks, and publishes it. A helper hears no clocks.
+    /// Computes the time by a majority's clocks, and publishes it. A secondary worker hears no clocks.
     pub(super) fn reckon_time(&mut self, now: Now) {
-        if self.is_helper {
+        if self.is_secondary {
             return;
         }
         self.reckoned_ns = now.mono_ns;

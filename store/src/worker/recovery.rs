@@ -82,7 +82,7 @@ impl Worker {
             applying: Arc::default(),
             assignments: Assignments::default(),
             latest: Now::default(),
-            is_helper: false,
+            is_secondary: false,
             shared,
             evaluators,
             replicas: BTreeMap::new(),
@@ -150,7 +150,7 @@ impl Worker {
             next_tick_ns,
             ..Worker::new(config, draw, engine, log, shared, evaluators)
         };
-        worker.use_helpers(0);
+        worker.use_secondary_workers(0);
         let ranges = meta::all_ranges(&*worker.engine).map_err(StartError::State)?;
         match worker.engine.get(&meta::log_key()) {
             Some(expected) if number.is_none_or(|n| n.to_be_bytes() != expected[..]) => {

@@ -24,7 +24,7 @@ const OVERDUE_NS: u64 = 5_000_000_000;
 
 impl Worker {
     /// Whether the worker must wait for a sync that another thread began `age_ns` ago. If all disks stall alike, nobody could take over,
-    /// and the leases still serve reads. Replicas that are assigned to helpers don't count.
+    /// and the leases still serve reads. Replicas that are assigned to secondary workers don't count.
     pub fn is_sync_overdue(&self, age_ns: u64) -> bool {
         let mut logs = self.replicas.values().map(|it| &it.raw.raft.raft_log);
         age_ns >= OVERDUE_NS || age_ns >= OUTRUN_NS && logs.any(|it| it.committed > it.persisted)

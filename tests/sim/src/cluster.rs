@@ -57,11 +57,11 @@ pub(crate) enum Caller {
 pub(crate) enum Event {
     /// A node's worker runs a round.
     Round { node: usize, incarnation: u64 },
-    /// A helper of a node's worker runs a round.
+    /// A secondary worker of a node runs a round.
     Help {
         node: usize,
         incarnation: u64,
-        helper: usize,
+        secondary: usize,
     },
     /// A node's sync is complete.
     Synced { node: usize, incarnation: u64 },
@@ -157,8 +157,8 @@ pub struct Counts {
     pub single_calls: u64,
     /// Rounds of workers.
     pub rounds: u64,
-    /// Rounds of their helpers.
-    pub helped: u64,
+    /// Rounds of their secondary workers.
+    pub secondary_rounds: u64,
     /// Syncs for which no round waited.
     pub syncs_later: u64,
     /// Evaluations outside the worker.
@@ -380,7 +380,7 @@ fn draw_tuning(seed: u64, faults: &Faults, workload: &Workload, rng: &mut SmallR
             Some(_) if seed.is_multiple_of(5) => 0,
             _ => 6_000,
         },
-        helpers: [1, 0, 3, 0][(seed / 7 % 4) as usize],
+        secondaries: [1, 0, 3, 0][(seed / 7 % 4) as usize],
         group_delay_max: match workload.cross_range {
             Some(_) => [MS / 10, 2 * MS, 20 * MS][(seed / 3 % 3) as usize],
             None => 0,
@@ -602,8 +602,8 @@ impl Cluster {
             Event::Help {
                 node,
                 incarnation,
-                helper,
-            } => self.help(node, incarnation, helper)?,
+                secondary,
+            } => self.run_secondary(node, incarnation, secondary)?,
             Event::Synced { node, incarnation } => self.synced(node, incarnation)?,
             Event::SyncedLater {
                 node,

@@ -49,7 +49,7 @@ use rangekv_store::log::SyncJob;
 use rangekv_store::reader::{LocalReader, PendingRead};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::stuck::{is_turned_away, turn_away, STUCK_NS};
-use rangekv_store::worker::{Evaluators, GroupView, Helper, Worker};
+use rangekv_store::worker::{Evaluators, GroupView, SecondaryWorker, Worker};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
@@ -85,8 +85,8 @@ pub struct Tuning {
     pub outcome_bytes_max: usize,
     /// How long reservations last without a sign of their transaction, ms.
     pub reserved_ms: u64,
-    /// Helpers to which each worker assigns replicas.
-    pub helpers: usize,
+    /// Secondary workers to which each worker assigns replicas.
+    pub secondaries: usize,
     /// The group commit wakes up to this much late for a member, so that others join it.
     pub group_delay_max: Time,
 }
@@ -108,7 +108,7 @@ impl ReplySink for Responses {
 /// The process of a store.
 pub struct Process {
     worker: Worker,
-    helpers: Vec<Arc<Helper>>,
+    secondaries: Vec<Arc<SecondaryWorker>>,
     /// The state engine with the writes that have not reached it yet.
     state: Arc<Buffered<Statistics>>,
     /// The same, behind the record cache.
@@ -320,9 +320,9 @@ impl Node {
         .map_err(|e| format!("store {} can't start: {e}", self.store))?;
         create_initial_ranges(&mut worker, &membership, &shared, || self.clock.read(now))
             .map_err(|e| e.to_string())?;
-        let helpers = (0..self.tuning.helpers).map(|_| worker.add_helper(|_| {}));
-        let helpers = helpers.collect();
-        worker.use_helpers(self.tuning.helpers);
+        let secondaries = (0..self.tuning.secondaries).map(|_| worker.add_secondary_worker(|_| {}));
+        let secondaries = secondaries.collect();
+        worker.use_secondary_workers(self.tuning.secondaries);
         let machine = Arc::new(SimMachine {
             me: self.store,
             world,
@@ -342,7 +342,7 @@ impl Node {
         let front = Front::new(&node, &machine.world, self.door, self.tuning);
         self.process = Some(Process {
             worker,
-            helpers,
+            secondaries,
             state,
             cached: engine,
             indexes,
@@ -659,7 +659,7 @@ impl Process {
         })
     }
 
-    /// Has the worker take all replicas back from its helpers, as it does before an [`Event::Inspect`].
+    /// Has the worker take all replicas back from its secondary workers, as it does before an [`Event::Inspect`].
     pub fn take_back(&mut self, now: Now) -> Ran<()> {
         guarded(|| {
             let mut events = vec![Event::Inspect(Box::new(|_| {}))];
@@ -680,25 +680,25 @@ impl Process {
         &*self.state
     }
 
-    /// The helpers that have got work since the last call.
+    /// The secondary workers that have got work since the last call.
     pub fn take_called(&mut self) -> BTreeSet<usize> {
         self.worker.take_called()
     }
 
-    /// Runs a whole round of a helper with at most `events_max` events. Returns `None` if it had nothing to do, and
+    /// Runs a whole round of a secondary worker with at most `events_max` events. Returns `None` if it had nothing to do, and
     /// otherwise the sequence of the sync that it has started, if any.
-    pub fn help(
+    pub fn run_secondary(
         &mut self,
-        helper: usize,
+        secondary: usize,
         (now, time): (Now, Time),
         events_max: usize,
         out: &mut Outbox,
     ) -> Ran<Option<Option<u64>>> {
         guarded(|| {
-            let helper = &self.helpers[helper];
-            let mut turn = helper.turn(|| now)?;
+            let secondary = &self.secondaries[secondary];
+            let mut turn = secondary.turn(|| now)?;
             let late = turn.events.split_off(events_max.min(turn.events.len()));
-            helper.put_back(&turn, late);
+            secondary.put_back(&turn, late);
             let worker = &mut *turn.worker;
             for event in turn.events.drain(..) {
                 worker.handle(now, event);

@@ -137,8 +137,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Schedules the next round of a helper. Now and then it gets no core for a while.
-    fn call_helper(&mut self, node: usize, helper: usize) {
+    /// Schedules the next round of a secondary worker. Now and then it gets no core for a while.
+    fn call_secondary_worker(&mut self, node: usize, secondary: usize) {
         let mean = if self.rng.random_bool(0.02) {
             5 * MS
         } else {
@@ -148,16 +148,16 @@ impl Cluster {
         let help = Event::Help {
             node,
             incarnation: self.nodes[node].incarnation,
-            helper,
+            secondary,
         };
         self.schedule.after(delay, help);
     }
 
-    pub(crate) fn help(
+    pub(crate) fn run_secondary(
         &mut self,
         node: usize,
         incarnation: u64,
-        helper: usize,
+        secondary: usize,
     ) -> Result<(), String> {
         let now = self.schedule.now();
         let clock = self.nodes[node].now(now);
@@ -170,12 +170,12 @@ impl Cluster {
             return Ok(());
         };
         let mut out = Outbox::default();
-        let job = match process.help(helper, (clock, now), events_max, &mut out) {
+        let job = match process.run_secondary(secondary, (clock, now), events_max, &mut out) {
             Ran::Done(None) => return Ok(()),
             Ran::Done(Some(job)) => job,
             Ran::Died(why) => return self.died(node, &why),
         };
-        self.counts.helped += 1;
+        self.counts.secondary_rounds += 1;
         if let Some(sequence) = job {
             let latency = self.sync_time(node);
             let synced = Event::SyncedLater {
@@ -185,7 +185,7 @@ impl Cluster {
             };
             self.schedule.after(latency, synced);
         }
-        self.call_helper(node, helper);
+        self.call_secondary_worker(node, secondary);
         self.after(node, out)
     }
 
@@ -306,8 +306,8 @@ impl Cluster {
             let takes = exponential(&mut self.rng, usual);
             self.schedule.after(takes, done);
         }
-        for helper in self.nodes[node].process().take_called() {
-            self.call_helper(node, helper);
+        for secondary in self.nodes[node].process().take_called() {
+            self.call_secondary_worker(node, secondary);
         }
         for orphan in out.orphans {
             trace!(self, "n{node} is to end {orphan:?}");

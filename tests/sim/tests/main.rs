@@ -143,7 +143,7 @@ fn fixed_seeds() {
             sum(|r| r.counts.syncs_later),
             50_000,
         ),
-        ("rounds of helpers", sum(|r| r.counts.helped), 5_000),
+        ("rounds of secondary workers", sum(|r| r.counts.secondary_rounds), 5_000),
         ("partitions", sum(|r| r.counts.partitions), 100),
         ("pauses", sum(|r| r.counts.pauses), 200),
         ("splits", sum(|r| r.counts.splits), 50),

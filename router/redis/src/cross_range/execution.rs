@@ -273,7 +273,7 @@ impl Execution {
     // ---- Pieces
 
     /// A piece that is another command than the client's. It reports the missing keys that the client's command would.
-    fn helper(
+    fn auxiliary_request(
         &mut self,
         units: Vec<(Bytes, bool)>,
         protocol: Protocol,
@@ -293,7 +293,7 @@ impl Execution {
     /// A piece over some of the command's keys.
     fn piece(&mut self, of: &[u32], write: bool, args: &[Bytes]) -> Ask {
         let units = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
-        self.helper(units.collect(), Protocol::Resp2, self.db, args)
+        self.auxiliary_request(units.collect(), Protocol::Resp2, self.db, args)
     }
 
     /// A piece over one key: a command's name, the key, and other arguments.
@@ -313,7 +313,7 @@ impl Execution {
         let of_key = keys::slot_and_database(&self.keys[key]);
         let number = of_key.map_or(self.db.number, |(_, db)| db.number);
         let db = Database { number, ..self.db };
-        self.helper(units, Protocol::Resp2, db, &args)
+        self.auxiliary_request(units, Protocol::Resp2, db, &args)
     }
 
     /// The last pieces of a command whose reply is known.
@@ -451,7 +451,7 @@ impl Execution {
             let units = units.collect();
             let args = gather.add(of);
             pieces.push(match merge {
-                Merge::Records => self.helper(units, protocol, db, &args),
+                Merge::Records => self.auxiliary_request(units, protocol, db, &args),
                 // These read their keys as the client's command does.
                 Merge::Array | Merge::Sum | Merge::Lcs => Ask {
                     units,
@@ -792,7 +792,7 @@ impl Execution {
             args.splice(..0, [Internal::Make.arg(), at]);
             let units = sources.iter().map(|i| self.keys[*i as usize].clone());
             let units = units.map(|unit| (unit, false)).collect();
-            return Round::More(vec![self.helper(units, self.protocol, self.db, &args)]);
+            return Round::More(vec![self.auxiliary_request(units, self.protocol, self.db, &args)]);
         }
         self.then = |this, replies, _| match this.fetch(replies) {
             Ok(()) => this.store(),

@@ -233,7 +233,7 @@ pub(super) fn open(
         })
         .map_err(|error| OpenError::rocks(dir, &error))?;
     // RocksDB has started a thread for each compaction that it may run at a time.
-    compactions.set_helpers(0);
+    compactions.set_extra_threads(0);
     // Only after RocksDB holds its lock: before that, the files may be another process's.
     let clean = || {
         for file in fs::read_dir(&staging)? {

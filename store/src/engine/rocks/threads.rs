@@ -102,13 +102,13 @@ impl Compactions {
         let is = needs_help(level0_files, was);
         if is != was {
             self.is_helped.store(is, Ordering::Relaxed);
-            self.set_helpers(i32::from(is));
+            self.set_extra_threads(i32::from(is));
             tracing::info!(level0_files, is_helped = is, "compactions");
         }
     }
 
     /// Sets the number of threads beside the first. RocksDB ends the youngest ones first, each after its compaction.
-    pub(super) fn set_helpers(&self, count: i32) {
+    pub(super) fn set_extra_threads(&self, count: i32) {
         let mut env = self.env.clone();
         env.set_low_priority_background_threads(1 + count);
     }

@@ -48,7 +48,7 @@ pub fn continue_if(goes_on: bool) -> ControlFlow<()> {
     }
 }
 
-/// An ordered map of byte strings: applied state, or applied state below an overlay.
+/// An ordered map of byte strings: applied state, or applied state below pending writes.
 ///
 /// Reading never fails: a storage error is a fault of this store alone and ends the process.
 pub trait View {

@@ -39,11 +39,11 @@ w 7 0 epoch+          -> 32 another
 w 1 0 busy=20         -> 20 route
 w 1 0 busy=0          -> 0 route
 w 9 0 busy=0          -> 2 route
-w 4 0 busy=20         -> busy: overlay full
-r 4 0 busy=20         -> busy: overlay full
-w 1 4990 busy=20      -> busy: overlay full
+w 4 0 busy=20         -> busy: too many pending writes
+r 4 0 busy=20         -> busy: too many pending writes
+w 1 4990 busy=20      -> busy: too many pending writes
 w 1 0 busy=500        -> 500 route
-w 1 0 busy=1000       -> busy: overlay full
+w 1 0 busy=1000       -> busy: too many pending writes
 # An unknown outcome is told at once; a read has none.
 w 1 0 unknown         -> outcome unknown: connection lost
 r 1 0 unknown         -> 2 another
@@ -73,7 +73,7 @@ fn error(text: &str) -> (RequestError, bool) {
         "unavailable" => RequestError::Unavailable("no connection".into()),
         "unknown" => RequestError::OutcomeUnknown("connection lost".into()),
         "busy" => RequestError::Busy {
-            reason: "overlay full".into(),
+            reason: "too many pending writes".into(),
             retry_after_ms: value.parse().unwrap(),
         },
         "invalid" => RequestError::Invalid("no such body".into()),

@@ -48,7 +48,7 @@ pub struct Budget {
     /// The raft log of all ranges, as far as it is kept for replicas that lag.
     pub log: u64,
     /// Writes in flight in one range.
-    pub overlay: u64,
+    pub pending_writes: u64,
     /// Requests that wait for the worker.
     pub requests: u64,
     /// Replies that wait for one client.
@@ -72,7 +72,7 @@ impl Budget {
             cache: cache.unwrap_or(usual),
             memtable: share(32, 8, 64),
             log: share(16, 16, 256),
-            overlay: share(32, 8, 64),
+            pending_writes: share(32, 8, 64),
             requests: share(32, 8, 64),
             replies: share(8, 32, 512),
             script: share(16, 16, 256),
@@ -95,7 +95,7 @@ impl Budget {
 
     /// The most that everything but the caches holds, as far as one client and one range go.
     fn beside_cache(&self) -> u64 {
-        MEMTABLES_MAX * self.memtable + self.log + self.overlay + self.requests + self.replies
+        MEMTABLES_MAX * self.memtable + self.log + self.pending_writes + self.requests + self.replies
     }
 }
 

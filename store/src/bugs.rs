@@ -19,7 +19,7 @@ rangekv_proto::declare_bugs! {
         NoVoteBan = "no_vote_ban",
         /// The applied index is written apart from the data of its entry.
         AppliedIndexApart = "applied_index_apart",
-        /// A failed condition that depends on the overlay is answered before the writes that it saw
+        /// A failed condition that depends on the pending writes is answered before the writes that it saw
         /// have committed.
         DirtyRefusal = "dirty_refusal",
         /// A new leader answers reads before it has applied an entry of its own term.

@@ -33,8 +33,8 @@ pub struct Config {
     pub idle_ms: u64,
     /// Longest interval of keepalives to each store that shares a range with this one, ms.
     pub keepalive_ms: u64,
-    /// Overlay memory per range beyond which writes are refused, bytes.
-    pub overlay_bytes_max: usize,
+    /// Memory of pending writes per range beyond which writes are refused, bytes.
+    pub pending_writes_bytes_max: usize,
     /// Requests that may wait in one range, behind a split, a merge or a starting leader.
     pub waiting_max: usize,
     /// How long reservations last without a sign of their transaction, ms. A door gives a transaction up sooner.
@@ -77,7 +77,7 @@ impl Config {
             heartbeat_ticks: 2,
             idle_ms: 3_000,
             keepalive_ms: 300,
-            overlay_bytes_max: 64 << 20,
+            pending_writes_bytes_max: 64 << 20,
             waiting_max: 8192,
             reserved_ms: 6_000,
             evaluation_steps_max: 4_000,
@@ -165,7 +165,7 @@ impl Config {
             max_inflight_msgs: 128,
             check_quorum: true,
             pre_vote: true,
-            // The overlay bounds proposals, before they are evaluated (overlay-bounded, E11).
+            // The limit on pending writes bounds proposals, before they are evaluated (pending-writes-bounded, E11).
             max_uncommitted_size: raft::NO_LIMIT,
             max_committed_size_per_ready: 4 << 20,
             ..RaftConfig::default()

@@ -25,7 +25,7 @@ pub mod meta;
 pub mod metrics;
 pub mod moment;
 pub mod notices;
-pub mod overlay;
+pub mod pending_writes;
 pub mod payload;
 pub mod prefetch;
 pub mod reader;

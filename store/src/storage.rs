@@ -122,7 +122,7 @@ pub struct GroupStorage {
     merging: Option<Merging>,
     engine: Arc<dyn StateEngine>,
     /// False while entries are being applied: the engine does not show `applied` then
-    /// (snapshots-without-overlay, E12).
+    /// (snapshots-without-pending-writes, E12).
     pub snapshots_allowed: bool,
     /// The applied state before the first chunk of a large write, while the engine lacks chunks at or below `applied`. A
     /// snapshot then carries this index, as its receiver has to apply the chunks again.

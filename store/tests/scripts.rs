@@ -29,7 +29,7 @@ scripts!(
     disk_is_almost_full,
     full_disk_gives_up_its_log,
     disks_with_room_are_no_quorum,
-    overlay_pipelines_one_key,
+    pending_writes_pipeline_one_key,
     leader_crashes_after_ok,
     clear_a_span,
     lost_replies_are_found_out,

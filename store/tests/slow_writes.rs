@@ -394,7 +394,7 @@ fn large_writes_count_as_writes_in_flight() {
     let mut store = Store::new(|config| {
         config.chunk_records_max = 2;
         // Large writes count by an eighth.
-        config.overlay_bytes_max = 200;
+        config.pending_writes_bytes_max = 200;
     });
     let large = store.send(RangeId(2), &mset(0..20, &"v".repeat(100)));
     let refused = store.send(RangeId(2), "SET other v");

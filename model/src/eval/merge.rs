@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 /// Scans `below` with the records of `above` in front of it: a `None` hides a record.
-/// Used for a command's own writes, and by the engine for its overlay.
+/// Used for a command's own writes, and by the engine for its pending writes.
 pub fn merge_scan<T>(
     above: &BTreeMap<Bytes, T>,
     value_of: impl Fn(&T) -> Option<&Bytes>,

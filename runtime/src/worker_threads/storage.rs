@@ -107,7 +107,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     let config = Config {
         log_total_bytes_max: memory.log,
         flush_ticks: 100,
-        overlay_bytes_max: usize::try_from(memory.overlay)?,
+        pending_writes_bytes_max: usize::try_from(memory.pending_writes)?,
         ..Config::new(StoreId(me.store), rand::random())
     };
     let boot_id = config.boot_id;

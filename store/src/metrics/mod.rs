@@ -69,7 +69,7 @@ label! {
         /// Too many requests wait behind a split, a merge, a transfer, or a leader's first entry.
         Blocked = "blocked",
         /// Too many bytes of writes are in flight in the range.
-        Overlay = "overlay",
+        PendingWrites = "overlay",
         /// The worker's mailbox is full.
         Mailbox = "mailbox",
         /// The process uses almost all memory that it may use.

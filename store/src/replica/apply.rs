@@ -166,7 +166,7 @@ impl Replica {
                         let names = ctx.wants_units();
                         for (key, value) in writes {
                             if let Some(lead) = &mut self.lead {
-                                self.overlay.applied(&key, entry.index);
+                                self.pending_writes.applied(&key, entry.index);
                                 let unit = ctx.evaluators.unit(&key);
                                 round.marks.push(crate::moment::Marks::of(unit));
                                 if names {

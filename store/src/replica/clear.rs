@@ -4,7 +4,7 @@
 //!   one, and no transaction has scanned there. So only-the-holder-writes and no-overtaking hold without a look at
 //!   what the spans contain.
 //! Propose: after this round's batch. Nothing else is proposed or evaluated until the entry is applied
-//!   (nothing-behind-a-split), because the overlay can't show that records of the state engine are gone. Clears and chunks
+//!   (nothing-behind-a-split), because the pending writes can't show that records of the state engine are gone. Clears and chunks
 //!   of large writes exclude each other, as admin entries and chunks do.
 //! Apply: the spans become range deletions in the round's batch, together with the applied index (one-batch). They
 //!   are blind writes and may be replayed.

@@ -1,11 +1,11 @@
-//! Requests at the leader: admission, evaluation against applied state and overlay, proposal.
+//! Requests at the leader: admission, evaluation against applied state and pending writes, proposal.
 //!
 //! Invariants kept here (see `docs/design/invariants.md`):
 //! - own-entry-first (E1): the leader evaluates only after it has applied an entry of its term.
 //! - nothing-behind-a-split (E3): nothing is refused at apply, so everything is checked here.
-//! - failed-proposal-leaves-nothing (E4): a failed proposal leaves the overlay untouched.
+//! - failed-proposal-leaves-nothing (E4): a failed proposal leaves the pending writes untouched.
 //! - reply-waits-for-what-it-saw (E6): a reply waits for the entries that its evaluation saw.
-//! - overlay-bounded (E11): writes are refused before evaluation while the overlay is too large.
+//! - pending-writes-bounded (E11): writes are refused before evaluation while the pending writes are too large.
 //!
 //! A reply without writes must also prove that this replica led *when it evaluated*. Waiting for an
 //! entry proposed earlier does not prove that. That entry's acknowledgements may have been sent
@@ -266,10 +266,10 @@ impl Replica {
     /// chunks, or wait for the rest of their transaction, count by an eighth: one of them must not keep others waiting.
     fn bytes_in_flight(&self) -> usize {
         let large = |lead: &Lead| (lead.slow.large_bytes() + lead.txns.step_bytes()) / 8;
-        self.overlay.bytes() + self.lead.as_ref().map_or(0, large)
+        self.pending_writes.bytes() + self.lead.as_ref().map_or(0, large)
     }
 
-    /// Calls `f` with the state that evaluations see: the overlay over all that has taken effect.
+    /// Calls `f` with the state that evaluations see: the pending writes over all that has taken effect.
     pub(super) fn with_state<T>(
         &self,
         engine: &dyn StateEngine,
@@ -280,7 +280,7 @@ impl Replica {
             Some(view) => view,
             None => engine,
         };
-        f(&self.overlay.over(applied))
+        f(&self.pending_writes.over(applied))
     }
 
     /// Why no further writes are accepted now, if so. `may_grow`: whether they may make the data larger.
@@ -296,11 +296,11 @@ impl Replica {
         }
         let in_flight = self.bytes_in_flight();
         let range = self.range;
-        let is_behind = self.overlay.bytes() > BACKLOG_BYTES_MAX;
-        (in_flight > ctx.config.overlay_bytes_max || is_behind).then(|| {
+        let is_behind = self.pending_writes.bytes() > BACKLOG_BYTES_MAX;
+        (in_flight > ctx.config.pending_writes_bytes_max || is_behind).then(|| {
             let why = format!("{in_flight} bytes of writes in flight in range {range}");
             let error = RequestError::backpressure(why, 50);
-            (Refusal::Overlay, error)
+            (Refusal::PendingWrites, error)
         })
     }
 
@@ -355,7 +355,7 @@ impl Replica {
             Some(view) => view,
             None => &**ctx.engine,
         };
-        let view = self.overlay.over(applied);
+        let view = self.pending_writes.over(applied);
         // free-without-locks
         let heeds = !lead.table.is_empty();
         let touching = Touching::over(&view, &**model);
@@ -523,7 +523,7 @@ impl Replica {
             let units = writes.keys().map(|key| key.slice(..model.unit(key).len()));
             self.note_author(units, author);
         }
-        self.overlay.add(writes);
+        self.pending_writes.add(writes);
         self.tell(ctx, notes);
         if bugs::active(Bug::ReplyBeforeCommit) {
             return waiter.complete(Ok(reply));
@@ -544,11 +544,11 @@ impl Replica {
             return;
         };
         let (sink, notes) = (notices.sink(), Bytes::from(notes));
-        if self.overlay.is_empty() {
+        if self.pending_writes.is_empty() {
             return ctx.answers.push((sink, NOTES, Ok(notes)));
         }
         let last = self.raw.raft.raft_log.last_index();
-        self.tell_at(last + u64::from(self.overlay.has_batch()), sink, notes);
+        self.tell_at(last + u64::from(self.pending_writes.has_batch()), sink, notes);
     }
 
     /// Lets others know something when the entry at `index` is applied.
@@ -572,14 +572,14 @@ impl Replica {
         reply: Bytes,
         leased: bool,
     ) {
-        if (leased && self.overlay.is_empty())
+        if (leased && self.pending_writes.is_empty())
             || bugs::active(Bug::DirtyRefusal) && !is_read_only(&waiter)
         {
             ctx.metrics.reads.of(ReadPath::Worker).increment();
             ctx.answers.push((waiter.sink, waiter.token, Ok(reply)));
-        } else if self.overlay.has_batch() {
+        } else if self.pending_writes.has_batch() {
             self.reply_with_batch(ctx, waiter, reply, false);
-        } else if (leased || bugs::active(Bug::ReadBehindOldEntry)) && !self.overlay.is_empty() {
+        } else if (leased || bugs::active(Bug::ReadBehindOldEntry)) && !self.pending_writes.is_empty() {
             let index = self.raw.raft.raft_log.last_index();
             let Waiter { sink, token, .. } = waiter;
             self.pending.push_back(Pending {
@@ -592,7 +592,7 @@ impl Replica {
             });
         } else {
             ctx.metrics.reads.of(ReadPath::ReadIndex).increment();
-            let seen = if self.overlay.is_empty() {
+            let seen = if self.pending_writes.is_empty() {
                 0
             } else {
                 self.raw.raft.raft_log.last_index()
@@ -622,11 +622,11 @@ impl Replica {
     ) {
         let index = self.raw.raft.raft_log.last_index() + 1;
         if writes && waiter.write_id().is_some() {
-            self.overlay.expect_more(outcomes::size_max(&reply));
+            self.pending_writes.expect_more(outcomes::size_max(&reply));
         }
         self.reply_at(ctx, index, waiter, reply, writes);
         // Raft accepts no proposal while its Ready is being handled.
-        let is_full = self.overlay.batch_bytes() > ctx.config.entry_bytes_max;
+        let is_full = self.pending_writes.batch_bytes() > ctx.config.entry_bytes_max;
         if writes && is_full && self.in_ready.is_none() {
             self.propose_batch(ctx);
         }
@@ -641,11 +641,11 @@ impl Replica {
             && now.mono_ns < self.cell.lease_until_ns()
     }
 
-    /// Proposes this round's writes as one entry. If raft drops it, the overlay stays as it was,
+    /// Proposes this round's writes as one entry. If raft drops it, the pending writes stay as they were,
     /// and the waiting clients get an error (failed-proposal-leaves-nothing, E4).
     pub fn propose_batch(&mut self, ctx: &mut Ctx<'_>) {
         self.remove_marks(ctx.now.mono_ns);
-        if !self.overlay.has_batch() {
+        if !self.pending_writes.has_batch() {
             return;
         }
         // outcome-in-entry
@@ -653,7 +653,7 @@ impl Replica {
         let with_batch = self.pending.iter().rev().take_while(|p| p.index == next);
         let named = with_batch.filter_map(|p| Some((p.write?, &p.reply)));
         let more = named.clone().map(|(_, reply)| outcomes::size_max(reply));
-        let mut data = payload::encode_data(self.clock_ms, self.overlay.batch(), more.sum());
+        let mut data = payload::encode_data(self.clock_ms, self.pending_writes.batch(), more.sum());
         named.for_each(|(id, reply)| outcomes::put(&mut data, id, reply));
         let propose = |raw: &mut raft::RawNode<_>| {
             // Followers learn of the commit with the next entry or heartbeat. Telling them at once
@@ -662,9 +662,9 @@ impl Replica {
             raw.propose(Vec::new(), data)
         };
         match self.propose(ctx, propose) {
-            Some(index) => self.overlay.proposed(index),
+            Some(index) => self.pending_writes.proposed(index),
             None => {
-                self.overlay.drop_batch();
+                self.pending_writes.drop_batch();
                 // Locks that were added or removed in this batch are not.
                 self.read_locks_again();
                 let next = self.raw.raft.raft_log.last_index() + 1;
@@ -702,7 +702,7 @@ impl Replica {
         }
         let before = self.raw.raft.raft_log.last_index();
         self.clock_ms = self.clock_ms.max(latest_ms);
-        self.overlay.add(writes);
+        self.pending_writes.add(writes);
         self.propose_batch(ctx);
         if self.raw.raft.raft_log.last_index() == before {
             return Err(self.not_leader());

@@ -344,7 +344,7 @@ impl Replica {
     /// Proposes the next chunks, after this round's batch.
     pub(crate) fn propose_chunks(&mut self, ctx: &mut Ctx<'_>) {
         for _ in 0..CHUNKS_PER_ROUND {
-            if !self.has_chunks_to_propose() || self.overlay.has_batch() {
+            if !self.has_chunks_to_propose() || self.pending_writes.has_batch() {
                 return;
             }
             let version = self.epoch().version;
@@ -366,7 +366,7 @@ impl Replica {
                 self.admit(ctx, large.waiter, false);
                 continue;
             }
-            let state = self.overlay.over(&**ctx.engine);
+            let state = self.pending_writes.over(&**ctx.engine);
             let limits = Limits::of(ctx.config);
             let (body, is_last) = large.chunks.next(&state, limits);
             let mut data = payload::encode_chunk(clock_ms, large.proposed, is_last, body);

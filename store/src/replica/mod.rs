@@ -1,4 +1,4 @@
-//! One replica of one range: a raft group member, and, while it leads, the evaluator's overlay.
+//! One replica of one range: a raft group member, and, while it leads, the evaluator's pending writes.
 //!
 //! The replica decides. The worker that owns it ([`crate::worker`]) moves its messages, log writes and state writes.
 //! Files: [`evaluate`] (requests), [`slow`] (slow requests), [`txn`] (transactions across ranges),
@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //! - applied ≤ committed ≤ last index; none of them goes back while the process lives;
-//! - the overlay and the pending replies are empty unless this replica leads;
+//! - the pending writes and the pending replies are empty unless this replica leads;
 //! - a pending reply's index lies in (applied, last index + 1].
 
 pub mod apply;
@@ -43,7 +43,7 @@ use crate::meta::Applied;
 use crate::metrics::{MessageDrop, Metrics, Refusal, Role};
 use crate::moment::Marks;
 use crate::notices::{Authors, Notices};
-use crate::overlay::Overlay;
+use crate::pending_writes::PendingWrites;
 use crate::shared::RangeCell;
 use crate::storage::GroupStorage;
 use crate::trace::Traces;
@@ -277,7 +277,7 @@ pub struct Replica {
     in_ready: Option<InReady>,
     cell: Arc<RangeCell>,
     metrics: Arc<Metrics>,
-    overlay: Overlay,
+    pending_writes: PendingWrites,
     pending: VecDeque<Pending>,
     /// The applied index and the last one, when clients were last [told to wait](Self::tell_at_work).
     told_at: (u64, u64),
@@ -353,7 +353,7 @@ impl Replica {
             in_ready: None,
             cell,
             metrics,
-            overlay: Overlay::default(),
+            pending_writes: PendingWrites::default(),
             pending: VecDeque::new(),
             told_at: (0, 0),
             waiting: VecDeque::new(),
@@ -727,8 +727,8 @@ impl Replica {
                     .activity
                     .note(self.range, self.campaign.change());
                 assert!(
-                    // overlay-complete (E2)
-                    self.overlay.is_empty() && self.pending.is_empty(),
+                    // pending-writes-complete (E2)
+                    self.pending_writes.is_empty() && self.pending.is_empty(),
                     "a new leader starts from nothing"
                 );
                 self.lead = Some(Lead {
@@ -752,10 +752,10 @@ impl Replica {
 
     /// The leadership is lost. The lease ends first (lease-ends-first, I8). Then every request gets
     /// an answer. Proposed entries may still commit, so their outcome is unknown, and they are not
-    /// proposed again (overlay-until-applied, E5).
+    /// proposed again (pending-until-applied, E5).
     fn step_down(&mut self) {
         self.cell.clear_lease();
-        self.overlay.clear();
+        self.pending_writes.clear();
         self.barrier = None;
         self.raw.store().forget_snapshots();
         let (term, proposed) = self.lead.as_ref().map_or((0, 0), |l| (l.term, l.proposed));
@@ -849,11 +849,11 @@ impl Replica {
             self.range,
             self.raw.store().truncated().0
         );
-        // overlay-until-applied (E5)
+        // pending-until-applied (E5)
         if self.lead.is_none() {
             assert!(
-                self.overlay.is_empty(),
-                "range {}: overlay without leadership",
+                self.pending_writes.is_empty(),
+                "range {}: pending writes without leadership",
                 self.range
             );
             assert!(
@@ -883,11 +883,11 @@ impl Replica {
                 p.index
             );
         }
-        // overlay-until-applied (E5)
-        if let Some(min) = self.overlay.min_index() {
+        // pending-until-applied (E5)
+        if let Some(min) = self.pending_writes.min_index() {
             assert!(
                 min > applied,
-                "range {}: overlay record of applied entry {min}",
+                "range {}: pending write of applied entry {min}",
                 self.range
             );
         }

@@ -242,7 +242,7 @@ impl Replica {
         if !bugs::active(Bug::AbsentWithoutRefusal) {
             lead.refused.0.insert(id);
         }
-        Some(self.applied.index == last_index && !self.overlay.has_batch())
+        Some(self.applied.index == last_index && !self.pending_writes.has_batch())
     }
 
     /// Refuses a write that this leader has said to be absent.

@@ -127,7 +127,7 @@ impl Replica {
         });
         lead_is_idle
             && (self.applied.index, log.committed) == (last, last)
-            && self.overlay.is_empty()
+            && self.pending_writes.is_empty()
             && self.pending.is_empty()
             && self.waiting.is_empty()
             && self.merges.asked.is_empty()
@@ -252,14 +252,14 @@ impl Replica {
             assert!(
                 self.has_nothing_in_flight(),
                 "range {range}: a quiesced leader with work: applied {}, committed {}, last {}, \
-                 lead {:?}, overlay {}, pending {}, waiting {}, held {}, ready {}",
+                 lead {:?}, pending_writes {}, pending {}, waiting {}, held {}, ready {}",
                 self.applied.index,
                 log.committed,
                 log.last_index(),
                 self.lead
                     .as_ref()
                     .map(|l| (l.sends.len(), l.reads.len(), l.rounds.len())),
-                self.overlay.is_empty(),
+                self.pending_writes.is_empty(),
                 self.pending.len(),
                 self.waiting.len(),
                 self.syncing.held.len(),

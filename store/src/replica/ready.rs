@@ -118,7 +118,7 @@ impl Replica {
         self.raw.has_ready()
             || !self.syncing.held.is_empty()
             || !self.syncing.released.is_empty()
-            || self.overlay.has_batch()
+            || self.pending_writes.has_batch()
             || self.has_reads()
             || self.has_unblocked()
             || self.has_ended()

@@ -3,7 +3,7 @@
 //! A worker that computes is silent, and other stores would elect other leaders. So the worker gives an evaluation up
 //! after [`evaluation_steps_max`](crate::config::Config::evaluation_steps_max) steps. That is possible at any time,
 //! since an evaluation is a pure function. Another thread starts it again, over a snapshot of the engine and a copy of
-//! the overlay, and the worker takes in the result.
+//! the pending writes, and the worker takes in the result.
 //!
 //! The reply of a command that only reads shows the moment of the snapshot, and leaves when a ReadIndex round has shown
 //! that this replica led then. It delays no other request, unless it has no [request stream](super::request_streams). A read that
@@ -47,7 +47,7 @@ use crate::measure::activity::Served;
 use crate::meta::Merging;
 use crate::metrics::{Metrics, Refusal};
 use crate::notices::NOTES;
-use crate::overlay::Overlay;
+use crate::pending_writes::PendingWrites;
 use crate::payload::{Limits, Writes};
 use crate::watch::{self, Memory};
 use bytes::Bytes;
@@ -93,7 +93,7 @@ pub struct SlowEvaluation {
     subscriptions: u32,
     state: Snapshot,
     unwritten: Unwritten,
-    overlay: Overlay,
+    pending_writes: PendingWrites,
     memory: Memory,
     limits: Limits,
     /// See [`Txn::clears_from`].
@@ -164,7 +164,7 @@ impl SlowEvaluation {
         };
         let (model, limits) = (&*self.model, self.limits);
         let applied = self.unwritten.over(&*self.state);
-        let view = self.overlay.over(&applied);
+        let view = self.pending_writes.over(&applied);
         let view = Counted(&view);
         let remembered = self.memory.over(range, self.bounds_version, term);
         let (activity, began_ns) = (&self.metrics.activity, now_ns());
@@ -369,7 +369,7 @@ impl Replica {
         };
         let model = ctx.evaluators.get(evaluator);
         let model = model.expect("it was found before").clone();
-        if self.overlay.has_batch() {
+        if self.pending_writes.has_batch() {
             if self.in_ready.is_some() {
                 // Raft accepts no proposal now, and a batch that is not proposed may still be dropped.
                 return self.wait(ctx, waiter);
@@ -507,7 +507,7 @@ impl Replica {
                 subscriptions: ctx.subscriptions(),
                 state: ctx.engine.snapshot(),
                 unwritten: self.collected.unwritten().cloned().unwrap_or_default(),
-                overlay: self.overlay.clone(),
+                pending_writes: self.pending_writes.clone(),
                 memory: lead.memory.clone(),
                 limits: Limits::of(ctx.config),
                 clears_from: may_clear.then_some(ctx.config.clear_records_min),

@@ -18,7 +18,7 @@ const NAMED: [(&str, Clients); 14] = [
     ("deposed_placement_leader", Clients::Plain),
     ("wiped_founder_founds_again", Clients::Plain),
     ("cut_off_founder_founds", Clients::Plain),
-    ("condition_below_overlay", Clients::Items),
+    ("condition_below_pending_writes", Clients::Items),
     ("token_forgotten", Clients::Items),
     ("plan_not_copied", Clients::Tables),
     (SWEEP, Clients::Cache),

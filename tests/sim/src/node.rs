@@ -247,7 +247,7 @@ impl Node {
         boot.number(self.incarnation);
         Config {
             idle_ms: self.tuning.idle_ms,
-            overlay_bytes_max: 64 << 10,
+            pending_writes_bytes_max: 64 << 10,
             waiting_max: self.tuning.waiting_max,
             reserved_ms: self.tuning.reserved_ms,
             chunk_records_max: self.tuning.chunk_records_max,

@@ -550,7 +550,7 @@ impl Inner {
             range.busy_until = now + busy_for;
         }
         (range.busy_until > now).then(|| RequestError::Busy {
-            reason: "overlay full".into(),
+            reason: "too many pending writes".into(),
             retry_after_ms: 5,
         })
     }

@@ -77,7 +77,7 @@ impl Replica {
             });
         }
         let mark = locks::read(
-            &self.overlay.over(&**ctx.engine),
+            &self.pending_writes.over(&**ctx.engine),
             &locks::key(anchor, *attempt, 0),
         );
         let records = mark

@@ -180,7 +180,7 @@ impl Replica {
         }
         for (attempt, anchor) in packed {
             let mut record = locks::read(
-                &self.overlay.over(&**ctx.engine),
+                &self.pending_writes.over(&**ctx.engine),
                 &locks::key(&anchor, attempt, 0),
             );
             let all = locks::unpack(&anchor, &mut record)
@@ -189,7 +189,7 @@ impl Replica {
             let put = |(unit, record): (Bytes, LockRecord)| {
                 (locks::key(&unit, attempt, 0), Some(locks::encode(&record)))
             };
-            self.overlay.add(all.map(put).collect());
+            self.pending_writes.add(all.map(put).collect());
             self.propose_batch(ctx);
             if !self.lead.as_ref().is_some_and(|lead| lead.ready) {
                 // The entry was dropped, and the locks are read again.

@@ -369,7 +369,7 @@ impl Replica {
             BTreeMap<_, _>,
         ) = old_participants.partition(|(_, participant)| participant.is_busy);
         let (start, end) = meta::spans(d).locks;
-        let view = self.overlay.over(&**ctx.engine);
+        let view = self.pending_writes.over(&**ctx.engine);
         view.scan(&start, &end, &mut |key, value| {
             let record = locks::parse(key);
             if record.is_some_and(|(_, _, n)| n > 0) {

@@ -109,7 +109,7 @@ impl Replica {
             with_anchor,
             votes,
         };
-        let view = self.overlay.over(&**ctx.engine);
+        let view = self.pending_writes.over(&**ctx.engine);
         let kept = kept
             .into_iter()
             .filter(|(unit, it)| !it.is_packed && *unit != resolving.id.1);
@@ -132,7 +132,7 @@ impl Replica {
         if ctx.wants_units() {
             self.note_author(resolving.written().cloned(), author);
         }
-        self.overlay.add(writes);
+        self.pending_writes.add(writes);
         let index = self.raw.raft.raft_log.last_index() + 1;
         self.resolved(ctx, resolving, Some(index));
         self.reply_with_batch(ctx, waiter, reply, true);
@@ -291,7 +291,7 @@ impl Replica {
         if bugs::active(Bug::ProbeOfUnapplied) && ctx.engine.get(&key).is_none() {
             return self.answer_now(ctx, waiter, known(Known::Refused));
         }
-        let record = locks::read(&self.overlay.over(&**ctx.engine), &key);
+        let record = locks::read(&self.pending_writes.over(&**ctx.engine), &key);
         let state = record.participant.unwrap_or_default();
         let participants = locks::participants(&state).expect("the lock record is damaged");
         let replies = participant.replies.clone();
@@ -337,7 +337,7 @@ impl Replica {
 
     /// Adds the removal of marks to this round's writes, if there are some, or if the marks have waited long enough.
     pub(in crate::replica) fn remove_marks(&mut self, now_ns: u64) {
-        let has_batch = self.overlay.has_batch();
+        let has_batch = self.pending_writes.has_batch();
         let due = |lead: &super::super::Lead| {
             let txns = &lead.txns;
             !txns.forgotten.is_empty() && (has_batch || now_ns >= txns.forgotten_ns + MARKS_WAIT_NS)
@@ -346,7 +346,7 @@ impl Replica {
             let lead = self.lead.as_mut().expect("just seen");
             let forgotten = std::mem::take(&mut lead.txns.forgotten);
             let removed = forgotten.into_iter().map(|key| (key, None));
-            self.overlay.add(removed.collect());
+            self.pending_writes.add(removed.collect());
         }
     }
 }

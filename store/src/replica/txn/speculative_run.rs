@@ -12,7 +12,7 @@ use super::super::lock_table::Touched;
 use super::super::touching::Touching;
 use super::vote::{Change, Outcome, Task};
 use crate::bugs::{self, Bug};
-use crate::overlay::Layer;
+use crate::pending_writes::Layer;
 use crate::payload::Writes;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn, View, Watches, SEED_STEP};

@@ -32,7 +32,7 @@ use crate::locks::Attempt;
 use crate::measure::activity::Served;
 use crate::meta::USER_END;
 use crate::metrics::{Refusal, Vote};
-use crate::overlay::Layer;
+use crate::pending_writes::Layer;
 use crate::payload::{self, Limits, Writes};
 use bytes::Bytes;
 use rangekv_model::eval::{
@@ -696,7 +696,7 @@ impl Replica {
         match locks.records {
             Written::Whole(records) => {
                 lead.txns.participants.insert(id, participant);
-                self.overlay.add(records);
+                self.pending_writes.add(records);
                 if bugs::active(Bug::YesBeforeApplied) {
                     return waiter.complete(Ok(reply));
                 }

@@ -199,7 +199,7 @@ pub struct Items<V>(pub Arc<V>);
 
 impl<V: View + Send + Sync> Evaluator for Items<V> {
     fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
-        if crate::bugs::is_planted("condition_below_overlay") {
+        if crate::bugs::is_planted("condition_below_pending_writes") {
             // The bug: see only applied writes, not those that are proposed but not applied.
             let mut blind = Txn::new(&*self.0);
             let reply = DynamoModel.evaluate(context, command, &mut blind);

@@ -1,14 +1,14 @@
 //! Writes that a leader has evaluated and not yet applied, in front of the applied state.
 //!
 //! There are two layers. The *batch* holds the writes of this round, which become one entry. The
-//! *overlay* holds the writes of log entries that are not applied (overlay-complete). A proposal
-//! that fails drops the batch and leaves the overlay untouched (failed-proposal-leaves-nothing,
+//! *pending writes* are those of log entries that are not applied (pending-writes-complete). A proposal
+//! that fails drops the batch and leaves the pending writes untouched (failed-proposal-leaves-nothing,
 //! E4).
 //!
 //! Invariants:
-//! - The index of every overlay record lies in (applied, last index].
-//! - A record leaves the overlay when the entry that wrote it *last* is applied, or when the
-//!   leadership is lost, and never otherwise (overlay-until-applied, E5).
+//! - The index of every pending write lies in (applied, last index].
+//! - A record stops being pending when the entry that wrote it *last* is applied, or when the
+//!   leadership is lost, and never otherwise (pending-until-applied, E5).
 
 use crate::payload::Writes;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ struct Written {
 
 /// See the module's documentation.
 #[derive(Clone, Debug, Default)]
-pub struct Overlay {
+pub struct PendingWrites {
     proposed: BTreeMap<Bytes, Written>,
     proposed_bytes: usize,
     batch: Writes,
@@ -35,7 +35,7 @@ fn record_bytes(key: &Bytes, value: &Option<Bytes>) -> usize {
     key.len() + value.as_ref().map_or(0, |v| v.len()) + 64
 }
 
-impl Overlay {
+impl PendingWrites {
     /// Whether both layers are empty.
     pub fn is_empty(&self) -> bool {
         self.proposed.is_empty() && self.batch.is_empty()
@@ -74,14 +74,14 @@ impl Overlay {
         &self.batch
     }
 
-    /// The batch was proposed as the entry at `index`: its writes move to the overlay.
+    /// The batch was proposed as the entry at `index`: its writes become pending writes.
     pub fn proposed(&mut self, index: u64) {
         for (key, value) in std::mem::take(&mut self.batch) {
             self.proposed_bytes += record_bytes(&key, &value);
             if let Some(old) = self.proposed.insert(key.clone(), Written { index, value }) {
                 assert!(
                     old.index < index,
-                    "overlay index regression {} → {index}",
+                    "index regression of pending writes {} → {index}",
                     old.index
                 );
                 self.proposed_bytes -= record_bytes(&key, &old.value);
@@ -107,18 +107,18 @@ impl Overlay {
 
     /// The leadership is lost: drops both layers.
     pub fn clear(&mut self) {
-        *self = Overlay::default();
+        *self = PendingWrites::default();
     }
 
-    /// The least index of an entry whose writes are in the overlay.
+    /// The least index of an entry whose writes are pending.
     pub fn min_index(&self) -> Option<u64> {
         self.proposed.values().map(|w| w.index).min()
     }
 
-    /// A view that reads through both layers, then `below` (scans-see-the-overlay, E9).
-    pub fn over<'a>(&'a self, below: &'a dyn View) -> OverlayView<'a> {
-        OverlayView {
-            overlay: self,
+    /// A view that reads through both layers, then `below` (scans-see-pending-writes, E9).
+    pub fn over<'a>(&'a self, below: &'a dyn View) -> PendingWritesView<'a> {
+        PendingWritesView {
+            pending_writes: self,
             below,
         }
     }
@@ -168,25 +168,25 @@ impl View for Layer<'_> {
     }
 }
 
-/// The batch over the overlay over the applied state.
-pub struct OverlayView<'a> {
-    overlay: &'a Overlay,
+/// The batch over the pending writes over the applied state.
+pub struct PendingWritesView<'a> {
+    pending_writes: &'a PendingWrites,
     below: &'a dyn View,
 }
 
-/// The overlay without the batch, over the applied state.
-struct ProposedView<'a>(&'a OverlayView<'a>);
+/// The pending writes without the batch, over the applied state.
+struct ProposedView<'a>(&'a PendingWritesView<'a>);
 
 impl ProposedView<'_> {
     fn merge(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
-        let (map, below) = (&self.0.overlay.proposed, self.0.below);
+        let (map, below) = (&self.0.pending_writes.proposed, self.0.below);
         merge_scan(map, |w| w.value.as_ref(), below, start, end, reverse, visit);
     }
 }
 
 impl View for ProposedView<'_> {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        match self.0.overlay.proposed.get(key) {
+        match self.0.pending_writes.proposed.get(key) {
             Some(w) => w.value.clone(),
             None => self.0.below.get(key),
         }
@@ -199,39 +199,39 @@ impl View for ProposedView<'_> {
     }
 }
 
-impl View for OverlayView<'_> {
+impl View for PendingWritesView<'_> {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         self.below.statistics()
     }
 
     fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
-        let Overlay {
+        let PendingWrites {
             batch, proposed, ..
-        } = self.overlay;
+        } = self.pending_writes;
         entries_within(batch, start, end).for_each(|(key, value)| ahead(key, value));
         entries_within(proposed, start, end).for_each(|(key, it)| ahead(key, &it.value));
         self.below.bypass(start, end, ahead);
     }
 
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        match self.overlay.batch.get(key) {
+        match self.pending_writes.batch.get(key) {
             Some(value) => value.clone(),
             None => ProposedView(self).get(key),
         }
     }
 
     fn peek(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) {
-        if self.overlay.batch.contains_key(key) || self.overlay.proposed.contains_key(key) {
+        if self.pending_writes.batch.contains_key(key) || self.pending_writes.proposed.contains_key(key) {
             return self.get(key).iter().for_each(|value| look(value));
         }
         self.below.peek(key, look);
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        Layer::new(&self.overlay.batch, &ProposedView(self)).scan(start, end, visit);
+        Layer::new(&self.pending_writes.batch, &ProposedView(self)).scan(start, end, visit);
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        Layer::new(&self.overlay.batch, &ProposedView(self)).scan_reverse(start, end, visit);
+        Layer::new(&self.pending_writes.batch, &ProposedView(self)).scan_reverse(start, end, visit);
     }
 }

@@ -35,7 +35,7 @@ pub const FULL_MS: u64 = 60_000;
 
 /// A store's report about itself, part of each heartbeat.
 #[derive(Clone, Default, Debug)]
-pub struct Vitals {
+pub struct StoreReport {
     /// Every range that the store leads, in its present state.
     pub led: Vec<RangeReport>,
     /// Every other replica on the store.
@@ -195,8 +195,8 @@ impl HeartbeatState {
     }
 
     /// Builds the next heartbeat. Its ticket identifies it when the outcome is reported.
-    pub fn build(&mut self, now_ms: u64, vitals: Vitals) -> (u64, Heartbeat) {
-        let led: BTreeMap<u64, RangeReport> = vitals
+    pub fn build(&mut self, now_ms: u64, store_report: StoreReport) -> (u64, Heartbeat) {
+        let led: BTreeMap<u64, RangeReport> = store_report
             .led
             .into_iter()
             .filter_map(|r| Some((r.range.as_ref()?.id, r)))
@@ -225,29 +225,29 @@ impl HeartbeatState {
             store: self.store.0,
             incarnation: self.incarnation,
             ranges: ranges.values().cloned().collect(),
-            disk_used_bytes: vitals.disk_used_bytes,
-            disk_free_bytes: vitals.disk_free_bytes,
+            disk_used_bytes: store_report.disk_used_bytes,
+            disk_free_bytes: store_report.disk_free_bytes,
             routes_term: self.placement_term,
             routes_seen: if wants_all { 0 } else { self.routes_seen },
-            uptime_ms: vitals.uptime_ms,
-            clock_ahead_ms: vitals.clock_ahead_ms,
-            troubles: vitals.troubles,
-            relays: vitals.relays,
-            is_indexing: vitals.is_indexing,
+            uptime_ms: store_report.uptime_ms,
+            clock_ahead_ms: store_report.clock_ahead_ms,
+            troubles: store_report.troubles,
+            relays: store_report.relays,
+            is_indexing: store_report.is_indexing,
             full,
-            replicas: if full { vitals.followed } else { Vec::new() },
+            replicas: if full { store_report.followed } else { Vec::new() },
             // If these outcomes are lost, the placement driver repeats its orders after a while.
             outcomes: std::mem::take(&mut self.outcomes),
-            supports: vitals.versions.supports.0,
-            sealed: vitals.versions.sealed.0,
-            stopping: vitals.stopping,
-            stuck: vitals.stuck,
-            pace: Some(vitals.pace),
+            supports: store_report.versions.supports.0,
+            sealed: store_report.versions.sealed.0,
+            stopping: store_report.stopping,
+            stuck: store_report.stuck,
+            pace: Some(store_report.pace),
             slow: self.slow.clone(),
-            busy_percent: vitals.busy_percent,
-            is_staging: vitals.is_staging,
-            has_sentinel_clients: vitals.has_sentinel_clients,
-            announced_gateways: vitals.announced_gateways,
+            busy_percent: store_report.busy_percent,
+            is_staging: store_report.is_staging,
+            has_sentinel_clients: store_report.has_sentinel_clients,
+            announced_gateways: store_report.announced_gateways,
         };
         let follows_unanswered = self.failed || self.sent.is_some();
         self.ticket += 1;

@@ -31,7 +31,7 @@ const GROUPS_MAX: usize = 256;
 
 /// The facts that decide whether a store is healthy and ready.
 #[derive(Clone, Debug, Default)]
-pub struct Vitals {
+pub struct LocalStatus {
     /// Name of the store.
     pub node: String,
     /// Store id. `None` = the store has no place in a cluster yet.
@@ -58,11 +58,11 @@ pub struct Vitals {
     pub notice: Option<String>,
 }
 
-impl Vitals {
+impl LocalStatus {
     /// The facts about a store that has its place in a cluster.
-    pub fn of(node: &Running, stopping: bool) -> Vitals {
+    pub fn of(node: &Running, stopping: bool) -> LocalStatus {
         let findings = node.health.findings();
-        Vitals {
+        LocalStatus {
             node: node.identity.name.clone(),
             store: Some(node.identity.store),
             uptime_ms: node.process.started.elapsed().as_millis() as u64,
@@ -75,7 +75,7 @@ impl Vitals {
                 .then(|| *node.heartbeats.standing.behind.lock()),
             ranges_known: node.cache.snapshot().cache.routes().len(),
             stopping,
-            ..Vitals::default()
+            ..LocalStatus::default()
         }
     }
 
@@ -135,14 +135,14 @@ impl Vitals {
 }
 
 /// `/health`, and `/health/detailed` of a store without a place in a cluster.
-pub fn health(vitals: &Vitals) -> Answer {
-    let why = vitals.ailments();
-    with_reasons(&why, &vitals.body("healthy", "unhealthy", &why))
+pub fn health(local_status: &LocalStatus) -> Answer {
+    let why = local_status.ailments();
+    with_reasons(&why, &local_status.body("healthy", "unhealthy", &why))
 }
 
 /// `/ready`. With `strictly`, it is `/ready?strict=1` of that node, for load balancers. A node that is cut off or drained then fails.
-pub fn ready(vitals: &Vitals, strictly: Option<&Running>) -> Answer {
-    let mut why = vitals.obstacles();
+pub fn ready(local_status: &LocalStatus, strictly: Option<&Running>) -> Answer {
+    let mut why = local_status.obstacles();
     if let Some(node) = strictly {
         why.extend(
             node.is_cut_off()
@@ -153,11 +153,11 @@ pub fn ready(vitals: &Vitals, strictly: Option<&Running>) -> Answer {
                 .then(|| "it is draining".into()),
         );
     }
-    with_reasons(&why, &vitals.body("ready", "not ready", &why))
+    with_reasons(&why, &local_status.body("ready", "not ready", &why))
 }
 
 /// `/health/detailed`
-pub async fn detailed(node: &Running, vitals: &Vitals, snapshot: Option<&Snapshot>) -> Answer {
+pub async fn detailed(node: &Running, local_status: &LocalStatus, snapshot: Option<&Snapshot>) -> Answer {
     let me = node.identity.store_id();
     let held: Vec<RangeId> = node.shared.routes().iter().map(|r| r.range.id).collect();
     let ask = |range| async move {
@@ -165,18 +165,18 @@ pub async fn detailed(node: &Running, vitals: &Vitals, snapshot: Option<&Snapsho
         group(range, &status.map_err(|error| error.to_string()))
     };
     // A stuck worker would answer none of them.
-    let groups = if vitals.stuck {
+    let groups = if local_status.stuck {
         Vec::new()
     } else {
         join_all(held.iter().copied().take(GROUPS_MAX).map(ask)).await
     };
-    let why = vitals.ailments();
+    let why = local_status.ailments();
     let health = snapshot.and_then(|s| s.overview.status.health);
     let good = match health {
         Some(Severity::Critical) => "this process works, but a check of the cluster is critical",
         _ => "healthy",
     };
-    let mut body = vitals.body(good, "unhealthy", &why);
+    let mut body = local_status.body(good, "unhealthy", &why);
     let placement = groups.iter().find(|g| g["group"] == PLACEMENT_RANGE.0);
     let (leaders, movable) = node.led();
     let disk = &node.disk;
@@ -187,7 +187,7 @@ pub async fn detailed(node: &Running, vitals: &Vitals, snapshot: Option<&Snapsho
         "checks": snapshot.map(|s| &s.overview.status.checks),
         "node_id": node.identity.store,
         "cluster": format!("{:016x}", node.identity.cluster),
-        "ready": vitals.obstacles().is_empty(),
+        "ready": local_status.obstacles().is_empty(),
         "replicas": held.len(),
         "leaders": leaders,
         "leaders_with_replicas_elsewhere": movable,
@@ -195,11 +195,11 @@ pub async fn detailed(node: &Running, vitals: &Vitals, snapshot: Option<&Snapsho
         "raft": placement,
         "groups": groups,
         "groups_omitted": held.len() - groups.len(),
-        "worker": { "stuck": vitals.stuck },
+        "worker": { "stuck": local_status.stuck },
         "disk": {
             "used_bytes": disk.used_bytes(),
             "free_bytes": disk.free_bytes(),
-            "full": vitals.disk_full.is_some(),
+            "full": local_status.disk_full.is_some(),
         },
         "streams": others
             .map(|store| {
@@ -259,17 +259,17 @@ mod tests {
 
     #[test]
     fn what_makes_a_store_unhealthy_or_not_ready() {
-        let well = Vitals {
+        let well = LocalStatus {
             node: "n1".into(),
             store: Some(1),
             registered: true,
             ranges_known: 3,
-            ..Vitals::default()
+            ..LocalStatus::default()
         };
-        for (vitals, healthy, is_ready) in [
+        for (local_status, healthy, is_ready) in [
             (well.clone(), true, true),
             (
-                Vitals {
+                LocalStatus {
                     stuck: true,
                     ..well.clone()
                 },
@@ -277,7 +277,7 @@ mod tests {
                 false,
             ),
             (
-                Vitals {
+                LocalStatus {
                     disk_full: Some("the disk is almost full: 5 bytes are free".into()),
                     ..well.clone()
                 },
@@ -285,7 +285,7 @@ mod tests {
                 false,
             ),
             (
-                Vitals {
+                LocalStatus {
                     memory_short: Some("memory is short: 350 of 400 MiB are in use".into()),
                     ..well.clone()
                 },
@@ -293,7 +293,7 @@ mod tests {
                 false,
             ),
             (
-                Vitals {
+                LocalStatus {
                     store: None,
                     ..well.clone()
                 },
@@ -301,7 +301,7 @@ mod tests {
                 false,
             ),
             (
-                Vitals {
+                LocalStatus {
                     registered: false,
                     ..well.clone()
                 },
@@ -309,7 +309,7 @@ mod tests {
                 false,
             ),
             (
-                Vitals {
+                LocalStatus {
                     ranges_known: 0,
                     ..well.clone()
                 },
@@ -317,7 +317,7 @@ mod tests {
                 false,
             ),
             (
-                Vitals {
+                LocalStatus {
                     catching_up: Some(Behind::Voters(17)),
                     ..well.clone()
                 },
@@ -325,7 +325,7 @@ mod tests {
                 false,
             ),
             (
-                Vitals {
+                LocalStatus {
                     stopping: true,
                     ..well.clone()
                 },
@@ -334,38 +334,38 @@ mod tests {
             ),
         ] {
             let code = |good| if good { 200 } else { 503 };
-            assert_eq!(status(health(&vitals)), code(healthy), "{vitals:?}");
-            assert_eq!(status(ready(&vitals, None)), code(is_ready), "{vitals:?}");
+            assert_eq!(status(health(&local_status)), code(healthy), "{local_status:?}");
+            assert_eq!(status(ready(&local_status, None)), code(is_ready), "{local_status:?}");
         }
     }
 
     #[test]
     fn a_store_whose_certificate_has_ended_is_not_ready() {
-        let vitals = Vitals {
+        let local_status = LocalStatus {
             store: Some(1),
             registered: true,
             ranges_known: 3,
             certificate_ended: true,
-            ..Vitals::default()
+            ..LocalStatus::default()
         };
-        assert_eq!(vitals.obstacles(), ["its certificate has ended"]);
-        assert_eq!(status(health(&vitals)), 200);
+        assert_eq!(local_status.obstacles(), ["its certificate has ended"]);
+        assert_eq!(status(health(&local_status)), 200);
     }
 
     #[test]
     fn the_words_of_the_answer() {
-        let vitals = Vitals {
+        let local_status = LocalStatus {
             node: "n1".into(),
-            ..Vitals::default()
+            ..LocalStatus::default()
         };
-        let body = vitals.body("healthy", "unhealthy", &[]);
+        let body = local_status.body("healthy", "unhealthy", &[]);
         assert_eq!(
             (&body["success"], &body["message"]),
             (&json!(true), &json!("healthy"))
         );
-        let waits = Vitals {
+        let waits = LocalStatus {
             notice: Some("wiped".into()),
-            ..vitals
+            ..local_status
         }
         .obstacles();
         assert_eq!(waits, ["waits for its place in a cluster: wiped"]);

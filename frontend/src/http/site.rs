@@ -182,16 +182,16 @@ impl Site {
         self.snapshots.get(self.node()?).await
     }
 
-    fn vitals(&self) -> health::Vitals {
+    fn local_status(&self) -> health::LocalStatus {
         let stopping = self.stopping.load(Ordering::Relaxed);
         match self.running() {
-            Some(node) => health::Vitals::of(node, stopping),
-            None => health::Vitals {
+            Some(node) => health::LocalStatus::of(node, stopping),
+            None => health::LocalStatus {
                 node: self.membership.name(),
                 uptime_ms: self.uptime().as_millis() as u64,
                 stopping,
                 notice: self.membership.notice(),
-                ..health::Vitals::default()
+                ..health::LocalStatus::default()
             },
         }
     }
@@ -208,7 +208,7 @@ pub fn routes(site: Arc<Site>) -> Router {
         .route("/hot-keys", get(get_hot_keys))
         .route("/clients", get(get_clients))
         .route("/databases", get(get_databases))
-        .route("/health", of_store(|site| health::health(&site.vitals())))
+        .route("/health", of_store(|site| health::health(&site.local_status())))
         .route("/ready", get(ready))
         .route(
             "/identity",
@@ -274,7 +274,7 @@ impl IntoResponse for Failure {
 async fn ready(State(site): Shared, head: Parts) -> Reply {
     let is_strict = Query::parse(head.uri.query()).number("strict", 1)? == Some(1);
     let strictly = site.running().filter(|_| is_strict).map(|it| &**it);
-    reply(&head, health::ready(&site.vitals(), strictly))
+    reply(&head, health::ready(&site.local_status(), strictly))
 }
 
 async fn timeline(State(site): Shared, head: Parts) -> Reply {
@@ -316,13 +316,13 @@ async fn get_databases(
 }
 
 async fn health_detailed(State(site): Shared, head: Parts) -> Reply {
-    let vitals = site.vitals();
+    let local_status = site.local_status();
     let answer = match site.running() {
         Some(node) => {
             let snapshot = site.snapshot().await.ok();
-            health::detailed(node, &vitals, snapshot.as_deref()).await
+            health::detailed(node, &local_status, snapshot.as_deref()).await
         }
-        None => health::health(&vitals),
+        None => health::health(&local_status),
     };
     reply(&head, answer)
 }

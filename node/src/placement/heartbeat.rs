@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
-use rangekv_pd::client::{Behind, HeartbeatState, News, Vitals, GAP_MS};
+use rangekv_pd::client::{Behind, HeartbeatState, News, StoreReport, GAP_MS};
 use rangekv_pd::operator::{Order, Step};
 use rangekv_pd::schedule::split_ranges::{is_burden, BURDEN_QPS_MIN};
 use rangekv_pd::state::StoreState;
@@ -197,23 +197,23 @@ pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
             // Sizes are found by reading: not on a thread that serves connections.
             let this = node.clone();
             let stuck = node.machine.is_stuck();
-            let measure = move || (this.vitals(&mut metrics, stuck), metrics);
+            let measure = move || (this.store_report(&mut metrics, stuck), metrics);
             let mut measuring = pin!(node.world.blocking(measure));
             let measured = loop {
                 match node.world.timeout(MEASURE_MAX, measuring.as_mut()).await {
                     Some(measured) => break measured,
                     // The measuring hangs in the disk, too. The node still needs routes.
                     None if node.machine.is_stuck() => {
-                        node.report(node.vitals(&mut AllMetrics::new(), true))
+                        node.report(node.store_report(&mut AllMetrics::new(), true))
                     }
                     None => {}
                 }
             };
-            let Ok((vitals, measured)) = measured else {
+            let Ok((store_report, measured)) = measured else {
                 return anyhow::anyhow!("the ranges can't be measured for a heartbeat");
             };
             metrics = measured;
-            node.report(vitals);
+            node.report(store_report);
         }
         // A storm of elections is taken in at this pace.
         node.world.sleep(Duration::from_millis(GAP_MS)).await;
@@ -258,12 +258,12 @@ impl Node {
     }
 
     /// Sends a heartbeat, and does not wait for the answer.
-    fn report(self: &Arc<Self>, vitals: Vitals) {
+    fn report(self: &Arc<Self>, store_report: StoreReport) {
         let (ticket, heartbeat) = self
             .heartbeats
             .state
             .lock()
-            .build(self.world.now_ms(), vitals);
+            .build(self.world.now_ms(), store_report);
         let sent = self.clone().send_heartbeat(ticket, heartbeat);
         let trigger = self.heartbeats.trigger.clone();
         self.world
@@ -433,7 +433,7 @@ impl Node {
     }
 
     /// A store that is `stuck` leads nothing, and does not touch its disk.
-    fn vitals(&self, metrics: &mut AllMetrics, stuck: bool) -> Vitals {
+    fn store_report(&self, metrics: &mut AllMetrics, stuck: bool) -> StoreReport {
         let me = self.identity.store_id();
         let (mut led, mut followed) = (Vec::new(), Vec::new());
         for Route { range, leader } in self.shared.routes() {
@@ -454,7 +454,7 @@ impl Node {
             self.measure(d, metrics.entry(d.id).or_default());
         }
         let led_qps = metrics.values().map(|f| f.meter.qps()).sum();
-        let of_machine = self.machine.vitals(self.heartbeats.is_slow() && !stuck);
+        let of_machine = self.machine.store_report(self.heartbeats.is_slow() && !stuck);
         let busy_percent = of_machine.busy_percent;
         let config = self.heartbeats.state.lock().config().clone();
         let report = |(d, term): (RangeDescriptor, u64)| {
@@ -486,7 +486,7 @@ impl Node {
             }
         };
         let standing = &self.heartbeats.standing;
-        Vitals {
+        StoreReport {
             led: led.into_iter().map(report).collect(),
             followed,
             troubles: self.health.findings().iter().map(Finding::report).collect(),

@@ -66,7 +66,7 @@ impl Cluster {
         }
     }
 
-    fn vitals(&self, store: StoreId) -> Vitals {
+    fn store_report(&self, store: StoreId) -> StoreReport {
         let led = self
             .ranges
             .values()
@@ -77,9 +77,9 @@ impl Cluster {
             term: leader.term,
             ..Default::default()
         };
-        Vitals {
+        StoreReport {
             led: led.map(report).collect(),
-            ..Vitals::default()
+            ..StoreReport::default()
         }
     }
 
@@ -94,8 +94,8 @@ impl Cluster {
             if !self.stores[i].due(self.now_ms) {
                 continue;
             }
-            let vitals = self.vitals(store);
-            let (ticket, heartbeat) = self.stores[i].build(self.now_ms, vitals);
+            let store_report = self.store_report(store);
+            let (ticket, heartbeat) = self.stores[i].build(self.now_ms, store_report);
             reports += heartbeat.ranges.len();
             if lost() {
                 self.stores[i].failed(ticket);
@@ -203,8 +203,8 @@ fn a_new_placement_leader_is_told_everything_at_once() {
 #[test]
 fn a_change_is_reported_at_once_and_a_small_one_not_at_all() {
     let mut state = HeartbeatState::new(StoreId(1), 70);
-    let acknowledge = |state: &mut HeartbeatState, now_ms, vitals| {
-        let (ticket, heartbeat) = state.build(now_ms, vitals);
+    let acknowledge = |state: &mut HeartbeatState, now_ms, store_report| {
+        let (ticket, heartbeat) = state.build(now_ms, store_report);
         let reply = HeartbeatReply {
             routes_term: 7,
             ..Default::default()
@@ -212,7 +212,7 @@ fn a_change_is_reported_at_once_and_a_small_one_not_at_all() {
         state.reply(now_ms, ticket, &reply).unwrap();
         (heartbeat.full, heartbeat.ranges.len())
     };
-    let vitals = |size_bytes, term| Vitals {
+    let store_report = |size_bytes, term| StoreReport {
         led: vec![RangeReport {
             range: Some(rangekv_proto::internal::RangeDescriptor {
                 id: 2,
@@ -226,41 +226,41 @@ fn a_change_is_reported_at_once_and_a_small_one_not_at_all() {
         ..Default::default()
     };
     assert!(state.due(0));
-    assert_eq!(acknowledge(&mut state, 0, vitals(0, 6)), (true, 1));
+    assert_eq!(acknowledge(&mut state, 0, store_report(0, 6)), (true, 1));
     assert!(!state.due(999) && state.due(1_000));
     assert_eq!(
-        acknowledge(&mut state, 1_000, vitals(1 << 20, 6)),
+        acknowledge(&mut state, 1_000, store_report(1 << 20, 6)),
         (false, 0)
     );
     assert_eq!(
-        acknowledge(&mut state, 2_000, vitals(3 << 20, 6)),
+        acknowledge(&mut state, 2_000, store_report(3 << 20, 6)),
         (false, 1)
     );
     state.changed();
     assert!(!state.due(2_049) && state.due(2_050));
     assert_eq!(
-        acknowledge(&mut state, 2_050, vitals(3 << 20, 7)),
+        acknowledge(&mut state, 2_050, store_report(3 << 20, 7)),
         (false, 1)
     );
     assert!(!state.due(2_100));
     // The store no longer leads the range. Only a full report can show that.
-    assert_eq!(acknowledge(&mut state, 3_100, Vitals::default()), (true, 0));
+    assert_eq!(acknowledge(&mut state, 3_100, StoreReport::default()), (true, 0));
     assert_eq!(
-        acknowledge(&mut state, 4_100, Vitals::default()),
+        acknowledge(&mut state, 4_100, StoreReport::default()),
         (false, 0)
     );
 }
 
 #[test]
 fn a_slow_store_is_well_only_when_a_reply_to_what_it_said_tells_so() {
-    let vitals = || Cluster::new().vitals(StoreId(1));
+    let store_report = || Cluster::new().store_report(StoreId(1));
     let mut store = HeartbeatState::new(StoreId(1), 70);
     let reply = |slow: Option<Slowness>| HeartbeatReply {
         slow,
         ..HeartbeatReply::default()
     };
-    let (first, _) = store.build(0, vitals());
-    let (second, heartbeat) = store.build(10, vitals());
+    let (first, _) = store.build(0, store_report());
+    let (second, heartbeat) = store.build(10, store_report());
     assert_eq!(heartbeat.slow, None);
     let said = Slowness {
         why: "its disk".into(),
@@ -270,7 +270,7 @@ fn a_slow_store_is_well_only_when_a_reply_to_what_it_said_tells_so() {
     // A new placement driver has got the second heartbeat, and knows nothing yet.
     store.reply(30, second, &reply(None)).unwrap();
     assert_eq!(store.slow(), Some(&said));
-    let (third, heartbeat) = store.build(40, vitals());
+    let (third, heartbeat) = store.build(40, store_report());
     assert_eq!(heartbeat.slow, Some(said));
     store.reply(50, third, &reply(None)).unwrap();
     assert_eq!(store.slow(), None);
@@ -279,22 +279,22 @@ fn a_slow_store_is_well_only_when_a_reply_to_what_it_said_tells_so() {
 #[test]
 fn what_was_not_answered_is_reported_again() {
     let mut state = HeartbeatState::new(StoreId(1), 70);
-    let (lost, _) = state.build(0, Vitals::default());
+    let (lost, _) = state.build(0, StoreReport::default());
     assert!(!state.due(1_999) && state.due(2_000));
-    let (ticket, again) = state.build(2_000, Vitals::default());
+    let (ticket, again) = state.build(2_000, StoreReport::default());
     assert!(again.full);
     state.failed(lost);
     assert!(!state.due(2_500), "the second one is still under way");
     state.failed(ticket);
     assert!(!state.due(2_199) && state.due(2_200));
-    let (ticket, _) = state.build(2_200, Vitals::default());
+    let (ticket, _) = state.build(2_200, StoreReport::default());
     let refusal = HeartbeatReply {
         error: "no".into(),
         routes_term: 9,
         ..Default::default()
     };
     assert_eq!(state.reply(2_200, ticket, &refusal), Err("no".into()));
-    assert!(state.build(3_200, Vitals::default()).1.full);
+    assert!(state.build(3_200, StoreReport::default()).1.full);
 }
 
 proptest! {
@@ -328,9 +328,9 @@ fn a_heartbeat_that_was_given_up_leaves_no_stale_report_behind() {
     let mut state = HeartbeatState::new(store, 70);
     // Returns the ticket, and the number of reported ranges.
     let build = |state: &mut HeartbeatState, lagging: &[u64]| {
-        let mut vitals = cluster.vitals(store);
-        vitals.led[0].lagging = lagging.to_vec();
-        let (ticket, heartbeat) = state.build(0, vitals);
+        let mut store_report = cluster.store_report(store);
+        store_report.led[0].lagging = lagging.to_vec();
+        let (ticket, heartbeat) = state.build(0, store_report);
         (ticket, heartbeat.ranges.len())
     };
     let answer = |state: &mut HeartbeatState, ticket| {

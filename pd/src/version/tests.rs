@@ -2,7 +2,7 @@
 //! and be removed. The invariants of version.rs are checked after each step.
 
 use super::*;
-use crate::client::{HeartbeatState, Vitals};
+use crate::client::{HeartbeatState, StoreReport};
 use crate::state::tests::{set_state, store, Range1};
 use crate::state::StoreState;
 use proptest::prelude::*;
@@ -173,7 +173,7 @@ impl Cluster {
         let (id, sealed) = (self.nodes[node].id, self.nodes[node].sealed);
         let process = self.nodes[node].process.as_mut().expect("it runs");
         let leads = node == self.leader;
-        let vitals = Vitals {
+        let store_report = StoreReport {
             led: leads
                 .then(|| all_keys(self.term, id, &[id]))
                 .into_iter()
@@ -182,9 +182,9 @@ impl Cluster {
                 supports: program,
                 sealed,
             },
-            ..Vitals::default()
+            ..StoreReport::default()
         };
-        let (ticket, heartbeat) = process.heartbeats.build(now_ms, vitals);
+        let (ticket, heartbeat) = process.heartbeats.build(now_ms, store_report);
         let Some(reply) = self.answer(&heartbeat).filter(|_| !lost) else {
             return;
         };

@@ -9,7 +9,7 @@ use rangekv_node::identity::book::AddressBook;
 use rangekv_node::placement::heartbeat::HeartbeatTrigger;
 use rangekv_node::trace::Span;
 use rangekv_node::world::{Machine, World};
-use rangekv_pd::client::Vitals;
+use rangekv_pd::client::StoreReport;
 use rangekv_pd::pace::Pacer;
 use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId};
@@ -80,17 +80,17 @@ impl Machine for SimMachine {
             .answered(now_us, store, took.as_micros() as u64);
     }
 
-    fn vitals(&self, is_slow: bool) -> Vitals {
+    fn store_report(&self, is_slow: bool) -> StoreReport {
         let gauges = &mut *self.gauges.lock();
         let (pacer, now_us) = (&mut gauges.pacer, self.world.now().mono_ns / 1_000);
         if is_slow && now_us >= pacer.last_sync_us() + SEC / 1_000 {
             pacer.synced(now_us, self.world.disk_time() / 1_000);
         }
-        Vitals {
+        StoreReport {
             disk_used_bytes: 1 << 30,
             disk_free_bytes: gauges.disk_free_bytes.unwrap_or(1 << 40),
             pace: pacer.pace(now_us),
-            ..Vitals::default()
+            ..StoreReport::default()
         }
     }
 

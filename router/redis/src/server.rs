@@ -12,7 +12,7 @@
 
 mod backlog;
 mod connection;
-mod farewell;
+mod lingering_close;
 mod inbox;
 mod thread;
 mod unauthenticated;

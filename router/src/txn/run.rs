@@ -381,7 +381,7 @@ impl TxnRun {
         let mut units = asks.iter().flat_map(|ask| &ask.units);
         let why =
             "a key whose name has 1 MiB or more can't be used together with keys of other ranges";
-        (units.any(|(unit, _)| unit.len() > UNIT_BYTES_MAX) && self.work.farewell().is_none())
+        (units.any(|(unit, _)| unit.len() > UNIT_BYTES_MAX) && self.work.cancellation().is_none())
             .then(|| DoorError::Invalid(why.into()))
     }
 
@@ -691,20 +691,20 @@ impl TxnRun {
 
     /// Late responses no longer count.
     fn forget_calls(&mut self, io: Io<'_>) {
-        self.say_farewell(io);
+        self.send_cancellations(io);
         self.round.forget();
     }
 
     /// Tells the leaders of unanswered optimistic reads that their answers are not needed.
-    fn say_farewell(&self, io: Io<'_>) {
+    fn send_cancellations(&self, io: Io<'_>) {
         let is_optimistic = matches!(self.stage, Stage::ReadingOptimistically);
-        let farewell = if is_optimistic {
-            self.work.farewell()
+        let cancellation = if is_optimistic {
+            self.work.cancellation()
         } else {
             None
         };
         for call in &self.round.calls {
-            let Some(command) = farewell.clone().filter(|_| call.is_open) else {
+            let Some(command) = cancellation.clone().filter(|_| call.is_open) else {
                 continue;
             };
             let body = Body::Command {

@@ -188,7 +188,7 @@ pub trait Work: Any + Send {
     }
 
     /// Tells a leader that the answer to an optimistic read is no longer needed; `None` if it need not know.
-    fn farewell(&self) -> Option<Bytes> {
+    fn cancellation(&self) -> Option<Bytes> {
         None
     }
 

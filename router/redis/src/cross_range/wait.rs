@@ -89,7 +89,7 @@ impl Work for Wait {
         !is_nothing(reply)
     }
 
-    fn farewell(&self) -> Option<Bytes> {
+    fn cancellation(&self) -> Option<Bytes> {
         Some(await_command(&self.name, 0, std::iter::empty()))
     }
 }

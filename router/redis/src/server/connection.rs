@@ -71,7 +71,7 @@ pub(super) struct Connection {
     unauthenticated: Option<Unauthenticated>,
     /// Until when the client may read the error that ends the connection; `None` = the connection
     /// goes on.
-    pub(super) farewell_until_ms: Option<u64>,
+    pub(super) linger_until_ms: Option<u64>,
     /// Whether the connection is in its thread's queue.
     pub(super) queued: bool,
     /// When the thread's timer for the connection goes off: never later than needed, sometimes
@@ -147,7 +147,7 @@ impl Connection {
             replies_bytes: 0,
             tidy_at_ms: None,
             reads_end_ms: None,
-            farewell_until_ms: None,
+            linger_until_ms: None,
             queued: false,
             timer_at_ms: None,
         })
@@ -254,11 +254,11 @@ impl Connection {
         let replies = self.session.replies().capacity();
         self.client.capacities(self.buffer.capacity(), replies);
         if self.session.is_finished() && self.session.replies().is_empty() {
-            // Its timer would stay due throughout the farewell.
+            // Its timer would stay due throughout the lingering close.
             self.backlog = Backlog::default();
             return if self.session.is_refused() && self.unauthenticated.is_none() && !self.is_broken
             {
-                self.bid_farewell(scratch, now_ms)
+                self.close_lingering(scratch, now_ms)
             } else {
                 Ok(Next::Close)
             };
@@ -289,7 +289,7 @@ impl Connection {
         let timers = [
             self.session.next_timer(),
             self.backlog_ends_ms(),
-            self.farewell_until_ms,
+            self.linger_until_ms,
             self.tidy_at_ms,
             self.reads_end_ms,
             self.unauthenticated

@@ -227,7 +227,7 @@ impl TxnRun {
 
     /// Some stores have not answered in time.
     pub(super) fn silent(&mut self, io: Io<'_>) -> Flow {
-        self.say_farewell(io);
+        self.send_cancellations(io);
         let mut flow = Flow::Wait;
         for (_, place) in self.round.close_all() {
             let error = RequestError::Unavailable("no answer in time".into());

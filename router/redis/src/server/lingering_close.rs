@@ -16,8 +16,8 @@ const READS_MAX: u32 = 16;
 
 impl Connection {
     /// Called when all replies are written. The last reply was the error.
-    pub(super) fn bid_farewell(&mut self, scratch: &mut [u8], now_ms: u64) -> io::Result<Next> {
-        let until_ms = match self.farewell_until_ms {
+    pub(super) fn close_lingering(&mut self, scratch: &mut [u8], now_ms: u64) -> io::Result<Next> {
+        let until_ms = match self.linger_until_ms {
             Some(until_ms) => until_ms,
             None => {
                 match self.stream.shutdown(Shutdown::Write) {
@@ -27,7 +27,7 @@ impl Connection {
                     result => result?,
                 }
                 self.buffer.clear();
-                *self.farewell_until_ms.insert(now_ms + TIME_MAX_MS)
+                *self.linger_until_ms.insert(now_ms + TIME_MAX_MS)
             }
         };
         if now_ms >= until_ms {

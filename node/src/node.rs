@@ -10,7 +10,7 @@ use crate::eviction::{self, Eviction};
 use crate::health::monitor::OwnHealth;
 use crate::identity::book::AddressBook;
 use crate::identity::membership::Membership;
-use crate::identity::{bootstrap, join, reunion, Contacts, DataDirError, Identity};
+use crate::identity::{bootstrap, join, rejoin, Contacts, DataDirError, Identity};
 use crate::jobs::{self, Jobs};
 use crate::metadata::Metadata;
 use crate::placement::heartbeat::{self, HeartbeatTrigger, Heartbeats};
@@ -185,7 +185,7 @@ impl Node {
             Box::pin(join::keep_registered(self.clone())),
             Box::pin(heartbeat::run(self.clone())),
             forever(heartbeat::measure_round_trips(self.clone())),
-            forever(reunion::run(self.clone(), contacts)),
+            forever(rejoin::run(self.clone(), contacts)),
             Box::pin(bootstrap::offer_memberships(self.clone())),
         ]
     }

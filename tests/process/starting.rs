@@ -255,7 +255,7 @@ fn a_store_that_has_kept_only_its_identity_is_refused() {
 /// As after a restart of cloud machines. No majority remains at the old addresses, so the nodes
 /// can't learn the new ones through the cluster.
 #[test]
-fn a_cluster_reunites_when_its_addresses_change() {
+fn stores_rejoin_when_all_addresses_change() {
     let mut cluster = Cluster::serving(3);
     let mut ledger = crate::ledger::Ledger::default();
     let mut write = |cluster: &Cluster, what: &str| {
@@ -301,7 +301,7 @@ fn a_cluster_reunites_when_its_addresses_change() {
 
 /// As above, with placement nodes: the stores hold no replica of range 1, in which all addresses are.
 #[test]
-fn placement_nodes_and_stores_reunite_when_their_addresses_change() {
+fn placement_nodes_and_stores_rejoin_when_their_addresses_change() {
     let mut cluster = Cluster::new(5);
     let point = |cluster: &mut Cluster| {
         let (placement, stores) = cluster.nodes.split_at_mut(3);

@@ -19,7 +19,7 @@ use rangekv_net::tls::Role;
 use rangekv_net::SentCall;
 use rangekv_node::client::Target;
 use rangekv_node::identity::join;
-use rangekv_node::identity::reunion;
+use rangekv_node::identity::rejoin;
 use rangekv_node::operator::commands;
 use rangekv_node::operator::wire::LEADER_HINT;
 use rangekv_proto::frame::get_call;
@@ -196,7 +196,7 @@ impl Internal for Service {
                     caller.require_store(&claimed.name, "Identify")?;
                     check_id(&caller, running, StoreId(claimed.store))?;
                 }
-                reunion::answer(membership, &running.book, claimed.as_ref())
+                rejoin::answer(membership, &running.book, claimed.as_ref())
             }
             None => membership.describe(),
         };

@@ -2,7 +2,7 @@
 //!
 //! [`data_dir`] keeps a store's identity on disk, with [`book`] (the other stores' addresses); both write
 //! their small files through [`durable`]. An empty store gets its [`membership`] from the founder of a new
-//! cluster ([`bootstrap`], [`peers`]) or from a running one ([`join`]). [`reunion`] finds the others again
+//! cluster ([`bootstrap`], [`peers`]) or from a running one ([`join`]). [`rejoin`] finds the others again
 //! after many have moved.
 
 pub mod book;
@@ -15,7 +15,7 @@ pub mod bootstrap;
 pub mod join;
 pub mod membership;
 pub mod peers;
-pub mod reunion;
+pub mod rejoin;
 
 pub use data_dir::{DataDir, DataDirError, Versions, FORMAT};
 pub use store::{wiped, Identity};

@@ -12,7 +12,7 @@ use prost::Message;
 use rand::Rng;
 use rangekv_model_redis::codec::decode_command;
 use rangekv_model_redis::internal::Internal;
-use rangekv_node::identity::{join, reunion};
+use rangekv_node::identity::{join, rejoin};
 use rangekv_node::operator::{self, commands};
 use rangekv_node::rpc::Rpc;
 use rangekv_node::world::World;
@@ -378,7 +378,7 @@ impl Cluster {
             let reply = match (rpc, node) {
                 (Store(Rpc::Identify(caller)), _) => {
                     Ok(
-                        reunion::answer(&membership, &membership.book, caller.as_ref())
+                        rejoin::answer(&membership, &membership.book, caller.as_ref())
                             .encode_to_vec(),
                     )
                 }

@@ -49,7 +49,7 @@ pub(super) const SINGLE_NAME: &str = "n1";
 const DRAIN_MAX: Duration = Duration::from_secs(4);
 
 /// The placement driver has this long to hear that the process stops.
-const NEWS_MAX: Duration = Duration::from_millis(500);
+const STOP_NOTICE_MAX: Duration = Duration::from_millis(500);
 
 /// A stuck worker has this long to go on before the process stops without it.
 const STUCK_END_MAX: Duration = Duration::from_secs(10);
@@ -253,7 +253,7 @@ async fn drain(node: &Running) {
     let standing = &node.heartbeats.standing;
     let is_known = || standing.stop_is_known.load(Ordering::Relaxed);
     while node.led().1 > 0 && began.elapsed() < DRAIN_MAX
-        || !is_known() && began.elapsed() < NEWS_MAX
+        || !is_known() && began.elapsed() < STOP_NOTICE_MAX
     {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

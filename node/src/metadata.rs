@@ -278,12 +278,12 @@ impl Metadata {
         let watchers = self.watchers.lock();
         let mut known = self.known();
         let is_newer = set.revision > known.set.revision;
-        let is_news = is_newer || confirms && !known.is_confirmed;
+        let is_update = is_newer || confirms && !known.is_confirmed;
         if is_newer {
             known.set = Arc::new(set);
         }
         known.is_confirmed |= confirms;
-        if is_news {
+        if is_update {
             for watcher in watchers.iter() {
                 watcher(&known.set, known.is_confirmed);
             }
@@ -292,7 +292,7 @@ impl Metadata {
         if self.is_kept.load(SeqCst) && !known.is_on_disk() {
             match durable::write(&*self.files, KIND, FORMAT, &hex(&known.set.encode_to_vec())) {
                 Ok(()) => self.known.send_modify(|it| it.written = Some(known.set)),
-                Err(error) if is_news => tracing::error!(%error, "the metadata can't be kept"),
+                Err(error) if is_update => tracing::error!(%error, "the metadata can't be kept"),
                 Err(error) => tracing::debug!(%error, "the metadata still can't be kept"),
             }
         }

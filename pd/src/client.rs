@@ -74,7 +74,7 @@ pub struct StoreReport {
 
 /// The contents of a reply.
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
-pub struct News {
+pub struct HeartbeatUpdate {
     /// Routes that may have changed, for the router's cache. They carry epochs and terms, so the cache can merge them
     /// whoever sent them.
     pub routes: Vec<Route>,
@@ -207,13 +207,13 @@ impl HeartbeatState {
                 .full_ms
                 .is_none_or(|last| now_ms.saturating_sub(last) >= FULL_MS)
             || reported.any(|id| !led.contains_key(id));
-        let news = |id: &u64, report: &RangeReport| {
+        let has_changed = |id: &u64, report: &RangeReport| {
             let known = self.acknowledged.get(id);
             self.unacknowledged.contains(id) || known.is_none_or(|known| differs(known, report))
         };
         let ranges: BTreeMap<u64, RangeReport> = led
             .into_iter()
-            .filter(|(id, report)| full || news(id, report))
+            .filter(|(id, report)| full || has_changed(id, report))
             .collect();
         self.unacknowledged.extend(ranges.keys());
         let wants_all = self.routes_wanted && now_ms >= self.all_routes_at_ms;
@@ -272,7 +272,7 @@ impl HeartbeatState {
         now_ms: u64,
         ticket: u64,
         reply: &HeartbeatReply,
-    ) -> Result<News, String> {
+    ) -> Result<HeartbeatUpdate, String> {
         let sent = self.sent.take_if(|sent| sent.ticket == ticket);
         if !reply.error.is_empty() {
             return Err(reply.error.clone());
@@ -291,7 +291,7 @@ impl HeartbeatState {
         let routes = routes.filter_map(|route| Route::try_from(route).ok());
         // Skip orders that this version doesn't know. The placement driver sends them again.
         let orders = reply.orders.iter().filter_map(|o| Order::try_from(o).ok());
-        Ok(News {
+        Ok(HeartbeatUpdate {
             routes: routes.collect(),
             orders: orders.filter(|o| self.is_current(o)).collect(),
             gone: reply.gone.clone(),

@@ -215,15 +215,15 @@ impl AmbiguousResult {
         })
     }
 
-    /// Takes in an answer. `news`: the routes have learned something from it.
-    pub fn hear(&mut self, answer: &Response, news: bool, policy: &Policy, now_ms: u64) -> Finding {
+    /// Takes in an answer. `routes_changed`: the routes have learned something from it.
+    pub fn hear(&mut self, answer: &Response, routes_changed: bool, policy: &Policy, now_ms: u64) -> Finding {
         let again = Finding::AskAt(now_ms + policy.backoff_ms(self.tries));
         let fate = match answer {
             Ok(fate) => Fate::decode(fate.clone()),
             // The range was absorbed by another one, and its log is gone.
             Err(RequestError::EpochNotMatch { .. }) => return self.give_up("its range was merged"),
             Err(RequestError::RangeNotFound { .. }) => return self.no_help(again),
-            Err(RequestError::NotLeader { .. }) if news => return Finding::AskAt(now_ms),
+            Err(RequestError::NotLeader { .. }) if routes_changed => return Finding::AskAt(now_ms),
             Err(_) => return again,
         };
         match fate {

@@ -179,11 +179,11 @@ impl Routes {
             | RequestError::Unavailable(_)
             | RequestError::OutcomeUnknown(_) => self.suspect(asked),
             RequestError::EpochNotMatch { current } => {
-                let mut news = false;
+                let mut routes_changed = false;
                 for descriptor in current {
-                    news |= self.apply(descriptor.clone(), None);
+                    routes_changed |= self.apply(descriptor.clone(), None);
                 }
-                news
+                routes_changed
             }
             RequestError::Busy { .. } | RequestError::Invalid(_) | RequestError::AtWork => false,
         }

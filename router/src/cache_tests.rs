@@ -172,10 +172,10 @@ proptest! {
     /// In whatever order descriptors arrive, routes are disjoint, and no key's version goes back.
     #[test]
     fn routes_stay_disjoint_and_never_grow_older(
-        news in prop::collection::vec((1u64..6, 0u8..9, 1u8..9, 1u64..6, 1u64..4, 0u64..4), 0..40)
+        updates in prop::collection::vec((1u64..6, 0u8..9, 1u8..9, 1u64..6, 1u64..4, 0u64..4), 0..40)
     ) {
         let mut cache = Routes::default();
-        for (id, start, length, version, conf, term) in news {
+        for (id, start, length, version, conf, term) in updates {
             let before: Vec<_> = (0..20u8).map(|k| cache.lookup(&[k]).cloned()).collect();
             let mut descriptor = range(id, "", "", version, conf);
             descriptor.start = Bytes::from(vec![start]);

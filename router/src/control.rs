@@ -80,7 +80,7 @@ impl ControlCall {
             tries: self.tries,
             read_only: self.is_repeatable,
             asked: self.asked.unwrap_or(NOBODY),
-            news: self
+            routes_changed: self
                 .asked
                 .is_some_and(|asked| cache.on_error(&asked, error)),
         };

@@ -573,7 +573,7 @@ impl Dispatcher {
         if call.attempts.losses >= self.policy.losses_max {
             call.deadline_ms = now_ms;
         }
-        let news = self.shared.on_error(&asked, &error);
+        let routes_changed = self.shared.on_error(&asked, &error);
         self.shared.refresh(&mut self.routes);
         let (mut call, error) = self.begin_ambiguous_result(call, error, now_ms)?;
         // Another connection may have learned the new bounds first.
@@ -615,7 +615,7 @@ impl Dispatcher {
             },
             read_only: call.read_only,
             asked,
-            news: news || moved_on,
+            routes_changed: routes_changed || moved_on,
         };
         match self
             .policy

@@ -112,7 +112,7 @@ pub struct Attempt {
     /// Where the request was sent.
     pub asked: SentTo,
     /// Whether the route cache learned something from the error.
-    pub news: bool,
+    pub routes_changed: bool,
 }
 
 /// What to do next.
@@ -218,7 +218,7 @@ impl Policy {
                 }
             }
             RequestError::EpochNotMatch { .. } => {
-                if attempt.news && may_skip_wait {
+                if attempt.routes_changed && may_skip_wait {
                     self.at(now, Ask::Route, error, attempt)
                 } else {
                     back_off()

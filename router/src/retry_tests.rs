@@ -2,7 +2,7 @@
 //!
 //! Each line is `<r|w> <tries> <now> <error> -> <action>`. `9/0` is the ninth try, with a wait before it; a bare number
 //! means that no try had a wait. The request went to store 1 in term 5, and its deadline is 5000. Errors:
-//! `leader=<store>@<term>`, `leader=?`, `epoch+` (news), `epoch=` (no news), `notfound`, `unavailable`, `unknown`,
+//! `leader=<store>@<term>`, `leader=?`, `epoch+` (the routes change), `epoch=` (they don't), `notfound`, `unavailable`, `unknown`,
 //! `busy=<ms>`, `invalid`.
 
 use super::*;
@@ -92,7 +92,7 @@ fn each_error_has_its_remedy() {
         let words: Vec<&str> = given.split_whitespace().collect();
         let (tries, at_once) = words[1].split_once('/').unwrap_or((words[1], ""));
         let tries: u32 = tries.parse().unwrap();
-        let (error, news) = error(words[3]);
+        let (error, routes_changed) = error(words[3]);
         let attempt = Attempt {
             now_ms: words[2].parse().unwrap(),
             deadline_ms: 5000,
@@ -104,7 +104,7 @@ fn each_error_has_its_remedy() {
                 store: StoreId(1),
                 term: 5,
             },
-            news,
+            routes_changed,
         };
         let action = match Policy::default().next(
             &error,

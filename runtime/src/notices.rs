@@ -76,7 +76,7 @@ pub fn start(hub: &Arc<Hub>, stores: Arc<dyn Stores>, shared: &StoreShared) -> i
     let answers = Arc::new(Answers(send.clone()));
     let forwarder = EventForwarder::new(hub.clone(), stores, answers);
     let from_worker = Arc::new(FromWorker(send, load.clone()));
-    let notices = Notices::new(hub.news.subscriptions(), from_worker);
+    let notices = Notices::new(hub.peer_subscriptions.subscriptions(), from_worker);
     if shared.notices.set(notices).is_err() {
         return Err(io::Error::other("the worker has somebody to tell already"));
     }

@@ -310,13 +310,13 @@ fn publish(stores: &Arc<NodeStores>, node: &Node) -> anyhow::Result<(Arc<Hub>, I
     let follower = hub.clone();
     node.metadata.watch(Box::new(move |set, _| {
         let values = Values::new(&set.records);
-        follower.news.set_classes(events(&values));
+        follower.peer_subscriptions.set_classes(events(&values));
         busy::set_threshold(values.number(&BUSY_AFTER) as u64);
     }));
     let pubsub = Inbound::start(hub.clone(), node.metadata.clone(), node.eviction.clone())
         .context("the Pub/Sub thread")?;
     // The clock may have gone back since the last start. Then others take this process for another one a little later.
-    hub.news.introduce(stores.me, clock::wall_ms());
+    hub.peer_subscriptions.introduce(stores.me, clock::wall_ms());
     notices::start(&hub, stores.clone(), &stores.shared).context("the thread for notices")?;
     Ok((hub, pubsub))
 }

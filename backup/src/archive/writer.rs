@@ -320,7 +320,7 @@ impl Writer {
         self.open.timeline += 1;
     }
 
-    /// Notes that an object can't be read. Returns whether that is news.
+    /// Notes that an object can't be read. Returns whether that was not known before.
     pub fn note_damage(&mut self, number: u64) -> bool {
         let place = self.open.damaged.binary_search(&number);
         place

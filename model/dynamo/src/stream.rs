@@ -258,8 +258,8 @@ pub(super) fn seal(
 ) -> Result<Reply, Stop> {
     let before = sealed_ms(context, shard, txn)?;
     let open = shard.key(position_at(before)).slice(..TIME_END);
-    let has_news = &open[..] < context.start || txn.first_key(&open, &shard.seal()).is_some();
-    let after = match (closes, has_news) {
+    let has_updates = &open[..] < context.start || txn.first_key(&open, &shard.seal()).is_some();
+    let after = match (closes, has_updates) {
         (true, _) => CLOSED_MS,
         (_, true) => CLOSED_MS.min(before.max(context.latest_ms) + 1),
         _ => before,

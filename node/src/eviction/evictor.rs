@@ -4,7 +4,7 @@ use super::counts::Count;
 use super::histogram::{share, Histogram};
 use super::usage::Pool;
 use super::victims::{Search, Victim};
-use super::{LOOK_EVERY, NEWS_DIVISOR, REPORT_EVERY_MS};
+use super::{LOOK_EVERY, URGENT_DIVISOR, REPORT_EVERY_MS};
 use crate::{sweep, Node};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
@@ -40,7 +40,7 @@ pub(super) async fn run(node: &Arc<Node>, pool: Pool) {
             .usage
             .bytes(pool)
             .saturating_sub(pool.limit_bytes);
-        let is_urgent = excess > pool.limit_bytes / NEWS_DIVISOR && !eviction.is_full(pool);
+        let is_urgent = excess > pool.limit_bytes / URGENT_DIVISOR && !eviction.is_full(pool);
         let is_due =
             excess > 0 && world.since(evicted_at) >= Duration::from_millis(REPORT_EVERY_MS);
         if (is_urgent || is_due) && eviction.is_up_to_date(node) {
@@ -68,7 +68,7 @@ async fn evict(node: &Arc<Node>, pool: Pool) {
         )
     };
     // What the other stores are evicting now is not reported yet.
-    let excess = excess.min(excess / 2 + pool.limit_bytes / NEWS_DIVISOR + 1);
+    let excess = excess.min(excess / 2 + pool.limit_bytes / URGENT_DIVISOR + 1);
     let closed = node.backups.closed.redis();
     let (cutoff, mut hands) = (all.cutoff(excess), Vec::new());
     let may_evict = |db: &Database| pool.has(db.number) && !closed.contains(*db);

@@ -40,9 +40,9 @@ use usage::{Limits, Pool, Usage};
 /// The time between two looks at the counts.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// A store reports, and evicts, this often. It does so at once for one part in [`NEWS_DIVISOR`] of a bound.
+/// A store reports, and evicts, this often. It does so at once for one part in [`URGENT_DIVISOR`] of a bound.
 const REPORT_EVERY_MS: u64 = 200;
-const NEWS_DIVISOR: u64 = 100;
+const URGENT_DIVISOR: u64 = 100;
 
 /// Eviction is behind if a pool has been a fifth above its bound for so long.
 const BEHIND_AFTER_MS: u64 = 300_000;
@@ -304,12 +304,12 @@ impl Eviction {
             let then = changes.entry(db).or_default();
             *then = now.abs_diff(*then);
         }
-        let is_news = |pool: &Pool| {
+        let has_urgent_change = |pool: &Pool| {
             let changes = changes.iter().filter(|it| pool.has(*it.0)).map(|it| it.1);
-            changes.sum::<u64>() > pool.limit_bytes / NEWS_DIVISOR
+            changes.sum::<u64>() > pool.limit_bytes / URGENT_DIVISOR
         };
         now_ms >= then_ms + REPORT_EVERY_MS
-            || state.limits.pools.iter().any(is_news)
+            || state.limits.pools.iter().any(has_urgent_change)
             || self.statistics.has_many_unreported()
     }
 }

@@ -183,14 +183,14 @@ impl AddressBook {
     }
 
     /// Takes over what is newer, keeps it on disk; returns whether anything changed.
-    /// News of an earlier start are ignored. Empty addresses never replace known ones.
+    /// Updates from an earlier start are ignored. Empty addresses never replace known ones.
     pub fn update(
         &self,
-        news: impl IntoIterator<Item = (StoreId, StoreEntry)>,
+        updates: impl IntoIterator<Item = (StoreId, StoreEntry)>,
     ) -> Result<bool, DurableError> {
         let (_writing, mut entries) = (self.writing.lock(), self.entries.write());
         let mut changed = false;
-        for (id, new) in news {
+        for (id, new) in updates {
             let entry = entries.entry(id.0).or_default();
             if new.starts != 0 && new.starts < entry.starts {
                 continue;
@@ -305,13 +305,13 @@ mod tests {
             grpc: "a:50051".into(),
             ..StoreEntry::default()
         };
-        let news = |id| (StoreId(id), unknown.clone());
-        book.update((1..=4).map(news)).unwrap();
+        let update_of = |id| (StoreId(id), unknown.clone());
+        book.update((1..=4).map(update_of)).unwrap();
         book.give_up(|id| id.0 > 2).unwrap();
         assert_eq!(counted(), 4);
         book.give_up(|id| id.0 > 3).unwrap();
         assert_eq!(counted(), 3);
-        book.update([news(4)]).unwrap();
+        book.update([update_of(4)]).unwrap();
         assert_eq!(counted(), 4);
     }
 
@@ -320,7 +320,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = crate::identity::DataDir::open(dir.path()).unwrap().files;
         let book = AddressBook::open(files.clone()).unwrap();
-        let news = [(
+        let updates = [(
             StoreId(2),
             StoreEntry {
                 starts: 1,
@@ -328,9 +328,9 @@ mod tests {
             },
         )];
         std::fs::create_dir(dir.path().join("STORES.tmp")).unwrap();
-        book.update(news.clone()).unwrap_err();
+        book.update(updates.clone()).unwrap_err();
         std::fs::remove_dir(dir.path().join("STORES.tmp")).unwrap();
-        book.update(news).unwrap();
+        book.update(updates).unwrap();
         assert_eq!(AddressBook::open(files).unwrap().all(), book.all());
     }
 

@@ -210,8 +210,8 @@ impl DataDir {
         self.versions
     }
 
-    /// Keeps what was heard of the cluster's version, as far as it is news, and seals the directory for
-    /// `sealed`, and for the cluster's version in any case. Returns whether there was news.
+    /// Keeps what was heard of the cluster's version, as far as it is new, and seals the directory for
+    /// `sealed`, and for the cluster's version in any case. Returns whether anything was new.
     pub fn learn_versions(&mut self, heard: Versions) -> Result<bool, DataDirError> {
         let cluster = heard.cluster.max(self.versions.cluster);
         let sealed = heard.sealed.max(self.versions.sealed).max(cluster);
@@ -415,7 +415,7 @@ mod tests {
             .unwrap();
         assert!(
             !dir.learn_versions(versions(current, current)).unwrap(),
-            "no news"
+            "nothing is new"
         );
         drop(dir);
 

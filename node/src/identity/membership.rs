@@ -309,7 +309,7 @@ impl Membership {
         self.data.lock().versions()
     }
 
-    /// Keeps what was heard of the cluster's version; whether it was news. Blocks on the disk if so.
+    /// Keeps what was heard of the cluster's version; whether it was new. Blocks on the disk if so.
     pub fn learn_versions(&self, heard: Versions) -> Result<bool, DataDirError> {
         self.data.lock().learn_versions(heard)
     }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
-use rangekv_pd::client::{Behind, HeartbeatState, News, StoreReport, GAP_MS};
+use rangekv_pd::client::{Behind, HeartbeatState, HeartbeatUpdate, StoreReport, GAP_MS};
 use rangekv_pd::operator::{Order, Step};
 use rangekv_pd::schedule::split_ranges::{is_burden, BURDEN_QPS_MIN};
 use rangekv_pd::state::StoreState;
@@ -286,12 +286,12 @@ impl Node {
                 return state.lock().failed(ticket);
             }
         };
-        let news = state.lock().reply(self.world.now_ms(), ticket, &reply);
-        match news {
-            Ok(news) => {
+        let update = state.lock().reply(self.world.now_ms(), ticket, &reply);
+        match update {
+            Ok(update) => {
                 standing.answered_ms.store(self.world.now_ms(), Relaxed);
                 standing.stop_is_known.fetch_or(stopping, Relaxed);
-                self.learn(news, &reply.stores);
+                self.learn(update, &reply.stores);
                 standing
                     .has_sentinel_clients
                     .fetch_or(reply.has_sentinel_clients, Relaxed);
@@ -312,10 +312,10 @@ impl Node {
         }
     }
 
-    fn learn(self: &Arc<Self>, news: News, stores: &[StoreRecord]) {
-        self.learn_progress(news.behind);
-        if !news.routes.is_empty() {
-            self.cache.apply_routes(news.routes);
+    fn learn(self: &Arc<Self>, update: HeartbeatUpdate, stores: &[StoreRecord]) {
+        self.learn_progress(update.behind);
+        if !update.routes.is_empty() {
+            self.cache.apply_routes(update.routes);
         }
         let learned = learn_stores(&self.book, stores);
         if let Err(e) = learned.and_then(|_| self.give_up_absent_founders(stores)) {
@@ -323,15 +323,15 @@ impl Node {
         }
         self.machine.connect_all();
         self.learn_versions(Versions {
-            cluster: news.cluster_version,
-            sealed: news.seal,
+            cluster: update.cluster_version,
+            sealed: update.seal,
         });
         self.follow_election_timeout();
         self.check_zone(stores);
-        news.orders
+        update.orders
             .into_iter()
             .for_each(|order| self.begin_order(order));
-        news.gone.iter().for_each(|gone| self.remove_replica(gone));
+        update.gone.iter().for_each(|gone| self.remove_replica(gone));
     }
 
     /// A founder that never registers has no record that could mark it as removed, so majorities of stores would count it for ever.

@@ -107,11 +107,11 @@ impl Cluster {
             if lost() {
                 continue;
             }
-            let news = self.stores[i].reply(self.now_ms, ticket, &reply).unwrap();
-            for route in news.routes {
+            let update = self.stores[i].reply(self.now_ms, ticket, &reply).unwrap();
+            for route in update.routes {
                 self.learned[i].merge(&route.range, route.leader);
             }
-            for order in news.orders {
+            for order in update.orders {
                 let Step::TransferLeader(to) = order.step else {
                     panic!("nothing else is to be done: {order:?}");
                 };

@@ -272,12 +272,12 @@ fn a_leader_that_stood_still_gives_nobody_up() {
     assert!(!leader.is_ready(&state));
     // A store that has reported in full need only be heard again: it assumes that its reports are
     // known.
-    let news = |store| Heartbeat {
+    let heartbeat_of = |store| Heartbeat {
         full: false,
         ..full(store, 6, &[])
     };
-    leader.heartbeat(60_100, 7, &news(2), &state);
-    leader.heartbeat(60_200, 7, &news(4), &state);
+    leader.heartbeat(60_100, 7, &heartbeat_of(2), &state);
+    leader.heartbeat(60_200, 7, &heartbeat_of(4), &state);
     assert!(leader.is_ready(&state));
     // Store 3 really is silent.
     for now_ms in (61_000..69_000).step_by(1_000) {

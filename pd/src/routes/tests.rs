@@ -105,7 +105,7 @@ fn both_parts_of_the_epoch_must_not_go_back() {
 }
 
 #[test]
-fn leader_and_descriptor_are_news_apart_from_each_other() {
+fn leader_and_descriptor_are_updated_apart_from_each_other() {
     let mut routes = ReportedRoutes::default();
     routes.merge(&range(2, "a", "", 3, 5), led(1, 7));
     // The replaced leader has applied a change that the new one has not.

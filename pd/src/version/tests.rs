@@ -190,12 +190,12 @@ impl Cluster {
         };
         let node = &mut self.nodes[node];
         let process = node.process.as_mut().expect("it runs");
-        let news = process.heartbeats.reply(now_ms, ticket, &reply);
-        let Ok(news) = news else {
+        let update = process.heartbeats.reply(now_ms, ticket, &reply);
+        let Ok(update) = update else {
             return;
         };
-        node.cluster = node.cluster.max(news.cluster_version);
-        node.sealed = node.sealed.max(news.seal).max(node.cluster);
+        node.cluster = node.cluster.max(update.cluster_version);
+        node.sealed = node.sealed.max(update.seal).max(node.cluster);
         assert!(node.sealed <= program, "it would lock itself out");
     }
 

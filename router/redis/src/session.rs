@@ -269,7 +269,7 @@ impl Session {
         if let Some(reply) = self.refusal_by_state(spec, args) {
             return self.answer_instead(context, reply);
         }
-        if self.door.pubsub.news.is_monitored() && spec.action != Action::Multi(Multi::Exec) {
+        if self.door.pubsub.peer_subscriptions.is_monitored() && spec.action != Action::Multi(Multi::Exec) {
             self.show(spec, args, context.db, stores);
         }
         self.audit(spec, args, None);
@@ -288,7 +288,7 @@ impl Session {
         if let Action::Multi(action) = spec.action {
             let taken = self.transaction_command(action, spec, args, context);
             let is_executed = action == Multi::Exec && !matches!(taken, Taken::Reply(_));
-            if is_executed && self.door.pubsub.news.is_monitored() {
+            if is_executed && self.door.pubsub.peer_subscriptions.is_monitored() {
                 self.show_transaction(args, context.db, stores);
             }
             match taken {

@@ -85,7 +85,7 @@ impl Node {
             let (hub, other) = (hubs[number].clone(), hubs[1 - number].clone());
             number += 1;
             let me = StoreId(number as u64);
-            hub.news.introduce(me, 1);
+            hub.peer_subscriptions.introduce(me, 1);
             let link = Arc::new(Link {
                 me,
                 other,
@@ -117,7 +117,7 @@ impl Node {
 
     /// This node's worker carries out a command.
     fn write(&self, line: &str) {
-        let subscriptions = self.world.door.pubsub.news.subscriptions();
+        let subscriptions = self.world.door.pubsub.peer_subscriptions.subscriptions();
         let subscriptions = subscriptions.load(Ordering::Relaxed);
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
         let context = Context {
@@ -327,7 +327,7 @@ fn monitors_see_the_commands_of_all_nodes() {
     // The sessions of a test know no other nodes, so these are the node's own commands.
     let mut other = common::session(&b.world.door, 9);
     std::mem::swap(&mut b.world.session, &mut other);
-    b.world.door.pubsub.news.introduce(StoreId(1), 1);
+    b.world.door.pubsub.peer_subscriptions.introduce(StoreId(1), 1);
     b.greet();
     b.ask("SET k \"");
     b.ask("AUTH secret");

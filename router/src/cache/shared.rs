@@ -56,11 +56,11 @@ impl SharedCache {
     /// Takes in routes, from the placement driver or the local store.
     pub fn apply_routes(&self, routes: impl IntoIterator<Item = Route>) -> bool {
         self.update(|cache| {
-            let mut news = false;
+            let mut routes_changed = false;
             for Route { range, leader } in routes {
-                news |= cache.apply(range, leader);
+                routes_changed |= cache.apply(range, leader);
             }
-            news
+            routes_changed
         })
     }
 
@@ -77,14 +77,14 @@ impl SharedCache {
     fn update(&self, change: impl FnOnce(&mut Routes) -> bool) -> bool {
         let mut current = self.current.write();
         let mut next = Routes::clone(&current);
-        let news = change(&mut next);
-        if news {
+        let routes_changed = change(&mut next);
+        if routes_changed {
             if cfg!(debug_assertions) {
                 next.check_invariants();
             }
             *current = Arc::new(next);
             self.generation.fetch_add(1, Ordering::Relaxed);
         }
-        news
+        routes_changed
     }
 }

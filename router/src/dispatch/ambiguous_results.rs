@@ -101,12 +101,12 @@ impl Dispatcher {
             .ambiguous_result
             .as_mut()
             .expect("its outcome is unknown");
-        let news = match (answer, ambiguous_result.asked()) {
+        let routes_changed = match (answer, ambiguous_result.asked()) {
             (Err(error), Some(asked)) => self.shared.on_error(&asked, error),
             _ => false,
         };
         self.shared.refresh(&mut self.routes);
-        match ambiguous_result.hear(answer, news, &self.policy, now_ms) {
+        match ambiguous_result.hear(answer, routes_changed, &self.policy, now_ms) {
             Finding::Done(reply) => self.end_ambiguous_result(call, Ok(reply)),
             Finding::ReplyLost(why) => {
                 self.end_ambiguous_result(call, Err(DoorError::ReplyLost(why)))

@@ -610,8 +610,8 @@ impl Turn<'_> {
 
     /// Sends a `Commit` to the prepared participants of a group that still misses votes, if they have not heard of all the others.
     fn announce_votes(&mut self, id: AttemptId) {
-        let has_news = |it: &&mut Ending| it.stage == Stage::Asking && it.votes(id) != it.announced;
-        let Some(ending) = self.inner.endings.get_mut(&id).filter(has_news) else {
+        let has_new_votes = |it: &&mut Ending| it.stage == Stage::Asking && it.votes(id) != it.announced;
+        let Some(ending) = self.inner.endings.get_mut(&id).filter(has_new_votes) else {
             return;
         };
         ending.announced = ending.votes(id);
@@ -766,7 +766,7 @@ impl Turn<'_> {
         if *error == RequestError::AtWork {
             when_ms = self.now_ms + policy.at_work_ms;
         } else if let Some(asked) = pending.asked.take() {
-            let news = self.lock_resolver.cache.on_error(&asked, error);
+            let routes_changed = self.lock_resolver.cache.on_error(&asked, error);
             self.lock_resolver.cache.refresh(&mut self.inner.routes);
             let attempt = Attempt {
                 now_ms: self.now_ms,
@@ -774,7 +774,7 @@ impl Turn<'_> {
                 tries: 1,
                 read_only: true,
                 asked,
-                news,
+                routes_changed,
             };
             if let Action::RetryAt { when_ms: at_ms, .. } =
                 policy.next(error, &attempt, &mut pending.at_once)
@@ -786,7 +786,7 @@ impl Turn<'_> {
             if matches!(
                 error,
                 RequestError::RangeNotFound { .. } | RequestError::EpochNotMatch { .. }
-            ) && !news
+            ) && !routes_changed
             {
                 let ending = &self.inner.endings[&pending.id];
                 let anchor = &ending.participants[pending.participant].address.anchor;
@@ -822,14 +822,14 @@ impl Turn<'_> {
         let kind = state.kind();
         ending.participants[participant].known = Some(kind);
         ending.participants[participant].replies = state.replies.map(|replies| replies.replies);
-        let mut news: Vec<ParticipantAddress> = Vec::new();
+        let mut learned: Vec<ParticipantAddress> = Vec::new();
         if !ending.is_complete {
             ending.is_complete = !state.participants.is_empty();
-            news.extend(state.participants);
-            news.extend(state.head);
+            learned.extend(state.participants);
+            learned.extend(state.head);
         }
         let mut requests = Vec::new();
-        for address in news {
+        for address in learned {
             let anchor = &address.anchor;
             let known = |participant: &EndingParticipant| participant.address.anchor == anchor;
             if let Some(participant) = ending

@@ -139,7 +139,7 @@ enum Stage {
     Paused,
     /// Asks for the leaders of ranges.
     Seeking {
-        news: bool,
+        routes_changed: bool,
     },
     /// Reserves units range by range; the last element is being reserved. Then the commands follow.
     Reserving {
@@ -611,14 +611,14 @@ impl TxnRun {
     fn heard(&mut self, call: usize, response: Response, io: Io<'_>) -> Flow {
         let asked = self.round.calls[call].place.sent_to();
         match &mut self.stage {
-            Stage::Seeking { news } => {
+            Stage::Seeking { routes_changed } => {
                 if let Err(error) = response {
-                    *news |= self.shared.cache.on_error(&asked, &error);
+                    *routes_changed |= self.shared.cache.on_error(&asked, &error);
                     self.retries.why = Failure::Door(DoorError::Unavailable(error.to_string()));
                 }
-                let news = *news;
+                let routes_changed = *routes_changed;
                 match self.round.open {
-                    0 => Flow::Again(self.retries.pause(news)),
+                    0 => Flow::Again(self.retries.pause(routes_changed)),
                     _ => Flow::Wait,
                 }
             }

@@ -9,7 +9,7 @@
 //! Destruction has a fixed order (destroyed-in-order, I12): readers are cut off, the tombstone is
 //! synced in the log, the state is deleted. Only a message destroys a replica: one from a member
 //! whose applied configuration lacks the replica, one meant for its successor on this store, or the
-//! news that its range was merged and this store need not absorb it. Such messages are repeated, so
+//! notice that its range was merged and this store need not absorb it. Such messages are repeated, so
 //! one that comes too early is dropped.
 
 use super::quiesce::ASK_EVERY_LOOKS;

@@ -335,7 +335,7 @@ impl Worker {
         }
     }
 
-    /// Handles the news that a range was merged into `target`. If this store's replica was a member, this store's
+    /// Handles the notice that a range was merged into `target`. If this store's replica was a member, this store's
     /// replica of `target` still needs it, unless that one was removed.
     ///
     /// A member has the freeze of that merge in its log, since the merge waited for that. Only this message can tell

@@ -352,7 +352,7 @@ impl Client {
 
     /// Processes an answer about a write.
     fn on_answer(&mut self, now: Time, asked: SentTo, answer: &Response) -> Step {
-        let news = answer
+        let routes_changed = answer
             .as_ref()
             .is_err_and(|error| self.routes.on_error(&asked, error));
         let op = self
@@ -360,7 +360,7 @@ impl Client {
             .as_mut()
             .expect("an operation has an ambiguous result");
         let ambiguous_result = op.ambiguous_result.as_mut().expect("the client has asked");
-        match ambiguous_result.hear(answer, news, &self.policy, now / MS) {
+        match ambiguous_result.hear(answer, routes_changed, &self.policy, now / MS) {
             Finding::Done(reply) => {
                 op.ambiguous_result = None;
                 self.on_reply(&reply)
@@ -380,7 +380,7 @@ impl Client {
     }
 
     fn retry(&mut self, now: Time, asked: SentTo, error: &RequestError) -> Step {
-        let news = self.routes.on_error(&asked, error);
+        let routes_changed = self.routes.on_error(&asked, error);
         let op = self.busy.as_mut().expect("an operation was refused");
         op.attempt = None;
         if let (RequestError::OutcomeUnknown(why), Some((id, sent_at))) = (error, op.named) {
@@ -413,7 +413,7 @@ impl Client {
             tries: op.tries,
             read_only: op.read_only,
             asked,
-            news,
+            routes_changed,
         };
         match self.policy.next(error, &attempt, &mut op.at_once) {
             Action::RetryAt { when_ms, ask } => {

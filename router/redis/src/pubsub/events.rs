@@ -8,7 +8,7 @@
 //! answers its client, and each node that listens repeats it every second.
 //!
 //! Invariants:
-//! - While nobody listens and the setting is empty, [`subscriptions`](News::subscriptions) are 0, and stores do nothing for all this.
+//! - While nobody listens and the setting is empty, [`subscriptions`](PeerSubscriptions::subscriptions) are 0, and stores do nothing for all this.
 //! - A listener that may have missed a written key is told so by the answer to its next greeting, and then empties its
 //!   clients' caches (missed-means-flushed).
 
@@ -67,7 +67,7 @@ impl Greeting {
 
 /// What a node knows of the others' subscriptions.
 #[derive(Default)]
-pub struct News {
+pub struct PeerSubscriptions {
     subscriptions: Arc<AtomicU32>,
     is_monitored: AtomicBool,
     known: Mutex<Known>,
@@ -92,7 +92,7 @@ struct Listener {
     has_missed: bool,
 }
 
-impl News {
+impl PeerSubscriptions {
     /// What evaluations on this store have to [note](rangekv_model::eval::Txn::with_subscriptions), kept up to date.
     pub fn subscriptions(&self) -> Arc<AtomicU32> {
         self.subscriptions.clone()
@@ -209,7 +209,7 @@ impl Hub {
         } else {
             COMMANDS
         };
-        Ask::Greet(self.news.greeting(caches | commands))
+        Ask::Greet(self.peer_subscriptions.greeting(caches | commands))
     }
 }
 
@@ -251,7 +251,7 @@ impl EventForwarder {
         };
         let me = self.stores.local();
         let to = match listeners {
-            Some(what) => self.hub.news.listeners(what),
+            Some(what) => self.hub.peer_subscriptions.listeners(what),
             None => {
                 let mut all = self.stores.others();
                 all.push(me);
@@ -270,14 +270,14 @@ impl EventForwarder {
 
     /// Notices were dropped. All listeners will hear that they have missed something.
     pub fn dropped(&self) {
-        for store in self.hub.news.listeners(CACHES) {
-            self.hub.news.missed(store);
+        for store in self.hub.peer_subscriptions.listeners(CACHES) {
+            self.hub.peer_subscriptions.missed(store);
         }
     }
 
     /// Called every second: greets the others if there is something to say.
     pub fn tick(&self) {
-        self.hub.news.tick();
+        self.hub.peer_subscriptions.tick();
         let ask = self.hub.greeting();
         let Ask::Greet(greeting) = &ask else {
             return;
@@ -286,7 +286,7 @@ impl EventForwarder {
             return;
         }
         let me = self.stores.local();
-        if !self.hub.news.greeted(greeting) && greeting.listens & CACHES != 0 {
+        if !self.hub.peer_subscriptions.greeted(greeting) && greeting.listens & CACHES != 0 {
             self.hub.caches.forget_all();
         }
         for store in self.stores.others().into_iter().filter(|s| *s != me) {
@@ -300,14 +300,14 @@ impl EventForwarder {
         let store = StoreId(token & !GREETED);
         if token & GREETED == 0 {
             if response.is_err() {
-                self.hub.news.missed(store);
+                self.hub.peer_subscriptions.missed(store);
                 self.hub.unreached();
             }
             return;
         }
         let answer = response.as_ref().ok().and_then(Answer::decode);
         let has_heard_all = answer.map(|answer| answer == Answer::Count(1));
-        if self.hub.news.confirmed(store, has_heard_all) {
+        if self.hub.peer_subscriptions.confirmed(store, has_heard_all) {
             // missed-means-flushed
             self.hub.caches.forget_all();
         }
@@ -328,35 +328,35 @@ mod tests {
 
     #[test]
     fn the_subscription_mask_follows_the_setting_and_the_listeners() {
-        let news = News::default();
-        let subscriptions = news.subscriptions();
-        news.set_classes(Classes::parse(b"Kg").expect("classes"));
+        let peer_subscriptions = PeerSubscriptions::default();
+        let subscriptions = peer_subscriptions.subscriptions();
+        peer_subscriptions.set_classes(Classes::parse(b"Kg").expect("classes"));
         assert_eq!(subscriptions.load(Ordering::Relaxed), 4);
-        news.greeted(&greeting(2, CACHES));
+        peer_subscriptions.greeted(&greeting(2, CACHES));
         assert_eq!(subscriptions.load(Ordering::Relaxed), 4 | UNITS);
-        news.set_classes(Classes::parse(b"El").expect("classes"));
+        peer_subscriptions.set_classes(Classes::parse(b"El").expect("classes"));
         for _ in 0..=SILENT_MAX {
-            news.tick();
+            peer_subscriptions.tick();
         }
         assert_eq!(subscriptions.load(Ordering::Relaxed), 16);
     }
 
     #[test]
     fn whoever_has_missed_something_hears_of_it_once() {
-        let news = News::default();
+        let peer_subscriptions = PeerSubscriptions::default();
         let caches = greeting(2, CACHES);
-        assert!(!news.greeted(&caches), "nothing was sent before");
-        assert!(news.greeted(&caches));
-        news.missed(StoreId(2));
-        assert!(!news.greeted(&caches));
-        assert!(news.greeted(&caches));
-        assert!(!news.greeted(&Greeting { boot: 8, ..caches }));
+        assert!(!peer_subscriptions.greeted(&caches), "nothing was sent before");
+        assert!(peer_subscriptions.greeted(&caches));
+        peer_subscriptions.missed(StoreId(2));
+        assert!(!peer_subscriptions.greeted(&caches));
+        assert!(peer_subscriptions.greeted(&caches));
+        assert!(!peer_subscriptions.greeted(&Greeting { boot: 8, ..caches }));
         let more = greeting(2, CACHES | COMMANDS);
-        assert!(!news.greeted(&more) && news.is_monitored());
+        assert!(!peer_subscriptions.greeted(&more) && peer_subscriptions.is_monitored());
         // A node that can't be reached may have written.
-        assert!(!news.confirmed(StoreId(3), Some(true)));
-        assert!(news.confirmed(StoreId(3), None));
-        assert!(!news.confirmed(StoreId(3), None));
-        assert!(news.confirmed(StoreId(3), Some(false)));
+        assert!(!peer_subscriptions.confirmed(StoreId(3), Some(true)));
+        assert!(peer_subscriptions.confirmed(StoreId(3), None));
+        assert!(!peer_subscriptions.confirmed(StoreId(3), None));
+        assert!(peer_subscriptions.confirmed(StoreId(3), Some(false)));
     }
 }

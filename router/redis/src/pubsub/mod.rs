@@ -29,7 +29,7 @@ use crate::session::{Clients, HangUp};
 use bytes::Bytes;
 use caches::Caches;
 use confined::ConfinedConnections;
-use events::News;
+use events::PeerSubscriptions;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::memory::is_safe;
 use rangekv_model_redis::acl::Databases;
@@ -60,7 +60,7 @@ pub struct Hub {
     /// `CLIENT PAUSE` of the cluster's clients.
     pub(crate) pause: Pause,
     /// What nodes want to hear about keys and commands.
-    pub news: News,
+    pub peer_subscriptions: PeerSubscriptions,
     /// Keys that clients have in their caches.
     pub caches: Caches,
     /// Clients that see all commands, by id.
@@ -178,7 +178,7 @@ impl Hub {
 
     /// Leaves events of keys with the subscribers of this node.
     fn publish_events(&self, mut notes: Bytes) {
-        let classes = self.news.classes();
+        let classes = self.peer_subscriptions.classes();
         while let Some(Event {
             class,
             name,
@@ -295,7 +295,7 @@ impl Hub {
                 let leave = client.map(|it| it.leave_redirected(changes.clone()));
                 Answer::Count(leave.is_some().into())
             }
-            Ask::Greet(greeting) => Answer::Count(self.news.greeted(greeting).into()),
+            Ask::Greet(greeting) => Answer::Count(self.peer_subscriptions.greeted(greeting).into()),
             Ask::Events(notes) => {
                 drop(registry);
                 self.publish_events(notes.clone());

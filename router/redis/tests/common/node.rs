@@ -25,7 +25,7 @@ pub fn tell_users(door: &Door) {
 pub fn replicate(door: &Door) {
     USERS.with_borrow(|(records, _)| {
         let values = Values::new(records);
-        door.pubsub.news.set_classes(events(&values));
+        door.pubsub.peer_subscriptions.set_classes(events(&values));
         door.follow_databases(records);
         door.set_settings(values);
         door.set_users(Users::new(records, None, true));

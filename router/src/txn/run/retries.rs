@@ -92,8 +92,8 @@ impl Retries {
     }
 
     /// The pause before a try after an error. There is none if something new was learned, but not again and again.
-    pub fn pause(&mut self, news: bool) -> u64 {
-        if news && self.at_once < self.policy.immediate_max {
+    pub fn pause(&mut self, routes_changed: bool) -> u64 {
+        if routes_changed && self.at_once < self.policy.immediate_max {
             self.at_once += 1;
             return 0;
         }
@@ -137,12 +137,12 @@ impl Retries {
         Flow::Again(STUCK_PAUSE_MS)
     }
 
-    /// What follows a request that came back with an error. `news`: the routes have changed.
+    /// What follows a request that came back with an error. `routes_changed`: the routes have changed.
     pub fn after_error(
         &mut self,
         asked: SentTo,
         error: &RequestError,
-        news: bool,
+        routes_changed: bool,
         now_ms: u64,
     ) -> Flow {
         match self.backpressure.pause_ms(&self.policy, error, now_ms) {
@@ -163,7 +163,7 @@ impl Retries {
             tries,
             read_only: true,
             asked,
-            news,
+            routes_changed,
         };
         match self.policy.next(error, &attempt, &mut self.at_once) {
             Action::GiveUp(error) => Flow::End(Err(Failure::Door(error))),

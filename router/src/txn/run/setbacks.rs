@@ -36,12 +36,12 @@ impl TxnRun {
             }
         }
         let shared = self.shared.clone();
-        let news = shared.cache.apply_routes(io.stores.local_routes());
+        let routes_changed = shared.cache.apply_routes(io.stores.local_routes());
         self.retries.disturbed += 1;
-        if news || routes.is_empty() {
-            return Flow::Again(self.retries.pause(news));
+        if routes_changed || routes.is_empty() {
+            return Flow::Again(self.retries.pause(routes_changed));
         }
-        self.stage = Stage::Seeking { news: false };
+        self.stage = Stage::Seeking { routes_changed: false };
         self.timer_ms = (io.now_ms + shared.policy.read_try_ms).min(self.retries.deadline_ms);
         self.round.begin(routes.len(), &self.shared);
         for route in &routes {
@@ -160,12 +160,12 @@ impl TxnRun {
     /// A request came back with an error, and nothing of it was done.
     pub(super) fn failed(&mut self, asked: SentTo, error: RequestError, io: Io<'_>) -> Flow {
         count(&self.shared.metrics.disturbed);
-        let news = self.shared.cache.on_error(&asked, &error);
+        let routes_changed = self.shared.cache.on_error(&asked, &error);
         let is_lost = matches!(
             error,
             RequestError::RangeNotFound { .. } | RequestError::EpochNotMatch { .. }
         );
-        if is_lost && !news {
+        if is_lost && !routes_changed {
             let participant = self
                 .attempt
                 .participants
@@ -176,9 +176,9 @@ impl TxnRun {
                 .for_each(|participant| io.stores.want_route(&participant.anchor));
         }
         // Another connection may have learned it first.
-        let news =
-            news || is_lost && self.routes.generation != self.shared.cache.snapshot().generation;
-        self.retries.after_error(asked, &error, news, io.now_ms)
+        let routes_changed =
+            routes_changed || is_lost && self.routes.generation != self.shared.cache.snapshot().generation;
+        self.retries.after_error(asked, &error, routes_changed, io.now_ms)
     }
 
     /// The attempt has committed, or may have, and its replies are missing. A write ends with `error`. A read is tried again.

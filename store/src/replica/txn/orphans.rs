@@ -124,8 +124,8 @@ impl Replica {
         let mut orphans = Vec::new();
         for ((attempt, anchor), participant) in &mut lead.txns.participants {
             let door = door(*attempt, participant.since_ns);
-            let is_news = door == Door::Gone && !participant.told_gone;
-            if now_ns < participant.ask_ns && !is_news || participant.is_forgotten {
+            let is_newly_gone = door == Door::Gone && !participant.told_gone;
+            if now_ns < participant.ask_ns && !is_newly_gone || participant.is_forgotten {
                 continue;
             }
             let awaited = || {

@@ -265,9 +265,9 @@ fn until_heard(con: &mut Connection, channel: &str, receivers: usize) {
 fn published(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResult<()> {
     let mut listening = connect(&cluster.nodes[1], protocol);
     listening.set_read_timeout(Some(TIME_BUDGET))?;
-    let mut news = listening.as_pubsub();
-    news.subscribe(&["news", "weather"])?;
-    news.psubscribe("n?w*")?;
+    let mut subscriber = listening.as_pubsub();
+    subscriber.subscribe(&["news", "weather"])?;
+    subscriber.psubscribe("n?w*")?;
     let mut con = connect(&cluster.nodes[2], protocol);
     until_heard(&mut con, "news", 2);
     let mut publish = |channel: &str, payload: &[u8], receivers: usize| {
@@ -278,7 +278,7 @@ fn published(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResult<()> {
     publish("news", b"\x00one", 2);
     let mut heard = Vec::new();
     while heard.len() < 2 {
-        let message = news.get_message()?;
+        let message = subscriber.get_message()?;
         assert_eq!(message.get_channel_name(), "news");
         if message.get_payload_bytes() != PROBE.as_bytes() {
             assert_eq!(message.get_payload_bytes(), b"\x00one");
@@ -286,12 +286,12 @@ fn published(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResult<()> {
         }
     }
     assert_eq!(heard, [false, true]);
-    news.unsubscribe(&["news", "weather"])?;
+    subscriber.unsubscribe(&["news", "weather"])?;
     publish("weather", b"unheard", 0);
     publish("newer", b"two", 1);
-    assert_eq!(news.get_message()?.get_payload::<String>()?, "two");
+    assert_eq!(subscriber.get_message()?.get_payload::<String>()?, "two");
     // The connection can be used for other commands afterwards.
-    drop(news);
+    drop(subscriber);
     let () = listening.set("after", "wards")?;
     assert_eq!(listening.get::<_, String>("after")?, "wards");
     Ok(())

@@ -130,9 +130,9 @@ impl Stream {
     }
 
     fn delivered_once(&self) -> Result<(), String> {
-        let news = || self.gifts.iter().filter(|gift| !gift.claims);
+        let first_deliveries = || self.gifts.iter().filter(|gift| !gift.claims);
         let mut given: BTreeMap<Id, &Gift> = BTreeMap::new();
-        for gift in news() {
+        for gift in first_deliveries() {
             for (id, _) in &gift.entries {
                 if let Some(other) = given.insert(*id, gift) {
                     return Err(format!(
@@ -141,7 +141,7 @@ impl Stream {
                 }
             }
         }
-        let spans = news().filter_map(|gift| {
+        let spans = first_deliveries().filter_map(|gift| {
             let ids = gift.entries.iter().map(|(id, _)| *id);
             Some((gift.began, gift.ended, ids.clone().min()?, ids.max()?))
         });

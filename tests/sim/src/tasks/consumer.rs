@@ -74,7 +74,7 @@ impl Consumer {
         if stream["StreamStatus"] == "ENABLED" {
             self.first = self.first.min(notes.writes.borrow().len());
         }
-        let mut has_news = false;
+        let mut has_updates = false;
         for shard in stream["Shards"].as_array().expect("a list") {
             let has_ended = |id: &str| self.iterators.get(id).is_some_and(Json::is_null);
             let id = shard["ShardId"].as_str().expect("an id");
@@ -90,13 +90,13 @@ impl Consumer {
             let mut page = insist(door, "GetRecords", &request).await;
             for record in page["Records"].as_array().expect("a list") {
                 self.take(&record["dynamodb"]);
-                has_news = true;
+                has_updates = true;
             }
-            has_news |= page["NextShardIterator"].is_null();
+            has_updates |= page["NextShardIterator"].is_null();
             self.iterators
                 .insert(id.into(), page["NextShardIterator"].take());
         }
-        has_news
+        has_updates
     }
 
     fn take(&mut self, change: &Json) {

@@ -193,7 +193,7 @@ function drawLive() {
   const tone = lost || trouble ? "bad" : heard ? "good" : "wait";
   set(at("live"), "data-tone", tone);
   const clock = taken ? new Date(taken).toLocaleTimeString() : null;
-  say(at("live-text"), lost ? "connection lost; trying again" : trouble ? "no news" : heard ? `live · ${clock}` : "connecting …");
+  say(at("live-text"), lost ? "connection lost; trying again" : trouble ? "no updates" : heard ? `live · ${clock}` : "connecting …");
   set(at("main"), "data-stale", lost || Boolean(trouble));
   let banner = null;
   if (lost && clock) banner = ["bad", `This store does not answer. What stands below is from ${clock}.`];

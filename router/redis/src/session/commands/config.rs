@@ -142,7 +142,7 @@ impl Settings {
 }
 
 impl Door {
-    /// Replaces the settings. The [classes of events](crate::pubsub::events::News::set_classes) are left to the process,
+    /// Replaces the settings. The [classes of events](crate::pubsub::events::PeerSubscriptions::set_classes) are left to the process,
     /// which needs them also without a door.
     pub fn set_settings(&self, values: Values) {
         let keys_max = values.number(&settings::TRACKED_KEYS_MAX) as usize;

@@ -89,7 +89,7 @@ impl Session {
         let line = line(micros, selected.number, address, args);
         let ask = Ask::Command(line);
         let me = stores.local();
-        let mut listeners = self.door.pubsub.news.listeners(COMMANDS);
+        let mut listeners = self.door.pubsub.peer_subscriptions.listeners(COMMANDS);
         if listeners.contains(&me) {
             self.door.pubsub.answer(&ask);
         }

@@ -179,8 +179,8 @@ pub(super) fn origin(session: &Session, number: u64) -> Origin {
         unix_us: door.node.unix_micros(),
         seed: session.seed.wrapping_mul(number | 1),
         author: session.tracking.author().unwrap_or(0),
-        is_monitored: door.pubsub.news.is_monitored(),
-        reports_misses: door.pubsub.news.classes().has(Classes::MISS),
+        is_monitored: door.pubsub.peer_subscriptions.is_monitored(),
+        reports_misses: door.pubsub.peer_subscriptions.classes().has(Classes::MISS),
     }
 }
 

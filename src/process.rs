@@ -250,8 +250,8 @@ async fn drain(node: &Running) {
     let began = Instant::now();
     node.mailbox.push(Event::Drain);
     node.heartbeats.announce_stop();
-    let standing = &node.heartbeats.standing;
-    let is_known = || standing.stop_is_known.load(Ordering::Relaxed);
+    let membership_state = &node.heartbeats.membership_state;
+    let is_known = || membership_state.stop_is_known.load(Ordering::Relaxed);
     while node.led().1 > 0 && began.elapsed() < DRAIN_MAX
         || !is_known() && began.elapsed() < STOP_NOTICE_MAX
     {

@@ -57,14 +57,14 @@ impl Node {
 
     /// The placement driver's choice for the name at `index`, as it was last heard.
     fn chosen_gateway(&self, index: usize) -> StoreId {
-        let all = self.heartbeats.standing.gateways.lock();
+        let all = self.heartbeats.membership_state.gateways.lock();
         StoreId(index.checked_rem(all.len()).map_or(0, |it| all[it]))
     }
 
     /// For each master name, the store that this node's subscribers take for the master; 0 = it has none.
     pub(crate) fn announced_gateways(&self) -> Vec<u64> {
-        let is_heard = self.heartbeats.standing.has_subscribers.load(Relaxed);
-        let masters = self.heartbeats.standing.masters.lock();
+        let is_heard = self.heartbeats.membership_state.has_subscribers.load(Relaxed);
+        let masters = self.heartbeats.membership_state.masters.lock();
         Vec::from_iter(
             masters
                 .iter()
@@ -100,7 +100,7 @@ impl Node {
     /// Whether `store` carries out commands: it is reached, and is neither stuck nor about to stop.
     fn serves(&self, store: StoreId) -> bool {
         let is_leaving = if store == self.identity.store_id() {
-            self.heartbeats.standing.stopping.load(Relaxed) || self.machine.is_stuck()
+            self.heartbeats.membership_state.stopping.load(Relaxed) || self.machine.is_stuck()
         } else {
             self.presence(store) == Some(Presence::Leaving)
         };
@@ -109,9 +109,9 @@ impl Node {
 
     /// Each of `names`, and the store that its clients should use; empty = this node is cut off.
     pub fn gateways(&self, names: &[String]) -> Vec<(String, StoreId)> {
-        let standing = &self.heartbeats.standing;
-        let mut kept = standing.masters.lock().clone();
-        kept.retain(|it| standing.has_subscribers.load(Relaxed) && self.serves(it.1));
+        let membership_state = &self.heartbeats.membership_state;
+        let mut kept = membership_state.masters.lock().clone();
+        kept.retain(|it| membership_state.has_subscribers.load(Relaxed) && self.serves(it.1));
         let (all, is_cut_off) = (self.stores_for_clients(), self.is_cut_off());
         let reached = all.iter().filter(|it| !is_cut_off && self.reaches(**it));
         let reached = Vec::from_iter(reached.map(|it| (*it, self.is_usable(*it))));

@@ -25,8 +25,8 @@ const DRAINED_FOR: Duration = Duration::from_millis(2_500);
 
 /// What `node` tells a client that asks it as a sentinel.
 pub fn answer(node: &Node, names: &[String]) -> SentinelView {
-    let standing = &node.heartbeats.standing;
-    if !standing.has_sentinel_clients.swap(true, Relaxed) {
+    let membership_state = &node.heartbeats.membership_state;
+    if !membership_state.has_sentinel_clients.swap(true, Relaxed) {
         node.heartbeats.report_soon();
     }
     view(node, names)
@@ -39,7 +39,7 @@ fn view(node: &Node, names: &[String]) -> SentinelView {
     }
     let masters = node.gateways(names);
     // Subscribers also learn of a master by asking, and so before it is announced.
-    node.heartbeats.standing.masters.lock().clone_from(&masters);
+    node.heartbeats.membership_state.masters.lock().clone_from(&masters);
     SentinelView { cluster, masters }
 }
 
@@ -50,12 +50,12 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
     let (mut fit, mut has_closed) = (node.world.uptime(), false);
     let mut waits_kept_since = fit;
     loop {
-        let standing = &node.heartbeats.standing;
-        let is_used = standing.has_sentinel_clients.load(Relaxed);
+        let membership_state = &node.heartbeats.membership_state;
+        let is_used = membership_state.has_sentinel_clients.load(Relaxed);
         let names = door.master_names();
         let now = view(&node, &names);
         let is_heard = is_used && door.pubsub.has_switch_master_subscribers();
-        standing.has_subscribers.store(is_heard, Relaxed);
+        membership_state.has_subscribers.store(is_heard, Relaxed);
         announced.retain(|name, _| names.contains(name));
         for (index, name) in names.iter().enumerate() {
             let may =

@@ -128,8 +128,8 @@ pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
     let mut first_rounds = 0..FIRST_ROUNDS;
     loop {
         let is_indexing = has_had_files && first_rounds.next().is_some() || indexes.building() > 0;
-        let standing = &node.heartbeats.standing;
-        standing.is_indexing.store(is_indexing, Relaxed);
+        let membership_state = &node.heartbeats.membership_state;
+        membership_state.is_indexing.store(is_indexing, Relaxed);
         let searcher = Searcher::new(&node, Owner::patient(UserTag::default()));
         let indexed = indexed_databases(&node);
         indexes.follow_catalogs(&searcher, &indexed).await;

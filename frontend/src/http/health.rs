@@ -70,9 +70,9 @@ impl LocalStatus {
             disk_full: node.disk.trouble(),
             memory_short: node.stores.memory.trouble(),
             certificate_ended: findings.iter().any(|it| *it.kind == CERTIFICATE_ENDED),
-            registered: node.heartbeats.standing.registered.load(Ordering::Relaxed),
-            catching_up: (!node.heartbeats.standing.caught_up.load(Ordering::Relaxed))
-                .then(|| *node.heartbeats.standing.behind.lock()),
+            registered: node.heartbeats.membership_state.registered.load(Ordering::Relaxed),
+            catching_up: (!node.heartbeats.membership_state.caught_up.load(Ordering::Relaxed))
+                .then(|| *node.heartbeats.membership_state.behind.lock()),
             ranges_known: node.cache.snapshot().cache.routes().len(),
             stopping,
             ..LocalStatus::default()

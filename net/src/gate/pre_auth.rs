@@ -117,14 +117,14 @@ impl PreAuthLimit {
             host,
             number,
         };
-        let standing = Standing::Unauthenticated(Limits {
+        let auth_state = AuthState::Unauthenticated(Limits {
             ticket: ticket.clone(),
             trusted,
             reads_on: Some(reads_on),
             deadline: Box::pin(tokio::time::sleep(time_max)),
             bytes_left: BYTES_MAX,
         });
-        (Watched { tcp, standing }, ticket)
+        (Watched { tcp, auth_state }, ticket)
     }
 }
 
@@ -181,10 +181,10 @@ impl Ticket {
 /// A TCP connection that keeps to the pre-authentication limits while it is unauthenticated. One task reads and writes it.
 pub(crate) struct Watched {
     tcp: TcpStream,
-    standing: Standing,
+    auth_state: AuthState,
 }
 
-enum Standing {
+enum AuthState {
     Unauthenticated(Limits),
     Trusted,
     SentAway,
@@ -207,8 +207,8 @@ impl Drop for Limits {
 impl Watched {
     /// A connection without limits.
     pub fn trusted(tcp: TcpStream) -> Self {
-        let standing = Standing::Trusted;
-        Watched { tcp, standing }
+        let auth_state = AuthState::Trusted;
+        Watched { tcp, auth_state }
     }
 
     /// The same connection without limits, even if its time is over.
@@ -234,9 +234,9 @@ impl Watched {
         .await
     }
 
-    /// Fails with `TimedOut` once an unauthenticated connection has to go. The task is woken when the standing changes.
+    /// Fails with `TimedOut` once an unauthenticated connection has to go. The task is woken when the state of its authentication changes.
     fn watch(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        if let Standing::Unauthenticated(limits) = &mut self.standing {
+        if let AuthState::Unauthenticated(limits) = &mut self.auth_state {
             if let Some(Poll::Ready(sent)) =
                 limits.reads_on.as_mut().map(|r| Pin::new(r).poll(context))
             {
@@ -245,16 +245,16 @@ impl Watched {
                     limits.bytes_left = u64::MAX;
                 }
             }
-            self.standing = match Pin::new(&mut limits.trusted).poll(context) {
-                Poll::Ready(Ok(())) => Standing::Trusted,
+            self.auth_state = match Pin::new(&mut limits.trusted).poll(context) {
+                Poll::Ready(Ok(())) => AuthState::Trusted,
                 Poll::Pending if limits.deadline.as_mut().poll(context).is_pending() => {
                     return Ok(())
                 }
-                Poll::Ready(Err(_)) | Poll::Pending => Standing::SentAway,
+                Poll::Ready(Err(_)) | Poll::Pending => AuthState::SentAway,
             };
         }
-        match self.standing {
-            Standing::SentAway => Err(io::Error::new(
+        match self.auth_state {
+            AuthState::SentAway => Err(io::Error::new(
                 ErrorKind::TimedOut,
                 "the client has not authenticated in time",
             )),
@@ -270,11 +270,11 @@ impl AsyncRead for Watched {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.watch(context)?;
-        let Watched { tcp, standing } = &mut *self;
-        match standing {
+        let Watched { tcp, auth_state } = &mut *self;
+        match auth_state {
             // The rest waits in the kernel: the bytes so far may yet prove who the client is.
-            Standing::Unauthenticated(Limits { bytes_left: 0, .. }) => Poll::Pending,
-            Standing::Unauthenticated(Limits { bytes_left, .. }) => {
+            AuthState::Unauthenticated(Limits { bytes_left: 0, .. }) => Poll::Pending,
+            AuthState::Unauthenticated(Limits { bytes_left, .. }) => {
                 let mut allowed = tcp.take(*bytes_left);
                 let read = Pin::new(&mut allowed).poll_read(context, buffer);
                 *bytes_left = allowed.limit();

@@ -142,7 +142,7 @@ fn addresses(
 
 /// Registers, and again whenever the placement driver says that it does not know this store. Ends if the cluster refuses it.
 pub(crate) async fn keep_registered(node: Arc<Node>) -> anyhow::Error {
-    let (metadata, standing) = (&node.metadata, &node.heartbeats.standing);
+    let (metadata, membership_state) = (&node.metadata, &node.heartbeats.membership_state);
     loop {
         match register(&node).await {
             Ok(cluster) => node.learn_versions(Versions {
@@ -158,7 +158,7 @@ pub(crate) async fn keep_registered(node: Arc<Node>) -> anyhow::Error {
                 metadata.confirmed(&*node.world, REGISTER_TIME_MAX).await;
             }
         }
-        standing.registered.store(true, Ordering::Relaxed);
+        membership_state.registered.store(true, Ordering::Relaxed);
         let why = node.heartbeats.rejection().await;
         tracing::warn!(why, "the placement driver rejects this store's heartbeats");
         node.world.sleep(Duration::from_secs(1)).await;

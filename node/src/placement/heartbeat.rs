@@ -51,7 +51,7 @@ pub struct Heartbeats {
     /// The protocol's state.
     pub state: Mutex<HeartbeatState>,
     /// What this store and the placement driver know of each other.
-    pub standing: Standing,
+    pub membership_state: MembershipState,
     /// Why the placement driver has last rejected this store.
     rejected: watch::Sender<String>,
     pub trigger: Arc<HeartbeatTrigger>,
@@ -82,9 +82,9 @@ impl HeartbeatTrigger {
     }
 }
 
-/// How this process stands with the placement driver. It begins with nothing.
+/// The state of this process as a member of the cluster, shared with the placement driver. It is empty at the start.
 #[derive(Default)]
-pub struct Standing {
+pub struct MembershipState {
     /// Nothing is reported before this store is registered.
     pub registered: AtomicBool,
     /// When the placement driver last answered, in monotonic ms; 0 = it has not yet.
@@ -136,14 +136,14 @@ impl Heartbeats {
             trigger,
             reports,
             state: Mutex::new(HeartbeatState::new(me.store_id(), me.incarnation)),
-            standing: Standing::default(),
+            membership_state: MembershipState::default(),
             rejected: watch::Sender::default(),
         }
     }
 
     /// For how long the placement driver has not answered.
     pub fn silence(&self) -> Duration {
-        match self.standing.answered_ms.load(Relaxed) {
+        match self.membership_state.answered_ms.load(Relaxed) {
             0 => Duration::MAX,
             answered_ms => {
                 Duration::from_millis(self.reports.world.now_ms().saturating_sub(answered_ms))
@@ -153,7 +153,7 @@ impl Heartbeats {
 
     /// Tells the placement driver, with the next heartbeat, that this process is about to stop.
     pub fn announce_stop(&self) {
-        self.standing.stopping.store(true, Relaxed);
+        self.membership_state.stopping.store(true, Relaxed);
         self.report_soon();
     }
 
@@ -180,7 +180,7 @@ impl Heartbeats {
 pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
     let Heartbeats {
         state,
-        standing,
+        membership_state,
         trigger,
         ..
     } = &node.heartbeats;
@@ -193,7 +193,7 @@ pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
         if trigger.take_missed_route() {
             state.lock().want_routes();
         }
-        if standing.registered.load(Relaxed) && state.lock().due(node.world.now_ms()) {
+        if membership_state.registered.load(Relaxed) && state.lock().due(node.world.now_ms()) {
             // Sizes are found by reading: not on a thread that serves connections.
             let this = node.clone();
             let stuck = node.machine.is_stuck();
@@ -271,8 +271,8 @@ impl Node {
     }
 
     async fn send_heartbeat(self: Arc<Self>, ticket: u64, heartbeat: Heartbeat) {
-        let (state, standing) = (&self.heartbeats.state, &self.heartbeats.standing);
-        let stopping = heartbeat.stopping && standing.stopping.load(Relaxed);
+        let (state, membership_state) = (&self.heartbeats.state, &self.heartbeats.membership_state);
+        let stopping = heartbeat.stopping && membership_state.stopping.load(Relaxed);
         let heartbeat = heartbeat.encode_to_vec().into();
         let within = Duration::from_millis(rangekv_pd::client::LOST_MS);
         let reply = match self.heartbeats.reports.heartbeat(heartbeat, within).await {
@@ -289,14 +289,14 @@ impl Node {
         let update = state.lock().reply(self.world.now_ms(), ticket, &reply);
         match update {
             Ok(update) => {
-                standing.answered_ms.store(self.world.now_ms(), Relaxed);
-                standing.stop_is_known.fetch_or(stopping, Relaxed);
+                membership_state.answered_ms.store(self.world.now_ms(), Relaxed);
+                membership_state.stop_is_known.fetch_or(stopping, Relaxed);
                 self.learn(update, &reply.stores);
-                standing
+                membership_state
                     .has_sentinel_clients
                     .fetch_or(reply.has_sentinel_clients, Relaxed);
                 if !reply.gateways.is_empty() {
-                    *standing.gateways.lock() = reply.gateways;
+                    *membership_state.gateways.lock() = reply.gateways;
                 }
             }
             // Registration finds out whether that is final; one attempt at a time is enough.
@@ -305,9 +305,9 @@ impl Node {
     }
 
     fn learn_progress(&self, behind: Behind) {
-        let standing = &self.heartbeats.standing;
-        *standing.behind.lock() = behind;
-        if behind == Behind::Voters(0) && !standing.caught_up.swap(true, Relaxed) {
+        let membership_state = &self.heartbeats.membership_state;
+        *membership_state.behind.lock() = behind;
+        if behind == Behind::Voters(0) && !membership_state.caught_up.swap(true, Relaxed) {
             tracing::info!(elapsed = ?self.world.uptime(), "all replicas of this store have caught up");
         }
     }
@@ -338,7 +338,7 @@ impl Node {
     /// It is given up when the registry has lacked it for as long as a store may be silent.
     fn give_up_absent_founders(&self, registered: &[StoreRecord]) -> Result<(), DurableError> {
         let down_max_ms = self.heartbeats.state.lock().config().max_store_down_ms;
-        let first_answer = &self.heartbeats.standing.first_answer;
+        let first_answer = &self.heartbeats.membership_state.first_answer;
         let waited = self
             .world
             .since(*first_answer.get_or_init(|| self.world.uptime()));
@@ -351,8 +351,8 @@ impl Node {
 
     fn follow_election_timeout(&self) {
         let ms = self.heartbeats.state.lock().config().election_timeout_ms;
-        let standing = &self.heartbeats.standing;
-        if standing.election_timeout_ms.swap(ms, Relaxed) != ms {
+        let membership_state = &self.heartbeats.membership_state;
+        if membership_state.election_timeout_ms.swap(ms, Relaxed) != ms {
             self.machine.push(Event::ElectionTimeout(ms));
         }
     }
@@ -485,7 +485,7 @@ impl Node {
                 is_burden,
             }
         };
-        let standing = &self.heartbeats.standing;
+        let membership_state = &self.heartbeats.membership_state;
         StoreReport {
             led: led.into_iter().map(report).collect(),
             followed,
@@ -497,11 +497,11 @@ impl Node {
                 sealed: self.membership.versions().sealed,
             },
             // A store with such damage refuses leaderships, and each transfer to it would stall a range.
-            stopping: standing.stopping.load(Relaxed)
+            stopping: membership_state.stopping.load(Relaxed)
                 || self.engine.damage().is_some_and(|it| it.is_permanent),
             stuck,
-            is_indexing: standing.is_indexing.load(Relaxed),
-            has_sentinel_clients: standing.has_sentinel_clients.load(Relaxed),
+            is_indexing: membership_state.is_indexing.load(Relaxed),
+            has_sentinel_clients: membership_state.has_sentinel_clients.load(Relaxed),
             announced_gateways: self.announced_gateways(),
             ..of_machine
         }

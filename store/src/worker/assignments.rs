@@ -308,7 +308,7 @@ impl Worker {
     fn is_plain_event(&self, event: &Event) -> bool {
         match event {
             Event::Request { request, .. } => {
-                !matches!(request.body, Body::Admin(_)) && self.standing(request.range).is_some()
+                !matches!(request.body, Body::Admin(_)) && self.replica_and_term(request.range).is_some()
             }
             Event::Message { envelope, .. } => self.is_plain_message(envelope),
             Event::Synced { .. } | Event::Evaluated(_) | Event::EntriesRead(_) => true,
@@ -324,7 +324,7 @@ impl Worker {
                 matches!(
                     kind,
                     MsgAppend | MsgAppendResponse | MsgHeartbeat | MsgHeartbeatResponse
-                ) && self.standing(envelope.range) == Some((envelope.to, message.term))
+                ) && self.replica_and_term(envelope.range) == Some((envelope.to, message.term))
                     && message.entries.iter().all(payload::is_plain)
             }
             Payload::Quiesce(_) | Payload::Wake => {
@@ -335,7 +335,7 @@ impl Worker {
     }
 
     /// The id and the term of this store's replica of `range`, wherever it is.
-    fn standing(&self, range: RangeId) -> Option<(ReplicaId, u64)> {
+    fn replica_and_term(&self, range: RangeId) -> Option<(ReplicaId, u64)> {
         match self.assignments.assigned.get(&range) {
             Some(assignment) => Some((assignment.replica, assignment.term)),
             None => self.replicas.get(&range).map(|r| (r.id, r.raw.raft.term)),

@@ -599,7 +599,7 @@ impl Process {
     pub fn is_registered(&self) -> bool {
         self.node
             .heartbeats
-            .standing
+            .membership_state
             .registered
             .load(std::sync::atomic::Ordering::Relaxed)
     }

@@ -51,7 +51,7 @@ pub fn families(node: &Running) -> Vec<Family> {
         disk_used_bytes: disk.used_bytes(),
         memory_short: node.stores.memory.is_short(),
         slow: node.heartbeats.is_slow(),
-        replicas_behind: match *node.heartbeats.standing.behind.lock() {
+        replicas_behind: match *node.heartbeats.membership_state.behind.lock() {
             Behind::Voters(count) => count,
             Behind::Unknown => 0,
         },

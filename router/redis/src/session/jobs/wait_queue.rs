@@ -67,7 +67,7 @@ struct State {
     clients: usize,
     watchers: usize,
     /// By their arrival, each with the time in milliseconds since which it waits.
-    standing: BTreeMap<u64, (Arc<Client>, u64)>,
+    standby_clients: BTreeMap<u64, (Arc<Client>, u64)>,
 }
 
 impl State {
@@ -78,18 +78,18 @@ impl State {
 
     /// Calls the client that has waited longest, unless enough others try. Returns whether it did.
     fn call_first(&mut self) -> bool {
-        let trying = self.clients - self.watchers - self.standing.len();
-        let may_call = trying <= self.window && !self.standing.is_empty();
+        let trying = self.clients - self.watchers - self.standby_clients.len();
+        let may_call = trying <= self.window && !self.standby_clients.is_empty();
         if may_call {
-            call(self.standing.pop_first());
+            call(self.standby_clients.pop_first());
         }
         may_call
     }
 }
 
 /// Gives a turn to a client that has stood by. It never blocks.
-fn call(standing: Option<(u64, (Arc<Client>, u64))>) {
-    if let Some((_, (client, _))) = standing {
+fn call(standby_clients: Option<(u64, (Arc<Client>, u64))>) {
+    if let Some((_, (client, _))) = standby_clients {
         client.thread().wake();
     }
 }
@@ -150,9 +150,9 @@ impl Ticket {
     /// Stands by instead of trying, if others stand by before it. Returns whether it does.
     pub fn skip_try(&mut self, client: &Arc<Client>, now_ms: u64) -> bool {
         let mut state = self.queue.state.lock();
-        if !state.standing.is_empty() {
+        if !state.standby_clients.is_empty() {
             state
-                .standing
+                .standby_clients
                 .insert(self.arrived, (client.clone(), now_ms));
             self.role = Role::StandsBy;
         }
@@ -179,7 +179,7 @@ impl Ticket {
             self.role = Role::Watches;
         } else {
             state
-                .standing
+                .standby_clients
                 .insert(self.arrived, (client.clone(), since_ms));
             self.role = Role::StandsBy;
         }
@@ -197,7 +197,7 @@ impl Ticket {
 
     /// Whether it has stood by, and is to try as soon as there is no pause.
     pub fn is_called(&self) -> bool {
-        self.stands_by() && !self.queue.state.lock().standing.contains_key(&self.arrived)
+        self.stands_by() && !self.queue.state.lock().standby_clients.contains_key(&self.arrived)
     }
 
     /// Whether the keys were all empty at some moment since its arrival.
@@ -209,7 +209,7 @@ impl Ticket {
     pub fn others_since_ms(&self) -> Option<u64> {
         let state = self.queue.state.lock();
         state
-            .standing
+            .standby_clients
             .first_key_value()
             .map(|(_, (_, since_ms))| *since_ms)
     }
@@ -218,7 +218,7 @@ impl Ticket {
     /// called. It is not while enough others try.
     pub fn pass_turn(&self) -> Option<bool> {
         let mut state = self.queue.state.lock();
-        let (first, _) = state.standing.first_key_value()?;
+        let (first, _) = state.standby_clients.first_key_value()?;
         (*first < self.arrived).then(|| state.call_first())
     }
 
@@ -226,7 +226,7 @@ impl Ticket {
     pub fn try_again(&mut self) {
         let mut state = self.queue.state.lock();
         state.watchers -= usize::from(self.role == Role::Watches);
-        state.standing.remove(&self.arrived);
+        state.standby_clients.remove(&self.arrived);
         self.role = Role::Tries(state.tick());
     }
 }
@@ -238,9 +238,9 @@ impl Drop for Ticket {
         match self.role {
             Role::Watches => {
                 state.watchers -= 1;
-                call(state.standing.pop_last());
+                call(state.standby_clients.pop_last());
             }
-            Role::StandsBy if state.standing.remove(&self.arrived).is_some() => {}
+            Role::StandsBy if state.standby_clients.remove(&self.arrived).is_some() => {}
             Role::StandsBy | Role::Tries(_) => {
                 state.window = usize::min(state.window + 1, state.clients);
                 if state.further_ranges > 0 {

@@ -47,5 +47,5 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 
 pub use rejected_streams::RejectedStreams;
 pub use cluster_version::ClusterVersion;
-pub use outcome::{Fate, WriteId};
+pub use outcome::{WriteOutcome, WriteId};
 pub use types::*;

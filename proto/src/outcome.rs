@@ -1,7 +1,7 @@
 //! What became of a write whose outcome is unknown: the names of writes, and the answers of replicas.
 //!
 //! A door names each write by a [`WriteId`], and sends it to one leader in one term. If it hears no outcome, it asks the
-//! range's replicas by [`Body::Outcome`](crate::Body::Outcome). They answer with a [`Fate`].
+//! range's replicas by [`Body::Outcome`](crate::Body::Outcome). They answer with a [`WriteOutcome`].
 
 use crate::varint;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -32,7 +32,7 @@ impl WriteId {
 
 /// What a replica knows about a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum WriteOutcome {
     /// It took effect, and this was its reply; `None` = the reply was too long to be remembered.
     Done(Option<Bytes>),
     /// The replica does not remember it, and no replica will ever apply it from now on.
@@ -50,21 +50,21 @@ const DONE_UNHEARD: u8 = 1;
 const ABSENT: u8 = 2;
 const OPEN: u8 = 3;
 
-impl Fate {
+impl WriteOutcome {
     /// One byte for the kind, then the reply or the varint.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(16);
         match self {
-            Fate::Done(Some(reply)) => {
+            WriteOutcome::Done(Some(reply)) => {
                 out.put_u8(DONE);
                 out.extend_from_slice(reply);
             }
-            Fate::Done(None) => out.put_u8(DONE_UNHEARD),
-            Fate::Absent { remembered_ms } => {
+            WriteOutcome::Done(None) => out.put_u8(DONE_UNHEARD),
+            WriteOutcome::Absent { remembered_ms } => {
                 out.put_u8(ABSENT);
                 varint::put(&mut out, *remembered_ms);
             }
-            Fate::Open => out.put_u8(OPEN),
+            WriteOutcome::Open => out.put_u8(OPEN),
         }
         out.freeze()
     }
@@ -72,12 +72,12 @@ impl Fate {
     /// The reverse of [`encode`](Self::encode).
     pub fn decode(mut bytes: Bytes) -> Option<Self> {
         match bytes.try_get_u8().ok()? {
-            DONE => Some(Fate::Done(Some(bytes))),
-            DONE_UNHEARD => Some(Fate::Done(None)),
-            ABSENT => Some(Fate::Absent {
+            DONE => Some(WriteOutcome::Done(Some(bytes))),
+            DONE_UNHEARD => Some(WriteOutcome::Done(None)),
+            ABSENT => Some(WriteOutcome::Absent {
                 remembered_ms: varint::take(&mut bytes).ok()?,
             }),
-            OPEN => Some(Fate::Open),
+            OPEN => Some(WriteOutcome::Open),
             _ => None,
         }
     }
@@ -88,20 +88,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fates_come_back() {
-        let fates = [
-            Fate::Done(Some(Bytes::from_static(b":1\r\n"))),
-            Fate::Done(Some(Bytes::new())),
-            Fate::Done(None),
-            Fate::Absent {
+    fn outcomes_come_back() {
+        let write_outcomes = [
+            WriteOutcome::Done(Some(Bytes::from_static(b":1\r\n"))),
+            WriteOutcome::Done(Some(Bytes::new())),
+            WriteOutcome::Done(None),
+            WriteOutcome::Absent {
                 remembered_ms: u64::MAX,
             },
-            Fate::Open,
+            WriteOutcome::Open,
         ];
-        for fate in fates {
-            assert_eq!(Fate::decode(fate.encode()), Some(fate));
+        for write_outcome in write_outcomes {
+            assert_eq!(WriteOutcome::decode(write_outcome.encode()), Some(write_outcome));
         }
-        assert_eq!(Fate::decode(Bytes::new()), None);
-        assert_eq!(Fate::decode(Bytes::from_static(&[9])), None);
+        assert_eq!(WriteOutcome::decode(Bytes::new()), None);
+        assert_eq!(WriteOutcome::decode(Bytes::from_static(&[9])), None);
     }
 }

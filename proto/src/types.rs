@@ -353,7 +353,7 @@ pub enum Body {
         /// The command in the model's encoding.
         command: Bytes,
     },
-    /// Say what became of a write. The answer is a [`Fate`](crate::Fate). Any replica of the range may know it, whatever
+    /// Say what became of a write. The answer is a [`WriteOutcome`](crate::WriteOutcome). Any replica of the range may know it, whatever
     /// the range's bounds are now.
     Outcome {
         /// The id of the write.

@@ -16,7 +16,7 @@
 use crate::cache::{Routes, SentTo};
 use crate::retry::Policy;
 use rangekv_proto::{
-    Body, Fate, RequestStreamTag, LeaderHint, Mark, Request, RequestError, Response, Route, StoreId, WriteId,
+    Body, WriteOutcome, RequestStreamTag, LeaderHint, Mark, Request, RequestError, Response, Route, StoreId, WriteId,
 };
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -218,29 +218,29 @@ impl AmbiguousResult {
     /// Takes in an answer. `routes_changed`: the routes have learned something from it.
     pub fn hear(&mut self, answer: &Response, routes_changed: bool, policy: &Policy, now_ms: u64) -> Finding {
         let again = Finding::AskAt(now_ms + policy.backoff_ms(self.tries));
-        let fate = match answer {
-            Ok(fate) => Fate::decode(fate.clone()),
+        let write_outcome = match answer {
+            Ok(write_outcome) => WriteOutcome::decode(write_outcome.clone()),
             // The range was absorbed by another one, and its log is gone.
             Err(RequestError::EpochNotMatch { .. }) => return self.give_up("its range was merged"),
             Err(RequestError::RangeNotFound { .. }) => return self.no_help(again),
             Err(RequestError::NotLeader { .. }) if routes_changed => return Finding::AskAt(now_ms),
             Err(_) => return again,
         };
-        match fate {
-            Some(Fate::Done(Some(reply))) => {
+        match write_outcome {
+            Some(WriteOutcome::Done(Some(reply))) => {
                 count(&self.names.metrics.done);
                 Finding::Done(reply)
             }
-            Some(Fate::Done(None)) => {
+            Some(WriteOutcome::Done(None)) => {
                 count(&self.names.metrics.unknown);
                 Finding::ReplyLost(self.why.clone())
             }
-            Some(Fate::Absent { remembered_ms }) if self.is_within(remembered_ms, now_ms) => {
+            Some(WriteOutcome::Absent { remembered_ms }) if self.is_within(remembered_ms, now_ms) => {
                 count(&self.names.metrics.absent);
                 Finding::Absent
             }
-            Some(Fate::Absent { .. }) => self.no_help(Finding::AskAt(now_ms)),
-            Some(Fate::Open) | None => again,
+            Some(WriteOutcome::Absent { .. }) => self.no_help(Finding::AskAt(now_ms)),
+            Some(WriteOutcome::Open) | None => again,
         }
     }
 

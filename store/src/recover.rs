@@ -13,7 +13,7 @@
 //! - The other survivors' replicas get tombstones. If the lost stores came back, they and the other survivors would be
 //!   a majority of the old members.
 //!
-//! A range that was being merged can't be recovered here: two logs decide its fate.
+//! A range that was being merged can't be recovered here: two logs decide its outcome.
 
 use crate::admin::conf_change::{changed, raft_change};
 use crate::log::{GroupLog, RaftLog, Tombstone};

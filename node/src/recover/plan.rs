@@ -30,7 +30,7 @@ pub struct Plan {
     pub highest_id: u64,
     /// The survivors for which the plan was made.
     pub stores: Vec<PlannedStore>,
-    /// The fate of each range that a survivor holds.
+    /// The outcome for each range that a survivor holds.
     pub ranges: Vec<PlannedRange>,
 }
 
@@ -51,15 +51,16 @@ pub struct PlannedStore {
 pub struct PlannedRange {
     /// Range id.
     pub range: u64,
-    pub fate: Fate,
+    #[serde(rename = "outcome")]
+    pub outcome: RangeOutcome,
     /// Explanation for the operator.
     pub why: String,
 }
 
-/// The fate of a range.
+/// The outcome of the recovery for one range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Fate {
+pub enum RangeOutcome {
     /// The range can elect a leader, and is left alone.
     Healthy,
     /// The replica on one store lives on as the only member. Those on other stores end.
@@ -82,7 +83,7 @@ impl Plan {
 
     /// The ranges that are recovered.
     pub fn recovered(&self) -> impl Iterator<Item = &PlannedRange> {
-        let recovered = |r: &&PlannedRange| matches!(r.fate, Fate::Recovered { .. });
+        let recovered = |r: &&PlannedRange| matches!(r.outcome, RangeOutcome::Recovered { .. });
         self.ranges.iter().filter(recovered)
     }
 }
@@ -125,13 +126,13 @@ pub fn plan(surveys: &[Survey], lost: &[String]) -> anyhow::Result<Plan> {
         .collect();
     let mut planned = Vec::new();
     for (range, found) in &ranges {
-        let (fate, why) = decide(found, &alive, &newest);
-        if fate != Fate::Healthy {
+        let (outcome, why) = decide(found, &alive, &newest);
+        if outcome != RangeOutcome::Healthy {
             check_members(*range, found, &alive, &lost, &stores)?;
         }
         planned.push(PlannedRange {
             range: *range,
-            fate,
+            outcome,
             why,
         });
     }
@@ -214,11 +215,11 @@ fn decide(
     found: &[Found<'_>],
     alive: &BTreeSet<StoreId>,
     newest: &[RangeDescriptor],
-) -> (Fate, String) {
+) -> (RangeOutcome, String) {
     if let Some(able) = found.iter().find(|f| has_quorum(&f.committed, alive)) {
         let voters = able.committed.replicas.len();
         return (
-            Fate::Healthy,
+            RangeOutcome::Healthy,
             format!("a majority of its {voters} replicas is left"),
         );
     }
@@ -235,13 +236,13 @@ fn decide(
     });
     if let Some(other) = superseded {
         return (
-            Fate::Refused,
+            RangeOutcome::Refused,
             format!("range {} holds keys of it in a later version", other.id),
         );
     }
     if !best.replica.refused.is_empty() {
         return (
-            Fate::Refused,
+            RangeOutcome::Refused,
             format!("{}: {}", best.store.name, best.replica.refused),
         );
     }
@@ -267,11 +268,11 @@ fn decide(
     if best.replica.splits {
         why += "; one of them cuts it in two, and the new half must be surveyed after a start";
     }
-    let fate = Fate::Recovered {
+    let outcome = RangeOutcome::Recovered {
         on: best.store.store,
         ends_on: others.collect(),
     };
-    (fate, why)
+    (outcome, why)
 }
 
 /// Checks that every member of a range is either surveyed or given up as lost.
@@ -327,12 +328,12 @@ pub fn describe(plan: &Plan, surveys: &[Survey]) -> String {
             };
             format!(" [{}, {end})", hex(&d.start))
         });
-        let fate = match &range.fate {
-            Fate::Healthy => "left alone".into(),
-            Fate::Recovered { on, ends_on } if ends_on.is_empty() => {
+        let outcome = match &range.outcome {
+            RangeOutcome::Healthy => "left alone".into(),
+            RangeOutcome::Recovered { on, ends_on } if ends_on.is_empty() => {
                 format!("LOST ITS MAJORITY, lives on on {}", name(*on))
             }
-            Fate::Recovered { on, ends_on } => {
+            RangeOutcome::Recovered { on, ends_on } => {
                 let ends: Vec<String> = ends_on.iter().map(|s| name(*s)).collect();
                 format!(
                     "LOST ITS MAJORITY, lives on on {}, ends on {}",
@@ -340,9 +341,9 @@ pub fn describe(plan: &Plan, surveys: &[Survey]) -> String {
                     ends.join(", ")
                 )
             }
-            Fate::Refused => "LOST ITS MAJORITY, can't be recovered".into(),
+            RangeOutcome::Refused => "LOST ITS MAJORITY, can't be recovered".into(),
         };
-        let _ = writeln!(out, "range {}{bounds}: {fate}: {}", range.range, range.why);
+        let _ = writeln!(out, "range {}{bounds}: {outcome}: {}", range.range, range.why);
         for survey in surveys {
             for r in survey.replicas.iter().filter(|r| r.range == range.range) {
                 let _ = writeln!(

@@ -64,10 +64,10 @@ fn names(list: &str) -> Vec<String> {
     list.split(',').map(str::to_owned).collect()
 }
 
-fn fates(plan: &Plan) -> Vec<(u64, Fate)> {
+fn outcomes(plan: &Plan) -> Vec<(u64, RangeOutcome)> {
     plan.ranges
         .iter()
-        .map(|r| (r.range, r.fate.clone()))
+        .map(|r| (r.range, r.outcome.clone()))
         .collect()
 }
 
@@ -82,12 +82,12 @@ fn the_most_advanced_log_lives_on() {
         survey(2, vec![replica(&r1, 2, 9, 41), replica(&r2, 2, 7, 50)]),
     ];
     let plan = plan(&surveys, &names("n3,n4,5")).unwrap();
-    let on_two = Fate::Recovered {
+    let on_two = RangeOutcome::Recovered {
         on: 2,
         ends_on: vec![1],
     };
     assert_eq!(
-        fates(&plan),
+        outcomes(&plan),
         [(1, on_two.clone()), (2, on_two)],
         "term before index"
     );
@@ -117,7 +117,7 @@ fn a_majority_that_is_left_is_left_alone() {
         survey(2, vec![replica(&r2, 2, 5, 9)]),
     ];
     let plan = plan(&surveys, &names("n3")).unwrap();
-    assert_eq!(fates(&plan), [(2, Fate::Healthy)]);
+    assert_eq!(outcomes(&plan), [(2, RangeOutcome::Healthy)]);
     assert!(describe(&plan, &surveys).contains("nothing is to be recovered"));
 }
 
@@ -155,14 +155,14 @@ fn what_was_cut_or_absorbed_since_does_not_come_back() {
         survey(2, vec![replica(&whole, 2, 5, 8)]),
     ];
     let plan = plan(&surveys, &names("n3,n4,n5")).unwrap();
-    let fates = fates(&plan);
-    assert_eq!(fates[0], (2, Fate::Refused));
-    assert!(matches!(fates[1].1, Fate::Recovered { on: 1, .. }));
+    let outcomes = outcomes(&plan);
+    assert_eq!(outcomes[0], (2, RangeOutcome::Refused));
+    assert!(matches!(outcomes[1].1, RangeOutcome::Recovered { on: 1, .. }));
     // During a merge one log alone can't decide the outcome.
     let mut merging = replica(&whole, 1, 5, 9);
     merging.refused = "it was being merged with a neighbour".into();
     let plan = super::plan(&[survey(1, vec![merging])], &names("n2,n3,n4,n5")).unwrap();
-    assert_eq!(plan.ranges[0].fate, Fate::Refused);
+    assert_eq!(plan.ranges[0].outcome, RangeOutcome::Refused);
 }
 
 #[test]

@@ -15,7 +15,7 @@
 //! - A member is returned only if it has had no effect (forwarded-once).
 //! - Members that share a key start in the order of their arrival, unless they wait in a waiting batch.
 
-use super::batch::{Batch, Fate};
+use super::batch::{Batch, MemberOutcome};
 use super::expiring_set::ExpiringSet;
 use super::run::{BatchContext, Ended, Io};
 use super::wire::Place;
@@ -303,7 +303,7 @@ impl Sequencer {
         let Running { run, waiters } = running;
         let batch: &Batch = run.work().expect("a sequencer runs batches");
         let kept = (0..waiters.len())
-            .filter(|at| batch.fate(*at).0 != Fate::Postponed)
+            .filter(|at| batch.member_outcome(*at).0 != MemberOutcome::Postponed)
             .count();
         let wanted = if kept < waiters.len() {
             kept
@@ -341,13 +341,13 @@ impl Sequencer {
         for (at, mut waiter) in waiters.into_iter().enumerate() {
             (waiter.hint, waiter.waits_for) = (hint.clone(), None);
             waiter.moved_ms = moved_ms.unwrap_or(waiter.moved_ms);
-            let (fate, reply) = batch.fate(at);
+            let (member_outcome, reply) = batch.member_outcome(at);
             match (
-                if is_anchor_lost { Fate::Fenced } else { fate },
+                if is_anchor_lost { MemberOutcome::Fenced } else { member_outcome },
                 &ended,
                 held,
             ) {
-                (Fate::Included, Ok(_), _) => {
+                (MemberOutcome::Included, Ok(_), _) => {
                     assert!(reply.is_some(), "a member has not settled");
                     let mut contended = self.contended(batch.units(at), now_ms);
                     contended.truncate(if have_met || waiter.has_met {
@@ -363,20 +363,20 @@ impl Sequencer {
                     };
                     self.answer(waiter, Ok(reply.encode_to_vec().into()));
                 }
-                (Fate::Included, Err(Failure::Door(error)), _) if error.may_have_effect() => {
+                (MemberOutcome::Included, Err(Failure::Door(error)), _) if error.may_have_effect() => {
                     self.answer(waiter, Err(RequestError::OutcomeUnknown(error.to_string())));
                 }
-                (Fate::Fenced, ..) => {
+                (MemberOutcome::Fenced, ..) => {
                     let why = "its address is out of date";
                     self.answer(waiter, Err(RequestError::Unavailable(why.into())));
                 }
-                (Fate::Included, _, Some(unit)) if !needs(at, unit) => others.push(waiter),
-                (Fate::Included, _, Some(unit)) if waited_for.is_none() => {
+                (MemberOutcome::Included, _, Some(unit)) if !needs(at, unit) => others.push(waiter),
+                (MemberOutcome::Included, _, Some(unit)) if waited_for.is_none() => {
                     waiter.waits_for = Some(unit.clone());
                     again.push(waiter);
                 }
                 // At their doors they would wait for the same unit, one by one.
-                (Fate::Postponed, ..) | (Fate::Included, Err(Failure::Conflict(_)), None)
+                (MemberOutcome::Postponed, ..) | (MemberOutcome::Included, Err(Failure::Conflict(_)), None)
                     if now_ms < waiter.moved_ms + QUEUED_MS_MAX =>
                 {
                     again.push(waiter)

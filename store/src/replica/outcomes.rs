@@ -21,7 +21,7 @@ use crate::bugs::{self, Bug};
 use crate::codec::{get_varint, put_varint, Corrupt};
 use crate::metrics::Refusal;
 use bytes::Bytes;
-use rangekv_proto::{Fate, RequestError, WriteId};
+use rangekv_proto::{WriteOutcome, RequestError, WriteId};
 use std::collections::{BTreeSet, VecDeque};
 
 /// A longer reply is not remembered, bytes. It would make the log entry much larger.
@@ -199,11 +199,11 @@ impl Refused {
 impl Replica {
     /// Answers what became of a write that was sent in `term`.
     pub(super) fn tell_outcome(&mut self, ctx: &Ctx<'_>, waiter: Waiter, id: WriteId, term: u64) {
-        let Some(fate) = self.fate(ctx, id, term) else {
+        let Some(write_outcome) = self.write_outcome(ctx, id, term) else {
             let error = self.not_leader();
             return self.refuse(waiter, Refusal::NotLeader, error);
         };
-        waiter.complete(Ok(fate.encode()));
+        waiter.complete(Ok(write_outcome.encode()));
     }
 
     /// Takes in the outcomes that an entry of `term` carries, as it takes effect.
@@ -214,20 +214,20 @@ impl Replica {
     }
 
     /// What became of a write; `None` if this replica may learn it later than others.
-    fn fate(&mut self, ctx: &Ctx<'_>, id: WriteId, term: u64) -> Option<Fate> {
+    fn write_outcome(&mut self, ctx: &Ctx<'_>, id: WriteId, term: u64) -> Option<WriteOutcome> {
         if let Some(reply) = self.outcomes.find(id) {
-            return Some(Fate::Done(reply));
+            return Some(WriteOutcome::Done(reply));
         }
         let is_over = self.applied.term > term || bugs::active(Bug::AbsentTooEarly);
         if !is_over && !self.refuse_until_over(id, term)? {
-            return Some(Fate::Open);
+            return Some(WriteOutcome::Open);
         }
         let remembered_ms = if bugs::active(Bug::ForgottenIsAbsent) {
             u64::MAX
         } else {
             self.outcomes.remembered_ms(ctx.now.mono_ns, term)
         };
-        Some(Fate::Absent { remembered_ms })
+        Some(WriteOutcome::Absent { remembered_ms })
     }
 
     /// Makes sure that a write of the current term is not proposed from now on. Returns whether nothing is under way that

@@ -76,16 +76,16 @@ impl Cluster {
 /// Shows the answer to `outcome`.
 pub fn show(answer: Bytes) -> String {
     let mut out = String::new();
-    match Fate::decode(answer).expect("a fate") {
-        Fate::Done(Some(reply)) => write!(out, "done: {}", String::from_utf8_lossy(&reply)),
-        Fate::Done(None) => write!(out, "done, reply unknown"),
-        Fate::Absent {
+    match WriteOutcome::decode(answer).expect("an outcome") {
+        WriteOutcome::Done(Some(reply)) => write!(out, "done: {}", String::from_utf8_lossy(&reply)),
+        WriteOutcome::Done(None) => write!(out, "done, reply unknown"),
+        WriteOutcome::Absent {
             remembered_ms: u64::MAX,
         } => write!(out, "absent"),
-        Fate::Absent { remembered_ms } => {
+        WriteOutcome::Absent { remembered_ms } => {
             write!(out, "absent, if sent in the last {remembered_ms} ms")
         }
-        Fate::Open => write!(out, "open"),
+        WriteOutcome::Open => write!(out, "open"),
     }
     .expect("a string takes all");
     out

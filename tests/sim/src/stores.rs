@@ -4,7 +4,7 @@ use crate::checks::check_departure;
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::nemesis::Trouble;
 use crate::node::{Process, Ran};
-use crate::world::net::Fate;
+use crate::world::net::SendOutcome;
 use crate::world::random::exponential;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
@@ -346,7 +346,7 @@ impl Cluster {
         let now = self.schedule.now();
         self.counts.frames += 1;
         match self.net.send(now, from, to, &bytes) {
-            Fate::Arrives(times) => {
+            SendOutcome::Arrives(times) => {
                 for time in times {
                     self.schedule.at(
                         time,
@@ -358,8 +358,8 @@ impl Cluster {
                     );
                 }
             }
-            Fate::Waits => {}
-            Fate::Lost { cut } => {
+            SendOutcome::Waits => {}
+            SendOutcome::Lost { cut } => {
                 // The sender notices a broken connection, but not a frame that was dropped from a full queue.
                 if cut && self.rng.random_bool(0.3) {
                     let incarnation = self.nodes[from].incarnation;

@@ -6,7 +6,7 @@ use anyhow::Context;
 use prost::Message;
 use rangekv_model::eval::View;
 use rangekv_node::identity::durable;
-use rangekv_node::recover::plan::{Fate, Plan};
+use rangekv_node::recover::plan::{RangeOutcome, Plan};
 use rangekv_node::recover::survey::FORMAT;
 use rangekv_pd::bootstrap::FIRST_ALLOCATED_ID;
 use rangekv_pd::keys;
@@ -83,7 +83,7 @@ fn check(plan: &Plan, store: &Stopped) -> anyhow::Result<Option<RangesHere>> {
         ends: Vec::new(),
     };
     for range in plan.recovered() {
-        let Fate::Recovered { on, ends_on } = &range.fate else {
+        let RangeOutcome::Recovered { on, ends_on } = &range.outcome else {
             continue;
         };
         if *on == me.store {

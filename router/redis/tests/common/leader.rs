@@ -10,7 +10,7 @@ use rangekv_proto::internal::txn_reply::state::Kind as Known;
 use rangekv_proto::internal::txn_reply::{Kind as Answer, Replies, State, Tried, Units};
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, SpeculativeRun, Step};
 use rangekv_proto::internal::{Attempt, ParticipantAddress, TxnReply, TxnRequest};
-use rangekv_proto::{Body, Fate, RangeId, Request, Response, WriteId};
+use rangekv_proto::{Body, WriteOutcome, RangeId, Request, Response, WriteId};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -494,11 +494,11 @@ impl Outcomes {
         }
     }
 
-    pub fn fate(&self, id: WriteId, is_forgotten: bool) -> Fate {
+    pub fn write_outcome(&self, id: WriteId, is_forgotten: bool) -> WriteOutcome {
         match self.0.get(&id) {
-            _ if is_forgotten => Fate::Absent { remembered_ms: 0 },
-            Some(reply) => Fate::Done(Some(reply.clone())),
-            None => Fate::Absent {
+            _ if is_forgotten => WriteOutcome::Absent { remembered_ms: 0 },
+            Some(reply) => WriteOutcome::Done(Some(reply.clone())),
+            None => WriteOutcome::Absent {
                 remembered_ms: u64::MAX,
             },
         }

@@ -411,8 +411,8 @@ impl Inner {
         let soon = self.now + self.rng.below(5);
         if let Body::Outcome { id, .. } = request.body {
             let is_forgotten = self.rng.chance(self.faults.forgotten);
-            let fate = self.outcomes.fate(id, is_forgotten);
-            return self.respond(soon, token, Ok(fate.encode()));
+            let write_outcome = self.outcomes.write_outcome(id, is_forgotten);
+            return self.respond(soon, token, Ok(write_outcome.encode()));
         }
         match self.refuse(store, &request) {
             Some(error) => self.respond(soon, token, Err(error)),

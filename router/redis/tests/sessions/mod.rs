@@ -31,27 +31,27 @@ const APPEND: &str = "return redis.call('append', ARGV[1], ARGV[2])";
 
 /// The outcome of an append to a key.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Fate {
+enum CommandOutcome {
     Done,
     NotDone,
     Unknown,
 }
 
 /// Checks that `value` can result from appends with these outcomes, in their order.
-fn check_value(seed: u64, key: &str, value: &str, history: &[(u64, Fate)]) {
+fn check_value(seed: u64, key: &str, value: &str, history: &[(u64, CommandOutcome)]) {
     let mut seen = value
         .split_terminator(';')
         .map(|n| n.parse::<u64>().unwrap())
         .peekable();
-    for (number, fate) in history {
+    for (number, outcome) in history {
         let there = seen.next_if_eq(number).is_some();
-        match fate {
-            Fate::Done => assert!(
+        match outcome {
+            CommandOutcome::Done => assert!(
                 there,
                 "seed {seed}: {key} lost {number}: {value} {history:?}"
             ),
-            Fate::NotDone => assert!(!there, "seed {seed}: {key} has {number}, which was refused"),
-            Fate::Unknown => {}
+            CommandOutcome::NotDone => assert!(!there, "seed {seed}: {key} has {number}, which was refused"),
+            CommandOutcome::Unknown => {}
         }
     }
     let rest: Vec<u64> = seen.collect();
@@ -61,11 +61,11 @@ fn check_value(seed: u64, key: &str, value: &str, history: &[(u64, Fate)]) {
     );
 }
 
-fn fate(reply: &str) -> Fate {
+fn outcome(reply: &str) -> CommandOutcome {
     match reply {
-        r if r.starts_with(':') => Fate::Done,
-        r if r.starts_with("-UNKNOWN ") => Fate::Unknown,
-        r if r.starts_with("-CLUSTERDOWN ") || r.starts_with("-TRYAGAIN ") => Fate::NotDone,
+        r if r.starts_with(':') => CommandOutcome::Done,
+        r if r.starts_with("-UNKNOWN ") => CommandOutcome::Unknown,
+        r if r.starts_with("-CLUSTERDOWN ") || r.starts_with("-TRYAGAIN ") => CommandOutcome::NotDone,
         other => panic!("{other}"),
     }
 }
@@ -79,7 +79,7 @@ fn pipelines(seed: u64, faults: Faults) -> (u64, u64) {
     let mut rng = Rng::new(seed ^ 0xabcd);
     let mut world = World::new(seed, 5, faults);
     let keys: Vec<String> = (0..8).map(|n| format!("key{n}")).collect();
-    let mut histories: BTreeMap<String, Vec<(u64, Fate)>> = BTreeMap::new();
+    let mut histories: BTreeMap<String, Vec<(u64, CommandOutcome)>> = BTreeMap::new();
     let mut number = 0;
     let (mut done, mut all) = (0, 0);
     for _ in 0..40 {
@@ -130,20 +130,20 @@ fn pipelines(seed: u64, faults: Faults) -> (u64, u64) {
                     if std::env::var("RANGEKV_ROUTER_TRACE").is_ok() && !line.starts_with(':') {
                         eprintln!("{line}");
                     }
-                    let fate = fate(&line);
+                    let outcome = outcome(&line);
                     all += 1;
-                    done += u64::from(fate == Fate::Done);
+                    done += u64::from(outcome == CommandOutcome::Done);
                     histories
                         .entry(keys[0].clone())
                         .or_default()
-                        .push((*number, fate));
+                        .push((*number, outcome));
                 }
                 "get" => match value_of(reply) {
                     Some(value) => {
                         let history = histories.get(&keys[0]).map_or(&[][..], |h| &h[..]);
                         check_value(seed, &keys[0], &value, history);
                     }
-                    None => assert_eq!(fate(&line), Fate::NotDone, "seed {seed}: {line}"),
+                    None => assert_eq!(outcome(&line), CommandOutcome::NotDone, "seed {seed}: {line}"),
                 },
                 _ => match rangekv_router_redis::reply::array(reply) {
                     Some(values) => {
@@ -152,7 +152,7 @@ fn pipelines(seed: u64, faults: Faults) -> (u64, u64) {
                             check_value(seed, key, &value_of(&value).unwrap(), history);
                         }
                     }
-                    None => assert_eq!(fate(&line), Fate::NotDone, "seed {seed}: {line}"),
+                    None => assert_eq!(outcome(&line), CommandOutcome::NotDone, "seed {seed}: {line}"),
                 },
             }
         }

@@ -46,9 +46,9 @@ const PREDICTING_TRIES_MAX: u32 = 6;
 /// An idempotency record holds a reply of up to so many bytes.
 const REPLY_BYTES_MAX: usize = 1 << 10;
 
-/// What has become of a member.
+/// The outcome of one member of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Fate {
+pub(super) enum MemberOutcome {
     /// It shares the outcome of the batch.
     Included,
     /// It has had no effect, and may join a later batch.
@@ -63,7 +63,7 @@ struct Entry {
     run: Speculation,
     /// Of a member that a door has forwarded.
     idempotency_record: Option<IdempotencyRecord>,
-    fate: Fate,
+    member_outcome: MemberOutcome,
 }
 
 /// See the module's documentation.
@@ -95,7 +95,7 @@ impl Batch {
         let entry = |(member, idempotency_record)| Entry {
             run: Speculation::new(member),
             idempotency_record,
-            fate: Fate::Included,
+            member_outcome: MemberOutcome::Included,
         };
         Batch {
             shared,
@@ -110,9 +110,9 @@ impl Batch {
         }
     }
 
-    /// The fate of the member at this place, and its reply if it has settled.
-    pub(super) fn fate(&self, at: usize) -> (Fate, Option<Bytes>) {
-        (self.entries[at].fate, self.entries[at].run.reply.clone())
+    /// The outcome of the member at this place, and its reply if it has settled.
+    pub(super) fn member_outcome(&self, at: usize) -> (MemberOutcome, Option<Bytes>) {
+        (self.entries[at].member_outcome, self.entries[at].run.reply.clone())
     }
 
     /// The units of the member at this place, and whether it may write them. Some come several times.
@@ -125,13 +125,13 @@ impl Batch {
     }
 
     fn included(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.iter().filter(|it| it.fate == Fate::Included)
+        self.entries.iter().filter(|it| it.member_outcome == MemberOutcome::Included)
     }
 
     fn included_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
         self.entries
             .iter_mut()
-            .filter(|it| it.fate == Fate::Included)
+            .filter(|it| it.member_outcome == MemberOutcome::Included)
     }
 
     /// The member of a batch at its own door.
@@ -153,25 +153,25 @@ impl Batch {
         for entry in self
             .entries
             .iter_mut()
-            .filter(|it| it.fate == Fate::Included)
+            .filter(|it| it.member_outcome == MemberOutcome::Included)
         {
             if is_full || calls > CALLS_MAX || bytes > BYTES_MAX {
-                (entry.fate, worst) = (Fate::Postponed, worst.max(Rerun::Longer));
+                (entry.member_outcome, worst) = (MemberOutcome::Postponed, worst.max(Rerun::Longer));
                 continue;
             }
             let run = entry
                 .run
                 .run(&mut self.predictor, &self.shared.predictions, routes);
             worst = worst.max(run);
-            entry.fate = match run {
-                Rerun::Same => Fate::Included,
-                Rerun::Stuck => Fate::Returned,
-                _ if is_late && kept > 0 => Fate::Postponed,
-                _ if is_hopeless => Fate::Returned,
-                _ => Fate::Included,
+            entry.member_outcome = match run {
+                Rerun::Same => MemberOutcome::Included,
+                Rerun::Stuck => MemberOutcome::Returned,
+                _ if is_late && kept > 0 => MemberOutcome::Postponed,
+                _ if is_hopeless => MemberOutcome::Returned,
+                _ => MemberOutcome::Included,
             };
             is_full = is_late && matches!(run, Rerun::Longer | Rerun::Different);
-            if entry.fate == Fate::Included {
+            if entry.member_outcome == MemberOutcome::Included {
                 (calls, kept) = (calls + entry.run.calls.len(), kept + 1);
                 bytes += entry
                     .run
@@ -228,7 +228,7 @@ impl Batch {
             }));
     }
 
-    /// A sequencer takes the replies from the members' [fates](Self::fate).
+    /// A sequencer takes the replies from the members' [outcomes](Self::member_outcome).
     fn reply(&self) -> Bytes {
         self.own()
             .and_then(|own| own.reply.clone())
@@ -282,7 +282,7 @@ impl Work for Batch {
         for entry in self
             .entries
             .iter_mut()
-            .filter(|it| it.fate == Fate::Included)
+            .filter(|it| it.member_outcome == MemberOutcome::Included)
         {
             entry.run.is_tried = true;
             for (call, vote) in entry.run.calls.iter_mut().zip(&mut votes) {
@@ -298,7 +298,7 @@ impl Work for Batch {
     fn refused(&mut self, votes: Vec<Vote>) -> Next {
         for (entry, vote) in self.included_mut().zip(votes) {
             if matches!(vote, Vote::No(why) if !why.is_empty()) {
-                entry.fate = Fate::Fenced;
+                entry.member_outcome = MemberOutcome::Fenced;
             }
         }
         Next::Again

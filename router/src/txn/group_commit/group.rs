@@ -1,6 +1,6 @@
 //! One attempt for several independent transactions. Each range gets one `Prepare`, with the commands of all members in their order.
 //!
-//! Members share messages, and not their fate. Each *needs* a set of participants: its own, and those of the members with which it
+//! Members share messages, and not their outcome. Each *needs* a set of participants: its own, and those of the members with which it
 //! shares a unit that one of them writes. Each lock is logged with that set, so a recovery comes to the same result.
 //!
 //! Invariant (members-decided-alone): a member has committed if, and only if, all participants that it needs are prepared. So a range

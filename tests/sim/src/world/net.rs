@@ -26,7 +26,7 @@ struct Link {
 
 /// The result of sending a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum SendOutcome {
     /// The frame arrives at these times. There are two if it was duplicated.
     Arrives(Vec<Time>),
     /// The frame waits until the link is freed.
@@ -81,21 +81,21 @@ impl Net {
     }
 
     /// Sends a frame.
-    pub fn send(&mut self, now: Time, from: usize, to: usize, frame: &Bytes) -> Fate {
+    pub fn send(&mut self, now: Time, from: usize, to: usize, frame: &Bytes) -> SendOutcome {
         if !self.is_open(from, to) {
-            return Fate::Lost { cut: true };
+            return SendOutcome::Lost { cut: true };
         }
         let link = &mut self.links[from][to];
         if self.rng.random_bool(self.loss) {
-            return Fate::Lost { cut: false };
+            return SendOutcome::Lost { cut: false };
         }
         if link.clogged {
             link.waiting.push(frame.clone());
-            return Fate::Waits;
+            return SendOutcome::Waits;
         }
         let copies = 1 + usize::from(self.rng.random_bool(self.duplicate));
         let arrivals = (0..copies).map(|_| self.arrival(now, from, to)).collect();
-        Fate::Arrives(arrivals)
+        SendOutcome::Arrives(arrivals)
     }
 
     fn arrival(&mut self, now: Time, from: usize, to: usize) -> Time {
@@ -228,8 +228,8 @@ mod tests {
         let frame = Bytes::from_static(b"x");
         net.cut(0, 1);
         net.cut(0, 1);
-        assert_eq!(net.send(0, 0, 1, &frame), Fate::Lost { cut: true });
-        assert!(matches!(net.send(0, 1, 0, &frame), Fate::Arrives(_)));
+        assert_eq!(net.send(0, 0, 1, &frame), SendOutcome::Lost { cut: true });
+        assert!(matches!(net.send(0, 1, 0, &frame), SendOutcome::Arrives(_)));
         net.mend(0, 1);
         assert!(!net.is_open(0, 1));
         net.mend(0, 1);
@@ -243,8 +243,8 @@ mod tests {
             let frame = Bytes::from_static(b"x");
             let arrivals: Vec<Time> = (0..1000)
                 .map(|n| match net.send(n * 1000, 0, 1, &frame) {
-                    Fate::Arrives(times) => times[0],
-                    fate => panic!("{fate:?}"),
+                    SendOutcome::Arrives(times) => times[0],
+                    outcome => panic!("{outcome:?}"),
                 })
                 .collect();
             assert_eq!(arrivals.is_sorted(), !reorder);
@@ -266,9 +266,9 @@ mod tests {
         let (mut lost, mut doubled) = (0, 0);
         for n in 0..10_000 {
             match net.send(n, 0, 1, &frame) {
-                Fate::Lost { cut } => lost += u32::from(!cut),
-                Fate::Arrives(times) => doubled += u32::from(times.len() == 2),
-                Fate::Waits => panic!("not clogged"),
+                SendOutcome::Lost { cut } => lost += u32::from(!cut),
+                SendOutcome::Arrives(times) => doubled += u32::from(times.len() == 2),
+                SendOutcome::Waits => panic!("not clogged"),
             }
         }
         assert!((2_800..3_200).contains(&lost), "{lost} lost");
@@ -282,7 +282,7 @@ mod tests {
         for n in 0..10u8 {
             assert_eq!(
                 net.send(0, 0, 1, &Bytes::copy_from_slice(&[n])),
-                Fate::Waits
+                SendOutcome::Waits
             );
         }
         let freed: Vec<u8> = net

@@ -4,7 +4,7 @@
 //! round of replication for each command. So the first waiting command takes those behind it along. Its job holds them back
 //! meanwhile, and ends with the replies of all *members*.
 //!
-//! A pipeline is no transaction, so a batch never waits and never decides a member's fate (members-fail-alone):
+//! A pipeline is no transaction, so a batch never waits and never decides a member's outcome (members-fail-alone):
 //! - If another transaction holds a key, the batch has no effect. The door remembers the key as contended, and forms batches without
 //!   it. The member that has the key goes alone, and waits at its leader.
 //! - After any other failure without effect, the members go one by one.

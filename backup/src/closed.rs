@@ -35,7 +35,7 @@ const PREFIX: &str = "restore/";
 /// The name of the record that counts the restores and imports which have ended.
 const ENDED: &str = "restores-ended";
 
-/// The name of the record that keeps the last state of a standby which was promoted in trouble.
+/// The name of the record that keeps the last state of a standby which was promoted during a failure.
 const PROMOTED: &str = "restores-promoted";
 
 /// The name of the record that fences a store begins with this.
@@ -103,7 +103,7 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
         if let Some(record) = records.remove(&name) {
             records.remove(PROMOTED);
             let standby = present.filter(|it| it.is_loaded).and_then(|it| it.standby);
-            if standby.is_some_and(|it| !it.trouble.is_empty()) {
+            if standby.is_some_and(|it| !it.failure.is_empty()) {
                 records.insert(PROMOTED.into(), record);
             }
             records.insert(ENDED.into(), (ended(records) + 1).encode_to_vec().into());
@@ -156,12 +156,12 @@ pub fn promote(records: &mut Records) -> bool {
     })
 }
 
-/// If the last restore was a standby that has opened in trouble: its point and its loss, for people.
+/// If the last restore was a standby that has opened during a failure: its point and its loss, for people.
 pub fn promotion_loss(records: &Records) -> Option<String> {
     let last = Restore::decode(records.get(PROMOTED)?.clone()).ok()?;
-    let (time, trouble) = (crate::time_text(last.point_ms), last.standby?.trouble);
+    let (time, failure) = (crate::time_text(last.point_ms), last.standby?.failure);
     Some(format!(
-        "it has the point of {time}, and all later writes of its source are lost: {trouble}"
+        "it has the point of {time}, and all later writes of its source are lost: {failure}"
     ))
 }
 

@@ -143,7 +143,7 @@ fn a_target_that_removes_nothing_still_gets_points() {
     for refuses in [true, false] {
         target.refuses_deletes.set(refuses);
         assert!((0..60).all(|_| block_on(log_shipper.step(false)).unwrap()));
-        assert_eq!(log_shipper.trouble().is_some(), refuses);
+        assert_eq!(log_shipper.failure().is_some(), refuses);
         assert_eq!(
             target.objects.borrow().contains_key("000000000001"),
             refuses
@@ -176,14 +176,14 @@ fn an_error_that_only_the_checksums_show_is_neither_listed_nor_restored() {
     let verified_ms = log_shipper.points().verification.unwrap().time_ms;
     store.has_secret.set(true);
     let mut log_shipper = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
-    step_until(&store, &mut log_shipper, |it| it.trouble().is_some());
+    step_until(&store, &mut log_shipper, |it| it.failure().is_some());
     assert!(log_shipper
         .take_incident()
         .unwrap()
         .contains("differs from the cluster's checksums"));
     let wrong_ms = log_shipper.stored()[0].last_ms;
     store.has_secret.set(false);
-    step_until(&store, &mut log_shipper, |it| it.trouble().is_none());
+    step_until(&store, &mut log_shipper, |it| it.failure().is_none());
     let restore =
         |at_ms, force| block_on(archive(&target, "").forced(force).checked_point(at_ms)).map(drop);
     assert!(restore(Some(wrong_ms), false)
@@ -204,13 +204,13 @@ fn an_error_that_only_the_checksums_show_is_neither_listed_nor_restored() {
 }
 
 #[test]
-fn verifications_that_cannot_be_made_are_trouble() {
+fn verifications_that_cannot_be_made_are_a_failure() {
     let (store, _, mut log_shipper) = shipping();
     store.refuses_sums.set(true);
-    step_until(&store, &mut log_shipper, |it| it.trouble().is_some());
-    assert!(log_shipper.trouble().unwrap().contains("no snapshot"));
+    step_until(&store, &mut log_shipper, |it| it.failure().is_some());
+    assert!(log_shipper.failure().unwrap().contains("no snapshot"));
     store.refuses_sums.set(false);
-    step_until(&store, &mut log_shipper, |it| it.trouble().is_none());
+    step_until(&store, &mut log_shipper, |it| it.failure().is_none());
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn a_lost_end_gets_a_new_full_backup_and_a_lost_archive_nothing() {
     assert!(empty.objects.borrow().is_empty());
     target.objects.borrow_mut().remove(&format!("{last:012}"));
     let mut log_shipper = reopen(&target).unwrap();
-    step_until(&store, &mut log_shipper, |it| it.trouble().is_none());
+    step_until(&store, &mut log_shipper, |it| it.failure().is_none());
     assert_eq!(log_shipper.stored().last().unwrap().full_backup, last + 1);
     target.vanishes.set(true);
     let refusal = reopen(&target).err().unwrap().to_string();

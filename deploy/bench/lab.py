@@ -336,8 +336,8 @@ class Cluster(launcher.Cluster, System):
             status = self.ctl("status")
         except Failure:
             return False
-        troubles = ("ranges_under_replicated", "ranges_without_leader", "moves")
-        return bool(status["placement_leader"]) and status["ranges"] > 1 and not any(map(status.get, troubles))
+        unsettled = ("ranges_under_replicated", "ranges_without_leader", "moves")
+        return bool(status["placement_leader"]) and status["ranges"] > 1 and not any(map(status.get, unsettled))
 
     def wait_until_at_rest(self, quiet_seconds=10, seconds=600):
         """Waits until the cluster is healthy, has no compaction debt, and has kept its placement for a while."""

@@ -235,7 +235,7 @@ pub async fn restore_point(node: &Node) -> Result<Option<u64>, DoorError> {
             None => return Ok(None),
             Some(it) if it.served >= number => return Ok(it.points.map(|points| points.newest_ms)),
             Some(it) if node.world.since(began) > POINT_TIME_MAX => {
-                let why = Some(it.trouble).filter(|why| !why.is_empty());
+                let why = Some(it.failure).filter(|why| !why.is_empty());
                 let why = why.unwrap_or_else(|| "the backup is still reading the cluster".into());
                 return Err(DoorError::Unavailable(format!(
                     "no restore point within {POINT_TIME_MAX:?}: {why}"

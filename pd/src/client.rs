@@ -49,7 +49,7 @@ pub struct StoreReport {
     /// How far the store's clock is ahead of the majority's clocks.
     pub clock_ahead_ms: i64,
     /// What the store's own health checks have found, as `NAME: SENTENCE` each.
-    pub troubles: Vec<String>,
+    pub failed_checks: Vec<String>,
     /// The names of the stores through which this one reaches others.
     pub relays: Vec<String>,
     /// The store builds search indexes.
@@ -231,7 +231,7 @@ impl HeartbeatState {
             routes_seen: if wants_all { 0 } else { self.routes_seen },
             uptime_ms: store_report.uptime_ms,
             clock_ahead_ms: store_report.clock_ahead_ms,
-            troubles: store_report.troubles,
+            failed_checks: store_report.failed_checks,
             relays: store_report.relays,
             is_indexing: store_report.is_indexing,
             full,

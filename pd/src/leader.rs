@@ -93,7 +93,7 @@ pub struct StoreStatus {
     /// How far the store's clock is ahead of the majority's clocks.
     pub clock_ahead_ms: i64,
     /// What the store's own health checks have found.
-    pub troubles: Vec<String>,
+    pub failed_checks: Vec<String>,
     /// The names of the stores through which this one reaches others.
     pub relays: Vec<String>,
     /// The store builds search indexes.
@@ -527,7 +527,7 @@ impl Leader {
             disk_free_bytes: heartbeat.disk_free_bytes,
             uptime_ms: heartbeat.uptime_ms,
             clock_ahead_ms: heartbeat.clock_ahead_ms,
-            troubles: heartbeat.troubles.clone(),
+            failed_checks: heartbeat.failed_checks.clone(),
             relays: heartbeat.relays.clone(),
             is_indexing: heartbeat.is_indexing,
             versions: StoreVersions {

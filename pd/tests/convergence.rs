@@ -36,16 +36,16 @@ fn any_cluster() -> impl Strategy<Value = ClusterView> {
         view.config.off.extend(["range-split", "range-merge"]);
         let n = kinds.len() as u64;
         // At most one store in three is lost or draining, so that others can take its replicas.
-        let mut troubles = n / 3;
+        let mut faults_left = n / 3;
         for (kind, id) in kinds.into_iter().zip(1..) {
-            let trouble = kind < 3 && troubles > 0;
-            troubles -= u64::from(trouble);
+            let is_faulty = kind < 3 && faults_left > 0;
+            faults_left -= u64::from(is_faulty);
             view.stores.push(StoreView {
                 id: StoreId(id),
                 name: format!("n{id}"),
-                live: !(trouble && kind < 2),
-                lost: trouble && kind < 2,
-                draining: trouble && kind == 2,
+                live: !(is_faulty && kind < 2),
+                lost: is_faulty && kind < 2,
+                draining: is_faulty && kind == 2,
                 spare_bytes: u64::MAX,
                 ..StoreView::default()
             });

@@ -273,7 +273,7 @@ impl MemoryWatch {
     }
 
     /// Why the store refuses requests; `None` if it does not.
-    pub fn trouble(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<String> {
         let (used, usable) = (self.used_bytes.load(Ordering::Relaxed), self.usable_bytes);
         self.is_short().then(|| {
             format!(
@@ -288,7 +288,7 @@ impl MemoryWatch {
     pub fn refuse(&self, metrics: &Metrics, sink: &dyn ReplySink, token: u64) {
         metrics.refused.of(Refusal::Memory).increment();
         let error = RequestError::Busy {
-            reason: self.trouble().map_or("memory was short".into(), Into::into),
+            reason: self.failure().map_or("memory was short".into(), Into::into),
             retry_after_ms: 100,
         };
         sink.complete(token, Err(error));
@@ -335,7 +335,7 @@ impl MemoryWatch {
         if short == self.short.swap(short, Ordering::Relaxed) {
             return;
         }
-        match self.trouble() {
+        match self.failure() {
             Some(why) => tracing::error!("requests are refused: {why}"),
             None => tracing::info!(used_bytes, "there is memory for requests again"),
         }
@@ -437,7 +437,7 @@ mod tests {
         for (used, short) in [(339, false), (341, true), (310, true), (299, false)] {
             watch.note(used * MIB, 0);
             assert_eq!(watch.is_short(), short, "{used} MiB");
-            assert_eq!(watch.trouble().is_some(), short);
+            assert_eq!(watch.failure().is_some(), short);
         }
         watch.note(341 * MIB, 0);
         watch.note(330 * MIB, SETTLED_NS);
@@ -446,8 +446,8 @@ mod tests {
             "memory that stays refuses nothing for ever"
         );
         watch.note(350 * MIB, 9 * SETTLED_NS);
-        let trouble = watch.trouble().unwrap();
-        assert!(trouble.contains("350 of 400 MiB"), "{trouble}");
+        let failure = watch.failure().unwrap();
+        assert!(failure.contains("350 of 400 MiB"), "{failure}");
         let unlimited = MemoryWatch::new();
         unlimited.note(1 << 20, 0);
         assert!(!unlimited.is_short());

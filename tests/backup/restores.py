@@ -193,7 +193,7 @@ def emptied_target(cluster):
     # The last step has restarted a store.
     cluster.wait_for_point()
     os.rename("archive", "removed")
-    until("the loss is trouble", lambda: "has lost the archive" in (cluster.backup()["trouble"] or ""))
+    until("the loss is a failure", lambda: "has lost the archive" in (cluster.backup()["trouble"] or ""))
     assert not list(Path("archive").glob("*"))
     cluster.ask("backup reset")
     until("a new archive begins", lambda: list(Path("archive").glob("0*")))

@@ -83,7 +83,7 @@ def tables(server, target):
 
 def outage(server, target):
     server.kill()
-    until("the trouble shows", lambda: node.redis().incr("during") and "s3://kv-backups/one" in (backup()["trouble"] or ""))
+    until("the failure shows", lambda: node.redis().incr("during") and "s3://kv-backups/one" in (backup()["trouble"] or ""))
     count = node.redis().get("during")
     server.start()
     until("the backup goes on", lambda: node.redis().save())

@@ -56,9 +56,9 @@ def keep(title, nodes):
         (directory / f"{node.name}.log").write_text(node.log)
     with concurrent.futures.ThreadPoolExecutor(len(nodes) or 1) as pool:
         # All nodes are asked before gdb stops any of them, which would change the answers of the others.
-        troubles = list(pool.map(lambda node: examine(node, directory), nodes))
-        silent = [node for node, trouble in zip(nodes, troubles) if node.pid and trouble]
-        lines = [f"{node.name}: {trouble or 'answers'}" for node, trouble in zip(nodes, troubles)]
+        failures = list(pool.map(lambda node: examine(node, directory), nodes))
+        silent = [node for node, failure in zip(nodes, failures) if node.pid and failure]
+        lines = [f"{node.name}: {failure or 'answers'}" for node, failure in zip(nodes, failures)]
         (directory / "summary.txt").write_text("\n".join([f"{title}, {began}", *lines, *machine]))
         list(pool.map(lambda node: (directory / f"{node.name}.stacks.txt").write_text(stacks(node.pid)), silent))
     print(f"logs and stacks are kept in {directory}", *lines, sep="\n    ", flush=True)
@@ -92,19 +92,19 @@ def examine(node, directory):
     (directory / f"{node.name}.threads.txt").write_text(threads(node.pid))
     if not node.http:
         return "has no known address"
-    trouble = None
+    failure = None
     for page in PAGES:
         try:
             status, body = get(node.http, page)
         except (OSError, http.client.HTTPException) as error:
             if page == "health":
                 return f"does not answer /health: {error!r}"
-            trouble = trouble or f"does not answer /{page}: {error!r}"
+            failure = failure or f"does not answer /{page}: {error!r}"
             continue
         (directory / f"{node.name}.{page.replace('/', '-')}.json").write_bytes(body)
         if page == "health" and status != 200:
-            trouble = f"answers /health with {status}"
-    return trouble or (try_read(node.redis) if node.redis else None)
+            failure = f"answers /health with {status}"
+    return failure or (try_read(node.redis) if node.redis else None)
 
 
 def get(address, page):

@@ -161,7 +161,7 @@ impl Tasks {
 
 impl LogShipper {
     /// Why a full backup was given up, until the next one is verified. Or why no verification can be made, or old objects are not removed.
-    pub fn trouble(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<String> {
         let maintenance = &self.maintenance;
         // Each restart of a store may cost one verification.
         let lasting = maintenance.verification_error.as_ref().filter(|it| it.0 > 1);

@@ -19,8 +19,8 @@ const FOLLOW_EVERY_US: u64 = 4 * PAUSE_US;
 /// After errors of the archive for so long, this node gives up, µs.
 const TRY_FOR_US: u64 = 5_000_000;
 
-/// The command gives up when it has seen the job in trouble for so long, µs.
-const TROUBLE_MAX_US: u64 = 20_000_000;
+/// The command gives up when it has seen the job fail for so long, µs.
+const FAILING_MAX_US: u64 = 20_000_000;
 
 /// What to do when the archive is sound, and the nodes can't read it.
 const REMEDY: &str = ". The standby stays closed until its nodes have that key or version. To open it without the later points, run \
@@ -43,7 +43,7 @@ pub async fn begin(
         loader.note().await
     };
     site.persist(hand_over).await?;
-    let mut troubled_us = 0;
+    let mut failing_us = 0;
     loop {
         site.world.sleep(PAUSE_US).await;
         let record = site.record(CLUSTER).await?.unwrap_or_default();
@@ -52,12 +52,12 @@ pub async fn begin(
         if standby.reached_ms != 0 {
             return Ok(record.point_ms);
         }
-        troubled_us += PAUSE_US * u64::from(!standby.trouble.is_empty());
-        if troubled_us > TROUBLE_MAX_US {
+        failing_us += PAUSE_US * u64::from(!standby.failure.is_empty());
+        if failing_us > FAILING_MAX_US {
             return Err(Error::Refused(format!(
                 "the nodes can't follow the archive: {}. They keep trying, with their own mounts, credentials and key file. \
                  `rangekv restore --abort` ends the standby",
-                standby.trouble
+                standby.failure
             )));
         }
     }
@@ -98,7 +98,7 @@ pub async fn follow(
         if let Err(error) = &looked {
             let is_told = has_remedy && loader.record.is_whole;
             let remedy = if is_told { REMEDY } else { "" };
-            loader.record.standby.get_or_insert_default().trouble = format!("{error}{remedy}");
+            loader.record.standby.get_or_insert_default().failure = format!("{error}{remedy}");
         }
         loader.note().await?;
         let (now_us, can_open) = (
@@ -118,8 +118,8 @@ pub async fn follow(
         }
         site.world.sleep(FOLLOW_EVERY_US).await;
     }
-    let troubles = loader.record.standby.iter().map(|it| &it.trouble);
-    troubles
+    let failures = loader.record.standby.iter().map(|it| &it.failure);
+    failures
         .filter(|why| !why.is_empty())
         .for_each(|why| observer.warning(why));
     let users = standby.users;
@@ -202,7 +202,7 @@ async fn advance(
         .record
         .standby
         .get_or_insert_default()
-        .trouble
+        .failure
         .clear();
     let progress = |done, all| observer.progress(done, all);
     loader
@@ -213,6 +213,6 @@ async fn advance(
     if point.end != end || standby.reached_ms == 0 || point.time_ms < now_ms {
         standby.reached_ms = point.time_ms.min(now_ms);
     }
-    standby.trouble = lacking.unwrap_or_default();
+    standby.failure = lacking.unwrap_or_default();
     Ok(())
 }

@@ -39,7 +39,7 @@ fn obstacle(record: &Restore, (before_ms, after_ms): (u64, u64)) -> Option<(Stri
     let status = record.import.clone().unwrap_or_default();
     let (why, may_pass) = match status.phase() {
         _ if silent_ms(record, now_ms) > SILENT_MS => {
-            let last = Some(status.trouble).filter(|it| !it.is_empty());
+            let last = Some(status.failure).filter(|it| !it.is_empty());
             let why =
                 last.unwrap_or_else(|| "its process has ended, or can't reach the cluster".into());
             let advice = match &record.cutover {

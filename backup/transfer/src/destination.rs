@@ -357,7 +357,7 @@ impl Shared {
         for lag in self.spools.iter().map(|spool| spool.lag()) {
             status.lag_bytes += lag.bytes;
             status.lag_ms = status.lag_ms.max(lag.ms);
-            status.trouble = status.trouble.max(lag.trouble);
+            status.failure = status.failure.max(lag.failure);
         }
         status
     }
@@ -369,7 +369,7 @@ pub fn give_up(cluster: Cluster<'_>, mut loader: Loader<'_>, error: Error) -> Er
     let may_open = closing::may_open_alone(&loader.record);
     let status = loader.record.import.get_or_insert_default();
     let after = if status.phase() == Phase::Following {
-        status.trouble = match &error {
+        status.failure = match &error {
             // Its text may quote a value, and every reader sees the status.
             Error::Refused(_) => "it has stopped: the output of `rangekv import` says why".into(),
             _ => format!("it has stopped: {error}"),

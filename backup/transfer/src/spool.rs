@@ -36,7 +36,7 @@ struct State {
     applied: u64,
     /// The bytes that are not applied have arrived since then, ms since the Unix epoch.
     since_ms: u64,
-    trouble: String,
+    failure: String,
     /// Nothing more comes.
     end: Option<Result<()>>,
 }
@@ -47,7 +47,7 @@ pub struct Lag {
     /// The age of the oldest byte.
     pub ms: u64,
     /// Why nothing arrives; empty = all is well.
-    pub trouble: String,
+    pub failure: String,
 }
 
 /// A place in a spool.
@@ -104,8 +104,8 @@ impl Spool {
     }
 
     /// Says why nothing arrives for now; empty = it does again.
-    pub fn set_trouble(&self, trouble: String) {
-        self.state.lock().trouble = trouble;
+    pub fn set_failure(&self, failure: String) {
+        self.state.lock().failure = failure;
     }
 
     /// Says that the effects of all bytes before `mark` are durable.
@@ -134,7 +134,7 @@ impl Spool {
             } else {
                 wall_ms().saturating_sub(state.since_ms)
             },
-            trouble: state.trouble.clone(),
+            failure: state.failure.clone(),
         }
     }
 }

@@ -243,13 +243,13 @@ async fn renew(remote: &Remote, display: &Display) -> Result<Report, Error> {
         }
         if record.last_object != stored.0 {
             stored = (record.last_object, Instant::now());
-            Some(&record.trouble)
+            Some(&record.failure)
                 .filter(|why| !why.is_empty())
                 .inspect(|why| display.warn(why));
         } else if stored.1.elapsed() > TRY_FOR {
             return Err(Error::Cluster(format!(
                 "the continuous backup stores nothing. {}",
-                record.trouble
+                record.failure
             )));
         }
         tokio::time::sleep(Duration::from_millis(250)).await;

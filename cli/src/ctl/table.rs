@@ -47,9 +47,9 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         }
         CtlCommand::StoreRemove { .. } => {
             let store: StoreInfo = parse(json)?;
-            let troubles = store.troubles.iter().map(|why| format!("; {why}"));
-            let troubles = Vec::from_iter(troubles).concat();
-            format!("store {} ({}) is removed{troubles}", store.id, store.name)
+            let failed_checks = store.failed_checks.iter().map(|why| format!("; {why}"));
+            let failed_checks = Vec::from_iter(failed_checks).concat();
+            format!("store {} ({}) is removed{failed_checks}", store.id, store.name)
         }
         CtlCommand::KeyList => access_keys(parse(json)?),
         CtlCommand::KeySet { .. } => access_keys(vec![parse(json)?]),
@@ -287,10 +287,10 @@ fn moves(moves: Option<MovesInfo>) -> String {
 }
 
 /// A line for each finding about a store.
-fn troubles_of(stores: &[StoreInfo]) -> String {
+fn failed_checks_of(stores: &[StoreInfo]) -> String {
     let lines = stores.iter().flat_map(|store| {
-        let line = |why| format!("trouble           {}: {why}\n", store.name);
-        store.troubles.iter().map(line)
+        let line = |why| format!("failure           {}: {why}\n", store.name);
+        store.failed_checks.iter().map(line)
     });
     lines.collect()
 }
@@ -326,7 +326,7 @@ fn stores(stores: &[StoreInfo]) -> String {
 
 fn store(detail: &StoreDetail, names: &Names) -> String {
     let store = std::slice::from_ref(&detail.store);
-    let mut text = progress(detail.moves, store) + &troubles_of(store) + &stores(store);
+    let mut text = progress(detail.moves, store) + &failed_checks_of(store) + &stores(store);
     if let Some(progress) = &detail.drain {
         text += &format!("\n\n{}", drain(progress));
     }

@@ -66,8 +66,8 @@ impl Viewer {
             Ok(snapshot) => snapshot,
             Err(Failure::Unavailable { why, .. }) => {
                 self.seen = None;
-                let trouble = json!({ "why": why });
-                return Event::default().event("trouble").data(trouble.to_string());
+                let failure = json!({ "why": why });
+                return Event::default().event("trouble").data(failure.to_string());
             }
             Err(other) => return Event::default().event("trouble").data(format!("{other:?}")),
         };

@@ -67,8 +67,8 @@ impl LocalStatus {
             store: Some(node.identity.store),
             uptime_ms: node.process.started.elapsed().as_millis() as u64,
             stuck: node.machine.is_stuck(),
-            disk_full: node.disk.trouble(),
-            memory_short: node.stores.memory.trouble(),
+            disk_full: node.disk.failure(),
+            memory_short: node.stores.memory.failure(),
             certificate_ended: findings.iter().any(|it| *it.kind == CERTIFICATE_ENDED),
             registered: node.heartbeats.membership_state.registered.load(Ordering::Relaxed),
             catching_up: (!node.heartbeats.membership_state.caught_up.load(Ordering::Relaxed))

@@ -17,7 +17,7 @@ pub fn of(node: &Running, site: &Site) -> Readings {
         is_disk_full: node.disk.is_full(),
         disk_free_bytes: node.disk.free_bytes(),
         disk_used_percent: node.disk.used_percent(),
-        memory_short: node.stores.memory.trouble(),
+        memory_short: node.stores.memory.failure(),
         search_failures: node.search.indexes.failures(),
         write_stop: node.disk.write_stop(),
         dead_links: relayed.into_iter().map(dead_link).collect(),

@@ -307,7 +307,7 @@ pub mod tests {
             disk_free_bytes: 1 << 30,
             uptime_ms: 60_000,
             clock_ahead_ms: 0,
-            troubles: Vec::new(),
+            failed_checks: Vec::new(),
             replicas_behind: 0,
             catching_up: None,
             heartbeat_age_ms: Some(200),

@@ -32,11 +32,11 @@ const RENEW_EVERY: Duration = Duration::from_secs(2);
 /// A record that has not changed for this long has no holder.
 const LEASE: Duration = Duration::from_secs(7);
 
-/// A holder in trouble lets other nodes try after this time: its own mount, credentials or keys may be at fault.
+/// A holder that fails lets other nodes try after this time: its own mount, credentials or keys may be at fault.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
-/// Errors of the cluster count as trouble after this time. A change of leaders causes some.
-const TROUBLE_AFTER: Duration = Duration::from_secs(5);
+/// Errors of the cluster count as a failure after this time. A change of leaders causes some.
+const FAILURE_AFTER: Duration = Duration::from_secs(5);
 
 /// The pause after an error of the target, and after the log shipper has ended.
 const TARGET_PAUSE: Duration = Duration::from_secs(1);
@@ -157,12 +157,12 @@ impl Continuous {
         let source = self.storage.connect();
         loop {
             let Err(error) = self.ship_logs(node, source.clone(), next, counts).await;
-            let mut trouble = error.to_string();
+            let mut failure = error.to_string();
             if error.lacks_key() {
-                trouble +=
+                failure +=
                     ". Put the old key in the second line of the key file, or use a new target";
             }
-            note_trouble(next, Some(trouble));
+            note_failure(next, Some(failure));
             node.world
                 .sleep(if error.is_passing() {
                     TARGET_PAUSE
@@ -214,23 +214,23 @@ impl Continuous {
             match stepped {
                 Ok(is_point) => {
                     worked = node.world.uptime();
-                    note_trouble(next, log_shipper.trouble());
+                    note_failure(next, log_shipper.failure());
                     if is_point && hurry {
                         next.borrow_mut().served = serving;
                     }
                 }
-                Err(Error::Cluster(_)) if node.world.since(worked) < TROUBLE_AFTER => {
+                Err(Error::Cluster(_)) if node.world.since(worked) < FAILURE_AFTER => {
                     // The step may have given up its full backup before it failed.
-                    if let Some(trouble) = log_shipper.trouble() {
-                        note_trouble(next, Some(trouble));
+                    if let Some(failure) = log_shipper.failure() {
+                        note_failure(next, Some(failure));
                     }
                 }
                 Err(error @ Error::Cluster(_)) => {
-                    note_trouble(next, Some(error.to_string()));
+                    note_failure(next, Some(error.to_string()));
                     node.world.sleep(LOOK_EVERY).await;
                 }
                 Err(error @ Error::Target(_)) => {
-                    note_trouble(next, Some(error.to_string()));
+                    note_failure(next, Some(error.to_string()));
                     node.world.sleep(TARGET_PAUSE).await;
                 }
                 Err(error) => return Err(error),
@@ -239,7 +239,7 @@ impl Continuous {
     }
 }
 
-/// Ends when the backup has been in trouble, and has stored no object, for [`STALLED_AFTER`]. While `read_backs` grows, the log shipper is
+/// Ends when the backup has been failing, and has stored no object, for [`STALLED_AFTER`]. While `read_backs` grows, the log shipper is
 /// about to free a full target.
 async fn stalled(node: &Node, record: &RefCell<ContinuousBackup>, read_backs: &Cell<u64>) {
     let (mut seen, mut since) = (0, node.world.uptime());
@@ -247,18 +247,18 @@ async fn stalled(node: &Node, record: &RefCell<ContinuousBackup>, read_backs: &C
         node.world.sleep(RENEW_EVERY).await;
         let record = record.borrow();
         let progress = record.last_object + read_backs.get();
-        if record.trouble.is_empty() || progress != seen {
+        if record.failure.is_empty() || progress != seen {
             (seen, since) = (progress, node.world.uptime());
         }
     }
 }
 
-/// Logs when trouble begins and ends.
-fn note_trouble(record: &RefCell<ContinuousBackup>, error: Option<String>) {
-    let trouble = error.clone().unwrap_or_default();
-    let before = std::mem::replace(&mut record.borrow_mut().trouble, trouble);
+/// Logs when a failure begins and ends.
+fn note_failure(record: &RefCell<ContinuousBackup>, error: Option<String>) {
+    let failure = error.clone().unwrap_or_default();
+    let before = std::mem::replace(&mut record.borrow_mut().failure, failure);
     match (before.is_empty(), error) {
-        (true, Some(error)) => tracing::warn!(%error, "the backup is in trouble"),
+        (true, Some(error)) => tracing::warn!(%error, "the backup is failing"),
         (false, None) => tracing::info!("the backup goes on"),
         _ => {}
     }
@@ -269,7 +269,7 @@ fn note_trouble(record: &RefCell<ContinuousBackup>, error: Option<String>) {
 pub(crate) async fn resign(node: Arc<Node>) {
     let explain = |mut record: ContinuousBackup| {
         if record.store == node.identity.store {
-            record.trouble = format!(
+            record.failure = format!(
                 "{} was started without --backup-to. Give a node that flag, or end the backup with `rangekv backup reset`",
                 node.identity.name
             );

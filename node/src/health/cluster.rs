@@ -69,7 +69,7 @@ impl RangeFacts {
     }
 }
 
-/// All that is wrong. The `troubles` of the stores are what they have reported.
+/// All that is wrong. The `failed_checks` of the stores are what they have reported.
 pub(super) fn judge(status: &Status, facts: &Facts) -> Vec<Finding> {
     let mut found = of_ranges(status, facts);
     for store in status.stores.iter().filter(|it| it.state != "removed") {
@@ -162,7 +162,7 @@ fn names(status: &Status, stores: &BTreeSet<StoreId>) -> String {
 }
 
 fn of_store(store: &StoreInfo, facts: &Facts) -> Vec<Finding> {
-    let reports = store.troubles.iter();
+    let reports = store.failed_checks.iter();
     let mut found = Vec::from_iter(reports.map(|it| Finding::reported(store.id, it)));
     if !facts.up.contains(&StoreId(store.id)) {
         let mut text = match (&facts.viewer, store.heartbeat_age_ms) {
@@ -227,7 +227,7 @@ fn of_backups(status: &Status) -> Vec<Finding> {
             found.push(BACKUP_OLD.of_cluster(text));
         }
         let failing = |why| BACKUP_FAILING.of_cluster(format!("the backup fails: {why}"));
-        found.extend(backup.trouble.as_ref().map(failing));
+        found.extend(backup.failure.as_ref().map(failing));
         found.extend(
             backup
                 .incident
@@ -251,7 +251,7 @@ fn of_backups(status: &Status) -> Vec<Finding> {
         let is_missed = !into.starts_with("table");
         found.extend(is_missed.then(|| CLOSED.of_cluster(format!("{into} is closed to clients"))));
         if let Some(lag_ms) = restore.lag_ms {
-            let why = String::from_iter(restore.trouble.iter().map(|why| format!(": {why}")));
+            let why = String::from_iter(restore.failure.iter().map(|why| format!(": {why}")));
             let text = format!("the standby is {} behind{why}", duration(lag_ms));
             let fails = lag_ms > CONTINUOUS_AGE_MAX_MS || !why.is_empty();
             found.extend(fails.then(|| STANDBY_BEHIND.of_cluster(text)));
@@ -267,7 +267,7 @@ fn of_backups(status: &Status) -> Vec<Finding> {
         };
         let count = import.differences;
         let differ = (count > 0).then(|| format!("{count} keys or items differ"));
-        for why in differ.iter().chain(&import.trouble) {
+        for why in differ.iter().chain(&import.failure) {
             let text = format!("the import from {} fails: {why}", restore.what);
             found.push(IMPORT_FAILING.of_cluster(text));
         }

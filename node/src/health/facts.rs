@@ -128,7 +128,7 @@ fn unreported(route: &Route, is_led: bool) -> RangeFacts {
 /// The stores' reports are among the `findings`.
 fn replace_reports(status: &mut Status, findings: Vec<Finding>) {
     for store in &mut status.stores {
-        store.troubles.clear();
+        store.failed_checks.clear();
     }
     show(status, findings);
 }

@@ -121,7 +121,7 @@ impl Finding {
     }
 }
 
-/// Adds `findings` to the checks of `status`, the worst first, and to the troubles of their stores. Sets its health.
+/// Adds `findings` to the checks of `status`, the worst first, and to the failed checks of their stores. Sets its health.
 pub(crate) fn show(status: &mut Status, findings: Vec<Finding>) {
     let shown_before = status.checks.len();
     for finding in findings {
@@ -134,7 +134,7 @@ pub(crate) fn show(status: &mut Status, findings: Vec<Finding>) {
         let mut stores = status.stores.iter_mut();
         let (facts, remedy) = match stores.find(|store| Some(store.id) == finding.store) {
             Some(store) => {
-                store.troubles.push(finding.text.clone());
+                store.failed_checks.push(finding.text.clone());
                 let remedy = kind.remedy.replace("STORE", &store.name);
                 (with_subject(&store.name, &finding.text), remedy)
             }

@@ -127,9 +127,9 @@ fn only_ranges_of_data_stop_clients() {
 #[test]
 fn reports_of_stores_become_checks() {
     let report = |status: &mut Status| {
-        status.stores[0].troubles = vec!["something new: it hums".into()];
-        status.stores[1].troubles = vec![NO_LINK.of_store(2, "it does not hear n3").report()];
-        status.stores[2].troubles = vec!["disk-full: its disk is almost full".into()];
+        status.stores[0].failed_checks = vec!["something new: it hums".into()];
+        status.stores[1].failed_checks = vec![NO_LINK.of_store(2, "it does not hear n3").report()];
+        status.stores[2].failed_checks = vec!["disk-full: its disk is almost full".into()];
         status.stores[2].clock_ahead_ms = -90_000;
     };
     let expected = [
@@ -159,8 +159,8 @@ fn a_store_that_is_down_explains_only_the_links_to_itself() {
             "it does not hear n5",
         ];
         status.stores[3].heard_for_ms = Some(1_000);
-        status.stores[0].troubles = reports.map(|it| NO_LINK.of_store(1, it).report()).into();
-        status.stores[2].troubles = vec!["memory-short: 9 of 10 MiB are in use".into()];
+        status.stores[0].failed_checks = reports.map(|it| NO_LINK.of_store(1, it).report()).into();
+        status.stores[2].failed_checks = vec!["memory-short: 9 of 10 MiB are in use".into()];
         status.stores[4].state = "down".into();
         facts.up.remove(&StoreId(5));
     });
@@ -219,11 +219,11 @@ fn backups_that_are_missing_old_or_failing() {
         shown(3, |status, _| status.backup = None),
         ["no-backup: the cluster has no backup"]
     );
-    let aged = |store, age_ms, trouble: Option<&str>| {
+    let aged = |store, age_ms, failure: Option<&str>| {
         let backup = BackupInfo {
             store,
             age_ms,
-            trouble: trouble.map(String::from),
+            failure: failure.map(String::from),
             ..BackupInfo::default()
         };
         shown(3, |status, _| status.backup = Some(backup))

@@ -146,7 +146,7 @@ impl Observer for JobAttempt {
     }
 
     fn warning(&self, text: &str) {
-        tracing::warn!(trouble = text, "a restore goes on in spite of trouble");
+        tracing::warn!(failure = text, "a restore goes on in spite of a failure");
     }
 
     fn progress(&self, done_bytes: u64, total_bytes: u64) {

@@ -173,7 +173,7 @@ impl Jobs {
     }
 
     /// Why a backup, a restore, an import or an export of a table fails, if this store owns one that does.
-    pub(crate) fn trouble(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<String> {
         let all = self.owned.lock();
         let mut failing = all
             .iter()

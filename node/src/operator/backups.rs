@@ -55,9 +55,9 @@ impl Cluster<'_> {
                 } else {
                     "has no whole restore point yet".into()
                 };
-                let trouble = it.standby.unwrap_or_default().trouble;
-                let colon = if trouble.is_empty() { "" } else { ": " };
-                format!("the standby {doing}{colon}{trouble}")
+                let failure = it.standby.unwrap_or_default().failure;
+                let colon = if failure.is_empty() { "" } else { ": " };
+                format!("the standby {doing}{colon}{failure}")
             }
         };
         Ok(Promotion {
@@ -301,10 +301,10 @@ pub fn backup_info(node: &Node) -> Option<BackupInfo> {
         incident: continuous
             .filter(|it| node.time_ms().abs_diff(it.incident_ms) < INCIDENT_SHOWN_MS)
             .map(|it| it.incident.clone()),
-        trouble: continuous
-            .map(|it| it.trouble.clone())
+        failure: continuous
+            .map(|it| it.failure.clone())
             .filter(|why| !why.is_empty())
-            .or_else(|| node.jobs.trouble()),
+            .or_else(|| node.jobs.failure()),
     })
 }
 
@@ -319,7 +319,7 @@ pub fn restore_infos(node: &Node) -> Vec<RestoreInfo> {
             lag_bytes: import.lag_bytes,
             lag_ms: import.lag_ms,
             differences: import.differences,
-            trouble: Some(import.trouble).filter(|why| !why.is_empty()),
+            failure: Some(import.failure).filter(|why| !why.is_empty()),
         }),
         what: restore.what,
         point_ms: restore.point_ms,
@@ -328,9 +328,9 @@ pub fn restore_infos(node: &Node) -> Vec<RestoreInfo> {
             0 => node.time_ms().saturating_sub(restore.point_ms),
             reached_ms => node.time_ms().saturating_sub(reached_ms),
         }),
-        trouble: restore
+        failure: restore
             .standby
-            .map(|it| it.trouble)
+            .map(|it| it.failure)
             .filter(|why| !why.is_empty()),
     };
     let restores = node.backups.closed.restores();

@@ -332,7 +332,7 @@ fn store_info(seen: &Seen, ranges: &[KnownRange], now: Now) -> StoreInfo {
         disk_free_bytes: metrics.disk_free_bytes,
         uptime_ms: metrics.uptime_ms,
         clock_ahead_ms: metrics.clock_ahead_ms,
-        troubles: metrics.troubles,
+        failed_checks: metrics.failed_checks,
         replicas_behind: seen.behind,
         catching_up: seen.catching_up,
         removed_ms_ago: (StoreState::of(record) == StoreState::Removed)

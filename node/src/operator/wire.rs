@@ -469,7 +469,8 @@ pub struct BackupInfo {
     /// Why restore points were lost in the last day, or the timeline has forked.
     pub incident: Option<String>,
     /// Why the continuous backup does not do all of its work.
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub failure: Option<String>,
 }
 
 /// A restore or an import that is under way.
@@ -486,7 +487,8 @@ pub struct RestoreInfo {
     /// Of a standby: the age of the point that it has loaded.
     pub lag_ms: Option<u64>,
     /// Of a standby: why it does not have all data of its source.
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub failure: Option<String>,
     /// Since its process last noted its progress.
     pub heard_ms_ago: u64,
     /// Present for an import. `what` is its source.
@@ -508,7 +510,8 @@ pub struct ImportInfo {
     /// Keys or items that differed in the comparison.
     pub differences: u64,
     /// Why it does not get on.
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub failure: Option<String>,
 }
 
 /// How far the promotion of a standby is.
@@ -516,7 +519,7 @@ pub struct ImportInfo {
 pub struct Promotion {
     /// The cluster is open.
     pub done: bool,
-    /// If it has opened in trouble: at which point, and what it lacks.
+    /// If it has opened during a failure: at which point, and what it lacks.
     pub loss: Option<String>,
     /// For people; empty when done.
     pub waits_for: String,
@@ -650,8 +653,8 @@ pub struct StoreInfo {
     #[serde(default)]
     pub clock_ahead_ms: i64,
     /// What the checks have found about it, a sentence each.
-    #[serde(default)]
-    pub troubles: Vec<String>,
+    #[serde(default, rename = "troubles")]
+    pub failed_checks: Vec<String>,
     /// Voters on it that lag behind their leaders. While there are any, the store is catching up. 0 if it is down.
     #[serde(default)]
     pub replicas_behind: u64,

@@ -489,7 +489,7 @@ impl Node {
         StoreReport {
             led: led.into_iter().map(report).collect(),
             followed,
-            troubles: self.health.findings().iter().map(Finding::report).collect(),
+            failed_checks: self.health.findings().iter().map(Finding::report).collect(),
             uptime_ms: self.world.uptime().as_millis() as u64,
             clock_ahead_ms: self.shared.own_clock_ahead_ms(),
             versions: StoreVersions {

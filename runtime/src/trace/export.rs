@@ -63,7 +63,7 @@ impl Batches {
             endpoint: endpoint.to_owned(),
             runtime: Handle::current(),
             metrics: metrics.clone(),
-            trouble: Mutex::default(),
+            unlogged_losses: Mutex::default(),
         };
         let config = BatchConfigBuilder::default()
             .with_max_queue_size(WAITING_MAX)
@@ -101,17 +101,17 @@ struct Exporter {
     endpoint: String,
     runtime: Handle,
     metrics: Arc<SpanCounts>,
-    trouble: Mutex<Trouble>,
+    unlogged_losses: Mutex<UnloggedLosses>,
 }
 
 /// Lost spans that have not been logged yet.
 #[derive(Debug, Default)]
-struct Trouble {
+struct UnloggedLosses {
     lost: usize,
     complained: Option<Instant>,
 }
 
-impl Trouble {
+impl UnloggedLosses {
     /// Adds `lost` spans. Returns the number of spans to log now, if a message is due.
     fn due(&mut self, lost: usize, now: Instant) -> Option<usize> {
         self.lost += lost;
@@ -135,7 +135,7 @@ impl SpanExporter for Exporter {
             .unwrap_or_else(|ended| Err(OTelSdkError::InternalFailure(ended.to_string())));
         let unsent = if sent.is_err() { count } else { 0 };
         let lost = unsent + self.metrics.dropped.swap(0, Ordering::Relaxed);
-        if let Some(lost) = self.trouble.lock().due(lost, Instant::now()) {
+        if let Some(lost) = self.unlogged_losses.lock().due(lost, Instant::now()) {
             let endpoint = &self.endpoint;
             match &sent {
                 Err(error) => {
@@ -161,15 +161,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trouble_is_told_once_in_a_while_and_nothing_of_it_is_forgotten() {
-        let mut trouble = Trouble::default();
+    fn losses_are_logged_once_in_a_while_and_none_is_forgotten() {
+        let mut unlogged_losses = UnloggedLosses::default();
         let began = Instant::now();
         let after = |seconds| began + Duration::from_secs(seconds);
-        assert_eq!(trouble.due(0, after(0)), None);
-        assert_eq!(trouble.due(5, after(1)), Some(5));
-        assert_eq!(trouble.due(7, after(2)), None);
-        assert_eq!(trouble.due(0, after(60)), None);
-        assert_eq!(trouble.due(1, after(61)), Some(8));
-        assert_eq!(trouble.due(0, after(200)), None);
+        assert_eq!(unlogged_losses.due(0, after(0)), None);
+        assert_eq!(unlogged_losses.due(5, after(1)), Some(5));
+        assert_eq!(unlogged_losses.due(7, after(2)), None);
+        assert_eq!(unlogged_losses.due(0, after(60)), None);
+        assert_eq!(unlogged_losses.due(1, after(61)), Some(8));
+        assert_eq!(unlogged_losses.due(0, after(200)), None);
     }
 }

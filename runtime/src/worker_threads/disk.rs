@@ -86,7 +86,7 @@ impl DiskWatch {
     }
 
     /// Why only deletions are carried out; `None` if there is space.
-    pub fn trouble(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<String> {
         let free = self.free_bytes();
         self.is_full()
             .then(|| format!("the disk is almost full: {free} bytes are free"))

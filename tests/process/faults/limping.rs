@@ -30,9 +30,9 @@ fn wait_for(cluster: &Cluster, n: usize, what: &str, is_so: fn(&Value, bool) -> 
 }
 
 fn is_slow(store: &Value) -> bool {
-    let troubles = store["troubles"].as_array().into_iter().flatten();
-    let mut troubles = troubles.filter_map(Value::as_str);
-    troubles.any(|why| why.starts_with("it is slow, so it leads no data"))
+    let failed_checks = store["troubles"].as_array().into_iter().flatten();
+    let mut failed_checks = failed_checks.filter_map(Value::as_str);
+    failed_checks.any(|why| why.starts_with("it is slow, so it leads no data"))
 }
 
 /// Only one store counts as slow at a time. If a busy machine makes it a healthy one, that must not last.

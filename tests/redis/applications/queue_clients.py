@@ -64,7 +64,7 @@ class Queue:
         # The outcomes of failed requests for a job. A request of unknown outcome may have taken one.
         self.failed_takes = []
         # The numbers of the jobs for which a later command of their consumer has failed.
-        self.troubled = set()
+        self.jobs_with_errors = set()
         self.is_adding = self.is_consuming = True
         self.producers, self.consumers, self.crashes = [], [], []
         self.start()
@@ -94,7 +94,7 @@ class Queue:
 
     def summary(self):
         adds, takes = (dict(collections.Counter(list(all))) for all in (self.added.values(), self.failed_takes))
-        return f"adds {adds}, {len(self.done)} jobs done, failed takes {takes}, {len(self.troubled)} jobs with other errors"
+        return f"adds {adds}, {len(self.done)} jobs done, failed takes {takes}, {len(self.jobs_with_errors)} jobs with other errors"
 
     def spawn(self, threads, work, *arguments):
         def run():
@@ -180,7 +180,7 @@ class Bullmq(Queue):
                 return
             try:
                 outcome = outcome_of(error)
-                self.troubled.add(job.data["n"]) if job else self.failed_takes.append(outcome)
+                self.jobs_with_errors.add(job.data["n"]) if job else self.failed_takes.append(outcome)
             except Exception:
                 self.crashes.append(error)
 
@@ -212,7 +212,7 @@ class Bullmq(Queue):
         done = set(self.done)
         assert wait <= self.with_outcome(UNKNOWN) - done, f"jobs still wait: {wait}"
         assert completed | failed <= done, f"jobs have ended without a worker: {(completed | failed) - done}"
-        assert done - completed <= self.troubled, f"jobs were done, and are not completed: {done - completed - self.troubled}"
+        assert done - completed <= self.jobs_with_errors, f"jobs were done, and are not completed: {done - completed - self.jobs_with_errors}"
         assert len(active - done) <= self.failed_takes.count(UNKNOWN), f"no worker was given {active - done}"
         # The scripts count a job's starts in `ats`, and its ends in `atm`.
         again = [job for job in jobs.values() if int(job.get("ats", 0)) > 1 or int(job.get("atm", 0)) > 1]
@@ -281,7 +281,7 @@ class Celery(Queue):
                 pass
             except Exception as error:
                 outcome = outcome_of(error)
-                self.troubled.update(popped) if popped else self.failed_takes.append(outcome)
+                self.jobs_with_errors.update(popped) if popped else self.failed_takes.append(outcome)
                 time.sleep(PAUSE)
 
     def check(self):
@@ -289,7 +289,7 @@ class Celery(Queue):
         # Each MULTI changes both keys.
         tags, indexed = self.retry(lambda: self.redis.pipeline().hkeys("unacked").zrange("unacked_index", 0, -1).execute())
         assert sorted(tags) == sorted(indexed), f"`unacked` has {tags}, and its index {indexed}"
-        left = {self.tags[tag] for tag in tags} - self.troubled
+        left = {self.tags[tag] for tag in tags} - self.jobs_with_errors
         assert not left, f"tasks were acknowledged, and are still there: {left}"
 
 

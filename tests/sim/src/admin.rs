@@ -8,7 +8,7 @@
 //! the next change. If a store may be lost for good in this run, a voter is demoted only while another is
 //! promoted.
 
-use crate::nemesis::Trouble;
+use crate::nemesis::NemesisEvent;
 use bytes::Bytes;
 use prost::Message as _;
 use rand::rngs::SmallRng;
@@ -125,7 +125,7 @@ impl Admin {
         &mut self,
         ranges: &[Led],
         stores: &[StoreId],
-    ) -> Option<((StoreId, Request), Trouble)> {
+    ) -> Option<((StoreId, Request), NemesisEvent)> {
         let mut sorted: Vec<&Led> = ranges
             .iter()
             .filter(|(d, _)| d.id != PLACEMENT_RANGE)
@@ -152,16 +152,16 @@ impl Admin {
                 source_conf_version: s.epoch.conf_version,
                 source_version: s.epoch.version.saturating_sub(past),
             });
-            return Some((request(left, merge), Trouble::Merge));
+            return Some((request(left, merge), NemesisEvent::Merge));
         }
         if together {
             let to = Kind::TransferLeader(TransferLeader {
                 store: left.1.store.0,
             });
-            return Some((request(right, to), Trouble::Transfer));
+            return Some((request(right, to), NemesisEvent::Transfer));
         }
         self.approach(left, right, stores)
-            .map(|command| (command, Trouble::Membership))
+            .map(|command| (command, NemesisEvent::Membership))
     }
 
     /// The command with which `left` absorbs `right`.

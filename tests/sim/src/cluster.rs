@@ -143,7 +143,7 @@ pub(crate) enum Event {
     /// A link ends, or the election timeout changes.
     Timing(TimingEvent),
     /// A fault begins or ends.
-    Trouble(crate::nemesis::Trouble),
+    Nemesis(crate::nemesis::NemesisEvent),
     /// The regular repair after the faults have ended.
     Ending,
 }
@@ -319,7 +319,7 @@ pub struct Cluster {
     /// The draining store.
     pub(crate) draining: Option<StoreId>,
     /// Open admin requests by token, with their kind.
-    pub(crate) admin_open: BTreeMap<u64, crate::nemesis::Trouble>,
+    pub(crate) admin_open: BTreeMap<u64, crate::nemesis::NemesisEvent>,
     pub(crate) history: History,
     pub(crate) transfers: Transfers,
     /// Requests that each node has received but not answered.
@@ -522,7 +522,7 @@ impl Cluster {
         }
         cluster.bootstrap(&mut rng)?;
 
-        cluster.begin_trouble();
+        cluster.start_nemesis();
         cluster.begin_timing();
         for client in 0..cluster.clients.len() {
             let pause = rng.random_range(0..500 * MS);
@@ -680,7 +680,7 @@ impl Cluster {
             }
             Event::Snapshot { id } => self.snapshot(id)?,
             Event::Timing(event) => self.timing_event(event),
-            Event::Trouble(trouble) => self.trouble(trouble)?,
+            Event::Nemesis(nemesis_event) => self.on_nemesis_event(nemesis_event)?,
             Event::Backup(event) => self.backup_event(event),
             Event::Ending => self.repair(),
         }

@@ -8,7 +8,7 @@ mod statistics;
 use crate::checker;
 use crate::cluster::{Cluster, Event};
 use crate::history::Outcome;
-use crate::nemesis::Trouble;
+use crate::nemesis::NemesisEvent;
 use crate::world::schedule::{Time, MS, SEC};
 use rangekv_model::eval::View;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
@@ -108,7 +108,7 @@ impl Cluster {
         }
         let (led, stores) = (self.led(), self.lasting_stores());
         for command in self.admin.repair(&led, &stores) {
-            self.ask(Some(command), Trouble::Repair);
+            self.ask(Some(command), NemesisEvent::Repair);
         }
     }
 

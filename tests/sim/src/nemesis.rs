@@ -19,7 +19,7 @@ const BEHIND_FROM: Time = 2 * SEC;
 
 /// A fault, its end, or another disturbing event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum NemesisEvent {
     /// Cuts some links.
     Partition,
     /// Restores these links.
@@ -89,131 +89,131 @@ pub enum Trouble {
 
 impl Cluster {
     /// Starts the processes of all faults.
-    pub(crate) fn begin_trouble(&mut self) {
+    pub(crate) fn start_nemesis(&mut self) {
         let all = [
-            Trouble::Partition,
-            Trouble::Clog,
-            Trouble::Crash,
-            Trouble::Pause,
-            Trouble::Deafen,
-            Trouble::Amnesia,
-            Trouble::WallJump,
-            Trouble::SlowDisk,
-            Trouble::DiskFull,
-            Trouble::Flush,
-            Trouble::Split,
-            Trouble::Merge,
-            Trouble::Transfer,
-            Trouble::Membership,
-            Trouble::Lull,
-            Trouble::Drain,
-            Trouble::Command,
+            NemesisEvent::Partition,
+            NemesisEvent::Clog,
+            NemesisEvent::Crash,
+            NemesisEvent::Pause,
+            NemesisEvent::Deafen,
+            NemesisEvent::Amnesia,
+            NemesisEvent::WallJump,
+            NemesisEvent::SlowDisk,
+            NemesisEvent::DiskFull,
+            NemesisEvent::Flush,
+            NemesisEvent::Split,
+            NemesisEvent::Merge,
+            NemesisEvent::Transfer,
+            NemesisEvent::Membership,
+            NemesisEvent::Lull,
+            NemesisEvent::Drain,
+            NemesisEvent::Command,
         ];
-        for trouble in all {
-            self.come_again(trouble);
+        for nemesis_event in all {
+            self.come_again(nemesis_event);
         }
         match self.faults.wrong_clock {
             Some((_, Wrong::Behind, _)) => {
                 let soon = self.rng.random_range(BEHIND_FROM..5 * SEC);
                 self.schedule
-                    .after(soon, Event::Trouble(Trouble::WrongClock));
+                    .after(soon, Event::Nemesis(NemesisEvent::WrongClock));
             }
-            Some(_) => self.schedule.after(1, Event::Trouble(Trouble::WrongClock)),
+            Some(_) => self.schedule.after(1, Event::Nemesis(NemesisEvent::WrongClock)),
             None => {}
         }
         if self.faults.wipe_at > 0 {
             self.schedule.at(
                 self.faults.calm + self.faults.wipe_at,
-                Event::Trouble(Trouble::Wipe),
+                Event::Nemesis(NemesisEvent::Wipe),
             );
         }
     }
 
-    fn interval(&self, trouble: &Trouble) -> Time {
+    fn interval(&self, nemesis_event: &NemesisEvent) -> Time {
         let f = &self.faults;
-        match trouble {
-            Trouble::Partition => f.partition_every,
-            Trouble::Clog => f.clog_every,
-            Trouble::Crash => f.crash_every,
-            Trouble::Pause => f.pause_every,
-            Trouble::Deafen => f.deafen_every,
-            Trouble::Amnesia => f.amnesia_every,
-            Trouble::WallJump => f.wall_jump_every,
-            Trouble::SlowDisk => f.slow_disk_every,
-            Trouble::DiskFull => f.disk_full_every,
-            Trouble::Flush => f.flush_every,
-            Trouble::Split => f.split_every,
-            Trouble::Merge => f.merge_every,
-            Trouble::Transfer => f.transfer_every,
-            Trouble::Membership => f.membership_every,
-            Trouble::Lull => f.lull_every,
-            Trouble::Drain => f.drain_every,
-            Trouble::Command if self.has(Class::Commands) => SEC / 2,
-            Trouble::Compare => 2 * SEC,
+        match nemesis_event {
+            NemesisEvent::Partition => f.partition_every,
+            NemesisEvent::Clog => f.clog_every,
+            NemesisEvent::Crash => f.crash_every,
+            NemesisEvent::Pause => f.pause_every,
+            NemesisEvent::Deafen => f.deafen_every,
+            NemesisEvent::Amnesia => f.amnesia_every,
+            NemesisEvent::WallJump => f.wall_jump_every,
+            NemesisEvent::SlowDisk => f.slow_disk_every,
+            NemesisEvent::DiskFull => f.disk_full_every,
+            NemesisEvent::Flush => f.flush_every,
+            NemesisEvent::Split => f.split_every,
+            NemesisEvent::Merge => f.merge_every,
+            NemesisEvent::Transfer => f.transfer_every,
+            NemesisEvent::Membership => f.membership_every,
+            NemesisEvent::Lull => f.lull_every,
+            NemesisEvent::Drain => f.drain_every,
+            NemesisEvent::Command if self.has(Class::Commands) => SEC / 2,
+            NemesisEvent::Compare => 2 * SEC,
             _ => 0,
         }
     }
 
-    fn come_again(&mut self, trouble: Trouble) {
-        let every = self.interval(&trouble);
+    fn come_again(&mut self, nemesis_event: NemesisEvent) {
+        let every = self.interval(&nemesis_event);
         if every > 0 {
             let delay = exponential(&mut self.rng, every) + MS;
             self.schedule.at(
                 self.schedule.now().max(self.faults.calm) + delay,
-                Event::Trouble(trouble),
+                Event::Nemesis(nemesis_event),
             );
         }
     }
 
     /// Starts or ends a fault.
-    pub(crate) fn trouble(&mut self, trouble: Trouble) -> Result<(), String> {
-        match &trouble {
-            Trouble::Restart(node) => {
+    pub(crate) fn on_nemesis_event(&mut self, nemesis_event: NemesisEvent) -> Result<(), String> {
+        match &nemesis_event {
+            NemesisEvent::Restart(node) => {
                 if self.nodes[*node].program.is_none() && !self.nodes[*node].wiped {
                     return self.start_node(*node);
                 }
                 return Ok(());
             }
-            Trouble::Upgrade(_)
-            | Trouble::Mend(_)
-            | Trouble::Unclog(..)
-            | Trouble::FastDisk(_)
-            | Trouble::DiskFree(_) => {}
+            NemesisEvent::Upgrade(_)
+            | NemesisEvent::Mend(_)
+            | NemesisEvent::Unclog(..)
+            | NemesisEvent::FastDisk(_)
+            | NemesisEvent::DiskFree(_) => {}
             _ if self.healed => return Ok(()),
-            _ => self.note(9, self.nodes.len(), self.interval(&trouble)),
+            _ => self.note(9, self.nodes.len(), self.interval(&nemesis_event)),
         }
-        match trouble.clone() {
-            Trouble::Partition => self.partition(),
-            Trouble::Mend(cuts) => cuts
+        match nemesis_event.clone() {
+            NemesisEvent::Partition => self.partition(),
+            NemesisEvent::Mend(cuts) => cuts
                 .into_iter()
                 .for_each(|(from, to)| self.net.mend(from, to)),
-            Trouble::Clog => self.clog(),
-            Trouble::Unclog(from, to) => self.unclog(from, to),
-            Trouble::Crash => self.crash(),
-            Trouble::Pause => self.pause(),
-            Trouble::Stop(node, time) => self.stop(node, time),
-            Trouble::Deafen => self.deafen(),
-            Trouble::Amnesia => self.amnesia(),
-            Trouble::Forget(leader, voter) => self.forget(leader, voter),
-            Trouble::WallJump => self.jump_wall(),
-            Trouble::WrongClock => self.set_wrong_clock(),
-            Trouble::SlowDisk => self.slow_disk(),
-            Trouble::FastDisk(node) => self.nodes[node].sync_mean = self.faults.sync_mean,
-            Trouble::DiskFull => self.disk_full(),
-            Trouble::DiskFree(node) => self.disk_free(node),
-            Trouble::Flush => {
+            NemesisEvent::Clog => self.clog(),
+            NemesisEvent::Unclog(from, to) => self.unclog(from, to),
+            NemesisEvent::Crash => self.crash(),
+            NemesisEvent::Pause => self.pause(),
+            NemesisEvent::Stop(node, time) => self.stop(node, time),
+            NemesisEvent::Deafen => self.deafen(),
+            NemesisEvent::Amnesia => self.amnesia(),
+            NemesisEvent::Forget(leader, voter) => self.forget(leader, voter),
+            NemesisEvent::WallJump => self.jump_wall(),
+            NemesisEvent::WrongClock => self.set_wrong_clock(),
+            NemesisEvent::SlowDisk => self.slow_disk(),
+            NemesisEvent::FastDisk(node) => self.nodes[node].sync_mean = self.faults.sync_mean,
+            NemesisEvent::DiskFull => self.disk_full(),
+            NemesisEvent::DiskFree(node) => self.disk_free(node),
+            NemesisEvent::Flush => {
                 let node = self.any_node();
                 let unflushed = self.nodes[node].settled().unflushed_batches();
                 let upto = self.rng.random_range(0..=unflushed);
                 self.nodes[node].engine.complete_flush(upto);
             }
-            Trouble::Split if self.tasks.is_some() => {
+            NemesisEvent::Split if self.tasks.is_some() => {
                 let (led, cuts) = (self.led(), self.task_cuts());
                 // Most tries choose a slot of Redis that lies in another range.
                 let command = (0..8).find_map(|_| self.admin.split(&led, &cuts));
-                self.ask(command, Trouble::Split);
+                self.ask(command, NemesisEvent::Split);
             }
-            Trouble::Split => {
+            NemesisEvent::Split => {
                 let keys: Vec<_> = self
                     .workload
                     .keys
@@ -223,42 +223,42 @@ impl Cluster {
                     .collect();
                 let led = self.led();
                 let command = self.admin.split(&led, &keys);
-                self.ask(command, Trouble::Split);
+                self.ask(command, NemesisEvent::Split);
             }
-            Trouble::Merge => self.merge(),
-            Trouble::Estrange(tries) => self.estrange(tries),
-            Trouble::Isolate(node) => self.isolate(node),
-            Trouble::Trip => match self.rng.random_range(0..3) {
+            NemesisEvent::Merge => self.merge(),
+            NemesisEvent::Estrange(tries) => self.estrange(tries),
+            NemesisEvent::Isolate(node) => self.isolate(node),
+            NemesisEvent::Trip => match self.rng.random_range(0..3) {
                 0 if self.has(Class::Crash) => self.crash(),
                 1 if self.has(Class::Pause) => self.pause(),
                 2 if self.has(Class::Partition) => self.partition(),
                 _ => {}
             },
-            Trouble::Transfer => {
+            NemesisEvent::Transfer => {
                 let led = self.led();
                 let command = self.admin.transfer(&led);
-                self.ask(command, Trouble::Transfer);
+                self.ask(command, NemesisEvent::Transfer);
             }
-            Trouble::Membership => {
+            NemesisEvent::Membership => {
                 let (led, stores) = (self.led(), self.eligible_stores());
                 let careful = self.has(Class::Wipe);
                 let command = self.admin.change_members(&led, &stores, careful);
-                self.ask(command, Trouble::Membership);
+                self.ask(command, NemesisEvent::Membership);
             }
-            Trouble::Lull => {
+            NemesisEvent::Lull => {
                 let time = self.rng.random_range(500 * MS..=self.faults.lull_max);
                 self.lull_until = self.schedule.now() + time;
                 trace!(self, "a lull of {} ms", time / MS);
             }
-            Trouble::Drain => self.drain(),
-            Trouble::Command => _ = self.type_command(),
-            Trouble::Compare => self.compare()?,
-            Trouble::Wipe => self.wipe()?,
-            Trouble::Upgrade(node) => self.upgrade(node)?,
-            Trouble::Restart(_) | Trouble::Repair => {}
+            NemesisEvent::Drain => self.drain(),
+            NemesisEvent::Command => _ = self.type_command(),
+            NemesisEvent::Compare => self.compare()?,
+            NemesisEvent::Wipe => self.wipe()?,
+            NemesisEvent::Upgrade(node) => self.upgrade(node)?,
+            NemesisEvent::Restart(_) | NemesisEvent::Repair => {}
         }
-        if trouble != Trouble::Deafen {
-            self.come_again(trouble);
+        if nemesis_event != NemesisEvent::Deafen {
+            self.come_again(nemesis_event);
         }
         Ok(())
     }
@@ -271,16 +271,16 @@ impl Cluster {
             // Split a range, so that there is something to merge.
             let keys = self.workload.records();
             let split = self.admin.split(&led, &keys);
-            self.ask(split, Trouble::Split);
+            self.ask(split, NemesisEvent::Split);
         } else if let Some((command, is)) = merge {
-            if is == Trouble::Merge && self.rng.random_bool(0.5) {
+            if is == NemesisEvent::Merge && self.rng.random_bool(0.5) {
                 let soon = self.rng.random_range(MS / 5..40 * MS);
                 let (trip, soon) = if self.rng.random_bool(0.4) && self.has(Class::Partition) {
-                    (Trouble::Estrange(100), MS / 2)
+                    (NemesisEvent::Estrange(100), MS / 2)
                 } else {
-                    (Trouble::Trip, soon)
+                    (NemesisEvent::Trip, soon)
                 };
-                self.schedule.after(soon, Event::Trouble(trip));
+                self.schedule.after(soon, Event::Nemesis(trip));
             }
             self.ask(Some(command), is);
         }
@@ -315,7 +315,7 @@ impl Cluster {
         self.nodes[node].clock.jump_wall(to - offset);
         if let Some(soon) = again {
             self.schedule
-                .after(soon, Event::Trouble(Trouble::WrongClock));
+                .after(soon, Event::Nemesis(NemesisEvent::WrongClock));
         }
     }
 
@@ -391,7 +391,7 @@ impl Cluster {
             .rng
             .random_range(50 * MS..=self.faults.partition_max.max(51 * MS));
         self.schedule
-            .after(time, Event::Trouble(Trouble::Mend(cuts)));
+            .after(time, Event::Nemesis(NemesisEvent::Mend(cuts)));
     }
 
     /// Clogs links of a node, and frees each at another time.
@@ -407,7 +407,7 @@ impl Cluster {
                 self.net.clog(from, to);
                 let time = self.rng.random_range(10 * MS..3_000 * MS);
                 self.schedule
-                    .after(time, Event::Trouble(Trouble::Unclog(from, to)));
+                    .after(time, Event::Nemesis(NemesisEvent::Unclog(from, to)));
             }
         }
     }
@@ -433,7 +433,7 @@ impl Cluster {
             self.crash_node(node, power_cut);
             let down = self.rng.random_range(MS..=self.faults.down_max.max(2 * MS));
             self.schedule
-                .after(down, Event::Trouble(Trouble::Restart(node)));
+                .after(down, Event::Nemesis(NemesisEvent::Restart(node)));
         }
     }
 
@@ -477,23 +477,23 @@ impl Cluster {
             .collect();
         let Some(&node) = waiting.choose(&mut self.rng) else {
             let soon = self.rng.random_range(MS / 2..5 * MS);
-            return self.schedule.after(soon, Event::Trouble(Trouble::Deafen));
+            return self.schedule.after(soon, Event::Nemesis(NemesisEvent::Deafen));
         };
         trace!(self, "n{node} is deaf");
         let deaf = self.rng.random_range(MS / 10..20 * MS);
         let time = self.rng.random_range(1_200 * MS..4_000 * MS);
         self.schedule
-            .after(deaf, Event::Trouble(Trouble::Stop(node, time)));
+            .after(deaf, Event::Nemesis(NemesisEvent::Stop(node, time)));
         for from in (0..self.nodes.len()).filter(|from| *from != node) {
             let late = self.rng.random_range(MS..700 * MS);
             self.net.clog(from, node);
             self.schedule.after(
                 deaf + time + late,
-                Event::Trouble(Trouble::Unclog(from, node)),
+                Event::Nemesis(NemesisEvent::Unclog(from, node)),
             );
         }
         let every = exponential(&mut self.rng, self.faults.deafen_every) + MS;
-        self.schedule.after(every, Event::Trouble(Trouble::Deafen));
+        self.schedule.after(every, Event::Nemesis(NemesisEvent::Deafen));
     }
 
     fn amnesia(&mut self) {
@@ -519,7 +519,7 @@ impl Cluster {
         self.cut_for(leader, candidate, 5_000 * MS);
         let delay = self.rng.random_range(1_000 * MS..3_500 * MS);
         self.schedule
-            .after(delay, Event::Trouble(Trouble::Forget(leader, voter)));
+            .after(delay, Event::Nemesis(NemesisEvent::Forget(leader, voter)));
     }
 
     fn forget(&mut self, leader: usize, voter: usize) {
@@ -527,7 +527,7 @@ impl Cluster {
         self.crash_node(voter, false);
         let down = self.rng.random_range(MS..40 * MS);
         self.schedule
-            .after(down, Event::Trouble(Trouble::Restart(voter)));
+            .after(down, Event::Nemesis(NemesisEvent::Restart(voter)));
     }
 
     fn estrange(&mut self, tries: u32) {
@@ -544,7 +544,7 @@ impl Cluster {
             .collect();
         let Some(&node) = nodes.choose(&mut self.rng) else {
             if tries > 0 {
-                let again = Event::Trouble(Trouble::Estrange(tries - 1));
+                let again = Event::Nemesis(NemesisEvent::Estrange(tries - 1));
                 self.schedule.after(MS / 5, again);
             }
             return;
@@ -552,7 +552,7 @@ impl Cluster {
         // The store may or may not have reported by then that the range is frozen.
         let soon = self.rng.random_range(0..3 * MS);
         self.schedule
-            .after(soon, Event::Trouble(Trouble::Isolate(node)));
+            .after(soon, Event::Nemesis(NemesisEvent::Isolate(node)));
     }
 
     fn isolate(&mut self, node: usize) {
@@ -567,7 +567,7 @@ impl Cluster {
         let cuts = vec![(a, b), (b, a)];
         cuts.iter().for_each(|(from, to)| self.net.cut(*from, *to));
         self.schedule
-            .after(time, Event::Trouble(Trouble::Mend(cuts)));
+            .after(time, Event::Nemesis(NemesisEvent::Mend(cuts)));
     }
 
     fn slow_disk(&mut self) {
@@ -580,7 +580,7 @@ impl Cluster {
             self.nodes[node].disk_hangs_until = self.schedule.now() + time;
         }
         self.schedule
-            .after(time, Event::Trouble(Trouble::FastDisk(node)));
+            .after(time, Event::Nemesis(NemesisEvent::FastDisk(node)));
     }
 
     fn disk_full(&mut self) {
@@ -595,7 +595,7 @@ impl Cluster {
         self.report_free_space(node, Some(0));
         let time = self.rng.random_range(100 * MS..3_000 * MS);
         self.schedule
-            .after(time, Event::Trouble(Trouble::DiskFree(node)));
+            .after(time, Event::Nemesis(NemesisEvent::DiskFree(node)));
     }
 
     pub(crate) fn disk_free(&mut self, node: usize) {
@@ -638,7 +638,7 @@ impl Cluster {
         // others their memberships.
         let is_founded = founder != Some(node) || self.nodes.iter().all(|it| it.has_registered);
         if self.has_placement() && !(self.nodes[node].has_registered && is_founded) {
-            self.schedule.after(300 * MS, Event::Trouble(Trouble::Wipe));
+            self.schedule.after(300 * MS, Event::Nemesis(NemesisEvent::Wipe));
             return Ok(());
         }
         trace!(self, "n{node} is lost for ever");
@@ -653,7 +653,7 @@ impl Cluster {
     pub(crate) fn ask(
         &mut self,
         command: Option<(rangekv_proto::StoreId, rangekv_proto::Request)>,
-        what: Trouble,
+        what: NemesisEvent,
     ) {
         let Some((store, request)) = command else {
             return;
@@ -674,10 +674,10 @@ impl Cluster {
         };
         if response.is_ok() {
             match what {
-                Trouble::Split => self.counts.splits += 1,
-                Trouble::Merge => self.counts.merges += 1,
-                Trouble::Transfer => self.counts.transfers += 1,
-                Trouble::Membership | Trouble::Repair => self.counts.member_changes += 1,
+                NemesisEvent::Split => self.counts.splits += 1,
+                NemesisEvent::Merge => self.counts.merges += 1,
+                NemesisEvent::Transfer => self.counts.transfers += 1,
+                NemesisEvent::Membership | NemesisEvent::Repair => self.counts.member_changes += 1,
                 _ => {}
             }
         }

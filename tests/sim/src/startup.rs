@@ -13,7 +13,7 @@
 use crate::admin::Led;
 use crate::cluster::{trace, Cluster, Event};
 use crate::faults::Class;
-use crate::nemesis::Trouble;
+use crate::nemesis::NemesisEvent;
 use crate::node::{guarded, Node, Ran};
 use crate::world::random::stream_of;
 use crate::world::runtime::{Effect, Runtime};
@@ -76,7 +76,7 @@ impl Cluster {
             self.nodes[node].store = StoreId(node as u64 + 1);
             if self.has(Class::Upgrade) {
                 let at = rng.random_range(0..self.faults.duration);
-                self.schedule.at(at, Event::Trouble(Trouble::Upgrade(node)));
+                self.schedule.at(at, Event::Nemesis(NemesisEvent::Upgrade(node)));
             }
         }
         if self.has(Class::Bootstrap) {
@@ -86,7 +86,7 @@ impl Cluster {
                 let late = [MS, 200 * MS, 2 * SEC][rng.random_range(0..3)];
                 self.schedule.at(
                     rng.random_range(0..late),
-                    Event::Trouble(Trouble::Restart(node)),
+                    Event::Nemesis(NemesisEvent::Restart(node)),
                 );
             }
             return Ok(());

@@ -2,7 +2,7 @@
 
 use crate::checks::check_departure;
 use crate::cluster::{trace, Caller, Cluster, Event};
-use crate::nemesis::Trouble;
+use crate::nemesis::NemesisEvent;
 use crate::node::{Process, Ran};
 use crate::world::net::SendOutcome;
 use crate::world::random::exponential;
@@ -251,7 +251,7 @@ impl Cluster {
         self.crash_node(node, false);
         let down = self.rng.random_range(10 * MS..500 * MS);
         self.schedule
-            .after(down, Event::Trouble(Trouble::Restart(node)));
+            .after(down, Event::Nemesis(NemesisEvent::Restart(node)));
         Ok(())
     }
 

@@ -165,12 +165,12 @@ fn fresh_locks_beside_a_large_list_outlive_old_entries_elsewhere() {
         &lines(0..200, |_| format!("RPUSH {{b}}jobs {:0950}", 0)),
     );
     fill(&mut cluster, "{a}old", ENTRIES / 2);
-    let troubles: [&dyn Fn(&mut Scripted); 3] =
+    let faults: [&dyn Fn(&mut Scripted); 3] =
         [&|_| {}, &|it| it.transfer(jobs, 2), &|it| it.restart(2)];
-    for (turn, trouble) in troubles.into_iter().enumerate() {
+    for (turn, fault) in faults.into_iter().enumerate() {
         let locks = format!("{{b}}lock{turn}:");
         fill(&mut cluster, &locks, 300);
-        trouble(&mut cluster);
+        fault(&mut cluster);
         fill(&mut cluster, &format!("{{a}}new{turn}:"), 300);
         cluster.pass_ms(5_000);
         assert_eq!(left(&mut cluster, &locks, 300), 300, "{turn}");

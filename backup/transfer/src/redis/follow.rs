@@ -107,7 +107,7 @@ impl<'a> Follower<'a> {
             self.copier.tally.keys,
             compared.map_or(0, |it| it.differences),
         )?;
-        let (mut checked, mut swept, mut trouble) = (Instant::now(), Instant::now(), String::new());
+        let (mut checked, mut swept, mut failure) = (Instant::now(), Instant::now(), String::new());
         loop {
             let no_limits = vec![u64::MAX; self.links.len()];
             if !self.step(&no_limits)? {
@@ -130,11 +130,11 @@ impl<'a> Follower<'a> {
             let now = self
                 .links
                 .iter()
-                .map(|it| it.0.stream.spool.lag().trouble)
+                .map(|it| it.0.stream.spool.lag().failure)
                 .max()
                 .unwrap_or_default();
-            if std::mem::replace(&mut trouble, now).is_empty() && !trouble.is_empty() {
-                process.observer.warn(&trouble);
+            if std::mem::replace(&mut failure, now).is_empty() && !failure.is_empty() {
+                process.observer.warn(&failure);
             }
             if let Some(halt) = destination.cut_over(|request| self.cut_over(request))? {
                 return Ok((compared, halt));

@@ -254,7 +254,7 @@ impl Receiver {
                     )));
                 }
                 self.stream
-                    .set_trouble(format!("the link to the source is broken: {why}"));
+                    .set_failure(format!("the link to the source is broken: {why}"));
                 self.stop.check()?;
                 match self.resume() {
                     Ok(connection) => break connection,
@@ -262,7 +262,7 @@ impl Receiver {
                 }
                 std::thread::sleep(RETRY_EVERY);
             };
-            self.stream.set_trouble(String::new());
+            self.stream.set_failure(String::new());
             let mut known = self.known.lock();
             known.delay = known.delay.max(heard.elapsed());
         }

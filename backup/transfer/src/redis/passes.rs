@@ -58,7 +58,7 @@ impl Passes<'_> {
                 continue;
             }
             let this = Instant::now();
-            let trouble = match self.pass() {
+            let failure = match self.pass() {
                 Ok(_) => {
                     (began, away_since) = (this, None);
                     String::new()
@@ -71,7 +71,7 @@ impl Passes<'_> {
                 }
                 Err(error) => return Err(error),
             };
-            destination.report(|status| status.trouble = trouble);
+            destination.report(|status| status.failure = failure);
             (rest, rested) = (REST_MIN.max(REST_FACTOR * this.elapsed()), Instant::now());
         }
     }

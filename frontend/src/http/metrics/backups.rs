@@ -22,7 +22,7 @@ pub(super) fn of(backup: Option<&BackupInfo>, barriers: &Histogram) -> [Family; 
         flag(
             "rangekv_backup_trouble",
             "1 if the continuous backup, or a job for a table's backup or restore, fails. `rangekv ctl status` says why.",
-            |backup| backup.trouble.is_some(),
+            |backup| backup.failure.is_some(),
         ),
         Family::histogram("rangekv_backup_hold_seconds", "How long this store's writes have stood still for a backup's consistent point.", Unit::Seconds, barriers),
     ]

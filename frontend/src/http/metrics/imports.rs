@@ -38,7 +38,7 @@ pub(super) fn of(loads: &[RestoreInfo]) -> [Family; 5] {
         family(
             "rangekv_import_ready",
             "1 if an import is ready for its cut-over: it runs, follows its source, and has found no difference.",
-            |it, silent_ms| Value::Whole((it.phase == "following" && silent_ms == 0 && it.differences == 0 && it.trouble.is_none()).into()),
+            |it, silent_ms| Value::Whole((it.phase == "following" && silent_ms == 0 && it.differences == 0 && it.failure.is_none()).into()),
         ),
     ]
 }

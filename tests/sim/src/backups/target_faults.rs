@@ -60,7 +60,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until the backup runs without trouble, and has stored the object with this number.
+    /// Waits until the backup runs without a failure, and has stored the object with this number.
     fn await_object(&mut self, number: u64) -> Result<ContinuousBackup, String> {
         let mut record = ContinuousBackup::default();
         for _ in 0..LOOKS_MAX {
@@ -68,7 +68,7 @@ impl Cluster {
             let known = running.find_map(|it| it.node.backups.status().continuous);
             record = known.unwrap_or_default();
             let has_holder = self.lasting_stores().contains(&StoreId(record.store));
-            if has_holder && record.trouble.is_empty() && record.last_object >= number {
+            if has_holder && record.failure.is_empty() && record.last_object >= number {
                 return Ok(record);
             }
             self.run_until(self.schedule.now() + 500 * MS)?;

@@ -4,7 +4,7 @@
 //! run hold whatever the replacements do.
 
 use crate::cluster::{trace, Cluster, Event};
-use crate::nemesis::Trouble;
+use crate::nemesis::NemesisEvent;
 use crate::world::schedule::{Time, SEC};
 use bytes::Bytes;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
@@ -95,7 +95,7 @@ impl Cluster {
     /// Has replicas compared and replaced until the faults end.
     pub(crate) fn begin_comparing(&mut self) {
         self.schedule
-            .after(self.faults.calm + SEC, Event::Trouble(Trouble::Compare));
+            .after(self.faults.calm + SEC, Event::Nemesis(NemesisEvent::Compare));
     }
 
     /// Asks any node for a check, or orders any replica to be replaced. Fails if a check has found something.

@@ -7,7 +7,7 @@
 use crate::admin::Led;
 use crate::cluster::Cluster;
 use crate::faults::Faults;
-use crate::nemesis::Trouble;
+use crate::nemesis::NemesisEvent;
 use crate::workloads::workload::Workload;
 use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
@@ -203,7 +203,7 @@ impl Cluster {
 
     /// Sends a command, waits for its response, and then a little longer.
     pub(super) fn order(&mut self, store: StoreId, request: Request) -> Result<(), String> {
-        self.ask(Some((store, request)), Trouble::Repair);
+        self.ask(Some((store, request)), NemesisEvent::Repair);
         while !self.admin_open.is_empty() {
             self.run_until(self.schedule.now() + MS)?;
         }

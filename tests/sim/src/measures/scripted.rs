@@ -4,7 +4,7 @@ use crate::admin::Led;
 use crate::cluster::{Cluster, Event};
 use crate::connection::{Connection, Expected};
 use crate::faults::Faults;
-use crate::nemesis::Trouble;
+use crate::nemesis::NemesisEvent;
 use crate::workloads::transactions::words;
 use crate::workloads::workload::Workload;
 use crate::world::random::stream;
@@ -195,7 +195,7 @@ impl Scripted {
     pub fn split(&mut self, slot: u16) {
         let (range, splits) = (self.range_of(slot), self.0.counts.splits);
         let command = self.0.admin.split_at(&range, slot_start(slot));
-        self.0.ask(command, Trouble::Split);
+        self.0.ask(command, NemesisEvent::Split);
         self.pass_ms(500);
         assert_eq!(self.0.counts.splits, splits + 1);
     }
@@ -205,7 +205,7 @@ impl Scripted {
         self.0.net.clog(from, to);
         self.0
             .schedule
-            .after(ms * MS, Event::Trouble(Trouble::Unclog(from, to)));
+            .after(ms * MS, Event::Nemesis(NemesisEvent::Unclog(from, to)));
     }
 
     /// Hands the range of a slot to a node, which takes 50 ms.
@@ -214,7 +214,7 @@ impl Scripted {
             .0
             .admin
             .lead(&self.range_of(slot), self.0.nodes[node].store);
-        self.0.ask(Some(command), Trouble::Transfer);
+        self.0.ask(Some(command), NemesisEvent::Transfer);
         self.pass_ms(50);
     }
 

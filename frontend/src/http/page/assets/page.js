@@ -23,7 +23,7 @@ const history = { reads: [], writes: [] };
 let cluster = null;
 let heard = 0;
 let taken = null;
-let trouble = null;
+let failure = null;
 let broken = false;
 let chosen = null;
 
@@ -167,16 +167,16 @@ function follow() {
   const events = new EventSource("/events");
   events.addEventListener("snapshot", (event) => {
     const page = JSON.parse(event.data);
-    [heard, taken, trouble, broken] = [performance.now(), page.source.taken_ms, null, false];
+    [heard, taken, failure, broken] = [performance.now(), page.source.taken_ms, null, false];
     hear(page);
     drawLive();
   });
   events.addEventListener("tick", () => {
-    [heard, trouble, broken] = [performance.now(), null, false];
+    [heard, failure, broken] = [performance.now(), null, false];
     drawLive();
   });
   events.addEventListener("trouble", (event) => {
-    [heard, trouble, broken] = [performance.now(), JSON.parse(event.data).why, false];
+    [heard, failure, broken] = [performance.now(), JSON.parse(event.data).why, false];
     drawLive();
   });
   events.onerror = () => {
@@ -190,15 +190,15 @@ function follow() {
 function drawLive() {
   const quiet = performance.now() - heard;
   const lost = broken || (heard > 0 && quiet > STALE_MS);
-  const tone = lost || trouble ? "bad" : heard ? "good" : "wait";
+  const tone = lost || failure ? "bad" : heard ? "good" : "wait";
   set(at("live"), "data-tone", tone);
   const clock = taken ? new Date(taken).toLocaleTimeString() : null;
-  say(at("live-text"), lost ? "connection lost; trying again" : trouble ? "no updates" : heard ? `live · ${clock}` : "connecting …");
-  set(at("main"), "data-stale", lost || Boolean(trouble));
+  say(at("live-text"), lost ? "connection lost; trying again" : failure ? "no updates" : heard ? `live · ${clock}` : "connecting …");
+  set(at("main"), "data-stale", lost || Boolean(failure));
   let banner = null;
   if (lost && clock) banner = ["bad", `This store does not answer. What stands below is from ${clock}.`];
   else if (lost) banner = ["bad", "This store does not answer."];
-  else if (trouble) banner = ["bad", trouble + (clock ? ` What stands below is from ${clock}.` : "")];
+  else if (failure) banner = ["bad", failure + (clock ? ` What stands below is from ${clock}.` : "")];
   else if (cluster && !cluster.known) {
     banner = ["warn", `The placement driver has no leader that ${cluster.source.answered_by.name} can reach. Below is what ${cluster.source.answered_by.name} last heard and can reach itself; sizes and loads are not known.`];
   }

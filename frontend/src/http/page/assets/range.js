@@ -48,7 +48,7 @@ function build(id, close) {
     make("div", { class: "scroll" }, make("table", {},
       make("thead", {}, make("tr", {}, head.map((text, at) => make("th", at >= 2 ? { class: "n", scope: "col" } : { scope: "col" }, text)))),
       make("tbody", { "data-part": "replicas" }))),
-    make("p", { class: "quiet", role: "status", "data-part": "trouble" }));
+    make("p", { class: "quiet", role: "status", "data-part": "failure" }));
 }
 
 function drawKnown(cluster, range) {
@@ -67,18 +67,18 @@ const shorten = (hex) => (hex.length > 48 ? `${hex.slice(0, 40)}… (${hex.lengt
 async function ask() {
   clearTimeout(timer);
   const [id, turn] = [shown, ++asked];
-  let trouble = "";
+  let failure = "";
   try {
     const response = await fetch(`/pd/api/v1/ranges/${id}`, { cache: "no-store" });
     const body = await response.json();
     if (shown !== id || asked !== turn) return;
     if (response.ok) drawReplicas(article.cluster, body);
-    else trouble = body.message;
+    else failure = body.message;
   } catch (error) {
-    trouble = `This store did not answer (${error.message}); what stands above is from before.`;
+    failure = `This store did not answer (${error.message}); what stands above is from before.`;
   }
   if (shown !== id || asked !== turn) return;
-  say(part("trouble"), trouble);
+  say(part("failure"), failure);
   timer = setTimeout(ask, AGAIN_MS);
 }
 

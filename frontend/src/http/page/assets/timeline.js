@@ -54,7 +54,7 @@ let periods = [];
 /** The names of bands, by id. */
 let names = {};
 let reloadAt = 0;
-let trouble = null;
+let failure = null;
 /** What is drawn: `{start, end, columns, groups}`; null = there is no period. */
 let view = null;
 /** What the tooltip describes: `{share, y, band}`. `share` is of the axis, `y` is in pixels. */
@@ -79,10 +79,10 @@ async function refresh() {
     periods = [...periods.filter((period) => period.start_ms < since), ...answer.periods];
     names = { ...names, ...answer.bands };
     if (since === 0) reloadAt = Date.now() + RELOAD_MS;
-    trouble = null;
+    failure = null;
   } catch (error) {
     // A store that has restarted may have another history.
-    [trouble, reloadAt] = [error.message, 0];
+    [failure, reloadAt] = [error.message, 0];
   }
   draw();
 }
@@ -151,8 +151,8 @@ const middle = (column) => share((column.start_ms + column.end_ms) / 2);
 
 function draw() {
   view = arrange(chosen("window"));
-  const notes = trouble ? [`The timeline is not up to date: ${trouble}.`] : [];
-  if (!view && !trouble) notes.push("Nothing is recorded yet. The first period appears after ten seconds.");
+  const notes = failure ? [`The timeline is not up to date: ${failure}.`] : [];
+  if (!view && !failure) notes.push("Nothing is recorded yet. The first period appears after ten seconds.");
   if (view?.groups.length === 0) notes.push("No request for a key was sampled in this time.");
   if (view?.groups.length > 0) notes.push("The rows are the keyspace in key order. Reads, writes and bytes are estimated from samples.");
   if (view?.omitted > 0) notes.push(`Only the ${TABLES_MAX} busiest of ${number(TABLES_MAX + view.omitted)} tables, indexes and databases other than 0 are shown.`);

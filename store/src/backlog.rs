@@ -32,7 +32,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Nothing is collected yet. The log begins after the entry (`index`, `term`).
+    /// Nothing is truncated yet. The log begins after the entry (`index`, `term`).
     pub fn new(index: u64, term: u64) -> Self {
         Backlog {
             after: index,
@@ -46,7 +46,7 @@ impl Backlog {
         self.after
     }
 
-    /// An entry is collected: the one that follows the last collected one.
+    /// An entry is truncated: the one that follows the last truncated one.
     pub fn add(&mut self, entry: &Entry) {
         if self
             .terms
@@ -69,7 +69,7 @@ impl Backlog {
         }
     }
 
-    /// The term of a collected entry, or of the one before the first; `None` if it is forgotten.
+    /// The term of a truncated entry, or of the one before the first; `None` if it is forgotten.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         let behind = self.terms.partition_point(|&(first, _)| first <= index);
         let (_, term) = self.terms.get(behind.checked_sub(1)?)?;
@@ -110,7 +110,7 @@ impl Backlog {
         std::mem::take(&mut self.wanted.borrow_mut())
     }
 
-    /// Lends entries to raft. Returns whether they are the ones that were collected.
+    /// Lends entries to raft. Returns whether they are the ones that were truncated.
     pub fn lend(&mut self, entries: Vec<Entry>) -> bool {
         let is_ours = |entry: &Entry| self.term_at(entry.index) == Some(entry.term);
         let are_ours = entries.iter().all(is_ours);
@@ -140,37 +140,37 @@ mod tests {
 
     #[test]
     fn terms_are_known_as_far_as_entries_can_be_read() {
-        let mut collected = Backlog::new(5, 1);
+        let mut backlog = Backlog::new(5, 1);
         for (index, term) in [(6, 1), (7, 3), (8, 3), (9, 4)] {
-            collected.add(&entry(index, term));
+            backlog.add(&entry(index, term));
         }
         let terms = |c: &Backlog| {
             (4..10)
                 .map(|i| c.term_at(i).unwrap_or(0))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(terms(&collected), [0, 1, 1, 3, 3, 4]);
-        collected.forget(7);
-        assert_eq!(terms(&collected), [0, 0, 0, 3, 3, 4]);
-        collected.forget(6);
-        assert_eq!(collected.after(), 7);
+        assert_eq!(terms(&backlog), [0, 1, 1, 3, 3, 4]);
+        backlog.forget(7);
+        assert_eq!(terms(&backlog), [0, 0, 0, 3, 3, 4]);
+        backlog.forget(6);
+        assert_eq!(backlog.after(), 7);
     }
 
     #[test]
     fn raft_gets_entries_only_when_they_are_lent() {
-        let mut collected = Backlog::new(5, 1);
-        (6..20).for_each(|index| collected.add(&entry(index, 1)));
+        let mut backlog = Backlog::new(5, 1);
+        (6..20).for_each(|index| backlog.add(&entry(index, 1)));
         let ask = |c: &Backlog, index| {
             let entries = c.request((index, 20), 1 << 20, GetEntriesContext::empty(true));
             entries.map(|entries| entries.iter().map(|e| e.index).collect::<Vec<_>>())
         };
-        assert_eq!(ask(&collected, 8), None);
-        assert_eq!(collected.take_wanted()[0].index, 8);
-        assert!(!collected.lend(vec![entry(8, 2)]), "of another term");
-        assert!(collected.lend(vec![entry(8, 1), entry(9, 1)]));
-        assert_eq!(ask(&collected, 8), Some(vec![8, 9]));
-        assert_eq!(ask(&collected, 10), None);
-        collected.take_back();
-        assert_eq!(ask(&collected, 8), None);
+        assert_eq!(ask(&backlog, 8), None);
+        assert_eq!(backlog.take_wanted()[0].index, 8);
+        assert!(!backlog.lend(vec![entry(8, 2)]), "of another term");
+        assert!(backlog.lend(vec![entry(8, 1), entry(9, 1)]));
+        assert_eq!(ask(&backlog, 8), Some(vec![8, 9]));
+        assert_eq!(ask(&backlog, 10), None);
+        backlog.take_back();
+        assert_eq!(ask(&backlog, 8), None);
     }
 }

@@ -110,7 +110,7 @@ pub enum Event {
     EntriesRead(EntriesRead),
     /// An [`Installation`] has ended.
     Installed(Installed),
-    /// How much of the collected log may stay on disk.
+    /// How much of the truncated part of the log may stay on disk.
     KeepLog {
         /// For replicas that were away.
         history_bytes: u64,

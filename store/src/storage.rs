@@ -1,7 +1,7 @@
 //! The storage that raft-rs reads for one group: its log, hard state, configuration.
 //!
-//! The whole live log of a group is held in memory. What is collected can be read back for a while ([`crate::backlog`]). The [`RaftLog`](crate::log::RaftLog) makes it
-//! durable, and returns it after a restart. Log collection bounds both.
+//! The whole live log of a group is held in memory. What is truncated can be read back for a while ([`crate::backlog`]). The [`RaftLog`](crate::log::RaftLog) makes it
+//! durable, and returns it after a restart. Log truncation bounds both.
 //!
 //! Invariants: `entries` follow `truncated_index` without gaps; no entry above the applied index is
 //! ever compacted (durable-before-truncated, I4).
@@ -111,7 +111,7 @@ pub struct GroupStorage {
     entries_bytes: u64,
     truncated_index: u64,
     truncated_term: u64,
-    /// What is collected, and can still be read.
+    /// What is truncated, and can still be read.
     pub backlog: Backlog,
     hard_state: HardState,
     /// The applied state that the state engine shows now, without the current round's batch.
@@ -247,8 +247,8 @@ impl GroupStorage {
         self.truncated_index = index;
     }
 
-    /// Collected entries up to `index` can no longer be read.
-    pub fn forget_collected(&mut self, index: u64) {
+    /// Truncated entries up to `index` can no longer be read.
+    pub fn forget_truncated(&mut self, index: u64) {
         self.backlog.forget(index.min(self.truncated_index));
     }
 

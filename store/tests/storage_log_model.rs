@@ -23,7 +23,7 @@ fn config(rng: &mut Rng) -> LogConfig {
     LogConfig {
         segment_bytes: 200 + rng.below(2000),
         target_bytes: 2000 + rng.below(8000),
-        collected_bytes_max: [0, 5_000, 50_000][rng.below(3) as usize],
+        truncated_bytes_max: [0, 5_000, 50_000][rng.below(3) as usize],
     }
 }
 
@@ -32,7 +32,7 @@ struct Model {
     now: Recovered,
     /// The state after each record, oldest first. The first is the durable one.
     records: Vec<Recovered>,
-    /// All entries of each group, collected ones included, since the log was opened.
+    /// All entries of each group, truncated ones included, since the log was opened.
     written: BTreeMap<RangeId, BTreeMap<u64, Entry>>,
     next_replica: u64,
 }
@@ -215,7 +215,7 @@ fn recover<D: Faulty>(
     Ok(log)
 }
 
-/// Reads entries of a group, collected or not, and compares them with what was written. Returns how many were collected.
+/// Reads entries of a group, truncated or not, and compares them with what was written. Returns how many were truncated.
 fn read_back<D: Faulty>(rng: &mut Rng, log: &mut SegmentedLog<D>, model: &Model) -> usize {
     let id = RangeId(1 + rng.below(GROUPS));
     let Some(written) = model.written.get(&id) else {
@@ -369,7 +369,7 @@ fn retired_segments_stay_while_they_are_pinned_or_useful() {
         };
         let (mut log, _) = SegmentedLog::open(SimDisk::new(), sizes).unwrap();
         let (group, bytes) = (RangeId(2), |segments: u64| segments * 11_000);
-        log.keep_collected(bytes(history), bytes(pinned));
+        log.keep_truncated(bytes(history), bytes(pinned));
         let pins = Vec::from_iter(pin.map(|index| (group, index)));
         for index in 1..=40 {
             // Each entry fills a segment. In the end the log is idle.
@@ -386,7 +386,7 @@ fn retired_segments_stay_while_they_are_pinned_or_useful() {
                 );
                 log.compact(group, index, 1);
             }
-            log.trim_collected(&pins, bytes(useful)).unwrap();
+            log.trim_truncated(&pins, bytes(useful)).unwrap();
             log.free_space(false).unwrap();
             log.write().unwrap();
             log.sync().unwrap();
@@ -403,27 +403,27 @@ fn retired_segments_stay_while_they_are_pinned_or_useful() {
     }
 }
 
-/// Replicas that were away get entries that are collected.
+/// Replicas that were away get entries that are truncated.
 #[test]
-fn collected_entries_are_read_back() {
+fn truncated_entries_are_read_back() {
     let run = |seed, disk| {
         let rng = &mut Rng::new(seed);
         let mut model = Model::new();
         let mut log = recover(&disk, config(rng), &mut model).unwrap();
-        let mut collected = 0;
+        let mut truncated = 0;
         for _ in 0..500 {
             operate(rng, &mut log, &mut model);
             log.write().unwrap();
             log.sync().unwrap();
-            collected += read_back(rng, &mut log, &model);
+            truncated += read_back(rng, &mut log, &model);
         }
-        collected
+        truncated
     };
-    let mut collected = 0;
+    let mut truncated = 0;
     for seed in seeds(50) {
-        storage_support::named(seed, || collected += run(seed, SimDisk::new()));
+        storage_support::named(seed, || truncated += run(seed, SimDisk::new()));
     }
-    assert!(collected > 1_000, "{collected} collected entries were read");
+    assert!(truncated > 1_000, "{truncated} truncated entries were read");
 }
 
 fn open_log() -> SegmentedLog<SimDisk> {
@@ -494,7 +494,7 @@ fn a_tombstone_that_goes_back_is_refused() {
     log.destroy(RangeId(1), grave(6));
 }
 
-/// A deleted segment is noticed, not mistaken for a collected one.
+/// A deleted segment is noticed, not mistaken for a retired one.
 #[test]
 fn a_missing_segment_is_noticed() {
     let mut disk = SimDisk::new();

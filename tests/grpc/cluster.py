@@ -165,7 +165,7 @@ def snapshot(nodes, group):
     leader = nodes[leader_of(nodes, group)]
     leader.call("RaftAdmin/Barrier", {"group_id": group})
     before = int(leader.call("RaftAdmin/Status", {"group_id": group})["lastSnapshotIndex"])
-    until("the log is collected", lambda: int(
+    until("the log is truncated", lambda: int(
         leader.call("RaftAdmin/Snapshot", {"group_id": group})["index"]) > before)
 
 

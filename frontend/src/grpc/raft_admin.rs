@@ -5,7 +5,7 @@ use super::operations::Operations;
 use super::status;
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::groups::{
-    ask_leader_here, best_successor, collect_log, is_here, leader_address, leader_status, not_here,
+    ask_leader_here, best_successor, truncate_log, is_here, leader_address, leader_status, not_here,
     own_status,
 };
 use rangekv_node::operator::members::MembershipChange::{Demoted, Gone, Learner, Promoted, Voter};
@@ -373,7 +373,7 @@ impl RaftAdmin for Groups {
     async fn snapshot(&self, request: Request<SnapshotRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         group.replica().await?;
-        self.begin(async move { collect_log(&group.node, group.range).await })
+        self.begin(async move { truncate_log(&group.node, group.range).await })
             .await
     }
 

@@ -194,8 +194,8 @@ pub async fn ask_leader_here(
     }
 }
 
-/// Makes the state of this store's replica durable, and has its log collected; the last index that is gone.
-pub async fn collect_log(node: &Node, range: RangeId) -> Result<u64, Failure> {
+/// Makes the state of this store's replica durable, and has its log truncated; the last index that is gone.
+pub async fn truncate_log(node: &Node, range: RangeId) -> Result<u64, Failure> {
     let engine = node.engine.clone();
     let flushed = node.world.blocking(move || engine.flush()).await;
     flushed.map_err(|e| Failure::Unknown(format!("the flush failed: {e}")))?;
@@ -205,7 +205,7 @@ pub async fn collect_log(node: &Node, range: RangeId) -> Result<u64, Failure> {
     let until = node.world.uptime() + CALL_TIME_MAX;
     loop {
         let (now, _) = own_status(node, range).await?;
-        // A member that is behind keeps the log from being collected: what is there is needed.
+        // A member that is behind keeps the log from being truncated: what is there is needed.
         if now.truncated > before.truncated || node.world.uptime() >= until {
             return Ok(now.truncated);
         }

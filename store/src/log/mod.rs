@@ -59,7 +59,7 @@ pub struct SyncJob {
     pub work: SyncWork,
 }
 
-/// Reads entries that are collected, on any thread. See [`RaftLog::read_later`].
+/// Reads entries that are truncated, on any thread. See [`RaftLog::read_later`].
 pub type ReadWork = Box<dyn FnOnce() -> io::Result<Vec<Entry>> + Send>;
 
 /// A store's raft log. Operations are staged in memory. [`write`](Self::write) hands them to the
@@ -102,13 +102,13 @@ pub trait RaftLog: Send {
     fn rewrite(&mut self, group: RangeId, state: &GroupLog);
     /// Bytes of live entries of a group, approximately.
     fn group_bytes(&self, group: RangeId) -> u64;
-    /// Bytes of collected entries that are kept, for replicas that were away. The oldest go first. With 0, only live
-    /// entries can be read. [Pinned](Self::trim_collected) entries stay up to `pinned_bytes_max`, if that is more.
-    fn keep_collected(&mut self, bytes_max: u64, pinned_bytes_max: u64);
-    /// Pins each group's entries from its index on, until the next call. Then removes a few of the oldest other collected entries,
+    /// Bytes of truncated entries that are kept, for replicas that were away. The oldest go first. With 0, only live
+    /// entries can be read. [Pinned](Self::trim_truncated) entries stay up to `pinned_bytes_max`, if that is more.
+    fn keep_truncated(&mut self, bytes_max: u64, pinned_bytes_max: u64);
+    /// Pins each group's entries from its index on, until the next call. Then removes a few of the oldest other truncated entries,
     /// while they are too many or exceed `useful_bytes`. To be called about once a second. An error is final.
-    fn trim_collected(&mut self, pins: &[(RangeId, u64)], useful_bytes: u64) -> io::Result<()>;
-    /// Entries of the group after this index can be read, whether they are collected or not.
+    fn trim_truncated(&mut self, pins: &[(RangeId, u64)], useful_bytes: u64) -> io::Result<()>;
+    /// Entries of the group after this index can be read, whether they are truncated or not.
     fn readable_after(&self, group: RangeId) -> u64;
     /// Bytes of the group's entries from `index` on, approximately.
     fn bytes_from(&self, group: RangeId, index: u64) -> u64;

@@ -46,8 +46,8 @@ pub struct LogConfig {
     pub segment_bytes: u64,
     /// Above this total size, groups must free the oldest segments, bytes.
     pub target_bytes: u64,
-    /// Segments without live entries that are kept, bytes. See [`RaftLog::keep_collected`].
-    pub collected_bytes_max: u64,
+    /// Segments without live entries that are kept, bytes. See [`RaftLog::keep_truncated`].
+    pub truncated_bytes_max: u64,
 }
 
 impl Default for LogConfig {
@@ -55,7 +55,7 @@ impl Default for LogConfig {
         LogConfig {
             segment_bytes: 16 << 20,
             target_bytes: 64 << 20,
-            collected_bytes_max: 0,
+            truncated_bytes_max: 0,
         }
     }
 }
@@ -152,7 +152,7 @@ pub struct SegmentedLog<D> {
     vouches: VecDeque<(u64, u64)>,
     doomed: Option<Doomed>,
     /// Retired segments and their sizes, oldest first.
-    collected: VecDeque<(u64, u64)>,
+    retired_segments: VecDeque<(u64, u64)>,
     /// Retired segments from this one on stay, as long as they have at most `pinned_bytes_max`.
     pinned: Option<u64>,
     pinned_bytes_max: u64,
@@ -217,7 +217,7 @@ impl<D: LogDisk> SegmentedLog<D> {
             vouched: 0,
             vouches: VecDeque::new(),
             doomed: None,
-            collected: VecDeque::new(),
+            retired_segments: VecDeque::new(),
             pinned: None,
             pinned_bytes_max: u64::MAX,
             poisoned: None,
@@ -365,7 +365,7 @@ impl<D: LogDisk> SegmentedLog<D> {
         else {
             return Ok(());
         };
-        let before = self.collected.len();
+        let before = self.retired_segments.len();
         while let Some((&id, segment)) = self.segments.first_key_value() {
             if id > doomed.through {
                 break;
@@ -373,27 +373,27 @@ impl<D: LogDisk> SegmentedLog<D> {
             assert_eq!(segment.live, 0, "segment {id} came to life again");
             let bytes = segment.bytes;
             self.segments.remove(&id);
-            if !self.keeps_collected() {
+            if !self.keeps_truncated() {
                 self.remove_segment(id)?;
             } else {
-                self.collected.push_back((id, bytes));
+                self.retired_segments.push_back((id, bytes));
                 self.disk
                     .retire(id)
                     .map_err(|error| self.poison("retiring a segment", error))?;
             }
         }
-        self.remove_collected(self.collected.len() - before + TRIMMED_MAX, u64::MAX)
+        self.remove_retired(self.retired_segments.len() - before + TRIMMED_MAX, u64::MAX)
     }
 
-    fn keeps_collected(&self) -> bool {
-        self.config.collected_bytes_max > 0 || self.pinned.is_some()
+    fn keeps_truncated(&self) -> bool {
+        self.config.truncated_bytes_max > 0 || self.pinned.is_some()
     }
 
     /// Removes up to `count` of the oldest retired segments, until the others are pinned, or few enough and useful.
-    fn remove_collected(&mut self, count: usize, useful_bytes: u64) -> io::Result<()> {
-        let mut bytes: u64 = self.collected.iter().map(|(_, bytes)| bytes).sum();
-        for _ in 0..count.min(self.collected.len()) {
-            let ((id, size), fits) = (self.collected[0], bytes <= self.config.collected_bytes_max);
+    fn remove_retired(&mut self, count: usize, useful_bytes: u64) -> io::Result<()> {
+        let mut bytes: u64 = self.retired_segments.iter().map(|(_, bytes)| bytes).sum();
+        for _ in 0..count.min(self.retired_segments.len()) {
+            let ((id, size), fits) = (self.retired_segments[0], bytes <= self.config.truncated_bytes_max);
             let stays = match self.pinned {
                 Some(pinned) if id >= pinned => fits || bytes <= self.pinned_bytes_max,
                 _ => fits && bytes <= useful_bytes,
@@ -402,7 +402,7 @@ impl<D: LogDisk> SegmentedLog<D> {
                 break;
             }
             bytes -= size;
-            self.collected.pop_front();
+            self.retired_segments.pop_front();
             self.remove_segment(id)?;
         }
         Ok(())
@@ -669,7 +669,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
     fn free_space(&mut self, is_disk_full: bool) -> io::Result<bool> {
         self.check_poisoned()?;
         if is_disk_full {
-            self.remove_collected(usize::MAX, u64::MAX)?;
+            self.remove_retired(usize::MAX, u64::MAX)?;
             self.disk
                 .trim_spares()
                 .map_err(|error| self.poison("removing a spare segment", error))?;
@@ -715,20 +715,20 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
         self.groups.get(&group).map_or(0, GroupIndex::bytes)
     }
 
-    fn keep_collected(&mut self, bytes_max: u64, pinned_bytes_max: u64) {
-        self.config.collected_bytes_max = bytes_max;
+    fn keep_truncated(&mut self, bytes_max: u64, pinned_bytes_max: u64) {
+        self.config.truncated_bytes_max = bytes_max;
         self.pinned_bytes_max = pinned_bytes_max;
     }
 
-    fn trim_collected(&mut self, pins: &[(RangeId, u64)], useful_bytes: u64) -> io::Result<()> {
+    fn trim_truncated(&mut self, pins: &[(RangeId, u64)], useful_bytes: u64) -> io::Result<()> {
         let segment =
             |(group, index): &(RangeId, u64)| self.groups.get(group)?.places.segment_of(*index);
         self.pinned = pins.iter().filter_map(segment).min();
-        self.remove_collected(TRIMMED_MAX, useful_bytes)
+        self.remove_retired(TRIMMED_MAX, useful_bytes)
     }
 
     fn readable_after(&self, group: RangeId) -> u64 {
-        let keeps = self.keeps_collected();
+        let keeps = self.keeps_truncated();
         self.groups.get(&group).map_or(u64::MAX, |index| {
             let truncated = index.truncated_index;
             if keeps {

@@ -114,7 +114,7 @@ enum ReadProgress {
 
 impl Replica {
     /// Cancels the snapshots that raft no longer waits for. Returns the first entry that the log must keep for the receivers of
-    /// snapshots (log-follows-snapshot). The caller must fail those added to `futile`. To be called whenever the log is collected.
+    /// snapshots (log-follows-snapshot). The caller must fail those added to `futile`. To be called whenever the log is truncated.
     pub(crate) fn review_snapshots(
         &mut self,
         now: Now,
@@ -207,7 +207,7 @@ impl Replica {
         is_time
     }
 
-    /// Begins to read collected entries from `index` on. An error says why the range's records must be copied instead.
+    /// Begins to read truncated entries from `index` on. An error says why the range's records must be copied instead.
     pub(crate) fn start_reading(
         &self,
         engine: &dyn StateEngine,

@@ -192,7 +192,7 @@ pub struct Lead {
     parked: Parked,
     /// Who has written what, while somebody wants to know of written units.
     authors: Authors,
-    /// Collected entries that are being read for replicas that lag.
+    /// Truncated entries that are being read for replicas that lag.
     backlog_reads: catch_up::Reads,
     /// Replicas that get a snapshot, or the entries behind one.
     log_pins: catch_up::Pins,
@@ -269,7 +269,7 @@ pub struct Replica {
     pub applied: Applied,
     /// The applied index that would survive a crash, as last seen.
     pub durable_applied: u64,
-    /// An operator asked for the log to be collected, however short it is.
+    /// An operator asked for the log to be truncated, however short it is.
     pub compact_wanted: bool,
     /// The latest time at which this range has written, ms since the Unix epoch. It numbers versions and the entries
     /// of streams (clock-covers-writes), and expires nothing (time-decided-once, E10).

@@ -8,7 +8,7 @@
 //! on. [`crate::replica::ready`] lists the steps of a round.
 //!
 //! Files: `lifecycle` (messages, creation and destruction of replicas), `merge`, `recovery`,
-//! `collect` (log collection), `measure`, `quiesce` (quiescence of groups, liveness of stores), `assignments` (secondary workers on
+//! `truncate` (log truncation), `measure`, `quiesce` (quiescence of groups, liveness of stores), `assignments` (secondary workers on
 //! other threads), `backup` (what a backup asks).
 //!
 //! Invariants: a store has at most one replica per range id, ever (one-replica-per-range, I14).
@@ -17,7 +17,7 @@
 
 mod assignments;
 mod backup;
-mod collect;
+mod truncate;
 mod lifecycle;
 mod measure;
 mod merge;
@@ -372,7 +372,7 @@ impl Worker {
             Event::KeepLog {
                 history_bytes,
                 pinned_bytes,
-            } => self.log.lock().keep_collected(history_bytes, pinned_bytes),
+            } => self.log.lock().keep_truncated(history_bytes, pinned_bytes),
             Event::Drain => self.leave(now),
             Event::Inspect(look) => look(self),
         }
@@ -589,8 +589,8 @@ impl Worker {
 
     /// A job of [`sync_later`](Self::sync_later) has succeeded.
     fn synced(&mut self, now: Now, sequence: u64, took_ns: u64) {
-        let collected = self.log.lock().synced(sequence);
-        collected.unwrap_or_else(|e| crate::fatal("collecting the raft log", &e));
+        let noted = self.log.lock().synced(sequence);
+        noted.unwrap_or_else(|e| crate::fatal("truncating the raft log", &e));
         self.measure_job(took_ns);
         self.is_durable(now, sequence);
     }
@@ -758,7 +758,7 @@ impl Worker {
             self.publish_progress();
         }
         if self.ticks.is_multiple_of(20) {
-            self.collect_log(now);
+            self.truncate_log(now);
             self.ask_whether_members(now);
         }
         true

@@ -67,7 +67,7 @@ pub struct Cluster {
     txns: BTreeMap<String, transactions::Txn>,
     writes: BTreeMap<String, writes::Address>,
     small_log: bool,
-    /// The log on disk keeps what is collected.
+    /// The log on disk keeps what is truncated.
     keeps_log: bool,
     small_chunks: bool,
     /// How long a message takes, ns.
@@ -473,7 +473,7 @@ impl Cluster {
         node.shared = Arc::default();
         node.shared.raise_cluster_version(ClusterVersion::CURRENT);
         let sizes = LogConfig {
-            collected_bytes_max: if self.keeps_log { 1 << 20 } else { 0 },
+            truncated_bytes_max: if self.keeps_log { 1 << 20 } else { 0 },
             ..LogConfig::default()
         };
         let (log, recovered) =

@@ -368,7 +368,7 @@ fn draw_tuning(seed: u64, faults: &Faults, workload: &Workload, rng: &mut SmallR
         chunk_records_max: [1_000, 2, 1][rng.random_range(0..3)],
         evaluation_steps_max: [4_000, 12, 3, 1][rng.random_range(0..4)],
         segment_bytes: if small { 8 << 10 } else { 256 << 10 },
-        collected_bytes_max: [1 << 20, 16 << 10, 0][(seed % 3) as usize],
+        truncated_bytes_max: [1 << 20, 16 << 10, 0][(seed % 3) as usize],
         // In some seeds replicas soon forget what became of writes.
         outcome_bytes_max: if seed.is_multiple_of(4) {
             128

@@ -74,7 +74,7 @@ pub struct Tuning {
     /// Size of a log segment, bytes.
     pub segment_bytes: u64,
     /// Log that is kept for stores that were away, bytes.
-    pub collected_bytes_max: u64,
+    pub truncated_bytes_max: u64,
     /// Share of the optional waits for a sync that rounds skip.
     pub syncs_later: f64,
     /// Maximum number of records that a command writes in one log entry.
@@ -267,7 +267,7 @@ impl Node {
         LogConfig {
             segment_bytes: self.tuning.segment_bytes,
             target_bytes: self.tuning.segment_bytes * 4,
-            collected_bytes_max: self.tuning.collected_bytes_max,
+            truncated_bytes_max: self.tuning.truncated_bytes_max,
         }
     }
 

@@ -23,7 +23,7 @@ pub(super) struct GroupIndex {
     sizes: VecDeque<u32>,
     runs: VecDeque<Run>,
     bytes: u64,
-    /// Where entries lie, also collected ones.
+    /// Where entries lie, also truncated ones.
     pub(super) places: Places,
 }
 

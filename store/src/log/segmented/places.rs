@@ -1,4 +1,4 @@
-//! Where the entries of one group lie, also those that are collected. Replicas that were away get them from there.
+//! Where the entries of one group lie, also those that are truncated. Replicas that were away get them from there.
 //!
 //! Invariants: places ascend, without gaps, and the last one ends before `next`. The valid copy of an entry begins at
 //! its place's offset or after it. A later record overwrites earlier copies, so each overwriting append begins a place.

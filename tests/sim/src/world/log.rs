@@ -299,12 +299,12 @@ impl<L: RaftLog> RaftLog for ObservedLog<L> {
         self.log.group_bytes(group)
     }
 
-    fn keep_collected(&mut self, bytes_max: u64, pinned_bytes_max: u64) {
-        self.log.keep_collected(bytes_max, pinned_bytes_max);
+    fn keep_truncated(&mut self, bytes_max: u64, pinned_bytes_max: u64) {
+        self.log.keep_truncated(bytes_max, pinned_bytes_max);
     }
 
-    fn trim_collected(&mut self, pins: &[(RangeId, u64)], useful_bytes: u64) -> io::Result<()> {
-        if let Err(error) = self.log.trim_collected(pins, useful_bytes) {
+    fn trim_truncated(&mut self, pins: &[(RangeId, u64)], useful_bytes: u64) -> io::Result<()> {
+        if let Err(error) = self.log.trim_truncated(pins, useful_bytes) {
             std::panic::panic_any(DiskFailure(error.to_string()));
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Log collection: forgets entries that neither a crash nor a lagging replica needs. The log on disk keeps them for a
+//! Log truncation: forgets entries that neither a crash nor a lagging replica needs. The log on disk keeps them for a
 //! while, for replicas that come back ([`crate::replica::catch_up`]). It keeps no more of them than the store has data:
 //! a replica or a backup that has missed more copies the records instead.
 //!
@@ -19,7 +19,7 @@ const IDLE_LOG_MAX: u64 = 64 << 20;
 
 impl Worker {
     /// Compacts logs, and moves small live logs off old segments.
-    pub(super) fn collect_log(&mut self, now: Now) {
+    pub(super) fn truncate_log(&mut self, now: Now) {
         let generation = self.engine.durable_generation();
         let new_durable = self.durable_generation.replace(generation) != Some(generation);
         let total = self.log.lock().total_bytes();
@@ -41,7 +41,7 @@ impl Worker {
                 continue;
             }
             let readable_after = self.log.lock().readable_after(*range);
-            r.raw.mut_store().forget_collected(readable_after);
+            r.raw.mut_store().forget_truncated(readable_after);
             if new_durable {
                 let durable = self.engine.get_durable(&meta::applied_key(*range));
                 let index = durable
@@ -82,7 +82,7 @@ impl Worker {
         self.release_segments(is_full);
     }
 
-    /// Pins the entries behind snapshots, and removes collected entries that nobody would read.
+    /// Pins the entries behind snapshots, and removes truncated entries that nobody would read.
     fn trim_history(&mut self, now: Now) {
         // Seldom, because it moves the write buffer.
         if self.ticks.is_multiple_of(200) {
@@ -93,8 +93,8 @@ impl Worker {
         let pin =
             |r: &mut Replica| Some((r.range, r.review_snapshots(now, log, bytes, &mut futile)?));
         let pins = Vec::from_iter(self.replicas.values_mut().filter_map(pin));
-        let trimmed = log.lock().trim_collected(&pins, bytes.max(HISTORY_MIN));
-        trimmed.unwrap_or_else(|e| crate::fatal("collecting the raft log", &e));
+        let trimmed = log.lock().trim_truncated(&pins, bytes.max(HISTORY_MIN));
+        trimmed.unwrap_or_else(|e| crate::fatal("truncating the raft log", &e));
         for (range, to) in futile {
             self.snapshot_sent(now, range, to, false);
         }
@@ -118,7 +118,7 @@ impl Worker {
         }
         if is_full || self.log.lock().total_bytes() > IDLE_LOG_MAX {
             let freed = self.log.lock().free_space(is_full);
-            self.wants_sync = freed.unwrap_or_else(|e| crate::fatal("collecting the raft log", &e));
+            self.wants_sync = freed.unwrap_or_else(|e| crate::fatal("truncating the raft log", &e));
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Reads a stretch of an archive back, as changes of a cluster, a database or a table.
+//! Reads a section of an archive back, as changes of a cluster, a database or a table.
 //!
-//! Batches are blind writes, and a full backup clears all keys. So any stretch can be replayed again, and a replay from the start of a
+//! Batches are blind writes, and a full backup clears all keys. So any section can be replayed again, and a replay from the start of a
 //! full backup gives the same state whatever was there before.
 //!
 //! Invariant (old-records-are-skipped): a full backup of release 0.2.0 may have begun before the databases migrated, and then has

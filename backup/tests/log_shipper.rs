@@ -92,7 +92,7 @@ impl Source for Store {
                 ..Page::default()
             }),
             question::Kind::Entries(wanted) => {
-                let entries = log[wanted.stretches[0].after.unwrap().index as usize..].to_vec();
+                let entries = log[wanted.log_spans[0].after.unwrap().index as usize..].to_vec();
                 answer::Kind::Entries(Entries {
                     ranges: vec![OfRange {
                         entries,

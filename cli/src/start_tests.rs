@@ -132,7 +132,7 @@ fn camel_case_flags_of_the_vm_guide() {
     }
 }
 
-/// Whoever makes the cluster has a list of its members, and offers the store its seat.
+/// Whoever makes the cluster has a list of its members, and offers the store its membership.
 #[test]
 fn without_bootstrap_a_named_store_waits() {
     let base = "--address 10.0.0.12:50051 --raftId n2 --raftDataDir /d";

@@ -42,11 +42,11 @@ pub fn check(wanted: u64, view: &dyn View) -> Result<(), Refused> {
 }
 
 /// The ranges with which the registered store `store` begins: `wanted` of them, 0 = the default
-/// number. `seated` says whether the store has taken its place in the cluster.
+/// number. `has_joined` says whether the store has taken its place in the cluster.
 pub fn ranges_of(
     state: &PlacementState,
     store: &StoreRecord,
-    seated: bool,
+    has_joined: bool,
     wanted: u64,
     txn: &mut Txn<'_>,
 ) -> Result<Vec<pb::RangeDescriptor>, Refused> {
@@ -57,16 +57,16 @@ pub fn ranges_of(
         return Ok(Vec::new());
     }
     if founding.store == store.store {
-        if seated && !founding.seated {
-            founding.seated = true;
+        if has_joined && !founding.has_joined {
+            founding.has_joined = true;
             write(&founding, txn);
         }
         return Ok(founding.ranges);
     }
     let given_away = state.stores.iter().any(|s| {
-        s.store == founding.store && (founding.seated || StoreState::of(s) != StoreState::Removed)
+        s.store == founding.store && (founding.has_joined || StoreState::of(s) != StoreState::Removed)
     });
-    if given_away || seated {
+    if given_away || has_joined {
         return Ok(Vec::new());
     }
     let count = match wanted {
@@ -79,7 +79,7 @@ pub fn ranges_of(
     founding = DataFounding {
         store: store.store,
         ranges: ranges.iter().map(Into::into).collect(),
-        seated: false,
+        has_joined: false,
     };
     write(&founding, txn);
     Ok(founding.ranges)

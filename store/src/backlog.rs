@@ -28,7 +28,7 @@ pub struct Backlog {
     terms: VecDeque<(u64, u64)>,
     wanted: RefCell<Vec<Wanted>>,
     /// Entries that have been read, while raft sends them.
-    lent: Vec<Entry>,
+    provided: Vec<Entry>,
 }
 
 impl Backlog {
@@ -85,14 +85,14 @@ impl Backlog {
         }
     }
 
-    /// Entries from `index` up to `end`, of `bytes_max` bytes, if they are lent. Otherwise notes that raft wants them.
+    /// Entries from `index` up to `end`, of `bytes_max` bytes, if they are provided. Otherwise notes that raft wants them.
     pub fn request(
         &self,
         (index, end): (u64, u64),
         bytes_max: u64,
         context: GetEntriesContext,
     ) -> Option<Vec<Entry>> {
-        if self.lent.first().is_none_or(|entry| entry.index != index) {
+        if self.provided.first().is_none_or(|entry| entry.index != index) {
             self.wanted.borrow_mut().push(Wanted { index, context });
             return None;
         }
@@ -102,7 +102,7 @@ impl Backlog {
             bytes += entry_bytes(entry);
             entry.index < end && (is_first || bytes <= bytes_max)
         };
-        Some(self.lent.iter().take_while(fits).cloned().collect())
+        Some(self.provided.iter().take_while(fits).cloned().collect())
     }
 
     /// What raft wanted since the last call.
@@ -110,19 +110,19 @@ impl Backlog {
         std::mem::take(&mut self.wanted.borrow_mut())
     }
 
-    /// Lends entries to raft. Returns whether they are the ones that were truncated.
-    pub fn lend(&mut self, entries: Vec<Entry>) -> bool {
+    /// Provides entries to raft. Returns whether they are the ones that were truncated.
+    pub fn provide(&mut self, entries: Vec<Entry>) -> bool {
         let is_ours = |entry: &Entry| self.term_at(entry.index) == Some(entry.term);
         let are_ours = entries.iter().all(is_ours);
         if are_ours {
-            self.lent = entries;
+            self.provided = entries;
         }
         are_ours
     }
 
     /// Raft has sent what it could.
     pub fn take_back(&mut self) {
-        self.lent.clear();
+        self.provided.clear();
     }
 }
 
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn raft_gets_entries_only_when_they_are_lent() {
+    fn raft_gets_entries_only_when_they_are_provided() {
         let mut backlog = Backlog::new(5, 1);
         (6..20).for_each(|index| backlog.add(&entry(index, 1)));
         let ask = |c: &Backlog, index| {
@@ -166,8 +166,8 @@ mod tests {
         };
         assert_eq!(ask(&backlog, 8), None);
         assert_eq!(backlog.take_wanted()[0].index, 8);
-        assert!(!backlog.lend(vec![entry(8, 2)]), "of another term");
-        assert!(backlog.lend(vec![entry(8, 1), entry(9, 1)]));
+        assert!(!backlog.provide(vec![entry(8, 2)]), "of another term");
+        assert!(backlog.provide(vec![entry(8, 1), entry(9, 1)]));
         assert_eq!(ask(&backlog, 8), Some(vec![8, 9]));
         assert_eq!(ask(&backlog, 10), None);
         backlog.take_back();

@@ -369,8 +369,8 @@ impl Storage for GroupStorage {
         let max = max_size.into().unwrap_or(u64::MAX);
         if low <= self.truncated_index {
             let end = high.min(self.truncated_index + 1);
-            let lent = self.backlog.request((low, end), max, context);
-            return lent.ok_or(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
+            let provided = self.backlog.request((low, end), max, context);
+            return provided.ok_or(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
         }
         let offset = self.truncated_index + 1;
         let mut size = 0u64;

@@ -40,7 +40,7 @@ fn round(worker: &mut Worker, now: Now, events: Vec<Event>) {
     worker.check_invariants();
 }
 
-/// loans-keep-order. The secondary worker gets a core so seldom that ticks take requests back from it.
+/// assignments-keep-order. The secondary worker gets a core so seldom that ticks take requests back from it.
 #[test]
 fn requests_keep_their_order_whoever_handles_them() {
     const REQUESTS: u64 = 2_000;

@@ -200,12 +200,12 @@ class Drill(Base):
 
     def test_C7_a_fourth_joins_and_holds_replicas(self):
         # If a variable is missing, the node exits and names it.
-        stranger = self.lab.host("compose", "node5", 59)
+        outsider = self.lab.host("compose", "node5", 59)
         try:
-            status, out = stranger.try_(["/app", "start"], {"NODE_ID": "node5", "JOIN_ADDR": "node1:50051", "DATA_DIR": "/data"})
+            status, out = outsider.try_(["/app", "start"], {"NODE_ID": "node5", "JOIN_ADDR": "node1:50051", "DATA_DIR": "/data"})
             assert status != 0 and "RAFT_ADDR" in out, (status, out)
         finally:
-            self.lab.retire([stranger])
+            self.lab.retire([outsider])
         if self.composed:
             self.guide(UP_FOURTH)
             self.hosts.append(Service(self, "node4"))

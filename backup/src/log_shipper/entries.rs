@@ -12,7 +12,7 @@
 use super::consistent_point::{descriptor, ConsistentPoint};
 use super::spans_of;
 use crate::outside::Source;
-use crate::pb::read_entries::Stretch;
+use crate::pb::read_entries::LogSpan;
 use crate::pb::{answer, entries, question, Led, LogPosition, ReadEntries, Span};
 use crate::spans::{span, Spans};
 use crate::writes::Write;
@@ -156,12 +156,12 @@ impl<'a> Logs<'a> {
         sink: &mut dyn WriteSink,
     ) -> Result<bool, Error> {
         let questions = self.questions();
-        let ask = |(store, stretches): (&StoreId, &Vec<_>)| {
-            let stretches = stretches.clone();
+        let ask = |(store, log_spans): (&StoreId, &Vec<_>)| {
+            let log_spans = log_spans.clone();
             source.ask(
                 *store,
                 question::Kind::Entries(ReadEntries {
-                    stretches,
+                    log_spans,
                     bytes_max,
                 }),
             )
@@ -174,13 +174,13 @@ impl<'a> Logs<'a> {
     }
 
     /// What to ask of each store next.
-    fn questions(&self) -> BTreeMap<StoreId, Vec<Stretch>> {
-        let mut questions: BTreeMap<StoreId, Vec<Stretch>> = BTreeMap::new();
+    fn questions(&self) -> BTreeMap<StoreId, Vec<LogSpan>> {
+        let mut questions: BTreeMap<StoreId, Vec<LogSpan>> = BTreeMap::new();
         for (range, cursor) in &self.cursors {
             questions
                 .entry(cursor.holders[0])
                 .or_default()
-                .push(Stretch {
+                .push(LogSpan {
                     range: *range,
                     after: Some(cursor.at),
                     last: cursor.goal.applied,
@@ -192,7 +192,7 @@ impl<'a> Logs<'a> {
     /// Takes in a store's answer. Fails if no store with a range has answered: its entries may well be there.
     fn take(
         &mut self,
-        asked: &[Stretch],
+        asked: &[LogSpan],
         answer: Result<answer::Kind, String>,
         sink: &mut dyn WriteSink,
     ) -> Result<(), Error> {
@@ -203,7 +203,7 @@ impl<'a> Logs<'a> {
             other => (Vec::new(), super::failure(other)),
         };
         let mut ranges = ranges.into_iter();
-        for Stretch { range, .. } in asked {
+        for LogSpan { range, .. } in asked {
             let mut cursor = self.cursors.remove(range).expect("it was asked for");
             match ranges.next() {
                 Some(found) if found.refusal.is_empty() => {

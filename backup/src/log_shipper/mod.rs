@@ -177,7 +177,7 @@ fn spans_of(range: &RangeDescriptor) -> [Span; 2] {
         .map(|(start, end)| span(start, end))
 }
 
-/// Sorts stretches of time, and joins those that have no gap between them.
+/// Sorts periods of time, and joins those that have no gap between them.
 fn runs(times: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
     let mut runs: Vec<(u64, u64)> = Vec::new();
     for (first_ms, last_ms) in BTreeSet::from_iter(times) {

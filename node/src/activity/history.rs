@@ -86,7 +86,7 @@ pub enum RangeEvent {
     Mismatch,
 }
 
-/// The sums of a stretch of time.
+/// The sums of a period of time.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Column {
     /// Since the Unix epoch.

@@ -45,7 +45,7 @@ pub enum FoundError {
     /// One of the members belongs to a cluster already.
     #[error(
         "{member} belongs to cluster {cluster:016x} already, but the data directory of this member is \
-         empty, and the cluster has no free seat for it. If the directory was wiped: remove this store \
+         empty, and the cluster has no unused membership for it. If the directory was wiped: remove this store \
          (`rangekv ctl store remove {me}`), then start it with --join {address} instead of the bootstrap \
          flags. To make a new cluster, empty the data directories of all members"
     )]
@@ -91,7 +91,7 @@ struct Invited {
     address: String,
     /// To whom the membership was offered; 0 = to nobody yet.
     incarnation: u64,
-    seated: bool,
+    has_joined: bool,
 }
 
 /// What asking around has shown.
@@ -141,7 +141,7 @@ async fn found_by(
         ProbeResult::Nobody => membership.set_founding(Founding::Decided),
         ProbeResult::Another(name) => {
             membership.set_founding(Founding::No);
-            tracing::info!("{name} makes the cluster; waiting for a seat in it");
+            tracing::info!("{name} makes the cluster; waiting to become a member");
             membership.taken().await;
             return Ok(());
         }
@@ -167,7 +167,7 @@ async fn found_by(
         name: member.name.clone(),
         address: member.grpc_address.clone(),
         incarnation: 0,
-        seated: false,
+        has_joined: false,
     };
     let record = Record {
         cluster,
@@ -313,14 +313,14 @@ impl Founder {
         let mut last_problem = String::new();
         loop {
             let member = self.record.lock().members[i].clone();
-            if member.seated || me.identity().is_some_and(|mine| mine.store == member.store) {
+            if member.has_joined || me.identity().is_some_and(|mine| mine.store == member.store) {
                 return;
             }
             match self.offer(i, &member, me).await {
                 Ok(()) => tracing::info!(
                     node = member.name,
                     store = member.store,
-                    "member has its seat"
+                    "member has joined"
                 ),
                 Err(problem) => {
                     if problem != last_problem {
@@ -328,7 +328,7 @@ impl Founder {
                             node = member.name,
                             address = member.address,
                             problem,
-                            "member has no seat yet"
+                            "member has not joined yet"
                         );
                         last_problem = problem;
                     }
@@ -351,7 +351,7 @@ impl Founder {
                     other.store, other.cluster
                 ));
             }
-            return self.note(i, |m| m.seated = true);
+            return self.note(i, |m| m.has_joined = true);
         }
         let supports = ClusterVersion(other.supports);
         if let Some(why) = unsupported(&member.name, supports, version) {
@@ -371,7 +371,7 @@ impl Founder {
         let answer = peer.initialise(world, offer).await;
         let answer = answer.map_err(|e| e.message().to_string())?;
         if answer.accepted {
-            self.note(i, |m| m.seated = true)
+            self.note(i, |m| m.has_joined = true)
         } else if known != 0 && known != other.incarnation {
             Err(wiped(&member.name, StoreId(member.store)))
         } else {

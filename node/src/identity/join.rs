@@ -57,7 +57,7 @@ pub async fn join(
             turn.push_back(address);
         }
         if problem != last_problem {
-            tracing::info!(problem, "no seat yet; asking on");
+            tracing::info!(problem, "not a member yet; asking again");
             last_problem = problem;
         }
         // Somebody may have this store on the list of a new cluster.

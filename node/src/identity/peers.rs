@@ -98,7 +98,7 @@ pub async fn meet(
             }
             Next::Wait(problem) => {
                 if problem != last_problem {
-                    tracing::info!(problem, "no seat yet; asking on");
+                    tracing::info!(problem, "not a member yet; asking again");
                     last_problem = problem;
                 }
             }
@@ -123,16 +123,16 @@ fn next(me: &Introduction, answers: Vec<Result<Introduction, String>>) -> anyhow
             peer.grpc_address
         );
     }
-    let seated = Vec::from_iter(answers.iter().flatten().filter(|a| a.cluster.is_some()));
-    if let Some(one) = seated.first() {
-        return Ok(if seated.iter().any(|a| a.members.contains(&me.name)) {
+    let joined = Vec::from_iter(answers.iter().flatten().filter(|a| a.cluster.is_some()));
+    if let Some(one) = joined.first() {
+        return Ok(if joined.iter().any(|a| a.members.contains(&me.name)) {
             Next::Wait(format!(
                 "the cluster of {} has a place for {}, or had one: if its directory was wiped, \
                  remove it with `rangekv ctl store remove {}`, and it joins anew",
                 one.name, me.name, me.name
             ))
         } else {
-            Next::Join(seated.iter().map(|a| a.grpc_address.clone()).collect())
+            Next::Join(joined.iter().map(|a| a.grpc_address.clone()).collect())
         });
     }
     let mut all = vec![me.clone()];

@@ -204,7 +204,7 @@ mod tests {
             ("its own name", caller(7, 1, 5)),
         ];
         for (who, mut unknown_store) in unknown_stores {
-            unknown_store.grpc_address = "stranger:1".into();
+            unknown_store.grpc_address = "unknown:1".into();
             assert!(
                 answer(&membership, &book, Some(&unknown_store))
                     .others

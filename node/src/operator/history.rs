@@ -31,7 +31,7 @@ pub struct Timeline {
     pub periods: Vec<Period>,
 }
 
-/// What the whole cluster has done in a stretch of time.
+/// What the whole cluster has done in a period of time.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Period {
     /// Since the Unix epoch.

@@ -43,7 +43,7 @@ impl Lockstep {
     /// Begins a lockstep round of so many workers. Each of them must [`finish`](Self::finish).
     pub fn begin(&self, workers: usize) {
         let before = std::mem::replace(&mut self.state.lock().workers, workers);
-        assert_eq!(before, 0, "a wave within a wave");
+        assert_eq!(before, 0, "a lockstep round within another");
     }
 
     /// A worker's round is over. If it was the last one, calls `conclude` with what all rounds have left.

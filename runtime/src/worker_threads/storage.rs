@@ -63,7 +63,7 @@ pub struct Opened {
 pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     let me = membership
         .identity()
-        .context("a store without a seat holds no data")?;
+        .context("a store that is no member holds no data")?;
     let (state, log) = membership.with_data(|data| (data.state(), data.log()));
     // First: it locks its directory, the log does not.
     let records_bytes = (memory.cache / 4).min(RECORDS_BYTES_MAX);

@@ -376,7 +376,7 @@ impl Known {
         let tombstone_span = self
             .tombstone_spans
             .get_mut(from)
-            .expect("a stretch that was found");
+            .expect("a tombstone span that was found");
         tombstone_span.tombstones -= 1;
         if tombstone_span.tombstones < TOMBSTONES_MIN {
             self.take(from);
@@ -471,7 +471,7 @@ impl Known {
         let tombstone_span = self
             .tombstone_spans
             .remove(from)
-            .expect("a stretch that was found");
+            .expect("a tombstone span that was found");
         self.bytes -= from.len() + tombstone_span.to.len() + TOMBSTONE_SPAN_OVERHEAD_BYTES;
         tombstone_span
     }

@@ -1,6 +1,6 @@
 //! A store's counters and measurements.
 //!
-//! The core has no clock. The driver may lend the worker a stopwatch
+//! The core has no clock. The driver may give the worker a stopwatch
 //! ([`Worker::measure_with`](crate::worker::Worker::measure_with)), which is asked a few times per
 //! round, never per command. Without one, as in the simulation, no duration is measured.
 //!

@@ -258,7 +258,7 @@ impl Replica {
         };
         lead.backlog_reads.0.retain(|_, state| is_fresh(state));
         let backlog = &mut self.raw.mut_store().backlog;
-        match read.entries.map(|entries| backlog.lend(entries)) {
+        match read.entries.map(|entries| backlog.provide(entries)) {
             Ok(true) => {
                 self.raw.on_entries_fetched(read.context);
                 self.raw.mut_store().backlog.take_back();

@@ -440,7 +440,7 @@ impl Replica {
         self.applied.index < self.raw.raft.raft_log.committed
     }
 
-    /// Whether a secondary worker can do all that this replica has yet to do (loans-are-plain).
+    /// Whether a secondary worker can do all that this replica has yet to do (assignments-are-plain).
     pub(crate) fn may_be_assigned(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         let stored = self.raw.store().entries_after(self.applied.index);

@@ -10,12 +10,12 @@
 //!
 //! Invariants:
 //! - one-holder: a replica is with one worker at a time, and changes hands only between that worker's rounds.
-//! - loans-keep-order: events for a range are handled in the order in which they came. Those that a secondary worker has not
+//! - assignments-keep-order: events for a range are handled in the order in which they came. Those that a secondary worker has not
 //!   handled come back with the replica, before all later ones.
-//! - loans-are-plain: an assigned replica has no admin entry to apply, and nothing that it gets changes its term, its members
+//! - assignments-are-plain: an assigned replica has no admin entry to apply, and nothing that it gets changes its term, its members
 //!   or its bounds. Nothing is assigned while a merge or a snapshot is under way.
-//! - loans-go-forward: a replica never sees an earlier time than before, nor a number for seeds and read contexts twice.
-//! - loans-end: a secondary worker stops when the time by a majority's clocks is stale. The worker ticks only with all replicas, so
+//! - assignments-go-forward: a replica never sees an earlier time than before, nor a number for seeds and read contexts twice.
+//! - assignments-end: a secondary worker stops when the time by a majority's clocks is stale. The worker ticks only with all replicas, so
 //!   a secondary worker that hangs silences the store.
 
 use super::{Worker, STALL_NS};
@@ -88,7 +88,7 @@ impl SecondaryWorker {
         let worker = self.worker.lock();
         let mut mail = self.mail.lock();
         let now = clock();
-        // loans-end
+        // assignments-end
         if now.mono_ns >= mail.until_ns || mail.events.is_empty() && !worker.has_work() {
             return None;
         }
@@ -124,7 +124,7 @@ pub(super) struct Assignments {
     assigned: BTreeMap<RangeId, Assignment>,
     /// Secondary workers that have assignments.
     holders: BTreeSet<usize>,
-    /// When they stop, monotonic ns (loans-end).
+    /// When they stop, monotonic ns (assignments-end).
     until_ns: u64,
     /// Which secondary worker is to have which range.
     deal: BTreeMap<RangeId, usize>,
@@ -248,7 +248,7 @@ impl Worker {
             self.pass_on(events);
             return now;
         }
-        // loans-keep-order
+        // assignments-keep-order
         events.splice(..0, self.take_back());
         now.max(self.latest)
     }
@@ -296,7 +296,7 @@ impl Worker {
         *self.assignments.work.entry(range).or_default() += work as u64;
     }
 
-    /// Whether nothing is under way that concerns several replicas (loans-are-plain).
+    /// Whether nothing is under way that concerns several replicas (assignments-are-plain).
     fn is_calm(&self) -> bool {
         self.attending.is_empty()
             && self.installing.is_empty()
@@ -304,7 +304,7 @@ impl Worker {
             && !self.draining
     }
 
-    /// Whether an event concerns one replica alone, and leaves it as it is except for its data (loans-are-plain).
+    /// Whether an event concerns one replica alone, and leaves it as it is except for its data (assignments-are-plain).
     fn is_plain_event(&self, event: &Event) -> bool {
         match event {
             Event::Request { request, .. } => {
@@ -448,7 +448,7 @@ impl Worker {
 
     /// Moves an awake replica to another worker, with all that this one has noted of it (one-holder).
     fn hand_over(&mut self, range: RangeId, to: &mut Worker) {
-        assert!(!self.in_round && !to.in_round, "a loan within a round");
+        assert!(!self.in_round && !to.in_round, "an assignment within a round");
         let replica = self.replicas.remove(&range).expect("it is here");
         to.replicas.insert(range, replica);
         for (from, to) in [
@@ -458,7 +458,7 @@ impl Worker {
         ] {
             to.extend(from.take(&range));
         }
-        // loans-go-forward
+        // assignments-go-forward
         to.counter = to.counter.max(self.counter);
         to.latest = to.latest.max(self.latest);
         self.traces.hand_over(range, &mut to.traces);

@@ -10,12 +10,12 @@ use crate::log::entry_bytes;
 use crate::replica::catch_up::READ_BYTES;
 use crate::replica::Replica;
 use raft::eraftpb::{Entry, EntryType};
-use rangekv_proto::backup::read_entries::Stretch;
+use rangekv_proto::backup::read_entries::LogSpan;
 use rangekv_proto::backup::{entries, Entries, Held, Led, ReadEntries, ReplicaTerm};
 use rangekv_proto::RangeId;
 use std::collections::BTreeMap;
 
-/// Yields the first entries of a stretch, or says why it can't. It may wait for the disk.
+/// Yields the first entries of a log span, or says why it can't. It may wait for the disk.
 type Reading = Box<dyn FnOnce() -> Result<Vec<Entry>, String> + Send>;
 
 impl Worker {
@@ -48,8 +48,8 @@ impl Worker {
     /// Returns work that yields the entries, for another thread. It may wait for the disk.
     pub fn entries(&self, wanted: &ReadEntries) -> impl FnOnce() -> Entries + Send + 'static {
         let mut bytes_left = wanted.bytes_max;
-        let stretches = wanted.stretches.iter();
-        let readings: Vec<_> = stretches.map(|s| self.read(s, &mut bytes_left)).collect();
+        let log_spans = wanted.log_spans.iter();
+        let readings: Vec<_> = log_spans.map(|s| self.read(s, &mut bytes_left)).collect();
         move || {
             let of_range = |reading: Result<Reading, String>| match reading.and_then(|read| read())
             {
@@ -68,15 +68,15 @@ impl Worker {
         }
     }
 
-    /// A log that has the end of a stretch has the same entries before it as the leader's (Raft's log matching). So
+    /// A log that has the end of a log span has the same entries before it as the leader's (Raft's log matching). So
     /// this replica need not know that they are committed. The timeline hash tells the caller whether they follow its own.
-    fn read(&self, stretch: &Stretch, bytes_left: &mut u64) -> Result<Reading, String> {
-        let replica = self.replicas.get(&RangeId(stretch.range));
+    fn read(&self, log_span: &LogSpan, bytes_left: &mut u64) -> Result<Reading, String> {
+        let replica = self.replicas.get(&RangeId(log_span.range));
         let replica = replica.ok_or("the range is not here")?;
         let storage = replica.raw.store();
         let (after, last) = (
-            stretch.after.unwrap_or_default(),
-            stretch.last.unwrap_or_default(),
+            log_span.after.unwrap_or_default(),
+            log_span.last.unwrap_or_default(),
         );
         // entries-without-a-gap
         if storage.term_at(after.index).is_none() || storage.term_at(last.index) != Some(last.term)

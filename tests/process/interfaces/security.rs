@@ -21,7 +21,7 @@ fn a_cluster_goes_to_tls_and_to_new_certificates_without_a_failed_request() {
 
 #[test]
 fn unauthenticated_clients_hold_neither_memory_nor_connections() {
-    check("strangers.py");
+    check("unauthenticated.py");
 }
 
 #[test]

@@ -31,10 +31,10 @@ fn pages_of_other_sites_change_nothing() {
     let kv = SocketAddr::new(node.grpc.ip(), 9080);
     let pair = r#"{"key":"page","value":"x"}"#;
     let setting = r#"{"name":"leader-balance-tolerance","value":"7"}"#;
-    let foreign_origin = "Origin: http://stranger.example";
+    let foreign_origin = "Origin: http://foreign.example";
     let form = "Content-Type: text/plain";
     let json = "Content-Type: application/json";
-    let rebound = "Host: stranger.example";
+    let rebound = "Host: foreign.example";
     let browser = "User-Agent: Mozilla/5.0";
     let config = "POST /pd/api/v1/config";
     for (to, line, headers, body, status) in [
@@ -114,12 +114,12 @@ fn sdks_in_pages_reach_the_dynamodb_door() {
         "AttributeDefinitions":[{"AttributeName":"k","AttributeType":"S"}],
         "KeySchema":[{"AttributeName":"k","KeyType":"HASH"}]}"#;
     for foreign_origin in [
-        "Origin: https://stranger.example",
-        "Origin: https://localhost.stranger.example",
+        "Origin: https://foreign.example",
+        "Origin: https://localhost.foreign.example",
         "Origin: null",
     ] {
         // The second host name is one that was changed to resolve to this node (DNS rebinding).
-        for host in [format!("Host: {to}"), "Host: stranger.example".into()] {
+        for host in [format!("Host: {to}"), "Host: foreign.example".into()] {
             for line in ["OPTIONS /", "POST /"] {
                 let (status, answer) = ask(to, line, &[foreign_origin, &host, create], table);
                 assert_eq!(status, 403, "{answer}");

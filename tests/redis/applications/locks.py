@@ -35,7 +35,7 @@ def run(nodes):
     assert first.extend(60) and clients[1].pttl("held") > 60000 and first.reacquire()
     try:
         second.release()
-        raise AssertionError("a lock was released by a stranger")
+        raise AssertionError("a lock was released by another client")
     except LockError:
         pass
     first.release()

@@ -303,7 +303,7 @@ impl Cluster {
             return false;
         }
         let session = process
-            .front
+            .frontends
             .open(clock, (c, self.connections[c].generation), seed);
         trace!(self, "connection {c} is made to n{node}");
         let connection = &mut self.connections[c];

@@ -64,7 +64,7 @@ impl Cluster {
         trace!(self, "store {} is told {command:?}", process.machine.me);
         let (answer, busy) = (
             answer(process.node.clone(), false, command),
-            process.front.busy.clone(),
+            process.frontends.busy.clone(),
         );
         process
             .machine

@@ -108,7 +108,7 @@ impl ReplySink for SessionSink {
 }
 
 /// The doors of one process.
-pub struct Front {
+pub struct Frontends {
     pub(crate) door: Arc<Door>,
     ranges: Ranges,
     bell: Arc<Bell>,
@@ -118,7 +118,7 @@ pub struct Front {
     pub(crate) busy: Arc<()>,
 }
 
-impl Front {
+impl Frontends {
     pub(crate) fn new(
         node: &Arc<rangekv_node::Node>,
         world: &SimWorld,
@@ -140,7 +140,7 @@ impl Front {
             }
         }));
         world.spawn(sentinel::watch(node.clone(), door.clone()));
-        Front {
+        Frontends {
             door,
             ranges: Ranges::new(node.clone()),
             bell: Arc::default(),
@@ -294,7 +294,7 @@ impl Cluster {
 
     /// Delivers the responses that have arrived for the sessions of a process.
     pub(crate) fn answer_sessions(&mut self, node: usize) -> Result<(), String> {
-        let mail = std::mem::take(&mut *self.nodes[node].process().front.sessions.lock());
+        let mail = std::mem::take(&mut *self.nodes[node].process().frontends.sessions.lock());
         for ((connection, generation), token, response) in mail {
             if self.connections[connection].generation != generation {
                 continue;
@@ -334,8 +334,8 @@ impl Cluster {
         self.counts.cross_range += u64::from(matches!(request, DoorRequest::Transaction(_)));
         let process = self.nodes[node].process();
         let (ranges, busy, world) = (
-            process.front.ranges.clone(),
-            process.front.busy.clone(),
+            process.frontends.ranges.clone(),
+            process.frontends.busy.clone(),
             process.machine.world.clone(),
         );
         process.machine.world.spawn(async move {
@@ -369,7 +369,7 @@ impl Cluster {
         let connected = self.reached_from(node).map(|it| it.machine.me).collect();
         let process = self.nodes[node].process();
         process.machine.gauges.lock().connected = connected;
-        if process.front.bell.0.swap(false, Ordering::Relaxed) {
+        if process.frontends.bell.0.swap(false, Ordering::Relaxed) {
             for connection in 0..self.connections.len() {
                 if self.connections[connection].node == node {
                     self.drive(connection, |_, _, _| {})?;

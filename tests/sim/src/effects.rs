@@ -267,12 +267,12 @@ impl Cluster {
             }
             PeerCall::Sequencer(request) => {
                 process
-                    .front
+                    .frontends
                     .sequencer
                     .request(request, Arc::new(sink), token)
             }
             PeerCall::PubSub(message) => {
-                sink.complete(token, process.front.door.pubsub.answer_encoded(&message))
+                sink.complete(token, process.frontends.door.pubsub.answer_encoded(&message))
             }
             PeerCall::Quarantine(_) => unreachable!("only the binary handles signals"),
         }

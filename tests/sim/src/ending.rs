@@ -276,7 +276,7 @@ impl Cluster {
                 continue;
             };
             let open =
-                process.node.transactions.lock_resolver.len() + process.front.open_requests();
+                process.node.transactions.lock_resolver.len() + process.frontends.open_requests();
             if open > 0 {
                 return Some(format!("node {n} still ends {open} transactions"));
             }

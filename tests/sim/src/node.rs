@@ -8,7 +8,7 @@ use crate::backups::storage::BUCKET;
 use crate::backups::Standstills;
 use crate::bugs::FaultyCollector;
 use crate::checker::health::Replies;
-use crate::door::Front;
+use crate::door::Frontends;
 use crate::effects::OpenCall;
 use crate::startup::Program;
 use crate::workloads::items::Items;
@@ -137,7 +137,7 @@ pub struct Process {
     /// Local reads that wait for their validation.
     reads: BTreeMap<u64, PendingRead>,
     /// The front door, where client connections end.
-    pub front: Front,
+    pub frontends: Frontends,
     /// The product's node.
     pub node: Arc<rangekv_node::Node>,
     /// Its calls that have no response yet.
@@ -339,7 +339,7 @@ impl Node {
             models,
             sends_heartbeats,
         )?;
-        let front = Front::new(&node, &machine.world, self.door, self.tuning);
+        let frontends = Frontends::new(&node, &machine.world, self.door, self.tuning);
         self.process = Some(Process {
             worker,
             secondaries,
@@ -359,7 +359,7 @@ impl Node {
             sync_began: 0,
             machine,
             reads: BTreeMap::new(),
-            front,
+            frontends,
             node,
             calls: BTreeMap::new(),
             heartbeats: BTreeMap::new(),

@@ -12,14 +12,14 @@ local byte, concat, find, floor = string.byte, table.concat, string.find, math.f
 
 local READONLY = "Attempt to modify a readonly table"
 
--- What scripts can't change is shown by a front table, which is always empty. From each of these to what is behind it.
+-- What scripts can't change is shown by a proxy table, which is always empty. From each of these to what is behind it.
 local behind = {}
 
 local refuse = lift(function()
   return true, READONLY
 end)
 
-local function front(table)
+local function read_only_proxy(table)
   -- The key `null` tells `table.insert`.
   local shown = setmetatable({}, { __index = table, __newindex = refuse, __metatable = false, [null] = true })
   behind[shown] = table
@@ -88,7 +88,7 @@ function globals.rawget(t, key)
   return rawget(behind[t] or t, key)
 end
 
--- Makes a function that changes its first argument refuse front tables.
+-- Makes a function that changes its first argument refuse proxy tables.
 local function careful(f)
   return lift(function(t, ...)
     if behind[t] then
@@ -365,13 +365,13 @@ local libraries = {
   table = table,
 }
 for name, library in pairs(libraries) do
-  globals[name] = front(library)
+  globals[name] = read_only_proxy(library)
 end
 -- Valkey's name for the same table.
 globals.server = globals.redis
 
 local strings = getmetatable("")
-strings.__metatable = front({ __index = globals.string })
+strings.__metatable = read_only_proxy({ __index = globals.string })
 
 local missing = {
   __index = lift(function(_, name)
@@ -379,7 +379,7 @@ local missing = {
   end),
 }
 setmetatable(globals, missing)
-globals._G = front(globals)
+globals._G = read_only_proxy(globals)
 
 -- Libraries of functions. While a library is loaded, it sees little more than `redis.register_function`. Its functions see
 -- what scripts see.
@@ -479,7 +479,7 @@ local function register_function(...)
 end
 
 local loading = setmetatable({
-  redis = front(setmetatable({
+  redis = read_only_proxy(setmetatable({
     LOG_DEBUG = redis.LOG_DEBUG,
     LOG_VERBOSE = redis.LOG_VERBOSE,
     LOG_NOTICE = redis.LOG_NOTICE,

@@ -179,7 +179,7 @@ impl Known {
                 .span_cache
                 .range::<[u8], _>((Included(key), Unbounded))
                 .chain(&self.span_cache);
-            let (start, _) = next.next().expect("only mirrors take room");
+            let (start, _) = next.next().expect("only cached spans take room");
             self.take(&start.clone());
         }
         !is_full(self)

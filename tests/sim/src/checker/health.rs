@@ -76,7 +76,7 @@ impl Replies {
 impl Process {
     /// Starts the product's monitor, with the gauges of this process and the counters of its Redis door.
     pub(crate) fn start_monitor(&self) {
-        let (machine, door) = (self.machine.clone(), self.front.door.clone());
+        let (machine, door) = (self.machine.clone(), self.frontends.door.clone());
         let read = move || {
             let gauges = machine.gauges.lock();
             let disk_free_bytes = gauges.disk_free_bytes.unwrap_or(1 << 40);

@@ -77,9 +77,9 @@ def check():
     node.dynamo().list_tables()
     node.ctl("status --secure certs", RANGEKV_TOKEN=token)
 
-    until("all strangers are gone", lambda: descriptors() <= files + 3)
+    until("all unauthenticated connections are gone", lambda: descriptors() <= files + 3)
     assert idle.client_id() == idle_id
-    print(f"{len(held)} strangers held {crowded} descriptors and {peak_mib() - memory} MiB")
+    print(f"{len(held)} unauthenticated connections held {crowded} descriptors and {peak_mib() - memory} MiB")
     assert peak_mib() - memory < 300
 
 

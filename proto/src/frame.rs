@@ -9,7 +9,7 @@
 //! byte), 2 admin, 3 heartbeat, 4 Pub/Sub, 5 transaction, 6 named write (as a command), 7 question about a named write
 //! (its term), 8 transaction for a sequencer, 9 reads of several ranges, 10 eviction report. Kinds 6 and 7 have the write's id before the length. Kinds of responses: 0 reply, 1 `Error` in protobuf. A traced request has 64
 //! added to its kind, followed by its mark, little-endian. Traced requests are sent only to stores that have said that
-//! they understand them. A request with a request stream has 32 added, followed by its tag, little-endian.
+//! they understand them. A request in a request stream has 32 added, followed by its tag, little-endian.
 //!
 //! Most of the traffic between stores is requests and responses. In this encoding, writing one appends a few bytes, and
 //! reading one takes a slice of the frame.
@@ -35,7 +35,7 @@ const EVICTION: u8 = 10;
 static NOTHING: Bytes = Bytes::new();
 /// Added to the kind of a traced request.
 const TRACED: u8 = 64;
-/// Added to the kind of a request with a request stream.
+/// Added to the kind of a request in a request stream.
 const IN_REQUEST_STREAM: u8 = 32;
 const REPLY: u8 = 0;
 const ERROR: u8 = 1;

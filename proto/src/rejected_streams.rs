@@ -32,7 +32,7 @@ impl RejectedStreams {
         self.newer.is_empty() && self.older.is_empty()
     }
 
-    /// The refusal of the request with this tag, if it follows one that was turned away. The first request of a request stream ends the rejection.
+    /// The refusal of the request with this tag, if it follows one that was turned away. The first request of a stream ends the rejection.
     #[inline]
     pub fn refusal(&mut self, tag: RequestStreamTag) -> Option<RequestError> {
         let connection = tag.connection().filter(|_| !self.is_empty())?;

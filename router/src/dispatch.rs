@@ -8,7 +8,7 @@
 //! Invariants:
 //! - Two calls whose keys may coincide share a request stream, or the later one is not started
 //!   ([`admits`](Dispatcher::admits)). The calls of a stream are sent in order, under one route.
-//! - The keys of a call lie within the bounds of its request stream (request streams-cover-their-keys).
+//! - The keys of a call lie within the bounds of its request stream (streams-cover-their-keys).
 //! - A store refuses every request of a term that is not its own. So if it refuses a call, it also
 //!   refuses all calls that were sent behind it. A request stream with a refused call sends nothing more.
 //!   When all its calls are answered, the refused ones start over, in order.
@@ -241,7 +241,7 @@ impl Dispatcher {
         let version = route.range.epoch.version;
         let request_stream = match self.request_streams.get_mut(&range) {
             // Only a call that starts over meets such request streams. Its keys may lie outside this one's bounds, where later calls
-            // would not see it (request streams-cover-their-keys).
+            // would not see it (streams-cover-their-keys).
             Some(request_stream) if !request_stream.same_bounds(&route) => {
                 self.hold_unrouted(call, now_ms, stores);
                 return None;

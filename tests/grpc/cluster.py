@@ -117,9 +117,9 @@ def groups(nodes, outsider):
     data = next(route for route in routes if len(route["replicas"]) < len(nodes) and route["routeId"] != "1")
     group = int(data["routeId"])
     holders = [replica["id"] for replica in data["replicas"]]
-    outsider = next(name for name in nodes if name not in holders)
+    without_replica = next(name for name in nodes if name not in holders)
     for method in ("State", "GetConfiguration", "Status", "LeadershipTransfer", "Snapshot"):
-        named = refused("NOT_FOUND", nodes[outsider].call, f"RaftAdmin/{method}", {"group_id": group})
+        named = refused("NOT_FOUND", nodes[without_replica].call, f"RaftAdmin/{method}", {"group_id": group})
         assert all(holder in named for holder in holders), named
     refused("NOT_FOUND", n1.call, "RaftAdmin/Leader", {"group_id": 999_999})
     holder = nodes[holders[0]]

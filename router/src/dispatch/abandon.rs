@@ -1,6 +1,6 @@
 //! Gives reads up, so that their leaders stop working on them.
 //!
-//! The [first](RequestStreamTag::is_first) request of a request stream says that nobody waits for earlier ones, and the leader cancels their slow reads.
+//! The [first](RequestStreamTag::is_first) request of a stream says that nobody waits for earlier ones, and the leader cancels their slow reads.
 //! So a retry replaces the try before it, and an empty first request cancels it. Writes are never given up.
 
 use super::{Call, Dispatcher, Outcome};

@@ -101,12 +101,12 @@ impl Worker {
         let bytes = log.bytes_from(replica.range, first).min(READ_BYTES);
         *bytes_left = bytes_left.saturating_sub(bytes);
         let work = replica.start_reading(&*self.engine, &mut **log, first)?;
-        let truncated = storage.backlog.terms();
+        let terms = storage.backlog.terms();
         Ok(Box::new(move || {
             let mut entries = work().map_err(|error| error.to_string())?;
             entries.retain(|entry| entry.index <= last.index.min(truncated));
             let is_ours = |(index, entry): (u64, &Entry)| {
-                entry.index == index && truncated.term_at(index) == Some(entry.term)
+                entry.index == index && terms.term_at(index) == Some(entry.term)
             };
             if entries.is_empty() || !(first..).zip(&entries).all(is_ours) {
                 return Err("the log has other entries".into());

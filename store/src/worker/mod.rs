@@ -589,8 +589,8 @@ impl Worker {
 
     /// A job of [`sync_later`](Self::sync_later) has succeeded.
     fn synced(&mut self, now: Now, sequence: u64, took_ns: u64) {
-        let noted = self.log.lock().synced(sequence);
-        noted.unwrap_or_else(|e| crate::fatal("truncating the raft log", &e));
+        let recorded = self.log.lock().synced(sequence);
+        recorded.unwrap_or_else(|e| crate::fatal("truncating the raft log", &e));
         self.measure_job(took_ns);
         self.is_durable(now, sequence);
     }

@@ -2,7 +2,7 @@
 
 use crate::database::DatabaseSet;
 
-/// What a node knows about the use of keys. None of it is in the Raft log, so a read stays a read. Each `key` is a record key.
+/// A node's access statistics of keys. None of it is in the Raft log, so a read stays a read. Each `key` is a record key.
 pub trait CacheState: Send + Sync {
     /// Notes an access. `seed` has random bits.
     fn touch(&self, key: &[u8], writes: bool, seed: u64);

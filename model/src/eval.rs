@@ -182,7 +182,7 @@ pub const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 /// The bit of the [subscription mask](Txn::with_subscriptions) that asks which units are written. The engine fulfils it. Models define the other bits.
 pub const UNITS: u32 = 1 << 31;
 
-/// What the leader of a range remembers about recent writes, for optimistic locks.
+/// A range leader's record of recent writes, for optimistic locks.
 ///
 /// A *unit* is what a model locks as a whole, see [`Evaluator::unit`]. The evaluations of a leader
 /// have an order. A *stamp* names one of them, of one leader in one term over one set of bounds.
@@ -199,7 +199,7 @@ pub trait Watches {
     fn unchanged(&self, unit: &[u8], stamp: &[u8]) -> bool;
 }
 
-/// What an evaluation may depend on besides the view.
+/// The inputs of an evaluation besides the view.
 #[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
     /// Milliseconds since the Unix epoch, by the clocks of a majority of stores. It decides which
@@ -258,7 +258,7 @@ pub struct Lookups {
 /// The reply to a request that has [waited](Parking::Wait), if a unit was written. It does not say what is there now.
 pub const WOKEN: Bytes = Bytes::from_static(b":2\r\n");
 
-/// What a request waits for. No two waits have the same name.
+/// A request to begin or to end a wait. No two waits have the same name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Parking {
     /// The reply is to be sent when a unit that the command [names](Evaluator::named) has been written: its metadata record, not

@@ -8,7 +8,7 @@
 /// Bytes that are kept of each end of a key.
 const END_BYTES: usize = 8;
 
-/// See the module's documentation. The default has no key.
+/// The lowest and the highest key that a command has used. The default has no key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Footprint {
     lowest: u128,

@@ -36,7 +36,7 @@ pub trait Journals: Send + Sync {
     fn open(&self, bounds: &Bounds, filter: Filter) -> Option<Box<dyn Journal>>;
 }
 
-/// See the module's documentation. It ends when it is dropped.
+/// The keys of a range that were written since an index last read them. It ends when it is dropped.
 pub trait Journal: Send + Sync {
     /// The sum of its [`unit_bytes`]; `None` = it is lost.
     fn backlog(&self) -> Option<usize>;

@@ -82,7 +82,7 @@ impl Extent {
     }
 }
 
-/// What the statistics need of one record. The default stands for no record.
+/// The properties of one record that the statistics need. The default stands for no record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Its part in the sums.

@@ -21,7 +21,7 @@ pub struct Entry<'a> {
     pub outcome: Outcome<'a>,
 }
 
-/// What became of an action.
+/// The outcome of an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome<'a> {
     /// It was carried out.

@@ -27,7 +27,7 @@ const HANDSHAKE: u8 = 22;
 /// Pause while the pre-authentication limit is reached, or the process has no file descriptor left.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What a port asks of its connections.
+/// The requirements of a port for its connections.
 #[derive(Clone)]
 pub struct Rules {
     /// The door's name in logs.
@@ -57,7 +57,7 @@ impl Default for Rules {
     }
 }
 
-/// See the module's documentation. Dropping it ends the handshakes that are under way.
+/// A listener that accepts a port's connections and performs their TLS handshakes. Dropping it ends the handshakes that are under way.
 pub struct Gate {
     listener: TcpListener,
     rules: Arc<Rules>,
@@ -65,7 +65,7 @@ pub struct Gate {
     handshakes: JoinSet<Option<(Stream, Arc<Visitor>)>>,
 }
 
-/// What is known of the other side of an accepted connection.
+/// The address and identity of the peer of an accepted connection.
 pub struct Visitor {
     /// Where the connection comes from.
     pub address: SocketAddr,

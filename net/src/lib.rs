@@ -45,7 +45,7 @@ pub mod audit;
 use rangekv_proto::{PeerCall, ReplySink};
 use std::sync::Arc;
 
-/// What is asked, who gets the response, and their name for it.
+/// A request, the sink for its response, and the sink's token for it.
 pub type Sent<T> = (T, Arc<dyn ReplySink>, u64);
 
 /// A call on its way to another node.

@@ -45,7 +45,7 @@ const WHY_BYTES_MAX: u32 = 64 << 10;
 /// Said by a store that understands requests that are traced; others say nothing, and get none.
 const TRACES: &str = "traces";
 
-/// What the other end understands.
+/// The optional features that the other end understands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerCapabilities {
     /// Requests that are traced.

@@ -6,7 +6,7 @@ use std::fs;
 /// The state of a socket that listens, in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 
-/// What has a port.
+/// The kind of socket that occupies a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Holder {
     /// Another program listens on it, or nobody can say. It has to be told to stop.

@@ -14,13 +14,13 @@ use std::net::Shutdown;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-/// What frames are made of.
+/// A queue of the messages that frames are made of.
 pub trait Source {
     /// The next frame, if there is anything to send.
     fn take(&mut self) -> Option<Buffers>;
 }
 
-/// See the module's documentation.
+/// The sending end of a link, which any thread may write frames to.
 pub struct Outlet<S> {
     // Held for a push or for taking out a frame, never while writing.
     state: Mutex<OutletState<S>>,

@@ -33,13 +33,13 @@ impl Waker {
     }
 }
 
-/// See the module's documentation.
+/// An edge-triggered epoll instance.
 pub struct Poll(OwnedFd);
 
 /// Ids of sockets, and what they have become ready for.
 pub type Events = Vec<(u64, Readiness)>;
 
-/// What a socket has become ready for. A broken socket counts as ready for both, so that its error
+/// The operations that a socket has become ready for. A broken socket counts as ready for both, so that its error
 /// is seen.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Readiness {

@@ -18,7 +18,7 @@ const GROW_BYTES: usize = 1 << 20;
 /// Reserves memory for a reply, given its token and its bytes; `None` = the process has too little memory.
 pub type Reserve = Box<dyn Fn(u64, usize) -> Option<Reservation> + Send>;
 
-/// See the module's documentation. The default reader takes replies of any length.
+/// A decoder of the frames that arrive on a link. The default reader takes replies of any length.
 #[derive(Default)]
 pub struct Reader {
     buffer: BytesMut,

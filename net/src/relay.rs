@@ -53,7 +53,7 @@ pub struct Relay {
 /// Lists the relays for an address: none, unless it is that of another store.
 pub type FindRelays = Box<dyn Fn(&str) -> Vec<Relay> + Send + Sync>;
 
-/// What the dialers of one process know of relays. At first there are none.
+/// The relays that the dialers of one process know. At first there are none.
 #[derive(Default)]
 pub(crate) struct Relays {
     pub find: OnceLock<FindRelays>,

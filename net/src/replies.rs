@@ -19,7 +19,7 @@ pub(crate) const COPIED_BYTES_MAX: usize = 128 << 10;
 #[derive(Default)]
 pub struct Replies(Outlet<ReplyQueue>);
 
-/// What waits.
+/// The responses that wait to be sent.
 #[derive(Default)]
 pub struct ReplyQueue {
     /// Frames up to the last large reply.

@@ -17,7 +17,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 /// A larger buffer for decrypted bytes is freed when it is empty.
 const KEPT_BYTES: usize = 4 << 10;
 
-/// See the module's documentation. One thread may read while another one writes.
+/// An established connection, with or without TLS, that a thread polls itself. One thread may read while another one writes.
 pub struct Socket {
     tcp: TcpStream,
     /// Held for one read or one write of about 64 KiB, which never blocks.

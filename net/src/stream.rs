@@ -19,7 +19,7 @@ use tonic::transport::server::Connected;
 /// Most bytes of one read from an unauthenticated connection. An HTTP server enlarges its buffer after each read that fills it.
 const UNAUTHENTICATED_READ_BYTES: usize = 8 << 10;
 
-/// See the module's documentation.
+/// A connection for async tasks, with or without TLS.
 pub struct Stream {
     kind: Kind,
     /// Of a connection that was accepted.

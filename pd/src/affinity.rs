@@ -19,7 +19,7 @@ const WAITING_MS_MIN: u64 = 200;
 /// Findings outlast their transactions by so long. Reports have gaps while leaders move.
 const QUIET_MS: u64 = 30_000;
 
-/// See the module's documentation.
+/// The ranges that cross-range transactions use, and the decision whether to co-locate their leaders.
 #[derive(Debug, Default)]
 pub struct Affinity {
     /// The participants and the quiet ranges between them, each with the time at which it last was one.

@@ -12,7 +12,7 @@ const PACE_MIN_MS: u64 = 3_000;
 /// A store that has gained no ground for so long has no estimate, ms.
 const STANDSTILL_MAX_MS: u64 = 30_000;
 
-/// What a store still misses.
+/// The entries that a store still lacks, and the time that it needs for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CatchUpProgress {
     /// Log entries, of all its voters whose leaders know.

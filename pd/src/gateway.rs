@@ -18,7 +18,7 @@ const POSITIONS: usize = 64;
 /// Another store must have a 50 % higher score for so long, ms.
 const BETTER_FOR_MS: u64 = 10_000;
 
-/// See the module's documentation.
+/// The store that sentinels announce for each master name.
 #[derive(Debug, Default)]
 pub struct Gateways(Vec<Gateway>);
 

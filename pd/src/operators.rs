@@ -33,7 +33,7 @@ pub const BACKOFF_MS: u64 = 5_000;
 /// Maximum time for which a range is left alone.
 pub const BACKOFF_MAX_MS: u64 = 5 * 60_000;
 
-/// See the module's documentation.
+/// The running and the recently ended operators of one term.
 #[derive(Debug, Default)]
 pub struct Operators {
     running: BTreeMap<RangeId, Operator>,
@@ -52,7 +52,7 @@ struct Failures {
     back_off: BackOff,
 }
 
-/// What is not tried on a range for a while after a failure.
+/// The operators that are not tried on a range for a while after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackOff {
     /// Any operator.

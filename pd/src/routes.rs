@@ -164,7 +164,7 @@ impl ReportedRoutes {
         false
     }
 
-    /// Asserts the invariants in the module's documentation.
+    /// Asserts that the ranges are disjoint, and that their indexes agree.
     pub fn check_invariants(&self) {
         assert_eq!(self.by_start.len(), self.ranges.len());
         assert_eq!(self.by_seq.len(), self.ranges.len());

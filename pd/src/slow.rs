@@ -53,7 +53,7 @@ const KINDS: [Kind; 3] = [
     },
 ];
 
-/// See the module's documentation.
+/// A detector for a store that is much slower than the others.
 #[derive(Debug, Default)]
 pub struct SlowStores {
     /// Since when stores have been slow that don't count as slow yet.
@@ -70,14 +70,14 @@ struct Slow {
     well_since_ms: Option<u64>,
 }
 
-/// What the live stores last reported.
+/// The latencies that the live stores last reported.
 type Paces<'a> = BTreeMap<StoreId, &'a Pace>;
 
 /// In percent of what counts as slow: what does, and what is no longer well.
 const SLOW: u64 = 100;
 const WELL: u64 = 50;
 
-/// How slow a store is beside the others.
+/// The slowness of a store compared with the others.
 struct Finding {
     /// Of what counts as slow.
     percent: u64,

@@ -19,7 +19,7 @@ const UNSETTLED_MS: u64 = 5_000;
 /// The load of a failed trial is over when it has not been seen for so long. The merges that bring it back take a part of that.
 const LOAD_OVER_MS: u64 = 60_000;
 
-/// See the module's documentation.
+/// A detector for splits that have reduced throughput and should be merged again.
 #[derive(Debug, Default)]
 pub struct Undo {
     trial: Option<Trial>,

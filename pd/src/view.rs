@@ -11,7 +11,7 @@ use rangekv_proto::PLACEMENT_RANGE;
 use rangekv_proto::{RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module's documentation.
+/// The cluster at one instant, as the schedulers and the planner see it.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterView {
     /// Stores that are registered and not removed, and stores that hold replicas but have not
@@ -62,7 +62,7 @@ pub struct StoreView {
     pub is_slow_too: bool,
 }
 
-/// How much space a store's disk has left, from best to worst. `leader/disks.rs` has the thresholds.
+/// The level of free space on a store's disk, from best to worst. `leader/disks.rs` has the thresholds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum DiskSpace {
     /// The store may lead.

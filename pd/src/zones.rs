@@ -7,7 +7,7 @@ use crate::view::{ClusterView, RangeView, StoreView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How badly some voters lie. Less is better, and the default is as good as can be.
+/// A measure of how far a set of voters violates the rules for zones. Less is better, and the default is as good as can be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ZoneViolations {
     /// Voters that would have to leave their zones, so that the range survives the loss of any zone.

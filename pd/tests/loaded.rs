@@ -76,7 +76,7 @@ impl Default for Machine {
     }
 }
 
-/// See the module's documentation.
+/// A model of a cluster under load, around the real placement driver.
 pub struct Cluster {
     pub demand: Demand,
     pub size_bytes: u64,

@@ -8,7 +8,7 @@ type Records = BTreeMap<String, Bytes>;
 
 const NAME_BYTES_MAX: usize = 63;
 
-/// See the module's documentation.
+/// The name, memory limit and eviction policy of one Redis database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseSettings {
     /// Empty = it has none.

@@ -148,7 +148,7 @@ pub struct LeaderHint {
     pub term: u64,
 }
 
-/// Where requests for a range go, as far as known.
+/// A range's descriptor and its leader, as far as known.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Route {
     /// Bounds, epoch and members.
@@ -268,7 +268,7 @@ impl AttemptId {
     }
 }
 
-/// What is known of the participants of a group, as sets with a bit for each.
+/// The known votes of the participants of a group, as sets with a bit for each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Votes {
     /// Those that have logged their locks.
@@ -384,7 +384,7 @@ impl Body {
     }
 }
 
-/// What one node asks of another.
+/// A call from one node to another.
 #[derive(Clone, Debug)]
 pub enum PeerCall {
     /// A request to the leader of a range.

@@ -18,7 +18,7 @@ pub struct Wanted {
     pub context: GetEntriesContext,
 }
 
-/// See the module's documentation.
+/// The entries of a group's log that raft has dropped from memory, and that can still be read from disk.
 #[derive(Default)]
 pub struct Backlog {
     /// Entries after this index can be read.

@@ -18,7 +18,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 use xxhash_rust::xxh3::{xxh3_128_with_seed, xxh3_64};
 
-/// See the module's documentation, ns.
+/// The longest time for which a snapshot stays pinned while nobody reads it, in ns.
 pub const PINNED_NS: u64 = 15_000_000_000;
 /// Snapshots that one store keeps pinned. A further one replaces the oldest.
 const PINNED_MAX: usize = 4;

@@ -34,7 +34,7 @@ const READINGS: usize = 3;
 /// can overrule one that has slowly dragged the time away from them.
 const JUMP_MS: u64 = 2 * OFF_MS;
 
-/// What is known of another store's clock.
+/// The last reading of another store's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Heard {
     /// The store has not told its clock yet.
@@ -45,7 +45,7 @@ enum Heard {
     Clock([i64; READINGS]),
 }
 
-/// See the module's documentation.
+/// The clock readings of all stores, whose median is the time of evaluations.
 #[derive(Debug, Default)]
 pub struct Clocks {
     others: BTreeMap<StoreId, Heard>,

@@ -12,7 +12,7 @@ pub type DrawElectionTicks = Box<dyn FnMut(RangeId) -> usize + Send>;
 /// timeout has passed.
 const RAFT_ELECTION_TICKS: usize = 1_000;
 
-/// See the module's documentation.
+/// The settings of a store's worker.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The id under which the others know this store.

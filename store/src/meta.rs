@@ -34,7 +34,7 @@ pub fn is_user_key(key: &[u8]) -> bool {
     (USER_START..USER_END).contains(&key)
 }
 
-/// How far a range has applied its log.
+/// The position up to which a range has applied its log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Applied {
     /// Log index.

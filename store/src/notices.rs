@@ -24,7 +24,7 @@ pub const WRITTEN: u64 = 1;
 /// Token of the bounds of a range: a length as a varint and the key, for both. Anything may have been written there.
 pub const TAKEN_OVER: u64 = 2;
 
-/// See the module's documentation.
+/// The sender of notices about a store's writes, for keyspace events and client-side caches.
 pub struct Notices {
     subscriptions: Arc<AtomicU32>,
     sink: Arc<dyn ReplySink>,

@@ -22,7 +22,7 @@ struct Written {
     value: Option<Bytes>,
 }
 
-/// See the module's documentation.
+/// The writes that a leader has evaluated and not yet applied.
 #[derive(Clone, Debug, Default)]
 pub struct PendingWrites {
     proposed: BTreeMap<Bytes, Written>,

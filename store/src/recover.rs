@@ -55,7 +55,7 @@ pub struct Survivor {
 /// Why a range can't be recovered from a survivor.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
-    /// The range was being merged; see the module's documentation.
+    /// The range was being merged.
     #[error("range {0} was being merged with a neighbour, which its log alone can't decide")]
     Merging(RangeId),
     /// The log is damaged.

@@ -212,7 +212,7 @@ impl RangeCell {
     }
 }
 
-/// How another store is, by its messages.
+/// The liveness of another store, judged by its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     /// It was heard within an election timeout.

@@ -105,7 +105,7 @@ pub struct PreparedSnapshot {
     pub state: Snapshot,
 }
 
-/// See the module's documentation.
+/// The log, hard state and configuration that raft-rs reads for one group.
 pub struct GroupStorage {
     entries: VecDeque<Entry>,
     entries_bytes: u64,

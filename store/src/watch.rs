@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 /// Units that are certainly remembered. Up to twice as many may be, about 2 MiB.
 const UNITS: usize = 1 << 15;
 
-/// See the module's documentation.
+/// A leader's record of the last write to each watched key.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
     /// Number of the current or last evaluation.

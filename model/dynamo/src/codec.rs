@@ -152,7 +152,7 @@ pub enum Head<'a> {
     Bs(usize),
 }
 
-/// What is left to decode.
+/// The bytes that are left to decode.
 pub struct Input<'a>(pub &'a [u8]);
 
 impl<'a> Input<'a> {

@@ -24,7 +24,7 @@ pub(super) const EACH: u8 = 2;
 pub(super) const ENDED: u8 = 1;
 pub(super) const DONE: u8 = 1;
 
-/// What evaluation needs to know about a table.
+/// The id and key schema of a table, as evaluation needs them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Table {
     /// The table's id, which all its keys begin with after the tag.
@@ -48,7 +48,7 @@ pub struct Expressions {
     pub values: BTreeMap<String, Value>,
 }
 
-/// What to do with one item.
+/// The action on one item.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verb {
     /// Reads it.

@@ -17,7 +17,7 @@ use super::value::{item_size, Item};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn};
 
-/// See the module's documentation.
+/// A write that accompanies the write of an item: an index entry or a stream record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// The key of an entry of an index, and its new record; `None` removes the entry.

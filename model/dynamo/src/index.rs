@@ -15,7 +15,7 @@ use super::schema::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use super::value::{Item, Value};
 use bytes::Bytes;
 
-/// What evaluation needs to know about an index.
+/// The definition of a secondary index, as evaluation needs it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Index {
     /// Stands for a table in the keys of its entries.

@@ -15,7 +15,7 @@ const MAGNITUDE_MAX: i32 = 125;
 /// Decimal exponent of the first digit of the least positive number.
 const MAGNITUDE_MIN: i32 = -130;
 
-/// See the module's documentation.
+/// A decimal number with up to 38 exact digits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Number {
     negative: bool,

@@ -23,7 +23,7 @@ use rangekv_model::eval::{Context, Txn, View};
 
 const FORMAT: u8 = 3;
 
-/// See the module's documentation.
+/// The indexes and the stream that each write to a table must update.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
     /// Grows with each change; 0 = the table has never had a plan.

@@ -70,7 +70,7 @@ pub struct KeyAttribute {
     pub kind: KeyType,
 }
 
-/// What identifies an item.
+/// The attributes that identify an item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeySchema {
     /// Decides the partition of an item (HASH).

@@ -40,7 +40,7 @@ const ITEM_END: usize = 16;
 
 const FORMAT: u8 = 1;
 
-/// Where a table's plan sends the changes of items.
+/// The settings of a table's stream, as its plan has them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stream {
     /// The id of the open generation of shards.
@@ -62,7 +62,7 @@ pub struct Shard {
     pub number: u8,
 }
 
-/// What has happened to an item. The numbers are stored.
+/// The kind of change to an item. The numbers are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
     /// It did not exist before.

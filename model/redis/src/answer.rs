@@ -21,7 +21,7 @@ use crate::reply;
 use crate::script::messages::{self, Message};
 use bytes::Bytes;
 
-/// See the module's documentation.
+/// A range's answer to the router: a reply with its status.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
     /// The command was evaluated, and this is its reply.
@@ -78,7 +78,7 @@ impl Answer {
     }
 }
 
-/// What the reply to a command says, as far as the router acts on it. Not for the replies of scripts.
+/// The class of a command's reply, as far as the router acts on it. Not for the replies of scripts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// A null of either protocol: there was nothing.

@@ -13,7 +13,7 @@ use crate::table::subcommands;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, View};
 
-/// Which keys go first.
+/// The order in which keys are evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     /// Those that were not used for longest.

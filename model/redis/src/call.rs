@@ -14,7 +14,7 @@ use crate::types::hash::hash_expiry;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Lookups, Txn, View};
 
-/// What a command answers.
+/// A command's reply or error.
 pub(crate) type Outcome = Result<Bytes, CommandError>;
 
 /// A command being evaluated.

@@ -137,7 +137,7 @@ impl Classes {
     }
 }
 
-/// What has happened to a key.
+/// A keyspace event about one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
     /// The event's class.

@@ -23,7 +23,7 @@ use crate::types::stream::replicated;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 
-/// What a command of the replication stream means.
+/// The kind of a command in the replication stream.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Meaning {
     /// It changes no data, like `PING`, `PUBLISH` and `MULTI`.

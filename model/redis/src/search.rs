@@ -6,7 +6,7 @@ use crate::layout::keys::Database;
 use crate::table::action::Search;
 use bytes::Bytes;
 
-/// See the module's documentation.
+/// An `FT.*` command with its arguments, and the client's database, protocol and rights.
 #[derive(Clone, Debug)]
 pub struct Command {
     /// Which one it is.

@@ -4,7 +4,7 @@ use super::error::CommandError;
 use super::number::parse_int;
 use bytes::Bytes;
 
-/// What a `WAIT` or `WAITAOF` waits for.
+/// The acknowledgements that a `WAIT` or `WAITAOF` waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted {
     /// For `WAITAOF`: whether the leader's own disk must have the write (1) or not (0).

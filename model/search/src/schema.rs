@@ -63,7 +63,7 @@ pub(crate) struct Options<'a> {
     fields: &'a [Bytes],
 }
 
-/// What a command does with the documents of an index.
+/// The kind of access that a command has to the documents of an index.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,

@@ -19,7 +19,7 @@ pub(crate) const BYTES_PER_STEP: usize = 32;
 /// A longer field of a hash is read only once. A schema or a query may name it any number of times.
 const SHORT_BYTES: usize = 256;
 
-/// How the matches of a path become a value.
+/// The form in which the matches of a path become a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
     /// The first match. A number stays a number, for expressions and sorting.
@@ -56,7 +56,7 @@ enum Body<'a> {
     Json(Bytes, OnceCell<Json>),
 }
 
-/// What lies at a location.
+/// The value at a location.
 pub(crate) enum SourceValue<'a> {
     Field(Option<Bytes>),
     Matches(Vec<&'a Json>),

@@ -179,7 +179,7 @@ impl<T: AsRef<[u8]>> FromIterator<T> for Words {
     }
 }
 
-/// What a word or a tag is compared with.
+/// A pattern that words or tags are compared with.
 #[derive(Debug, Hash)]
 pub(crate) enum Pattern {
     Exact(Vec<u8>),

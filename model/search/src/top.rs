@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 /// Record keys begin with so many bytes that are not part of the name.
 const KEY_HEADER_BYTES: usize = 4;
 
-/// How results are ordered.
+/// The order of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
     /// By rank, then by name. So the order does not depend on the ranges.

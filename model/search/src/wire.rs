@@ -6,7 +6,7 @@ use prost::{Enumeration, Message};
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::layout::keys::{self, Database, Layout};
 
-/// What a range is asked to do.
+/// The task that a request gives to a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub(crate) enum Task {

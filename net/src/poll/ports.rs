@@ -31,7 +31,7 @@ pub trait Port: Send {
     fn turn(&mut self, ready: Readiness, scratch: &mut [u8]) -> Next;
 }
 
-/// What is next for a port.
+/// The next action for a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
     /// It waits for its socket.
@@ -42,7 +42,7 @@ pub enum Next {
     Close,
 }
 
-/// Where other threads add ports to a thread.
+/// The handle through which other threads add ports to a thread.
 pub struct Entrance {
     new: Mutex<Vec<Box<dyn Port>>>,
     waker: Arc<Waker>,

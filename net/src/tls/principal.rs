@@ -9,7 +9,7 @@ use std::str::FromStr;
 const SCHEME: &str = "rangekv://";
 const NAME_BYTES_MAX: usize = 128;
 
-/// What a caller may do. docs/reference/security.md has the table.
+/// The role of a caller, which decides its rights. docs/reference/security.md has the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Has no rights of its own. It passes where any certificate of the authority is enough.

@@ -155,7 +155,7 @@ impl<'a> Pair<'a> {
     }
 }
 
-/// The bounds of the module's documentation, in one round.
+/// The limits that decide which ranges may merge in one round.
 struct Rules {
     shares: Shares,
     /// The most that a merged range has of one share.

@@ -21,7 +21,7 @@ const SPACE_FIRST_FACTOR: u64 = 4;
 /// A replica that has lagged for less time probably needs only the log.
 const LASTING_LAG_MS: u64 = 300_000;
 
-/// See the module's documentation. Running splits count as finished.
+/// One store's fair share of the data and of the load. Running splits count as finished.
 #[derive(Clone, Copy, Debug)]
 pub struct Shares {
     /// Stores that can hold data; at least 1.
@@ -41,7 +41,7 @@ pub struct Shares {
     pub keeps_data_split: Spread,
 }
 
-/// Where data is spread for its size: everywhere but in these databases.
+/// The part of the keyspace in which data is spread for its size: everywhere but in these databases.
 #[derive(Clone, Copy, Debug)]
 pub struct Spread(DatabaseSet);
 

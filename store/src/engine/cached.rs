@@ -95,7 +95,7 @@ impl PartialEq for Slice {
 
 impl Eq for Slice {}
 
-/// What the cache knows of a record.
+/// The cache's entry for a record.
 #[derive(Clone)]
 struct Known {
     /// `None`: the engine has no such record.
@@ -161,7 +161,7 @@ impl Spans {
     }
 }
 
-/// Which records of the cache are gone, because their span was cleared.
+/// The cleared spans, whose records in the cache are no longer valid.
 #[derive(Default)]
 struct Cleared {
     // Only asked for records that came before the newest span.
@@ -172,7 +172,7 @@ struct Cleared {
     newest: AtomicU64,
 }
 
-/// A state engine with a cache of records; see the module's documentation.
+/// A state engine with a cache of records in front of it.
 pub struct Cached<E> {
     engine: Arc<E>,
     records: Records,

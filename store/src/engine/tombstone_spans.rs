@@ -87,7 +87,7 @@ struct Known {
     under_way: u64,
 }
 
-/// The known tombstone spans of one engine; see the module's documentation.
+/// The spans of one engine that are known to hold only tombstones, so that scans can skip them.
 #[derive(Default)]
 pub struct TombstoneSpans {
     // Held for a few lookups, never while the engine works.

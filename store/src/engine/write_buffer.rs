@@ -33,7 +33,7 @@ use std::sync::Arc;
 /// Records are copied into blocks of this size, bytes.
 const BLOCK_BYTES: usize = 32 << 10;
 
-/// When a memtable is full. The writer itself settles a memtable of twice this size.
+/// The limits at which a memtable is full. The writer itself settles a memtable of twice this size.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// Different keys.
@@ -96,7 +96,7 @@ impl Memtables {
     }
 }
 
-/// A state engine with a write buffer; see the module's documentation.
+/// A state engine that collects writes in memory, and passes them on sorted and in bulk.
 pub struct Buffered<E> {
     engine: Arc<E>,
     bounds: Bounds,

@@ -32,7 +32,7 @@ pub struct GroupLog {
     pub entries: Vec<Entry>,
 }
 
-/// What remains of a destroyed replica for ever: it may not come back under the same id (ids-never-reused).
+/// The permanent record of a destroyed replica: it may not come back under the same id (ids-never-reused).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tombstone {
     /// Messages to this replica of the range, or to an older one, are stale.

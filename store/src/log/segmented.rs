@@ -112,7 +112,7 @@ pub enum LogError {
     },
 }
 
-/// What is known of a segment.
+/// The size and the live contents of a segment.
 #[derive(Debug, Default)]
 struct Segment {
     /// Written bytes.

@@ -34,7 +34,7 @@ const NOTES_MAX: usize = 1 << 15;
 /// Longer units are cut off after so many bytes.
 const UNIT_BYTES_MAX: usize = 512;
 
-/// What has happened to a range.
+/// The kind of a change of a range's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Its leader was lost, and this store has won.
@@ -43,7 +43,7 @@ pub enum Change {
     Transfer,
 }
 
-/// What a request, or a part of one, has cost its leader.
+/// The cost of a request, or of a part of one, to its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cost {
     /// Of the request and its reply.
@@ -115,7 +115,7 @@ pub enum Note {
     Led(RangeId, Change),
 }
 
-/// See the module's documentation.
+/// The recent events and sampled key accesses of a store's leaders, for the heat map and the lists of hot keys.
 #[derive(Debug, Default)]
 pub struct Activity {
     notes: Mutex<Vec<Note>>,

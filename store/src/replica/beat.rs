@@ -13,7 +13,7 @@ use super::Replica;
 use crate::config::Config;
 use raft::ProgressState;
 
-/// What a leader's followers have heard lately.
+/// The time since a leader's followers last heard from it, and the index that they heard.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Beat {
     /// Ticks since all followers were last reached.

@@ -102,7 +102,7 @@ impl LogRead {
     }
 }
 
-/// What a leader reads from its log for others, by the index of the first entry.
+/// A leader's reads of its log for other replicas, by the index of the first entry.
 #[derive(Default)]
 pub struct Reads(BTreeMap<u64, ReadProgress>);
 

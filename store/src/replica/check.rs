@@ -27,7 +27,7 @@ const TURNS_PASSED: u32 = 4;
 /// A damaged leader offers its leadership to each voter once in this time, ns. Writes wait while a damaged one ignores the offer.
 const OFFER_AGAIN_NS: u64 = 60_000_000_000;
 
-/// See the module's documentation.
+/// A replica's state in consistency checks: the checksum that is due, and any request to replace its data.
 #[derive(Default)]
 pub(super) struct Check {
     /// The last applied entry, if the state after it has yet to be pinned.

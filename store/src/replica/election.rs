@@ -27,7 +27,7 @@ use rangekv_proto::{ReplicaId, ReplicaRole};
 /// between their clocks.
 const TURN_TICKS: usize = 2;
 
-/// See the module's documentation.
+/// The countdown until this replica campaigns, which differs between replicas to avoid split votes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turn {
     /// Ticks until this replica campaigns; `None` = not yet decided.

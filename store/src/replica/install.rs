@@ -25,7 +25,7 @@ use raft::Ready;
 use rangekv_proto::RangeId;
 use std::sync::Arc;
 
-/// How far the records of the snapshot are that raft holds.
+/// The stage of the installation of the snapshot that raft holds.
 pub(super) enum Arrival {
     /// They are complete at this index, and not visible.
     Staged(u64, Box<dyn Staged>),

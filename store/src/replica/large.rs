@@ -49,7 +49,7 @@ pub(super) enum Written {
     InChunks(Chunks),
 }
 
-/// See the module's documentation.
+/// A large write, divided into log entries of bounded size.
 #[derive(Default)]
 pub(super) struct Chunks {
     /// Each is encoded by [`payload::encode_writes`].
@@ -215,7 +215,7 @@ impl Chunks {
     }
 }
 
-/// What a write in chunks is for.
+/// The purpose of a write in chunks.
 pub(super) enum Purpose {
     /// A command of this range alone. The number is that of its [`Holder`].
     Command(u64),

@@ -30,7 +30,7 @@ pub enum Holder {
     Attempt(Attempt),
 }
 
-/// What others may still do with a held unit.
+/// The mode of a lock, which decides what others may still do.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Hold {
     /// Read it.
@@ -41,7 +41,7 @@ pub enum Hold {
     Exclusive,
 }
 
-/// What a request does with a unit.
+/// The kind of access that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Access {
     /// Reads it, at most.
@@ -59,7 +59,7 @@ pub enum Who {
     Attempt(Attempt),
 }
 
-/// What a request has touched, or will touch.
+/// The keys and spans that a request has accessed, or will access.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Touched {
     /// Single units.
@@ -192,7 +192,7 @@ pub struct Turn<W> {
     pub place: u64,
 }
 
-/// See the module's documentation. `W` is a request.
+/// The locks of a range, with their holders and waiters. `W` is a request.
 #[derive(Debug)]
 pub struct LockTable<W> {
     units: BTreeMap<Bytes, Unit>,

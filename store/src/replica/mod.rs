@@ -254,7 +254,7 @@ impl Ctx<'_> {
     }
 }
 
-/// See the module's documentation.
+/// One store's replica of a range: a member of its Raft group, which evaluates requests while it leads.
 pub struct Replica {
     /// The range of which this is a copy.
     pub range: RangeId,
@@ -312,7 +312,7 @@ pub struct Replica {
     check: check::Check,
 }
 
-/// What a replica has heard from its leader and the other members.
+/// The times at which a replica last heard from its leader and the other members.
 struct Contact {
     /// When a leader last sent a message, monotonic ns.
     last_ns: u64,

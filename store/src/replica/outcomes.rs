@@ -101,7 +101,7 @@ impl Chunk {
     }
 }
 
-/// What is no longer remembered, or never was.
+/// The point before which outcomes are no longer remembered, or never were.
 struct Forgotten {
     /// No entry of a later term is forgotten.
     term: u64,
@@ -110,7 +110,7 @@ struct Forgotten {
     before_ns: u64,
 }
 
-/// The outcomes that one replica remembers. See the module's documentation.
+/// The outcomes of recent writes that one replica remembers.
 pub(super) struct Outcomes {
     chunks: VecDeque<Chunk>,
     bytes: usize,

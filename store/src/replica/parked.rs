@@ -33,7 +33,7 @@ const PROMISES_NS: u64 = 500_000_000;
 /// Requests that wait in one range, at most.
 pub(super) const PARKED_MAX: usize = 1 << 16;
 
-/// When the client began to wait, in ns, and a number that no other request has.
+/// The time at which the client began to wait, in ns, and a number that no other request has.
 type Turn = (u64, u64);
 
 /// A wait's name, for how many milliseconds its client has waited before, and its line.
@@ -62,7 +62,7 @@ struct Promise {
 /// The names of requests that were woken, with the unit and the line.
 type Woken = BTreeMap<Bytes, (u64, Line)>;
 
-/// See the module's documentation.
+/// The requests of blocking commands that wait at a leader for a key to be written.
 #[derive(Default)]
 pub(super) struct Parked {
     waiters: BTreeMap<Turn, Sleeper>,

@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::event::Now;
 use raft::eraftpb::{Message, MessageType};
 
-/// What a replica has promised, and what it asks for when it leads. All times are ns, and points are monotonic.
+/// The promises that a replica has given, and those that it asks for when it leads. All times are ns, and points are monotonic.
 pub(super) struct Promises {
     given_until_ns: u64,
     longest_ns: u64,

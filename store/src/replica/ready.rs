@@ -68,7 +68,7 @@ pub(super) struct Unsynced {
     messages: Vec<Message>,
 }
 
-/// What waits for syncs of the raft log, and what they have released.
+/// The messages and Readys that wait for syncs of the raft log, and the messages that syncs have released.
 #[derive(Default)]
 pub(super) struct Syncing {
     /// Messages that wait for the next sync.
@@ -83,7 +83,7 @@ pub(super) struct Syncing {
     pub first: bool,
 }
 
-/// What one round collects from all groups.
+/// The writes, replies and messages that one round collects from all groups.
 pub struct Round<'a> {
     /// Writes to the state engine, applied indexes included.
     pub batch: WriteBatch,

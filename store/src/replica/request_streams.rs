@@ -19,7 +19,7 @@ use rangekv_proto::{RejectedStreams, RequestStreamTag};
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU64;
 
-/// See the module's documentation.
+/// The requests that a leader queues behind a stalled request of the same connection.
 #[derive(Default)]
 pub(super) struct RequestStreams {
     stalled: BTreeMap<NonZeroU64, Stalled>,

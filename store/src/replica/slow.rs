@@ -65,7 +65,7 @@ const HELD_BACK_TICKS: u64 = 3;
 /// Requests that have their turn in one round, at most. The others follow in the next.
 const TURNS_MAX: usize = 1_000;
 
-/// What another thread evaluates.
+/// A task that another thread evaluates.
 pub(super) enum Work {
     /// A command of this range alone.
     Command(Bytes),

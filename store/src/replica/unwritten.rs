@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// A key and its new value; `None` deletes.
 pub(super) type Record = (Bytes, Option<Bytes>);
 
-/// See the module's documentation. A clone shares the records.
+/// The chunks of an applied large write that have not yet reached the state engine. A clone shares the records.
 #[derive(Clone, Default)]
 pub(super) struct Unwritten(VecDeque<Arc<Vec<Record>>>);
 

@@ -37,7 +37,7 @@ const DISPATCH_SHARE: u64 = 4;
 /// An append counts as much as a request for each so many bytes.
 const REQUEST_BYTES: usize = 512;
 
-/// See the module's documentation.
+/// A worker on another thread that does the plain work of the replicas assigned to it.
 pub struct SecondaryWorker {
     /// Held for a whole round. Taken before `mail`.
     worker: Mutex<Worker>,

@@ -153,7 +153,7 @@ const PROGRESS_TICKS: u64 = 5;
 /// request up.
 const AT_WORK_NS: u64 = 500_000_000;
 
-/// See the module's documentation.
+/// The owner of a store's replicas, which handles their events and runs their rounds.
 pub struct Worker {
     config: Config,
     timeouts: timing::Changes,
@@ -236,7 +236,7 @@ pub struct Worker {
     traces: Traces,
 }
 
-/// How far the log of a round is durable.
+/// The durability of a round's log writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Durable {
     /// Everything that must be durable is.

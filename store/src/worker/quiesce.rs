@@ -34,7 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// [`Worker::ask_whether_members`].
 pub(super) const ASK_EVERY_LOOKS: u64 = 15;
 
-/// What this store knows of another one.
+/// This store's view of another store.
 #[derive(Default)]
 pub(super) struct Neighbour {
     /// Ticks since the store was last heard.

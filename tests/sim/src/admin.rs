@@ -27,7 +27,7 @@ use rangekv_proto::{
 /// A range and its leader, as the leader reports them.
 pub type Led = (RangeDescriptor, LeaderHint);
 
-/// See the module's documentation.
+/// A simulated administrator that splits, merges and moves ranges during a run.
 pub struct Admin {
     rng: SmallRng,
     next_id: u64,

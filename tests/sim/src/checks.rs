@@ -62,7 +62,7 @@ struct AppliedLog {
     entries: BTreeMap<u64, EntryHash>,
 }
 
-/// See the module's documentation.
+/// The checker of the invariants that must hold across the cluster at every moment.
 #[derive(Default)]
 pub struct Checks {
     leaders: BTreeMap<(RangeId, u64), ReplicaId>,

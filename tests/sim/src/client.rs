@@ -129,7 +129,7 @@ pub enum Ended {
     Wrong(String),
 }
 
-/// See the module's documentation.
+/// A simulated client that sends one operation at a time directly to stores.
 pub struct Client {
     /// The client's number in the history.
     pub number: u32,

@@ -289,7 +289,7 @@ pub struct Counts {
     pub removed_objects: u64,
 }
 
-/// See the module's documentation.
+/// A simulated cluster: nodes, network, clients and faults on one schedule.
 pub struct Cluster {
     pub(crate) seed: u64,
     /// Whether connections use transactions.

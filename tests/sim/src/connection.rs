@@ -77,7 +77,7 @@ pub enum Expected {
     Scripted,
 }
 
-/// See the module's documentation.
+/// A simulated client that pipelines commands over a Redis connection, and records the replies.
 pub struct Connection {
     /// The client's number in the history.
     pub number: u32,

@@ -152,7 +152,7 @@ pub struct Process {
     pub(crate) replies: Replies,
 }
 
-/// See the module's documentation.
+/// A simulated machine: its clock, its disks, and its store while that runs.
 pub struct Node {
     /// Id of the store on this machine; 0 = it has not joined yet.
     pub store: StoreId,

@@ -113,7 +113,7 @@ impl Condition {
     }
 }
 
-/// What `SET` sets a path to.
+/// The right-hand side of a `SET` action.
 #[derive(Clone, PartialEq, Debug)]
 pub enum SetOperand {
     /// An attribute, or a part of one.

@@ -66,7 +66,7 @@ pub struct Failed(String);
 
 type Parsed<T> = Result<T, Failed>;
 
-/// See the module's documentation.
+/// A recursive descent parser for one expression.
 pub struct Parser<'a> {
     text: &'a str,
     tokens: Vec<Token>,

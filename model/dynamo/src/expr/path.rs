@@ -21,7 +21,7 @@ pub struct Path {
     pub steps: Vec<PathStep>,
 }
 
-/// How two paths conflict.
+/// The kind of conflict between two paths.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Clash {
     /// One is the beginning of the other, or both are the same.

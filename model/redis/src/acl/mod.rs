@@ -25,7 +25,7 @@ pub struct Rights {
     pub others: Vec<Selector>,
 }
 
-/// Which right a user lacks, in the order in which they are checked.
+/// The kind of right that a user lacks, in the order in which they are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lack {
     /// To run the command.

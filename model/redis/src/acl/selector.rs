@@ -20,7 +20,7 @@ const AFTER_ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the '
 /// Commands that only Redis has. Rules that were written for Redis may name them.
 const ABSENT: [&str; 2] = ["pfdebug", "pfselftest"];
 
-/// See the module's documentation. The default allows nothing.
+/// One set of ACL rules about commands, keys, channels and databases. The default allows nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector {
     /// Whether a command is allowed that no rule names.

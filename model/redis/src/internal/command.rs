@@ -9,7 +9,7 @@ use crate::{blocking, cache, exec, functions};
 use bytes::Bytes;
 use std::ops::RangeInclusive;
 
-/// Where the record keys stand among the arguments.
+/// The positions of the record keys among the arguments.
 #[derive(Clone, Copy)]
 enum Keys {
     /// The command names none. Its range finds out what it uses.

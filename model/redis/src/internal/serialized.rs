@@ -55,7 +55,7 @@ pub const TOO_LARGE: CommandError = CommandError::Of(
 
 const DAMAGED: CommandError = CommandError::Of("ERR a value from another range can't be read");
 
-/// What a command does to the key that it stores its result at.
+/// The effect of a command on its destination key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Stored {
     /// The key stays as it is.

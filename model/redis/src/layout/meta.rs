@@ -48,7 +48,7 @@ const HEIGHT_MARK: u8 = 1 << 7;
 /// The version of a collection without other records. No clock gives this number.
 pub(crate) const NO_VERSION: u64 = 0;
 
-/// See the module's documentation.
+/// The metadata of a collection, such as its type, version and size.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Meta {
     pub kind: ValueKind,

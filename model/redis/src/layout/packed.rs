@@ -27,7 +27,7 @@ pub const ENTRIES_MAX: usize = 512;
 /// limit of the encoded length.
 pub const BYTES_MAX: usize = 4096;
 
-/// Where a new element goes.
+/// The order of elements, which decides where a new one goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Order {
     /// To the end.
@@ -38,7 +38,7 @@ pub(crate) enum Order {
     Scores,
 }
 
-/// See the module's documentation. Shares the memory of the record it was read from.
+/// The elements of a small collection, encoded one after another in a single record. Shares the memory of the record it was read from.
 #[derive(Clone, Debug)]
 pub(crate) struct Packed {
     kind: ValueKind,

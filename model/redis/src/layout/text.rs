@@ -271,7 +271,7 @@ impl<'k> Text<'k> {
     }
 }
 
-/// Where the bytes of an edited string come from.
+/// The source of an edited string's bytes.
 #[derive(Debug)]
 enum Source {
     /// The bytes of one record; empty if there was no such key.

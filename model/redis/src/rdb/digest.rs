@@ -8,7 +8,7 @@ use super::file::Piece;
 use super::Content;
 use sha1::{Digest as _, Sha1};
 
-/// See the module's documentation.
+/// A digest of a value's content that does not depend on the server that wrote the value.
 #[derive(Default)]
 pub struct Digest {
     /// Of the elements that have an order.

@@ -357,7 +357,7 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
 
 // ---- Writing
 
-/// What a file holds.
+/// A summary of a written file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
     /// Keys of all databases.
@@ -368,7 +368,7 @@ pub struct Written {
     pub version: u16,
 }
 
-/// What [`write()`] is to write.
+/// The data that [`write()`] exports.
 pub struct Selection<'a> {
     /// The records, in the separate layout. It must allow reads while it is scanned.
     pub view: &'a dyn View,

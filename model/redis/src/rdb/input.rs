@@ -7,7 +7,7 @@ use std::io::{self, Read};
 /// So many bytes are read at once.
 const CHUNK_BYTES: usize = 128 << 10;
 
-/// See the module's documentation.
+/// The buffered input of an RDB file, with the checksum of the bytes consumed so far.
 pub(super) struct Input<'a> {
     source: &'a mut dyn Read,
     /// The last bytes that were read. The reader has a suffix of them left.

@@ -119,7 +119,7 @@ impl Elements<'_> {
     }
 }
 
-/// What is left of a payload or a file.
+/// A reader of the rest of a payload or a file.
 pub(crate) struct Reader<'a> {
     pub(super) rest: Bytes,
     /// The bytes behind `rest`.

@@ -71,7 +71,7 @@ pub(crate) struct Writer {
     pub(super) file: Option<Box<Output>>,
 }
 
-/// Where a file goes.
+/// The destination of a file that is being written.
 pub(super) struct Output {
     pub sink: Box<dyn io::Write>,
     /// Nothing is written after an error.

@@ -14,7 +14,7 @@ use super::metered::{self, Check, Checked, Stack};
 use super::patterns;
 use mlua::{Lua, Table, Value};
 
-/// What limits the time of one call.
+/// The mechanism that limits the time of one call.
 #[derive(Clone, Copy)]
 pub enum Bound {
     /// It takes no longer than one instruction may, which copies or compares one string.

@@ -74,7 +74,7 @@ const LOADING_NS: u64 = 5_000_000_000;
 
 const LATE: &str = "ERR Error registering functions: ERR FUNCTION LOAD timeout";
 
-/// What a script can reach.
+/// The interface through which a script calls the server.
 pub trait Host {
     /// Carries out a command, and returns the reply in the protocol that the script has chosen.
     fn call(&mut self, args: Vec<Bytes>, resp3: bool) -> Bytes;
@@ -113,7 +113,7 @@ pub const FLAGS: [&str; 5] = [
 const NO_WRITES: u8 = 1;
 const ALLOW_OOM: u8 = 2;
 
-/// What the running script has set, and the steps that it may still take.
+/// The settings of the running script, and the steps that it may still take.
 #[derive(Default)]
 struct Now {
     steps: Cell<u64>,
@@ -145,7 +145,7 @@ struct Interpreter {
     json: Rc<Cell<json::Settings>>,
 }
 
-/// How a script has ended.
+/// The outcome of a script.
 pub enum Ended {
     /// The reply to the client.
     Replied(Bytes),
@@ -239,7 +239,7 @@ pub fn wait<T>(pause: impl FnOnce() -> T) -> T {
     result
 }
 
-/// What is run.
+/// The script or function to run.
 #[derive(Clone, Copy)]
 pub struct Code<'a> {
     pub source: &'a Source,
@@ -249,7 +249,7 @@ pub struct Code<'a> {
     pub is_read_only: bool,
 }
 
-/// What a script gets, and how its reply is written.
+/// The inputs of a script, and the format of its reply.
 pub struct Start<'a> {
     pub keys: &'a [Bytes],
     pub args: &'a [Bytes],

@@ -7,7 +7,7 @@ use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// What scripts can set. The settings last until the script ends.
+/// The settings of `cjson` that scripts can change. The settings last until the script ends.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// Very sparse arrays become objects, instead of an error.
@@ -27,7 +27,7 @@ pub struct Settings {
 /// Deeper nesting is refused whatever the settings say: each level takes a frame of the stack.
 const DEPTH_MAX: i64 = 2_000;
 
-/// What becomes of numbers that JSON does not have.
+/// The treatment of numbers that JSON can't represent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Invalid {
     Refused,
@@ -329,7 +329,7 @@ fn encode_text(text: &[u8], out: &mut Vec<u8>) -> Result<(), Fault> {
     reserve(out, 0)
 }
 
-/// What the text has next.
+/// A token of JSON text.
 enum Token {
     Begin(u8),
     End(u8),

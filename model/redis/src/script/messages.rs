@@ -32,7 +32,7 @@ const TURN: u8 = 4;
 /// Kind of the keys that were read.
 const READ: u8 = 5;
 
-/// What others hear of a script.
+/// A message from a script to the rest of the system.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message {
     /// A message to a channel.

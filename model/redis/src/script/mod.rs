@@ -316,7 +316,7 @@ const READ_BYTES_MAX: usize = 1 << 20;
 /// So many denials of one script are logged.
 const DENIALS_MAX: usize = 16;
 
-/// What every script can do without a range.
+/// The part of a script's host that needs no range.
 struct Own {
     /// `None` = the script may do everything.
     caller: Option<Caller>,
@@ -734,7 +734,7 @@ impl Replies {
     }
 }
 
-/// How a script goes on that the router runs.
+/// The next step of a script that the router runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Progress {
     /// It calls this command, whose keys may lie in several ranges, or which [`asks_nodes`].

@@ -29,7 +29,7 @@ enum Stop {
     Wrong,
 }
 
-/// Which matches a function looks for.
+/// The matches that a function looks for.
 #[derive(Clone, Copy)]
 struct Wanted {
     /// The offset in the text at which the search begins.

@@ -5,7 +5,7 @@
 
 use super::spec::Scope;
 
-/// See the module's documentation.
+/// The router's way of handling a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// The router sends the command to the ranges of its keys.

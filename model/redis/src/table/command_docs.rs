@@ -72,7 +72,7 @@ fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> Outcome {
     }
 }
 
-/// What a name stands for.
+/// The command or subcommand that a name stands for.
 enum Named {
     Command(&'static Spec),
     Subcommand(&'static Spec, &'static Subcommand),

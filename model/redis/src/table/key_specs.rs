@@ -8,7 +8,7 @@ use crate::layout::keys::Database;
 use crate::types::string::compare::Comparison;
 use bytes::Bytes;
 
-/// How a command uses a key, as words. The rights that a user needs follow from them.
+/// The flags that describe a command's use of a key, as words. The rights that a user needs follow from them.
 pub(crate) type Use = &'static str;
 
 /// Answers the value, or a part of it.
@@ -45,7 +45,7 @@ pub(crate) const MAY_CHANGE: Use = "RW access update variable_flags";
 /// The same for a command whose options say whether it looks at the key that it removes.
 pub(crate) const MAY_DELETE: Use = "RW delete variable_flags";
 
-/// How a command uses each of its keys.
+/// The use that a command makes of each of its keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Uses {
     /// All keys in the same way.
@@ -56,7 +56,7 @@ pub(crate) enum Uses {
     ByOptions(Use, fn(&[Bytes]) -> Use),
 }
 
-/// How a command finds the keys that have no fixed position, or that lie in another database.
+/// The rule for finding a command's keys that have no fixed position, or that lie in another database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Movable {
     /// It has none.
@@ -105,7 +105,7 @@ impl Movable {
     }
 }
 
-/// Where keys begin.
+/// The rule for finding the first key, as Redis's `begin_search`.
 pub(crate) enum Begin {
     /// At this argument.
     Index(u8),
@@ -114,7 +114,7 @@ pub(crate) enum Begin {
     Unknown,
 }
 
-/// Which arguments from there on are keys.
+/// The rule for finding the keys from there on, as Redis's `find_keys`.
 pub(crate) enum Find {
     /// Up to the last one (counted from the first, or from the end if it is negative), in steps; `limit` = 2 for the first
     /// half of what is left.

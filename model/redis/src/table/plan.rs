@@ -5,7 +5,7 @@
 
 use crate::events::Classes;
 
-/// See the module's documentation.
+/// The strategy for a command whose keys lie in several ranges.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Plan {
     /// The command has at most one key.
@@ -55,7 +55,7 @@ pub enum Plan {
     UnknownScript,
 }
 
-/// Where a command stores its result, and the keyspace event of the range that stores it.
+/// The key at which a command stores its result, and the keyspace event of the range that stores it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Store {
     /// The key that gets the result.
@@ -64,7 +64,7 @@ pub struct Store {
     pub(crate) event: &'static str,
 }
 
-/// Which of a command's keys gets its result.
+/// The key of a command that gets its result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Destination {
     /// The first key. Its old value does not matter.

@@ -14,7 +14,7 @@ use crate::types::{geo, stream};
 use bytes::Bytes;
 use rangekv_proto::backup::deletion;
 
-/// How much of the cluster a command concerns, and so which part of the system answers it.
+/// The part of the cluster that a command concerns, which decides who answers it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
     /// The router itself, at once: the command concerns the connection or the front door, not the data.
@@ -27,7 +27,7 @@ pub enum Scope {
     Keyspace,
 }
 
-/// Which arguments of a command are channels that a user needs the right to. Anybody may end a subscription.
+/// The arguments of a command that are channels to which a user needs the right. Anybody may end a subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Channels {
     None,
@@ -37,7 +37,7 @@ pub(crate) enum Channels {
     Patterns,
 }
 
-/// How a command is answered if a script calls it.
+/// The handling of a command that a script calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum InScript {
     /// A command on data is evaluated. A command of the router is refused.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 use std::ops::ControlFlow;
 
-/// What differs between the types of collections. It implements [`DataType`].
+/// The operations that differ between the types of collections. It implements [`DataType`].
 pub(super) trait CollectionType {
     /// Element records for each element, all of about the same size.
     const RECORDS_PER_ELEMENT: u64;

@@ -26,7 +26,8 @@ pub(crate) const BAD_CONTENT: CommandError = CommandError::Of("ERR Bad data form
 /// The result of a method that fails with `WRONGTYPE` if it can't read the value.
 pub(crate) type Checked<T = ()> = Result<T, CommandError>;
 
-/// See the module's documentation. In each method, `key` is a record key and `value` is its metadata record.
+/// The operations that every Redis type provides for commands on keys of any type.
+/// In each method, `key` is a record key and `value` is its metadata record.
 pub(crate) trait DataType {
     /// What `OBJECT ENCODING` answers; `None` if the value can't be read.
     fn encoding(&self, value: &Value<Bytes>) -> Option<&'static str>;

@@ -34,7 +34,7 @@ enum Function {
     Sample(usize),
 }
 
-/// What a reducer keeps of one group. Each uses a part of it.
+/// A reducer's state for one group. Each uses a part of it.
 #[derive(Default)]
 pub(crate) struct ReducerState {
     count: u64,

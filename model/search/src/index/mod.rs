@@ -36,7 +36,7 @@ const BUILDS_MAX: usize = 32;
 /// The arguments of `FT.CREATE` behind the index's name.
 type Definition = Vec<Bytes>;
 
-/// See the module's documentation. Its driver calls [`refresh`](Self::refresh), [`merge`](Self::merge) and
+/// The search indexes of a store, with their shards. Its driver calls [`refresh`](Self::refresh), [`merge`](Self::merge) and
 /// [`build_graphs`](Self::build_graphs) on a thread each, and [`follow_catalogs`](Self::follow_catalogs) now and then. Answers are right
 /// without these calls.
 pub struct Indexes {

@@ -86,7 +86,7 @@ pub(crate) struct Version {
     pub unsettled: Vec<Bytes>,
 }
 
-/// How a shard stands after a batch.
+/// The status of a shard after a batch.
 enum Progress {
     Current(Arc<Version>),
     Behind,

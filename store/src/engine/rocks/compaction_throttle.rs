@@ -27,7 +27,7 @@ thread_local! {
     static IS_COMPACTING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// What the compactions of one engine go by.
+/// The rate limit for the compactions of one engine.
 #[derive(Default)]
 pub(super) struct CompactionThrottle {
     /// Without one, compactions run freely.

@@ -36,7 +36,7 @@ const BLOBS: &str = "blob";
 /// `[start, end)`; `end` is never empty.
 type Span = (Bytes, Bytes);
 
-/// What is known of damaged files. Held for a moment.
+/// The files that are known to be damaged. Held for a moment.
 #[derive(Default)]
 pub(super) struct Damaged(Mutex<State>);
 

@@ -45,7 +45,7 @@ struct Known {
     refused: u64,
 }
 
-/// The cached spans of one engine; see the module's documentation.
+/// The in-memory copies of one engine's short, frequently changed spans.
 #[derive(Default)]
 pub(super) struct SpanCache {
     // Never held while the engine works.

@@ -28,7 +28,7 @@ pub(super) struct Tuning {
     options: Vec<(&'static str, String)>,
 }
 
-/// What the engine's files hold. Sizes are in bytes.
+/// The disk usage of the engine's files. Sizes are in bytes.
 #[derive(Clone, Copy, Default)]
 struct Usage {
     tables: u64,

@@ -35,7 +35,7 @@ pub(super) fn tombstones() -> u64 {
     COUNTERS.with(|counters| counters.metric(PerfMetric::InternalDeleteSkippedCount))
 }
 
-/// What iterators have stepped over on this thread.
+/// Counts of the entries that iterators have stepped over on this thread.
 struct Passed {
     entries: u64,
     tombstones: u64,

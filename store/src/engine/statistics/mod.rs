@@ -42,7 +42,7 @@ use table::{Accuracy, Table, END};
 /// So many bytes may be in memtables, where the engine's estimate of its size misses them.
 const UNFLUSHED_BYTES: u64 = 64 << 20;
 
-/// A state engine with statistics; see the module's documentation.
+/// A state engine that counts its records, and indexes those that expire or may be garbage.
 pub struct Statistics {
     engine: Arc<dyn StateEngine>,
     model: &'static dyn RecordModel,

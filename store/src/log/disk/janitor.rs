@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{channel, Receiver, Sender};
 use std::thread::JoinHandle;
 
-/// What happens to a file.
+/// An operation on a file.
 pub(super) enum BackgroundJob {
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),

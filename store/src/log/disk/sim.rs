@@ -23,7 +23,7 @@ pub struct Crash {
     pub torn: Option<Torn>,
 }
 
-/// How a write is torn. Offsets count from its first byte.
+/// The shape of a torn write. Offsets count from its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Torn {
     /// Bytes from this offset on were never written.

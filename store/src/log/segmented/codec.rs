@@ -38,7 +38,7 @@ pub(super) fn encode_segment_header(
     header
 }
 
-/// What is found in the place of a segment header.
+/// The result of decoding a segment's header.
 pub(super) enum SegmentHeader {
     Valid {
         first_sequence: u64,

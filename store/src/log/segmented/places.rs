@@ -25,7 +25,7 @@ struct Place {
     bytes: u64,
 }
 
-/// See the module's documentation.
+/// The locations of one group's entries in the log's segments.
 #[derive(Debug)]
 pub(super) struct Places {
     places: VecDeque<Place>,

@@ -51,7 +51,7 @@ const OLD_NS: u64 = 10_000_000_000;
 /// A participant of a transaction: the attempt, and the participant's anchor.
 pub(super) type ParticipantId = (Attempt, Bytes);
 
-/// What a leader knows of transactions.
+/// A leader's state of transactions.
 #[derive(Default)]
 pub(super) struct Transactions {
     participants: BTreeMap<ParticipantId, Participant>,
@@ -106,7 +106,7 @@ struct Participant {
     author: u64,
 }
 
-/// What commands have noted for others, each with the participants that it [needs](Locked::needs).
+/// The notes that commands have left for others, each with the participants that it [needs](Locked::needs).
 type Notes = Vec<(u64, Vec<u8>)>;
 
 /// A locked unit.

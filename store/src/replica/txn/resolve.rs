@@ -28,7 +28,7 @@ use rangekv_proto::internal::{LockRecord, ParticipantAddress};
 use rangekv_proto::Votes;
 use std::cmp::Ordering;
 
-/// How the locks of a participant end.
+/// The resolution of a participant's locks.
 #[derive(Clone, Debug)]
 pub(in crate::replica) struct Resolving {
     id: ParticipantId,

@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// The most bytes of the replies to one speculative run or group. Its coordinator goes on in smaller steps after that error.
 pub(super) const REPLIES_BYTES_MAX: usize = 16 << 20;
 
-/// What one command has done.
+/// The writes and notes of one command.
 #[derive(Debug, Default)]
 pub(super) struct Effect {
     writes: Writes,

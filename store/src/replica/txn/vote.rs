@@ -54,7 +54,7 @@ const WRITTEN_BYTES_MAX: usize = 256 << 20;
 /// A step with more writes is evaluated on another thread, which also adds them to those of earlier steps.
 const STEP_RECORDS_MAX: usize = 10_000;
 
-/// What an attempt has done here before it is prepared.
+/// The steps that an attempt has taken here before it is prepared.
 #[derive(Clone, Debug, Default)]
 pub(in crate::replica) struct Steps {
     /// How many steps it has taken.

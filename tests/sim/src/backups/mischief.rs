@@ -16,7 +16,7 @@ use std::rc::Rc;
 /// The clocks jump by 30 days.
 pub(super) const JUMP_MS: u64 = 30 * 86_400_000;
 
-/// See the module's documentation.
+/// A fault that is injected into a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mischief {
     Damage,

@@ -47,7 +47,8 @@ impl Default for Setup {
     }
 }
 
-/// See the module's documentation. Its methods panic when a check of the simulation fails.
+/// A simulated cluster without random faults or clients, to which a test sends its own commands.
+/// Its methods panic when a check of the simulation fails.
 pub struct Scripted(Cluster);
 
 impl Scripted {

@@ -97,7 +97,7 @@ impl Key {
 /// The last count that a client saw; `None` = no item.
 type Seen = Option<i64>;
 
-/// See the module's documentation.
+/// The generator of the clients' operations.
 pub struct Workload {
     /// All keys.
     pub keys: Vec<Key>,

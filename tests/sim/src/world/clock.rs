@@ -9,7 +9,7 @@ use rangekv_store::event::Now;
 /// Wall clock at the start of every simulation, in ms since the Unix epoch.
 const EPOCH_MS: i64 = 1_700_000_000_000;
 
-/// See the module's documentation.
+/// The monotonic clock and the wall clock of a simulated machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     booted_at: Time,

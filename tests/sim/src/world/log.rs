@@ -181,7 +181,7 @@ impl LogCopy {
 /// The log copy, shared by the simulation and the log.
 pub type SharedLogCopy = Arc<Mutex<LogCopy>>;
 
-/// See the module's documentation.
+/// A Raft log that records which of its writes are durable.
 pub struct ObservedLog<L> {
     log: L,
     log_copy: SharedLogCopy,

@@ -20,7 +20,7 @@ use rangekv_store::shared::{Presence, StoreShared};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// See the module's documentation.
+/// The links and gauges of a simulated store.
 pub(crate) struct SimMachine {
     pub me: StoreId,
     pub world: SimWorld,

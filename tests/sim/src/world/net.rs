@@ -38,7 +38,7 @@ pub enum SendOutcome {
     },
 }
 
-/// See the module's documentation.
+/// The simulated network, with a link for each direction between two stores.
 pub struct Net {
     links: Vec<Vec<Link>>,
     /// How much longer all frames from a node take than others.

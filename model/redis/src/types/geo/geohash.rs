@@ -27,7 +27,7 @@ pub(crate) struct Place {
     pub latitude: f64,
 }
 
-/// What is searched around a place, in meters.
+/// The area that is searched around a place, in meters.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Shape {
     Circle { radius: f64 },

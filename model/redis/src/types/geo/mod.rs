@@ -195,7 +195,7 @@ pub(crate) fn destination_at(args: &[Bytes]) -> Option<usize> {
     found
 }
 
-/// What to search around.
+/// The center of a search.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Middle {
     Place(Place),
@@ -203,7 +203,7 @@ enum Middle {
     Member(Option<Place>),
 }
 
-/// What to search, and what to answer.
+/// The area of a search, and the options of its reply.
 #[derive(Default)]
 struct Query {
     middle: Option<Middle>,

@@ -11,7 +11,7 @@ use crate::error::CommandError;
 use crate::reply::{self, Reply};
 use crate::types::data_type::Checked;
 
-/// What a command does with a number and its argument.
+/// The operation that a command applies to a number and its argument.
 #[derive(Clone, Copy)]
 pub(crate) enum Arithmetic {
     Add,

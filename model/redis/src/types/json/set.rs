@@ -19,7 +19,7 @@ use bytes::Bytes;
 use serde_json::Map;
 use std::collections::BTreeMap;
 
-/// How a value is written.
+/// The mode in which a value is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Always,

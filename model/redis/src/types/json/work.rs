@@ -28,7 +28,7 @@ impl Steps for Txn<'_> {
     }
 }
 
-/// See the module's documentation. The default has no evaluation at hand, and charges the thread's [`meter`] instead.
+/// The budget for the computation of one JSON command. The default has no evaluation at hand, and charges the thread's [`meter`] instead.
 #[derive(Default)]
 pub(super) struct Work<'a> {
     steps: Option<&'a dyn Steps>,

@@ -16,7 +16,7 @@ use bytes::Bytes;
 /// That a consumer has asked, and got nothing, is written at most once in so many milliseconds.
 const SEEN_AGAIN_MS: u64 = 1000;
 
-/// What to deliver from a stream.
+/// The point from which a stream's entries are delivered.
 #[derive(Clone, Copy)]
 pub(super) enum From {
     New,

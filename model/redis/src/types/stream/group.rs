@@ -108,7 +108,7 @@ pub(super) struct Pending {
     pub owner: Owner,
 }
 
-/// Who has a pending entry.
+/// The owner of a pending entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Owner {
     Consumer(Bytes),
@@ -568,7 +568,7 @@ pub(super) fn no_such_group(call: &Call<'_, '_>) -> CommandError {
     ))
 }
 
-/// What `XGROUP` may do.
+/// A subcommand of `XGROUP`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
     Create,

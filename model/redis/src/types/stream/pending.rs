@@ -131,7 +131,7 @@ fn summary(call: &mut Call<'_, '_>) -> Outcome {
     Ok(reply.finish())
 }
 
-/// How entries are claimed.
+/// The options with which entries are claimed.
 struct Claim<'a> {
     consumer: &'a Bytes,
     idle_ms: u64,
@@ -148,7 +148,7 @@ struct Claim<'a> {
 /// An option of `XCLAIM` that only an import may give.
 pub(super) const KEEP_DELETED: &[u8] = b"keepdeleted";
 
-/// What has become of an entry that was to be claimed.
+/// The outcome of claiming one entry.
 enum Claimed {
     Yes,
     /// It is not pending, or was delivered too recently.

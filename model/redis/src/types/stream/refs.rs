@@ -15,7 +15,7 @@ use crate::reply::Reply;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 
-/// What happens to the groups' references when an entry is removed.
+/// The policy for the groups' references to an entry that is removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Refs {
     #[default]

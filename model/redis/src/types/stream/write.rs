@@ -28,7 +28,7 @@ pub(super) const NODE_ENTRIES: u64 = 100;
 /// The most entries that a trim with `~` removes if no `LIMIT` is given.
 const LIMIT_DEFAULT: u64 = 100 * NODE_ENTRIES;
 
-/// Which entries stay.
+/// The rule that selects the entries that a trim keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Keep {
     /// The last so many.
@@ -37,7 +37,7 @@ enum Keep {
     From(Id),
 }
 
-/// What `MAXLEN` and `MINID` ask for.
+/// The options of `MAXLEN` and `MINID`.
 #[derive(Clone, Copy, Debug)]
 struct Trim {
     keep: Keep,

@@ -11,7 +11,7 @@ use crate::number::{integer, parse_int};
 use crate::reply::Reply;
 use bytes::Bytes;
 
-/// What happens to a number that does not fit.
+/// The treatment of a number that does not fit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Overflow {
     Wrap,

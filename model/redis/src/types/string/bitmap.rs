@@ -195,7 +195,7 @@ pub(crate) fn bitpos(call: &mut Call<'_, '_>) -> Outcome {
     }))
 }
 
-/// What `BITOP` computes.
+/// The operation of a `BITOP`.
 #[derive(Clone, Copy)]
 enum Operation {
     /// A function of each source in turn.

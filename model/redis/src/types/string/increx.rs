@@ -100,7 +100,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// What differs between `BYINT` and `BYFLOAT`.
+/// The arithmetic that differs between `BYINT` and `BYFLOAT`.
 trait Number: Copy + PartialOrd {
     const ZERO: Self;
     const EVENT: &'static str;

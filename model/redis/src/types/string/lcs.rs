@@ -23,7 +23,7 @@ const TOO_LONG_ACROSS_RANGES: CommandError = CommandError::Of(
     "ERR the strings lie in different ranges and are too long to be compared there, use a {hash tag}",
 );
 
-/// What the options ask for.
+/// The options of `LCS`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LcsOptions {
     length_only: bool,

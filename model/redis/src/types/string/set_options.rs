@@ -8,7 +8,7 @@ use crate::error::CommandError;
 use crate::types::generic::expire::{Origin, Unit};
 use bytes::Bytes;
 
-/// Which command is parsed.
+/// The command whose options are parsed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Of {
     Set,
@@ -16,7 +16,7 @@ pub(crate) enum Of {
     GetEx,
 }
 
-/// When `SET` sets.
+/// The condition under which `SET` writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Condition {
     /// `NX`: only if the key does not exist.

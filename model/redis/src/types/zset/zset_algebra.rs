@@ -92,7 +92,7 @@ struct Combination {
     limit: usize,
 }
 
-/// What a command of this family answers.
+/// The form of the result of a command of this family.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Output {
     Members,

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
-/// How a range is given.
+/// The kind of a range's bounds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum By {
     Rank,

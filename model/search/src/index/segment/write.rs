@@ -211,7 +211,7 @@ impl Segment {
     }
 }
 
-/// Where a word has been seen so far.
+/// The occurrences of a word so far.
 #[derive(Default)]
 struct Occurrences {
     /// Of each document: the id, the frequency, and the bytes that it has in `gaps`.

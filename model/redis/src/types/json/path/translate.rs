@@ -20,7 +20,7 @@ const FUNCTIONS: [&str; 5] = ["count", "length", "match", "search", "value"];
 
 type Translated<T> = Result<T, &'static str>;
 
-/// What stands in one pair of brackets or parentheses.
+/// The state of the translation within one pair of brackets or parentheses.
 #[derive(Default)]
 struct Level {
     /// Where the current comparison begins in the output.

@@ -106,7 +106,7 @@ impl Idempotence {
     }
 }
 
-/// What `IDMP` or `IDMPAUTO` says.
+/// The arguments of `IDMP` or `IDMPAUTO`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Idempotent<'a> {
     pub producer: &'a Bytes,

@@ -37,7 +37,7 @@ fn view(node: &Node, names: &[String]) -> SentinelView {
     for store in &mut cluster.stores {
         store.is_up = node.is_usable(store.id);
     }
-    let masters = node.gateways(names);
+    let masters = node.sentinel_masters(names);
     // Subscribers also learn of a master by asking, and so before it is announced.
     node.heartbeats.membership_state.masters.lock().clone_from(&masters);
     SentinelView { cluster, masters }

@@ -69,7 +69,7 @@ pub struct StoreReport {
     /// Clients use the nodes as sentinels.
     pub has_sentinel_clients: bool,
     /// For each master name, the store that this node's subscribers of `+switch-master` take for the master; 0 = it has none.
-    pub announced_gateways: Vec<u64>,
+    pub announced_masters: Vec<u64>,
 }
 
 /// The contents of a reply.
@@ -247,7 +247,7 @@ impl HeartbeatState {
             busy_percent: store_report.busy_percent,
             is_staging: store_report.is_staging,
             has_sentinel_clients: store_report.has_sentinel_clients,
-            announced_gateways: store_report.announced_gateways,
+            announced_masters: store_report.announced_masters,
         };
         let follows_unanswered = self.failed || self.sent.is_some();
         self.ticket += 1;

@@ -36,7 +36,7 @@ pub use status::{DrainProgress, SchedulerStatus, UnderReplicated};
 
 use crate::catching_up::{CatchUpProgress, CatchingUp};
 use crate::config::Config;
-use crate::gateway::Gateways;
+use crate::sentinel_master::SentinelMasters;
 use crate::hints;
 use crate::moves::{MoveProgress, Moves};
 use crate::operator::{Goal, Operator, OperatorId, Order, Proposal, Scheduler};
@@ -168,7 +168,7 @@ pub struct Leader {
     ranges: BTreeMap<RangeId, RangeStatus>,
     slow: SlowStores,
     undo: Undo,
-    gateways: Gateways,
+    sentinel_masters: SentinelMasters,
     /// Some store has said that clients use the nodes as sentinels.
     has_sentinel_clients: bool,
     /// The last round, if it found the cluster idle and no range has been reported since: its time, stores and settings.
@@ -543,7 +543,7 @@ impl Leader {
         };
         self.stores.insert(store, status);
         self.has_sentinel_clients |= heartbeat.has_sentinel_clients;
-        self.gateways.hear(now_ms, &heartbeat.announced_gateways);
+        self.sentinel_masters.hear(now_ms, &heartbeat.announced_masters);
         if let Some(said) = &heartbeat.slow {
             self.slow.adopt(store, said);
         }
@@ -745,7 +745,7 @@ impl Leader {
             }
         }
         self.undo.observe(now_ms, &view);
-        self.gateways.judge(now_ms, &view);
+        self.sentinel_masters.judge(now_ms, &view);
         self.moves.observe(now_ms, &view);
         let mut missed = self.entries_behind();
         missed.retain(|store, _| view.store(*store).is_some_and(|store| store.live));
@@ -802,7 +802,7 @@ impl Leader {
             voters_behind,
             slow: self.slow.of(StoreId(heartbeat.store)).cloned(),
             has_sentinel_clients: self.has_sentinel_clients,
-            gateways: self.gateways.stores().collect(),
+            sentinel_masters: self.sentinel_masters.stores().collect(),
         }
     }
 

@@ -24,7 +24,7 @@ pub mod bootstrap;
 pub mod catching_up;
 pub mod client;
 pub mod config;
-pub mod gateway;
+pub mod sentinel_master;
 pub mod hints;
 pub mod keys;
 pub mod leader;

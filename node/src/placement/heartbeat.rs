@@ -102,7 +102,7 @@ pub struct MembershipState {
     /// The placement driver knows that it is about to stop.
     pub stop_is_known: AtomicBool,
     /// The stores to which sentinels send clients, as the placement driver last said; empty = it has not yet.
-    pub gateways: Mutex<Vec<u64>>,
+    pub sentinel_masters: Mutex<Vec<u64>>,
     /// Each master name, and the store that this node has last named for it.
     pub masters: Mutex<Vec<(String, StoreId)>>,
     /// This node has subscribers of `+switch-master`.
@@ -295,8 +295,8 @@ impl Node {
                 membership_state
                     .has_sentinel_clients
                     .fetch_or(reply.has_sentinel_clients, Relaxed);
-                if !reply.gateways.is_empty() {
-                    *membership_state.gateways.lock() = reply.gateways;
+                if !reply.sentinel_masters.is_empty() {
+                    *membership_state.sentinel_masters.lock() = reply.sentinel_masters;
                 }
             }
             // Registration finds out whether that is final; one attempt at a time is enough.
@@ -502,7 +502,7 @@ impl Node {
             stuck,
             is_indexing: membership_state.is_indexing.load(Relaxed),
             has_sentinel_clients: membership_state.has_sentinel_clients.load(Relaxed),
-            announced_gateways: self.announced_gateways(),
+            announced_masters: self.announced_masters(),
             ..of_machine
         }
     }

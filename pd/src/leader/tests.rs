@@ -731,7 +731,7 @@ fn a_disk_is_low_before_it_is_full_and_until_it_has_clearly_more_space() {
 }
 
 #[test]
-fn a_store_that_is_low_on_disk_space_loses_its_leader_and_is_no_gateway() {
+fn a_store_that_is_low_on_disk_space_loses_its_leader_and_is_no_sentinel_master() {
     let (mut leader, state) = (Leader::default(), state(3));
     let mut second = |second: u64, mib| {
         for store in [2, 3] {
@@ -740,7 +740,7 @@ fn a_store_that_is_low_on_disk_space_loses_its_leader_and_is_no_gateway() {
         }
         let heartbeat = with_free_mib(1, &[2], mib);
         let reply = leader.heartbeat(second * 1_000, 7, &heartbeat, &state);
-        (transfers(&reply), reply.gateways.first().copied())
+        (transfers(&reply), reply.sentinel_masters.first().copied())
     };
     second(0, 9_000);
     assert_eq!(second(1, 400), (vec![], Some(1)), "the round came first");

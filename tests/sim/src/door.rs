@@ -361,7 +361,7 @@ impl Cluster {
         self.watch_worker(node)?;
         self.check_version(node)?;
         self.check_metadata(node)?;
-        self.check_gateway(node)?;
+        self.check_sentinel_master(node)?;
         self.check_health(node)?;
         if !self.has_placement() {
             self.tell_routes(node);

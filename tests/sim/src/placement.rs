@@ -226,7 +226,7 @@ impl Cluster {
     }
 
     /// Checks that a node that has been cut off for a while names no master to Sentinel's clients.
-    pub(crate) fn check_gateway(&mut self, node: usize) -> Result<(), String> {
+    pub(crate) fn check_sentinel_master(&mut self, node: usize) -> Result<(), String> {
         let (now, is_alone) = (self.schedule.now(), self.reached_from(node).count() == 1);
         let clock = self.nodes[node].now(now);
         let process = self.nodes[node].process();
@@ -271,7 +271,7 @@ impl Cluster {
                 .iter()
                 .filter_map(|it| Some(&it.process.as_ref()?.node))
         };
-        // Only the first name is configured. The gateways of the others may change in each round.
+        // Only the first name is configured. The Sentinel masters of the others may change in each round.
         let masters = BTreeSet::from_iter(all().map(|it| masters(it).first().copied()));
         if masters.len() > 1 || masters.contains(&None) || masters.contains(&self.draining) {
             return Some(format!("sentinels name {masters:?} as the master"));
@@ -325,6 +325,6 @@ impl Cluster {
 
 /// The masters of three names, as `node` would name them; empty = it is cut off.
 pub(crate) fn masters(node: &rangekv_node::Node) -> Vec<StoreId> {
-    let masters = node.gateways(&["mymaster", "jobs", "cache"].map(String::from));
+    let masters = node.sentinel_masters(&["mymaster", "jobs", "cache"].map(String::from));
     masters.into_iter().map(|it| it.1).collect()
 }

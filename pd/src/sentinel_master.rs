@@ -1,10 +1,10 @@
-//! Chooses a *gateway* for each master name: the store to which sentinels send its clients.
+//! Chooses a *Sentinel master* for each master name: the store to which sentinels send its clients.
 //!
 //! Stores get names in proportion to the requests that they lead (the Sainte-Laguë method). So a store that leads nearly all requests gets
-//! all names, which saves the second hop. A name is known by its position in `sentinel-master-name`. Unused positions get gateways too, so
+//! all names, which saves the second hop. A name is known by its position in `sentinel-master-name`. Unused positions get Sentinel masters too, so
 //! that a new name has one at once.
 //!
-//! Some clients drop their connections when a gateway changes. So it changes only for a clear and lasting gain, and not at all while a sentinel
+//! Some clients drop their connections when a Sentinel master changes. So it changes only for a clear and lasting gain, and not at all while a sentinel
 //! has announced it to subscribers. These then hear of the same store at the next sentinel, if theirs stops.
 
 use crate::view::ClusterView;
@@ -12,7 +12,7 @@ use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Further names share the gateways of the first ones.
+/// Further names share the Sentinel masters of the first ones.
 const POSITIONS: usize = 64;
 
 /// Another store must have a 50 % higher score for so long, ms.
@@ -20,10 +20,10 @@ const BETTER_FOR_MS: u64 = 10_000;
 
 /// The store that sentinels announce for each master name.
 #[derive(Debug, Default)]
-pub struct Gateways(Vec<Gateway>);
+pub struct SentinelMasters(Vec<SentinelMaster>);
 
 #[derive(Debug, Default)]
-struct Gateway {
+struct SentinelMaster {
     /// `None` = no store can lead.
     store: Option<StoreId>,
     /// Since when another store has been clearly better, monotonic ms.
@@ -32,17 +32,17 @@ struct Gateway {
     announced: BTreeMap<StoreId, u64>,
 }
 
-impl Gateways {
-    /// The ids of the gateways, by position; empty = no store can lead.
+impl SentinelMasters {
+    /// The ids of the Sentinel masters, by position; empty = no store can lead.
     pub fn stores(&self) -> impl Iterator<Item = u64> + '_ {
         self.0.iter().map_while(|it| Some(it.store?.0))
     }
 
-    /// Takes in the announced gateways of a heartbeat.
+    /// Takes in the announced Sentinel masters of a heartbeat.
     pub fn hear(&mut self, now_ms: u64, announced: &[u64]) {
-        self.0.resize_with(POSITIONS, Gateway::default);
-        for (gateway, store) in self.0.iter_mut().zip(announced) {
-            gateway.announced.insert(StoreId(*store), now_ms);
+        self.0.resize_with(POSITIONS, SentinelMaster::default);
+        for (master, store) in self.0.iter_mut().zip(announced) {
+            master.announced.insert(StoreId(*store), now_ms);
         }
     }
 
@@ -59,21 +59,21 @@ impl Gateways {
             }
         }
         let mut names = BTreeMap::<Option<StoreId>, u64>::new();
-        for gateway in &mut self.0 {
-            gateway.store.take_if(|_| gateway.announced.is_empty());
-            *names.entry(gateway.store).or_default() += 1;
+        for master in &mut self.0 {
+            master.store.take_if(|_| master.announced.is_empty());
+            *names.entry(master.store).or_default() += 1;
         }
-        for gateway in &mut self.0 {
-            *names.entry(gateway.store).or_default() -= 1;
+        for master in &mut self.0 {
+            *names.entry(master.store).or_default() -= 1;
             let divisor = |store| 2 * names.get(&Some(store)).unwrap_or(&0) + 1;
             let scores = weights.iter().map(|(s, w)| (*s, 1_000 * *w / divisor(*s)));
-            gateway.judge(now_ms, scores.collect());
-            *names.entry(gateway.store).or_default() += 1;
+            master.judge(now_ms, scores.collect());
+            *names.entry(master.store).or_default() += 1;
         }
     }
 }
 
-impl Gateway {
+impl SentinelMaster {
     fn judge(&mut self, now_ms: u64, mut scores: BTreeMap<StoreId, u64>) {
         self.announced.retain(|_, ms| now_ms < *ms + BETTER_FOR_MS);
         let is_announced = |store: &StoreId| self.announced.contains_key(store);
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn it_changes_for_a_lasting_gain_without_subscribers_or_when_its_store_is_gone() {
-        let mut gateways = Gateways::default();
+        let mut masters = SentinelMasters::default();
         for (now_ms, reads, down, announced, expected) in [
             (0, [100, 200], 0, 0, 2),
             (1_000, [280, 200], 0, 0, 2),
@@ -123,7 +123,7 @@ mod tests {
             (75_000, [900, 200], 0, 0, 2),
             (85_000, [900, 200], 0, 0, 1),
         ] {
-            let chosen = round(&mut gateways, now_ms, &reads, down, &[announced]);
+            let chosen = round(&mut masters, now_ms, &reads, down, &[announced]);
             assert_eq!(chosen, [expected], "at {now_ms}");
         }
     }
@@ -131,9 +131,9 @@ mod tests {
     #[test]
     fn names_that_nobody_has_reported_yet_are_spread_as_the_requests_are() {
         let chosen = |reads: &[u64]| {
-            let mut gateways = Gateways::default();
-            round(&mut gateways, 0, reads, 0, &[0]);
-            Vec::from_iter(gateways.stores().take(12))
+            let mut masters = SentinelMasters::default();
+            round(&mut masters, 0, reads, 0, &[0]);
+            Vec::from_iter(masters.stores().take(12))
         };
         let uneven = Vec::from_iter((0..12).map(|it| 2_000 - 100 * it));
         assert_eq!(chosen(&uneven), Vec::from_iter(1..=12_u64));
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_name_moves_alone_and_not_while_it_is_announced() {
-        let mut gateways = Gateways::default();
+        let mut masters = SentinelMasters::default();
         for (now_ms, down, announced, expected) in [
             (0, 0, [0; 4], [1, 2, 3, 4]),
             (1_000, 1, [0; 4], [2, 2, 3, 4]),
@@ -153,14 +153,14 @@ mod tests {
             (50_000, 0, [0; 4], [3, 2, 3, 4]),
             (60_000, 0, [0; 4], [1, 2, 3, 4]),
         ] {
-            let chosen = round(&mut gateways, now_ms, &[100; 4], down, &announced);
+            let chosen = round(&mut masters, now_ms, &[100; 4], down, &announced);
             assert_eq!(chosen, expected, "at {now_ms}");
         }
     }
 
-    /// Each store leads one range with its `reads`. Returns the gateways of the positions in `announced`.
+    /// Each store leads one range with its `reads`. Returns the Sentinel masters of the positions in `announced`.
     fn round(
-        gateways: &mut Gateways,
+        masters: &mut SentinelMasters,
         now_ms: u64,
         reads: &[u64],
         down: u64,
@@ -181,8 +181,8 @@ mod tests {
             ranges: (1..).zip(reads.iter().copied()).map(range).collect(),
             ..ClusterView::default()
         };
-        gateways.hear(now_ms, announced);
-        gateways.judge(now_ms, &view);
-        gateways.stores().take(announced.len()).collect()
+        masters.hear(now_ms, announced);
+        masters.judge(now_ms, &view);
+        masters.stores().take(announced.len()).collect()
     }
 }

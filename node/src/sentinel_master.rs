@@ -1,6 +1,6 @@
 //! Which nodes clients may use, as this one sees them, and to which one sentinels send them.
 //!
-//! Each master name has a [gateway](rangekv_pd::gateway) from the placement driver. A node does not wait for the driver to notice that one is
+//! Each master name has a [Sentinel master](rangekv_pd::sentinel_master) from the placement driver. A node does not wait for the driver to notice that one is
 //! gone: it then gives the nth name the first usable store from the nth on, as the others do.
 //!
 //! Clients that subscribe to `+switch-master` cut their connections when they learn of another master, by that message or by asking, and
@@ -56,13 +56,13 @@ impl Node {
     }
 
     /// The placement driver's choice for the name at `index`, as it was last heard.
-    fn chosen_gateway(&self, index: usize) -> StoreId {
-        let all = self.heartbeats.membership_state.gateways.lock();
+    fn chosen_master(&self, index: usize) -> StoreId {
+        let all = self.heartbeats.membership_state.sentinel_masters.lock();
         StoreId(index.checked_rem(all.len()).map_or(0, |it| all[it]))
     }
 
     /// For each master name, the store that this node's subscribers take for the master; 0 = it has none.
-    pub(crate) fn announced_gateways(&self) -> Vec<u64> {
+    pub(crate) fn announced_masters(&self) -> Vec<u64> {
         let is_heard = self.heartbeats.membership_state.has_subscribers.load(Relaxed);
         let masters = self.heartbeats.membership_state.masters.lock();
         Vec::from_iter(
@@ -80,7 +80,7 @@ impl Node {
     /// Whether this node may tell subscribers of the name at `index` to move to `store`. A node that is being cut off loses its peers one by one, and takes itself
     /// for the last. Nobody would call those clients back. So it names itself only once the placement driver has chosen a store that it reaches.
     pub fn may_announce(&self, index: usize, store: StoreId) -> bool {
-        let chosen = self.chosen_gateway(index);
+        let chosen = self.chosen_master(index);
         let is_sure = store != self.identity.store_id() || self.serves(chosen);
         store == chosen || is_sure && self.reaches_majority()
     }
@@ -108,7 +108,7 @@ impl Node {
     }
 
     /// Each of `names`, and the store that its clients should use; empty = this node is cut off.
-    pub fn gateways(&self, names: &[String]) -> Vec<(String, StoreId)> {
+    pub fn sentinel_masters(&self, names: &[String]) -> Vec<(String, StoreId)> {
         let membership_state = &self.heartbeats.membership_state;
         let mut kept = membership_state.masters.lock().clone();
         kept.retain(|it| membership_state.has_subscribers.load(Relaxed) && self.serves(it.1));
@@ -116,7 +116,7 @@ impl Node {
         let reached = all.iter().filter(|it| !is_cut_off && self.reaches(**it));
         let reached = Vec::from_iter(reached.map(|it| (*it, self.is_usable(*it))));
         let choose = |(index, name): (usize, &String)| {
-            let chosen = self.chosen_gateway(index);
+            let chosen = self.chosen_master(index);
             let kept = kept.iter().find(|it| it.0 == *name).map(|it| it.1);
             let from = all[index.checked_rem(all.len())?];
             let best = reached.iter().copied().min_by_key(|&(it, is_usable)| {

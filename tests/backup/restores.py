@@ -66,7 +66,7 @@ def status_tells_the_truth(cluster):
     assert backup["oldest_ms"] == window["first_ms"] <= backup["newest_ms"] <= window["last_ms"]
     assert "the newest restore point is" in cluster.nodes[2].ctl("status")
     metrics = json.loads(cluster.nodes[2].http("status", "GET /metrics")[1])
-    assert metrics["rangekv_backup_age_seconds"]["samples"] and metrics["rangekv_backup_hold_seconds"]["samples"][0]["count"]
+    assert metrics["rangekv_backup_age_seconds"]["samples"] and metrics["rangekv_backup_barrier_seconds"]["samples"][0]["count"]
 
 
 def half_loaded_points_are_named(cluster):

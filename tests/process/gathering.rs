@@ -57,7 +57,7 @@ fn what_sets_have_split_is_merged_for_a_queue() {
 
     // A job that meets a lock waits for it, or begins again.
     let meetings = cluster.nodes.iter().map(|node| {
-        let repeats = "rangekv_door_transaction_repeats_total";
+        let repeats = "rangekv_gateway_transaction_repeats_total";
         let conflicts = metric(node.http, repeats, Some(("reason", "conflict")));
         gauge(node.http, "rangekv_lock_waits_total") + conflicts as f64
     });

@@ -37,7 +37,7 @@ def barriers(cluster):
     counts = {}
     for store in cluster.running:
         with urllib.request.urlopen(f"http://{store.http}/metrics") as page:
-            [sample] = json.load(page)["rangekv_backup_hold_seconds"]["samples"]
+            [sample] = json.load(page)["rangekv_backup_barrier_seconds"]["samples"]
         for bound, count in [*sample["at_most"], (float("inf"), sample["count"])]:
             counts[bound] = counts.get(bound, 0) + count
     return counts

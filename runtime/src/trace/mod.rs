@@ -94,7 +94,7 @@ impl Tracer {
             questions,
         } = answered.asked;
         let mut attributes = vec![
-            KeyValue::new("rangekv.door", door),
+            KeyValue::new("rangekv.frontend", door),
             KeyValue::new("db.operation.name", name.clone()),
             KeyValue::new("rangekv.questions", questions as i64),
         ];

@@ -69,7 +69,7 @@ label! {
         /// Too many requests wait behind a split, a merge, a transfer, or a leader's first entry.
         Blocked = "blocked",
         /// Too many bytes of writes are in flight in the range.
-        PendingWrites = "overlay",
+        PendingWrites = "pending_writes",
         /// The worker's mailbox is full.
         Mailbox = "mailbox",
         /// The process uses almost all memory that it may use.
@@ -439,8 +439,8 @@ impl Metrics {
                 self.proposals.get(),
             ),
             Family::counter(
-                "rangekv_long_evaluations_total",
-                "Evaluations that took long, and went to other threads.",
+                "rangekv_slow_evaluations_total",
+                "Slow evaluations, which went to other threads.",
                 self.long_evaluations.get(),
             ),
             Family::counter(
@@ -466,8 +466,8 @@ impl Metrics {
                 &self.votes,
             ),
             Family::labelled(
-                "rangekv_transaction_parts_ended_total",
-                "Parts of transactions across ranges that have ended here, by how.",
+                "rangekv_transaction_participants_ended_total",
+                "Participants of transactions across ranges that have ended here, by how.",
                 "ending",
                 &self.participants_ended,
             ),
@@ -489,12 +489,12 @@ impl Metrics {
             ),
             Family::gauge(
                 "rangekv_transactions_open",
-                "Parts of transactions across ranges in ranges that this store leads, and requests that wait for them.",
+                "Participants of transactions across ranges in ranges that this store leads, and requests that wait for them.",
                 self.transactions.get(),
             ),
             Family::gauge(
                 "rangekv_transactions_old",
-                "Parts of transactions across ranges that have held keys here for more than 10 seconds. They wait for a range that does not answer.",
+                "Participants of transactions across ranges that have held keys here for more than 10 seconds. They wait for a range that does not answer.",
                 self.old_transactions.get(),
             ),
         ]
@@ -587,7 +587,7 @@ impl Metrics {
     fn traffic(&self) -> Vec<Family> {
         vec![
             Family::labelled(
-                "rangekv_requests_refused_total",
+                "rangekv_requests_rejected_total",
                 "Requests that were not carried out, by reason.",
                 "reason",
                 &self.refused,
@@ -700,7 +700,7 @@ mod tests {
         let families = metrics.families();
         let refused = families
             .iter()
-            .find(|f| f.name == "rangekv_requests_refused_total")
+            .find(|f| f.name == "rangekv_requests_rejected_total")
             .expect("it is there");
         for (n, sample) in refused.samples.iter().enumerate() {
             assert_eq!(sample.labels, [("reason", Refusal::ALL[n].text().into())]);

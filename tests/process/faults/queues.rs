@@ -75,7 +75,7 @@ fn run(rounds: u32) {
     // Only the first two stores have clients. They have not restarted, so their counters are complete.
     let forwarded = cluster.nodes[..2]
         .iter()
-        .map(|node| gauge(node.http, "rangekv_door_transactions_forwarded_total"));
+        .map(|node| gauge(node.http, "rangekv_gateway_transactions_forwarded_total"));
     assert!(
         forwarded.sum::<f64>() > 0.0,
         "no transaction went to the sequencer"

@@ -61,17 +61,17 @@ fn boto3_through_every_node_while_ranges_split() {
         String::from_utf8_lossy(&output.stderr)
     );
     // The client sent each request through another node.
-    let dynamodb = Some(("door", "dynamodb"));
+    let dynamodb = Some(("frontend", "dynamodb"));
     for node in &cluster.nodes {
         for name in [
-            "rangekv_door_connections_accepted_total",
-            "rangekv_door_request_seconds",
-            "rangekv_door_received_bytes_total",
+            "rangekv_frontend_connections_accepted_total",
+            "rangekv_frontend_request_seconds",
+            "rangekv_frontend_received_bytes_total",
         ] {
             assert!(metric(node.http, name, dynamodb) > 0, "{name}");
         }
     }
     let invalid = Some(("kind", "ValidationException"));
-    let errors = |node: &Node| metric(node.http, "rangekv_door_errors_total", invalid);
+    let errors = |node: &Node| metric(node.http, "rangekv_frontend_errors_total", invalid);
     assert!(cluster.nodes.iter().map(errors).sum::<u64>() > 0);
 }

@@ -112,10 +112,10 @@ fn metrics_move_and_any_node_answers() {
     let mut redis = cluster.nodes[0].door();
 
     let sets = ("command", "set");
-    let before = metric(doors[0], "rangekv_door_requests_total", Some(sets));
+    let before = metric(doors[0], "rangekv_frontend_requests_total", Some(sets));
     let errors = metric(
         doors[0],
-        "rangekv_door_errors_total",
+        "rangekv_frontend_errors_total",
         Some(("kind", "WRONGTYPE")),
     );
     let syncs = metric(doors[0], "rangekv_log_syncs_total", None);
@@ -125,13 +125,13 @@ fn metrics_move_and_any_node_answers() {
             .unwrap();
     }
     assert_eq!(
-        metric(doors[0], "rangekv_door_requests_total", Some(sets)),
+        metric(doors[0], "rangekv_frontend_requests_total", Some(sets)),
         before + 10
     );
     assert_eq!(
         metric(
             doors[0],
-            "rangekv_door_errors_total",
+            "rangekv_frontend_errors_total",
             Some(("kind", "WRONGTYPE"))
         ),
         errors
@@ -140,8 +140,8 @@ fn metrics_move_and_any_node_answers() {
     assert!(
         metric(
             doors[0],
-            "rangekv_door_request_seconds",
-            Some(("door", "redis"))
+            "rangekv_frontend_request_seconds",
+            Some(("frontend", "redis"))
         ) >= 10
     );
     let text = get(doors[0], "/metrics?format=prometheus");

@@ -174,7 +174,7 @@ fn a_request_is_one_trace_over_all_stores_that_serve_it() {
     assert!(span.start_time_unix_nano >= began && span.end_time_unix_nano <= ended);
     assert_eq!((span.kind, set.node()), (SERVER, &other.name[..]));
     assert_eq!(set.resource["service.name"], "rangekv");
-    assert_eq!(set.attribute("rangekv.door"), "redis");
+    assert_eq!(set.attribute("rangekv.frontend"), "redis");
     assert_eq!(set.attribute("db.operation.name"), "SET");
     assert_eq!(set.attribute("rangekv.outcome"), "ok");
     assert_ne!(set.attribute("rangekv.questions"), "0");
@@ -213,7 +213,7 @@ fn a_request_is_one_trace_over_all_stores_that_serve_it() {
         dynamo(other, "PutItem", item)
     });
     let put = root(&collector, "PutItem", began, is_ok);
-    assert_eq!(put.attribute("rangekv.door"), "dynamodb");
+    assert_eq!(put.attribute("rangekv.frontend"), "dynamodb");
     assert_eq!((put.span.kind, put.node()), (SERVER, &other.name[..]));
     let write = written(&collector, &put);
     assert_eq!(

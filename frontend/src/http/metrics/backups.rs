@@ -20,10 +20,10 @@ pub(super) fn of(backup: Option<&BackupInfo>, barriers: &Histogram) -> [Family; 
         age,
         flag("rangekv_backup_continuous", "1 if the cluster has a continuous backup.", |backup| backup.store.is_some()),
         flag(
-            "rangekv_backup_trouble",
+            "rangekv_backup_failing",
             "1 if the continuous backup, or a job for a table's backup or restore, fails. `rangekv ctl status` says why.",
             |backup| backup.failure.is_some(),
         ),
-        Family::histogram("rangekv_backup_hold_seconds", "How long this store's writes have stood still for a backup's consistent point.", Unit::Seconds, barriers),
+        Family::histogram("rangekv_backup_barrier_seconds", "How long this store's writes have stood still for a backup's consistent point.", Unit::Seconds, barriers),
     ]
 }

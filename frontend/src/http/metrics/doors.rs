@@ -46,40 +46,40 @@ pub fn families(site: &Site) -> Vec<Family> {
 /// The metrics made from `doors`.
 pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
     let mut requests = counter(
-        "rangekv_door_requests_total",
+        "rangekv_frontend_requests_total",
         "Requests received, by door and command. other: commands that the door does not have.",
     );
     let mut errors = counter(
-        "rangekv_door_errors_total",
+        "rangekv_frontend_errors_total",
         "Requests answered with an error, by door and kind of error.",
     );
     let mut latency = Family::new(
-        "rangekv_door_request_seconds",
+        "rangekv_frontend_request_seconds",
         MetricKind::Histogram,
         Unit::Seconds,
         "Time from reading a request to queueing its answer for sending, by door.",
     );
-    let mut connections = gauge("rangekv_door_connections", "Open connections, by door.");
+    let mut connections = gauge("rangekv_frontend_connections", "Open connections, by door.");
     let mut accepted = counter(
-        "rangekv_door_connections_accepted_total",
+        "rangekv_frontend_connections_accepted_total",
         "Connections accepted, by door.",
     );
     let mut refused = counter(
-        "rangekv_door_connections_refused_total",
+        "rangekv_frontend_connections_refused_total",
         "Connections refused because there were too many, by door.",
     );
     let mut cut_off = counter(
-        "rangekv_door_connections_cut_off_total",
+        "rangekv_frontend_connections_cut_off_total",
         "Connections closed because their clients sent requests and did not read the answers, by \
          door.",
     );
     let mut received = counter(
-        "rangekv_door_received_bytes_total",
+        "rangekv_frontend_received_bytes_total",
         "Bytes received, by door.",
     );
-    let mut sent = counter("rangekv_door_sent_bytes_total", "Bytes sent, by door.");
+    let mut sent = counter("rangekv_frontend_sent_bytes_total", "Bytes sent, by door.");
     for seen in doors {
-        let door = || ("door", Cow::Borrowed(seen.door));
+        let door = || ("frontend", Cow::Borrowed(seen.door));
         for (command, count) in &seen.snapshot.requests {
             let labels = [door(), ("command", Cow::Borrowed(*command))];
             requests.add(labels, Value::Whole(*count));

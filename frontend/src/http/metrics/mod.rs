@@ -6,6 +6,7 @@
 //! data. docs/reference/metrics.md is generated from the same families.
 
 mod backups;
+mod deprecated;
 mod doors;
 mod health;
 mod imports;
@@ -33,7 +34,7 @@ use std::sync::Arc;
 use tokio::task::JoinError;
 
 /// Collects all metrics, sorted by name. While the store has no place in a cluster, the metrics
-/// that depend on it are missing. Users are told apart only `with_names`.
+/// that depend on it are missing. Users are told apart only `with_names`. A renamed metric appears under its old name too.
 pub async fn gather(site: &Arc<Site>, with_names: bool) -> Result<Vec<Family>, JoinError> {
     let (placement, health, load) = match site.running() {
         Some(node) => tokio::join!(
@@ -66,6 +67,7 @@ pub async fn gather(site: &Arc<Site>, with_names: bool) -> Result<Vec<Family>, J
     families.extend(placement.unwrap_or_default());
     families.extend(health);
     families.extend(tenants::of(&load));
+    families.extend(deprecated::aliases(&families));
     families.sort_by_key(|family| family.name);
     Ok(families)
 }

@@ -1,5 +1,6 @@
 //! Tests of the metrics as text, and of the page that lists them.
 
+use super::deprecated::LabelChange;
 use super::*;
 use rangekv_router_redis::metrics::{DoorMetrics, RESP_ERRORS};
 use rangekv_store::engine::cached::Cached;
@@ -32,6 +33,20 @@ fn markdown(families: &[Family]) -> String {
         let labels = labels.join(", ");
         let (name, help) = (&family.name, family.help.replace('|', "\\|"));
         text.push_str(&format!("| `{name}` | {kind} | {labels} | {help} |\n"));
+    }
+    text.push_str(
+        "\n## Deprecated names\n\n\
+         These metrics had other names in 0.2.0. Until 0.4, `/metrics` has each of them twice: under its \
+         new name, and under its old name with its old labels.\n\n\
+         | old name | new name | renamed label |\n|---|---|---|\n",
+    );
+    for (new, old, label) in deprecated::RENAMED {
+        let label = match label {
+            Some(LabelChange::Name { new, old }) => format!("`{old}` is now `{new}`"),
+            Some(LabelChange::Value { new, old }) => format!("the value `{old}` is now `{new}`"),
+            None => String::new(),
+        };
+        text.push_str(&format!("| `{old}` | `{new}` | {label} |\n"));
     }
     text
 }
@@ -167,6 +182,26 @@ fn the_exposition_parses() {
 }
 
 #[test]
+fn a_renamed_metric_keeps_its_old_name_and_labels() {
+    let families = all();
+    let aliases = deprecated::aliases(&families);
+    assert_eq!(aliases.len(), deprecated::RENAMED.len());
+    for alias in &aliases {
+        assert!(families.iter().all(|it| it.name != alias.name));
+    }
+    let text = super::text(aliases).unwrap();
+    for expected in [
+        "# HELP rangekv_home_batches Deprecated",
+        "\nrangekv_home_batches_total 0\n",
+        "\nrangekv_door_connections{door=\"redis\"} 0\n",
+        "\nrangekv_requests_refused_total{reason=\"overlay\"} 0\n",
+        "\nrangekv_requests_refused_total{reason=\"epoch\"} 0\n",
+    ] {
+        assert!(text.contains(expected), "{expected} in {text}");
+    }
+}
+
+#[test]
 fn reference_of_metrics() {
     rangekv_testing::golden_page("docs/reference/metrics.md", &markdown(&all()));
 }
@@ -180,7 +215,7 @@ fn example() -> Vec<Family> {
     )
     .with_labels(
         [
-            ("door", "redis".into()),
+            ("frontend", "redis".into()),
             ("command", "say \"hi\"\\\n".into()),
         ],
         Value::Whole(3),
@@ -218,7 +253,7 @@ fn the_text_of_families() {
     let text = super::text(example()).unwrap();
     let expected = r#"# HELP rangekv_example_requests Requests.
 # TYPE rangekv_example_requests counter
-rangekv_example_requests_total{door="redis",command="say \"hi\"\\\n"} 3
+rangekv_example_requests_total{frontend="redis",command="say \"hi\"\\\n"} 3
 # HELP rangekv_example_seconds Time.
 # TYPE rangekv_example_seconds histogram
 # UNIT rangekv_example_seconds seconds
@@ -247,6 +282,6 @@ fn the_same_as_json() {
     assert_eq!(latency["samples"][0]["count"], 6);
     assert_eq!(latency["samples"][0]["at_most"][1][1], 5);
     let requests = &json["rangekv_example_requests_total"]["samples"][0];
-    assert_eq!(requests["labels"]["door"], "redis");
+    assert_eq!(requests["labels"]["frontend"], "redis");
     assert_eq!(requests["value"], 3);
 }

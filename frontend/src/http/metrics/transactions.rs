@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The metrics made from the doors' counters.
 pub(super) fn of(metrics: &Metrics) -> Vec<Family> {
-    let mut ended = counter("rangekv_door_transactions_total",
+    let mut ended = counter("rangekv_gateway_transactions_total",
         "Transactions of this node's clients that locked keys in several ranges, by outcome. refused: a condition did not hold, \
          outside a batch; unknown: a range did not answer in time.",
     );
-    let mut repeated = counter("rangekv_door_transaction_repeats_total",
+    let mut repeated = counter("rangekv_gateway_transaction_repeats_total",
         "Tries at transactions across ranges that ended without an outcome, by reason. conflict: another one held \
          a key; disturbed: a range had another leader or other bounds, or did not answer; changed: what was read was \
          not of one moment.",
@@ -41,47 +41,47 @@ pub(super) fn of(metrics: &Metrics) -> Vec<Family> {
 fn of_batches(metrics: &Metrics) -> [Family; 9] {
     [
         (
-            "rangekv_door_groups_total",
+            "rangekv_gateway_groups_total",
             "Groups of pipelines and transactions that this node has sent to their ranges together (group commit).",
             &metrics.groups,
         ),
         (
-            "rangekv_door_group_members_total",
+            "rangekv_gateway_group_members_total",
             "Pipelines and transactions in these groups.",
             &metrics.group_members,
         ),
         (
-            "rangekv_door_snapshot_reads_total",
+            "rangekv_gateway_snapshot_reads_total",
             "Reads of several ranges that needed no message for each range.",
             &metrics.snapshot_reads,
         ),
         (
-            "rangekv_door_transactions_forwarded_total",
+            "rangekv_gateway_transactions_forwarded_total",
             "Transactions of this node's clients that were sent to the sequencer, because others wanted their keys too.",
             &metrics.forwarded,
         ),
         (
-            "rangekv_door_transactions_returned_total",
+            "rangekv_gateway_transactions_returned_total",
             "Forwarded transactions that the sequencer gave back without an effect, so that this node ran them.",
             &metrics.returned,
         ),
         (
-            "rangekv_door_transactions_fenced_total",
+            "rangekv_gateway_transactions_fenced_total",
             "Forwarded transactions whose sequencer was lost, so that this node checked their idempotency records.",
             &metrics.fenced,
         ),
         (
-            "rangekv_door_trials_total",
+            "rangekv_gateway_speculative_runs_total",
             "Round trips in which this node tried the commands of a batch or a script. One for each means that all predictions were correct.",
             &metrics.speculative_runs,
         ),
         (
-            "rangekv_home_batches_total",
+            "rangekv_sequencer_batches_total",
             "Batches that this node has begun as the sequencer.",
             &metrics.batches,
         ),
         (
-            "rangekv_home_members_total",
+            "rangekv_sequencer_members_total",
             "Transactions in the batches that this node has begun as the sequencer.",
             &metrics.members,
         ),
@@ -95,12 +95,12 @@ fn of_batches(metrics: &Metrics) -> [Family; 9] {
 pub(super) fn of_ambiguous_results(metrics: &ambiguous_result::Metrics) -> Vec<Family> {
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let asked = Family::counter(
-        "rangekv_door_outcomes_asked_total",
+        "rangekv_gateway_outcomes_asked_total",
         "Writes of this node's clients whose leader was lost before it answered, so that the door began to ask what \
          became of them.",
         count(&metrics.asked),
     );
-    let mut found = counter("rangekv_door_outcomes_found_total",
+    let mut found = counter("rangekv_gateway_outcomes_found_total",
         "What doors found out about such writes. done: the write had taken effect, and the client got its reply; \
          absent: it had not, and was sent again; unknown: the client got an error, because nobody knew in time.",
     );

@@ -78,8 +78,8 @@ fn scenario(size: usize) {
         done("dropped tables");
     });
     for node in &cluster.nodes {
-        let requests = "rangekv_door_request_seconds";
-        assert!(metric(node.http, requests, Some(("door", "dynamodb"))) > 0);
+        let requests = "rangekv_frontend_request_seconds";
+        assert!(metric(node.http, requests, Some(("frontend", "dynamodb"))) > 0);
     }
 }
 

@@ -17,7 +17,7 @@ use rangekv_router::cache::SharedCache;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::Transactions;
 use rangekv_router_redis::resp::{Limits, Parser};
-use rangekv_router_redis::session::{Config, Door, HangUp, Node, Session};
+use rangekv_router_redis::session::{Config, RedisFrontend, HangUp, Node, Session};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -185,11 +185,11 @@ fn main() {
     let (config, nobody) = (Config::default(), Arc::new(Nobody));
     let transactions =
         Transactions::new(StoreId(1), 1, cache.clone(), config.policy, nobody.clone());
-    let door = Arc::new(Door::new(config, cache, Arc::new(transactions), nobody));
+    let frontend = Arc::new(RedisFrontend::new(config, cache, Arc::new(transactions), nobody));
     let (from, to) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
-    let client = door.clients.open(from, to, Arc::new(Nobody), 0, 100);
+    let client = frontend.clients.open(from, to, Arc::new(Nobody), 0, 100);
     let client = client.expect("room for one");
-    let mut session = Session::new(door, client, Arc::new(Nobody), 1);
+    let mut session = Session::new(frontend, client, Arc::new(Nobody), 1);
 
     let value = "x".repeat(128);
     let words = |n: u64| {

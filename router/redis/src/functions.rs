@@ -1,6 +1,6 @@
 //! This node's copy of the functions that `FCALL` runs.
 //!
-//! The libraries stand in a record of their own (`model/redis/src/functions.rs`). The door puts the library's text into
+//! The libraries stand in a record of their own (`model/redis/src/functions.rs`). The frontend puts the library's text into
 //! the command, as it does with the script of an `EVALSHA`.
 //!
 //! A copy older than [`FRESH_MS`] is read again before it is used, and so is one that lacks the function asked for. When a
@@ -22,7 +22,7 @@ pub struct Functions(RwLock<Known>);
 
 #[derive(Default)]
 struct Known {
-    /// When the read began that brought them, by the door's clock. `None` if they were forgotten.
+    /// When the read began that brought them, by the frontend's clock. `None` if they were forgotten.
     as_of_ms: Option<u64>,
     /// How often they were forgotten.
     changes: u64,

@@ -1,4 +1,4 @@
-//! The Redis door: from a client's bytes to calls of the router, and back.
+//! The Redis frontend: from a client's bytes to calls of the router, and back.
 //!
 //! In reading order: [`resp`] and [`reply`] parse the wire format, [`session`] is one connection, and [`server`] its
 //! socket. [`cross_range`] is what a transaction across ranges does for Redis commands. [`pubsub`], [`users`], [`scripts`],

@@ -1,4 +1,4 @@
-//! Counters of a door: requests by name, errors by kind, latencies of answers, bytes.
+//! Counters of a frontend: requests by name, errors by kind, latencies of answers, bytes.
 //!
 //! All counters only grow. They are read while they grow, so two of them may differ by the latest
 //! requests. The number of counters is bounded: names and kinds come from tables, and anything else
@@ -41,14 +41,14 @@ pub const RESP_ERRORS: &[&str] = &[
 /// About as many as the threads that serve connections at the same time.
 pub(crate) const STRIPES: usize = 16;
 
-/// The counters of one door.
-pub struct DoorMetrics {
+/// The counters of one frontend.
+pub struct FrontendMetrics {
     names: Vec<&'static str>,
     kinds: &'static [&'static str],
     stripes: Vec<Stripe>,
 }
 
-/// Counters that some of a door's connections share. Aligned, so that two stripes never share a
+/// Counters that some of a frontend's connections share. Aligned, so that two stripes never share a
 /// cache line.
 #[repr(align(128))]
 pub struct Stripe {
@@ -82,9 +82,9 @@ pub struct Outcomes {
     pub failed: u64,
 }
 
-/// The counters of a door at one moment.
+/// The counters of a frontend at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DoorMetricsSnapshot {
+pub struct FrontendMetricsSnapshot {
     /// Requests by name: the names that were requested, and [`OTHER`].
     pub requests: Vec<(&'static str, u64)>,
     /// Outcomes of these requests, in the same order.
@@ -101,7 +101,7 @@ pub struct DoorMetricsSnapshot {
     pub bytes_out: u64,
 }
 
-impl DoorMetrics {
+impl FrontendMetrics {
     /// All counters are 0. `names` and `kinds` are the requests and errors that are counted
     /// separately.
     pub fn new(names: Vec<&'static str>, kinds: &'static [&'static str]) -> Self {
@@ -119,7 +119,7 @@ impl DoorMetrics {
             bytes_in: AtomicU64::new(0),
             bytes_out: AtomicU64::new(0),
         };
-        DoorMetrics {
+        FrontendMetrics {
             stripes: (0..STRIPES).map(|_| stripe()).collect(),
             names,
             kinds,
@@ -187,7 +187,7 @@ impl DoorMetrics {
     }
 
     /// The sums over all stripes.
-    pub fn snapshot(&self) -> DoorMetricsSnapshot {
+    pub fn snapshot(&self) -> FrontendMetricsSnapshot {
         let sum = |counter: &dyn Fn(&Stripe) -> &AtomicU64| -> u64 {
             self.stripes
                 .iter()
@@ -206,7 +206,7 @@ impl DoorMetrics {
             .filter(|(_, (name, count))| *count > 0 || *name == OTHER)
             .map(|(i, request)| (request, outcomes(i)))
             .unzip();
-        DoorMetricsSnapshot {
+        FrontendMetricsSnapshot {
             requests,
             outcomes,
             errors: self.errors(),
@@ -274,7 +274,7 @@ mod tests {
 
     #[test]
     fn stripes_add_up_and_unknown_names_are_other() {
-        let metrics = DoorMetrics::new(vec!["get", "set"], RESP_ERRORS);
+        let metrics = FrontendMetrics::new(vec!["get", "set"], RESP_ERRORS);
         metrics.stripe(1).requests(0, 3);
         metrics.stripe(2).requests(0, 1);
         metrics.stripe(2).requests(usize::MAX, 1);
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_bound_belongs_to_its_bucket() {
-        let metrics = DoorMetrics::new(vec!["get"], &[]);
+        let metrics = FrontendMetrics::new(vec!["get"], &[]);
         for micros in [0, 10, 11, 20, 10_000_000, 10_000_001] {
             metrics.stripe(0).answered(0, micros, 1);
             metrics.stripe(1).answered(usize::MAX, micros, 1);

@@ -1,4 +1,4 @@
-//! The Redis door's shell: sockets and the clock around [`Session`](crate::session::Session)s.
+//! The Redis frontend's shell: sockets and the clock around [`Session`](crate::session::Session)s.
 //!
 //! Connections are distributed over a few threads, each with its own epoll (`thread`). A thread
 //! gives a turn to every connection that has something to do. Only then does it send the requests
@@ -17,7 +17,7 @@ mod inbox;
 mod thread;
 mod unauthenticated;
 
-use crate::session::{Door, SAMPLE_EVERY_MS};
+use crate::session::{RedisFrontend, SAMPLE_EVERY_MS};
 use connection::Connection;
 use inbox::{Inbox, Mail, Mailbox};
 use rangekv_net::audit::Outcome;
@@ -33,12 +33,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 
-/// Name of the door's threads. They survive a panic in a connection's turn.
+/// Name of the frontend's threads. They survive a panic in a connection's turn.
 pub const THREADS: &str = "redis";
 /// How long connections may take after shutdown to answer what they have read.
 const DRAIN: Duration = Duration::from_secs(3);
 
-/// What one thread of the door works with.
+/// What one thread of the frontend works with.
 pub struct Workplace {
     /// Access to stores. Responses should arrive through `ports`.
     pub stores: Arc<dyn Stores>,
@@ -62,7 +62,7 @@ impl Workplace {
 /// Returns an error only if the listener itself is broken, or if the threads can't be started.
 pub async fn run(
     gate: impl Into<Gate>,
-    door: Arc<Door>,
+    frontend: Arc<RedisFrontend>,
     epoch: Instant,
     places: Vec<Workplace>,
     shutdown: impl Future<Output = ()>,
@@ -76,7 +76,7 @@ pub async fn run(
         let (stream, visitor) = tokio::select! {
             () = &mut shutdown => break,
             _ = samples.tick() => {
-                door.sample(epoch.elapsed().as_millis() as u64);
+                frontend.sample(epoch.elapsed().as_millis() as u64);
                 continue;
             }
             arrival = gate.next() => arrival,
@@ -86,12 +86,12 @@ pub async fn run(
         };
         let stream = stream.into_socket()?;
         let mailbox = threads.mailbox();
-        if let Some(connection) = Connection::open(stream, &door, &mailbox, epoch) {
+        if let Some(connection) = Connection::open(stream, &frontend, &mailbox, epoch) {
             mailbox.inbox.send(Mail::Open(Box::new(connection)));
         }
     }
     drop(gate);
-    for client in door.clients.all() {
+    for client in frontend.clients.all() {
         client.finish();
     }
     threads.inboxes.iter().for_each(|inbox| {
@@ -99,7 +99,7 @@ pub async fn run(
     });
     if tokio::time::timeout(DRAIN, threads.ended()).await.is_err() {
         tracing::warn!(
-            connections = door.clients.count(),
+            connections = frontend.clients.count(),
             "Redis connections cut off at shutdown"
         );
         threads.cut_off();
@@ -126,7 +126,7 @@ pub fn admit(mut stream: Stream, visitor: &Visitor) -> Option<Stream> {
     None
 }
 
-/// The threads of a door. Dropping it ends them and all their connections.
+/// The threads of a frontend. Dropping it ends them and all their connections.
 struct Threads {
     inboxes: Vec<Arc<Inbox>>,
     /// One per thread. Its sender is dropped when the thread ends.
@@ -137,7 +137,7 @@ struct Threads {
 
 impl Threads {
     fn start(places: Vec<Workplace>, epoch: Instant) -> io::Result<Self> {
-        assert!(!places.is_empty(), "a door without threads");
+        assert!(!places.is_empty(), "a frontend without threads");
         let mut threads = Threads {
             inboxes: Vec::new(),
             running: Vec::new(),

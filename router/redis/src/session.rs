@@ -23,7 +23,7 @@ mod acl;
 mod browser;
 pub(crate) mod commands;
 mod deletions;
-mod door;
+mod frontend;
 mod drive;
 mod ending;
 mod expected;
@@ -48,7 +48,7 @@ pub use commands::migrate::Migration;
 pub use commands::sentinel::SentinelView;
 pub use commands::slots::{node_id, ClusterView, StoreView};
 pub use commands::slowlog::SlowEntry;
-pub use door::{ClusterMode, Config, Door, Node};
+pub use frontend::{ClusterMode, Config, RedisFrontend, Node};
 pub use rates::SAMPLE_EVERY_MS;
 pub use usage::{Origin, Usage};
 
@@ -75,7 +75,7 @@ use rangekv_proto::ReplySink;
 use rangekv_router::dispatch::Dispatcher;
 use rangekv_router::stores::Stores;
 use rangekv_router::trace::Sampler;
-pub use replies::door_error;
+pub use replies::router_error;
 use replies::Output;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ use tally::Tally;
 
 /// See the module documentation.
 pub struct Session {
-    door: Arc<Door>,
+    frontend: Arc<RedisFrontend>,
     client: Arc<Client>,
     /// Receives the responses of stores and nodes.
     sink: Arc<dyn ReplySink>,
@@ -137,25 +137,25 @@ pub(crate) struct LastWrite {
 impl Session {
     /// The session of a new connection. Responses of stores go to `sink`, and come back through
     /// [`on_response`](Self::on_response). `seed` decides what `RANDOMKEY` finds.
-    pub fn new(door: Arc<Door>, client: Arc<Client>, sink: Arc<dyn ReplySink>, seed: u64) -> Self {
-        let mut calls = Dispatcher::new(door.cache.clone(), sink.clone(), door.config.policy);
-        calls.name_writes(door.transactions.names.clone());
-        let sampler = match &door.tracer {
+    pub fn new(frontend: Arc<RedisFrontend>, client: Arc<Client>, sink: Arc<dyn ReplySink>, seed: u64) -> Self {
+        let mut calls = Dispatcher::new(frontend.cache.clone(), sink.clone(), frontend.config.policy);
+        calls.name_writes(frontend.transactions.names.clone());
+        let sampler = match &frontend.tracer {
             Some(tracer) => Sampler::new(tracer.share(), tracer.seed()),
             None => Sampler::off(),
         };
         let mut session = Session {
             input: Input::default(),
-            pipeline: Pipeline::new(door.config.deadline_ms),
+            pipeline: Pipeline::new(frontend.config.deadline_ms),
             calls,
             output: Output::new(),
             ending: Ending::new(),
             state: ClientState::default(),
-            login: Login::new(&door, client.id),
+            login: Login::new(&frontend, client.id),
             throttle: None,
             transaction: Transaction::default(),
-            pubsub: Subscriptions::new(door.pubsub.clone(), client.id),
-            tracking: Tracking::new(door.pubsub.clone(), client.id),
+            pubsub: Subscriptions::new(frontend.pubsub.clone(), client.id),
+            tracking: Tracking::new(frontend.pubsub.clone(), client.id),
             invalidations: Invalidations::default(),
             last_write: None,
             expects_batch: false,
@@ -168,7 +168,7 @@ impl Session {
                 deleting: VecDeque::new(),
                 lap_us: None,
             },
-            door,
+            frontend,
             client,
             sink,
         };
@@ -179,7 +179,7 @@ impl Session {
     /// Whether another command may be passed to [`execute`](Self::execute). If not, the driver
     /// stops reading until replies have gone out.
     pub fn accepts_more(&self) -> bool {
-        let config = &self.door.config;
+        let config = &self.frontend.config;
         self.pipeline.len() < config.window_commands
             && self.pipeline.expected_bytes() < config.window_bytes
             && self.output.buffer.len() < config.replies_bytes
@@ -235,7 +235,7 @@ impl Session {
         let context = self.context();
         self.state.skip_one = false;
         self.spend_caching(found);
-        self.telemetry.tally.command(found, &self.door.metrics);
+        self.telemetry.tally.command(found, &self.frontend.metrics);
         let mark = self.telemetry.sampler.mark();
         if mark.is_some() {
             self.begin_trace(mark, found);
@@ -269,14 +269,14 @@ impl Session {
         if let Some(reply) = self.refusal_by_state(spec, args) {
             return self.answer_instead(context, reply);
         }
-        if self.door.pubsub.peer_subscriptions.is_monitored() && spec.action != Action::Multi(Multi::Exec) {
+        if self.frontend.pubsub.peer_subscriptions.is_monitored() && spec.action != Action::Multi(Multi::Exec) {
             self.show(spec, args, context.db, stores);
         }
         self.audit(spec, args, None);
         self.expect_deletion(spec, args, context.db.number, None);
         if spec.group == spec::Group::Scripting {
             self.attach_rights(args);
-            scripting::resolve(&self.door.pubsub, args);
+            scripting::resolve(&self.frontend.pubsub, args);
             if spec.plan == Plan::UnknownScript {
                 // A known hash has been replaced by its script, and the command's name with it.
                 spec = spec::lookup(&args[0]).unwrap_or(spec);
@@ -288,7 +288,7 @@ impl Session {
         if let Action::Multi(action) = spec.action {
             let taken = self.transaction_command(action, spec, args, context);
             let is_executed = action == Multi::Exec && !matches!(taken, Taken::Reply(_));
-            if is_executed && self.door.pubsub.peer_subscriptions.is_monitored() {
+            if is_executed && self.frontend.pubsub.peer_subscriptions.is_monitored() {
                 self.show_transaction(args, context.db, stores);
             }
             match taken {
@@ -345,7 +345,7 @@ impl Session {
     /// The error for a command that `maxmemory` refuses.
     #[inline]
     fn out_of_memory(&self, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
-        let full = (!spec.is_readonly()).then(|| self.door.node.full_databases())?;
+        let full = (!spec.is_readonly()).then(|| self.frontend.node.full_databases())?;
         rangekv_model_redis::cache::refusal(full, self.state.db, spec, args)
     }
 
@@ -363,7 +363,7 @@ impl Session {
             spec,
             args: std::mem::take(args),
             context,
-            deadline_ms: now_ms + self.door.config.deadline_ms,
+            deadline_ms: now_ms + self.frontend.config.deadline_ms,
             state: None,
         }
     }
@@ -432,7 +432,7 @@ impl Session {
         self.follow_layout();
         self.resume(now_ms, stores);
         self.expire_lookup(now_ms, stores);
-        let commands = self.telemetry.tally.flush(&self.door.metrics);
+        let commands = self.telemetry.tally.flush(&self.frontend.metrics);
         let has_received = std::mem::take(&mut self.input.has_received);
         if commands > 0 || has_received || self.input.uploads.is_some() {
             self.client.update(&self.state, self.holdings(), now_ms);
@@ -493,9 +493,9 @@ impl Session {
         let mut end_us = tally.turn_us();
         if tally.has_fresh() {
             end_us = now_us();
-            tally.end_turn(end_us, &self.door.metrics);
+            tally.end_turn(end_us, &self.frontend.metrics);
         }
-        tally.count_databases(end_us, &self.door.databases);
+        tally.count_databases(end_us, &self.frontend.databases);
     }
 
     /// What `CLIENT LIST` shows of the connection.

@@ -31,7 +31,7 @@ impl Load {
     }
 }
 
-/// The loads of all tenants of one door.
+/// The loads of all tenants of one frontend.
 #[derive(Default)]
 pub struct TenantLoads {
     stripes: [Stripe; STRIPES],

@@ -16,7 +16,7 @@ fn text(reply: &Bytes) -> String {
 #[test]
 fn clients_are_described_and_chosen() {
     let mut world = World::new(21, 3, Faults::default());
-    let mut other = common::session(&world.door, 2);
+    let mut other = common::session(&world.frontend, 2);
     std::mem::swap(&mut world.session, &mut other);
     for line in ["SUBSCRIBE a b", "PSUBSCRIBE x*", "SSUBSCRIBE s"] {
         world.send(line);
@@ -44,9 +44,9 @@ fn clients_are_described_and_chosen() {
     for line in ["WATCH k l", "MULTI", "SET k 1"] {
         world.ask(line);
     }
-    let mine = world.door.clients.all()[0].clone();
+    let mine = world.frontend.clients.all()[0].clone();
     assert_eq!(mine.id, 1);
-    let mut third = common::session(&world.door, 3);
+    let mut third = common::session(&world.frontend, 3);
     std::mem::swap(&mut world.session, &mut third);
     let line = world.ask("CLIENT LIST ID 1");
     assert!(
@@ -101,7 +101,7 @@ fn clients_are_described_and_chosen() {
 #[test]
 fn clients_are_chosen_by_the_filters_of_valkey() {
     let mut world = World::new(21, 3, Faults::default());
-    let mut other = common::session(&world.door, 2);
+    let mut other = common::session(&world.frontend, 2);
     std::mem::swap(&mut world.session, &mut other);
     for line in [
         "CLIENT SETNAME worker",
@@ -120,7 +120,7 @@ fn clients_are_chosen_by_the_filters_of_valkey() {
         "{info}"
     );
     std::mem::swap(&mut world.session, &mut other);
-    let address = world.door.clients.all()[1].address.clone();
+    let address = world.frontend.clients.all()[1].address.clone();
     let (ip, _) = address.rsplit_once(':').unwrap();
     for (options, expected) in [
         ("ID 1 2 9 NOT-ID 1", "2"),
@@ -210,7 +210,7 @@ fn a_pause_holds_commands_and_nothing_else() {
         world.step();
     }
     assert!(world.replies().is_empty());
-    let mut other = common::session(&world.door, 2);
+    let mut other = common::session(&world.frontend, 2);
     std::mem::swap(&mut world.session, &mut other);
     assert_eq!(world.ask("PING"), "+PONG\r\n");
     assert_eq!(world.ask("CLIENT UNPAUSE"), "+OK\r\n");
@@ -282,7 +282,7 @@ fn a_pause_of_writes_holds_all_that_may_write() {
 fn a_client_that_a_pause_holds_is_blocked() {
     let mut world = World::new(24, 3, Faults::default());
     let mut other = World::new(25, 3, Faults::default());
-    other.session = common::session(&world.door, 2);
+    other.session = common::session(&world.frontend, 2);
     world.ask("CLIENT PAUSE 500 WRITE");
     world.send("SET k 1");
     world.step();
@@ -297,15 +297,15 @@ fn a_client_that_a_pause_holds_is_blocked() {
 #[test]
 fn ids_name_their_store_fit_into_53_bits_and_do_not_repeat_after_a_restart() {
     let ids = |store: u64, unix_us: u64| {
-        let door = crate::common::door(
+        let frontend = crate::common::frontend(
             Config::default(),
             Arc::default(),
             Arc::new(common::TestNode),
         );
-        door.clients.begin_ids(StoreId(store), unix_us);
-        let open = |_| common::Closed::default().open(&door, 0).id;
+        frontend.clients.begin_ids(StoreId(store), unix_us);
+        let open = |_| common::Closed::default().open(&frontend, 0).id;
         let ids: Vec<u64> = (0..100).map(open).collect();
-        assert!(ids.is_sorted() && door.clients.accepted() == 100);
+        assert!(ids.is_sorted() && frontend.clients.accepted() == 100);
         ids
     };
     let mut all = std::collections::BTreeSet::new();
@@ -349,7 +349,7 @@ fn replies_are_omitted_when_the_client_says_so() {
 #[test]
 fn clients_are_killed_by_their_age() {
     let mut world = World::new(14, 3, Faults::default());
-    let _other = common::session(&world.door, 2);
+    let _other = common::session(&world.frontend, 2);
     let age_s = world.now / 1000 + 10;
     let kill = format!("CLIENT KILL MAXAGE {age_s}");
     assert_eq!(world.ask(&kill), ":0\r\n");
@@ -360,13 +360,13 @@ fn clients_are_killed_by_their_age() {
 #[test]
 fn info_has_what_monitoring_tools_read() {
     let mut world = World::new(13, 3, Faults::default());
-    world.door.sample(1_000);
+    world.frontend.sample(1_000);
     world.session.begin_turn(5_000);
     for command in ["SET k v", "GET k", "GET k", "GET", "LPUSH k v"] {
         world.ask(command);
     }
     world.session.end_turn(|| 5_900);
-    world.door.sample(3_000);
+    world.frontend.sample(3_000);
     let info = world.ask("INFO everything");
     for line in [
         "blocked_clients:0",
@@ -422,9 +422,9 @@ impl Node for Patient {
 fn a_client_in_a_wait_is_blocked() {
     let world = World::new(14, 3, Faults::default());
     let node = Arc::new(Patient::default());
-    let door = crate::common::door(Config::default(), Default::default(), node.clone());
-    let door = Arc::new(door);
-    let (mut waiting, mut other) = (common::session(&door, 1), common::session(&door, 2));
+    let frontend = crate::common::frontend(Config::default(), Default::default(), node.clone());
+    let frontend = Arc::new(frontend);
+    let (mut waiting, mut other) = (common::session(&frontend, 1), common::session(&frontend, 2));
     let words = |line: &str| line.split(' ').map(|w| Bytes::from(w.to_owned())).collect();
     let mut blocked = || {
         other.execute(&mut words("INFO clients"), 0, &*world.fake);
@@ -448,13 +448,13 @@ fn a_client_in_a_wait_is_blocked() {
 #[test]
 fn client_unblock_ends_a_wait() {
     let node = Arc::new(Patient::default());
-    let door = Arc::new(crate::common::door(
+    let frontend = Arc::new(crate::common::frontend(
         Config::default(),
         Arc::default(),
         node.clone(),
     ));
     let [mut waiting, mut other] = [1, 2].map(|seed| World {
-        session: common::session(&door, seed),
+        session: common::session(&frontend, seed),
         ..World::new(seed, 3, Faults::default())
     });
     for (how, expected) in [("ERROR", "-UNBLOCKED "), ("TIMEOUT", ":2")] {
@@ -485,11 +485,11 @@ fn a_wait_is_slow_neither_for_its_command_nor_for_those_behind_it() {
             let node = Arc::new(Patient::default());
             let cache = Arc::default();
             let fake = Fake::new(15, 3, Faults::default(), Arc::clone(&cache));
-            let door = Arc::new(common::door(Config::default(), cache, node.clone()));
+            let frontend = Arc::new(common::frontend(Config::default(), cache, node.clone()));
             let mut world = World {
-                session: common::session(&door, 1),
+                session: common::session(&frontend, 1),
                 fake,
-                door,
+                frontend,
                 now: 0,
             };
             world.send(waits);
@@ -518,20 +518,20 @@ fn a_wait_is_slow_neither_for_its_command_nor_for_those_behind_it() {
 fn usage_is_that_of_the_last_minute_also_of_closed_connections() {
     let mut world = World::new(13, 3, Faults::default());
     let commands = |world: &World| {
-        let all = world.door.clients.usage().into_iter();
+        let all = world.frontend.clients.usage().into_iter();
         Vec::from_iter(all.map(|(origin, usage)| (origin.name, usage.commands)))
     };
     for command in ["CLIENT SETNAME shop", "SET k v", "GET k"] {
         world.ask(command);
     }
-    world.door.sample(10_000);
+    world.frontend.sample(10_000);
     assert_eq!(commands(&world), [("shop".into(), 3)]);
     world.ask("GET k");
-    world.door.clients.close(1);
-    (2..=6).for_each(|period| world.door.sample(period * 10_000));
+    world.frontend.clients.close(1);
+    (2..=6).for_each(|period| world.frontend.sample(period * 10_000));
     assert_eq!(commands(&world), [("shop".into(), 4)]);
-    world.door.sample(70_000);
+    world.frontend.sample(70_000);
     assert_eq!(commands(&world), [("shop".into(), 1)]);
-    world.door.sample(80_000);
+    world.frontend.sample(80_000);
     assert_eq!(commands(&world), []);
 }

@@ -79,7 +79,7 @@ struct Node {
 impl Node {
     fn pair() -> [Node; 2] {
         let worlds = [1, 2].map(|seed| World::new(seed, 3, Faults::default()));
-        let hubs = [0, 1].map(|n: usize| worlds[n].door.pubsub.clone());
+        let hubs = [0, 1].map(|n: usize| worlds[n].frontend.pubsub.clone());
         let mut number = 0;
         worlds.map(|world| {
             let (hub, other) = (hubs[number].clone(), hubs[1 - number].clone());
@@ -117,7 +117,7 @@ impl Node {
 
     /// This node's worker carries out a command.
     fn write(&self, line: &str) {
-        let subscriptions = self.world.door.pubsub.peer_subscriptions.subscriptions();
+        let subscriptions = self.world.frontend.pubsub.peer_subscriptions.subscriptions();
         let subscriptions = subscriptions.load(Ordering::Relaxed);
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
         let context = Context {
@@ -173,7 +173,7 @@ fn a_subscriber_hears_of_changes_through_every_node() {
     assert_eq!(b.received(), "");
     let set = "CONFIG SET notify-keyspace-events ";
     assert_eq!(a.ask(&format!("{set}K$")), "+OK ");
-    common::node::replicate(&b.world.door);
+    common::node::replicate(&b.world.frontend);
     let message = "*4 $8 pmessage $10 __key*__:* $16 __keyspace@0__:k $3 set ";
     for node in [&a, &b] {
         node.write("SET k 1");
@@ -186,7 +186,7 @@ fn a_subscriber_hears_of_changes_through_every_node() {
     let shown = a.ask("CONFIG GET notify*");
     assert_eq!(shown, "*2 $22 notify-keyspace-events $2 $K ");
     assert_eq!(a.ask(&format!("{set}AE")), "+OK ");
-    common::node::replicate(&b.world.door);
+    common::node::replicate(&b.world.frontend);
     b.write("SET k 1");
     assert!(b.received().contains("$18 __keyevent@0__:set $1 k "));
 }
@@ -212,7 +212,7 @@ fn keys_beyond_the_bound_of_the_tracking_table_are_invalidated() {
             invalidated,
             "{command}"
         );
-        let metrics = a.world.door.pubsub.caches.metrics();
+        let metrics = a.world.frontend.pubsub.caches.metrics();
         assert_eq!(metrics.keys, left, "{command}");
     }
 }
@@ -240,7 +240,7 @@ fn a_client_hears_once_of_each_key_that_it_has_read() {
     assert_eq!(b.received(), ">2 $10 invalidate *1 $1 l ");
     assert!(b.ask("INFO clients").contains("tracking_clients:1 "));
     b.ask("GET k");
-    b.world.door.pubsub.answer(&Ask::Flushed);
+    b.world.frontend.pubsub.answer(&Ask::Flushed);
     assert_eq!(b.received(), ">2 $10 invalidate _ ");
     b.ask("GET k");
     b.ask("CLIENT TRACKING OFF");
@@ -286,7 +286,7 @@ fn a_change_is_told_after_the_replies_to_reads_under_way() {
     rangekv_proto::varint::put(&mut unit, key.len() as u64);
     unit.extend_from_slice(&key);
     unit.push(0);
-    b.world.door.pubsub.answer(&Ask::Written(unit.into()));
+    b.world.frontend.pubsub.answer(&Ask::Written(unit.into()));
     assert_eq!(b.received(), "");
     b.world.settle();
     assert_eq!(b.received(), "_ >2 $10 invalidate *1 $1 k ");
@@ -325,9 +325,9 @@ fn monitors_see_the_commands_of_all_nodes() {
     assert_eq!(b.ask("MONITOR"), "+OK ");
     b.greet();
     // The sessions of a test know no other nodes, so these are the node's own commands.
-    let mut other = common::session(&b.world.door, 9);
+    let mut other = common::session(&b.world.frontend, 9);
     std::mem::swap(&mut b.world.session, &mut other);
-    b.world.door.pubsub.peer_subscriptions.introduce(StoreId(1), 1);
+    b.world.frontend.pubsub.peer_subscriptions.introduce(StoreId(1), 1);
     b.greet();
     b.ask("SET k \"");
     b.ask("AUTH secret");

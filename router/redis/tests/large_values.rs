@@ -59,7 +59,7 @@ impl Client {
         self.typed.extend(packets);
     }
 
-    /// Sends up to so many packets, as far as the door takes them, and lets `ms` pass.
+    /// Sends up to so many packets, as far as the frontend takes them, and lets `ms` pass.
     fn run(&mut self, mut packets: usize, ms: u64) {
         for _ in 0..ms {
             let World {
@@ -360,7 +360,7 @@ fn a_pipeline_of_large_strings_may_be_written_before_it_is_read() {
         let World {
             session, fake, now, ..
         } = &mut client.world;
-        assert!(*now < 60_000, "the door waits until the client reads");
+        assert!(*now < 60_000, "the frontend waits until the client reads");
         let (parser, buffer) = (&mut client.parser, &mut client.buffer);
         if session.take_in(parser, buffer, &mut args, *now, &**fake) {
             buffer.extend_from_slice(&client.typed.pop_front().unwrap_or_default());
@@ -466,8 +466,8 @@ fn a_client_is_not_idle_while_a_long_command_arrives() {
             client.run(1, 900);
         }
         let world = &mut client.world;
-        world.door.sample(world.now);
-        let other = common::session(&world.door, 2);
+        world.frontend.sample(world.now);
+        let other = common::session(&world.frontend, 2);
         let _sender = std::mem::replace(&mut world.session, other);
         let list = world.ask("CLIENT LIST");
         assert_eq!(list.matches(" idle=0 ").count(), 2, "{name}: {list}");

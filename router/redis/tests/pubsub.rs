@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// The door has two threads.
+/// The frontend has two threads.
 fn places(stores: &Arc<dyn Stores>) -> Vec<Workplace> {
     (0..2)
         .map(|_| Workplace::new(stores.clone()).unwrap())
@@ -86,8 +86,8 @@ struct Node {
 async fn start(config: Config, silent: bool) -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let door = crate::common::door(config, Arc::new(SharedCache::new()), Arc::new(TestNode));
-    let hub = door.pubsub.clone();
+    let frontend = crate::common::frontend(config, Arc::new(SharedCache::new()), Arc::new(TestNode));
+    let hub = frontend.pubsub.clone();
     let other = Arc::new(Other {
         hub: Mutex::default(),
         silent,
@@ -95,7 +95,7 @@ async fn start(config: Config, silent: bool) -> Node {
     let stores: Arc<dyn Stores> = other.clone();
     let run = rangekv_router_redis::server::run(
         listener,
-        Arc::new(door),
+        Arc::new(frontend),
         Instant::now(),
         places(&stores),
         std::future::pending(),

@@ -102,10 +102,10 @@ impl Nodes {
         };
         let worlds = [1, 2].map(|seed| World::with_config(seed, 3, Faults::default(), config));
         let ways = [0, 1].map(|n: usize| {
-            worlds[n].door.clients.begin_ids(STORES[n], 1 << 50);
+            worlds[n].frontend.clients.begin_ids(STORES[n], 1 << 50);
             Ways {
                 ranges: worlds[n].fake.clone(),
-                other: (STORES[1 - n], worlds[1 - n].door.pubsub.clone()),
+                other: (STORES[1 - n], worlds[1 - n].frontend.pubsub.clone()),
                 is_cut: AtomicBool::new(false),
             }
         });
@@ -119,12 +119,12 @@ impl Nodes {
 
     /// Opens a connection, sends these commands, and drops what it receives.
     fn open(&mut self, node: usize, lines: &[&str]) -> usize {
-        let (door, closed) = (&self.worlds[node].door, Closed::default());
-        let (client, inbox) = (closed.open(door, self.now), Arc::<Inbox>::default());
+        let (frontend, closed) = (&self.worlds[node].frontend, Closed::default());
+        let (client, inbox) = (closed.open(frontend, self.now), Arc::<Inbox>::default());
         self.connections.push(Connection {
             node,
             id: client.id,
-            session: Session::new(door.clone(), client, inbox.clone(), 1),
+            session: Session::new(frontend.clone(), client, inbox.clone(), 1),
             inbox,
             closed,
             typed: VecDeque::new(),
@@ -138,7 +138,7 @@ impl Nodes {
     /// Ends the connection that was opened last.
     fn close_last(&mut self) {
         let connection = self.connections.pop().expect("a connection");
-        let clients = &self.worlds[connection.node].door.clients;
+        let clients = &self.worlds[connection.node].frontend.clients;
         clients.close(connection.id);
     }
 
@@ -205,7 +205,7 @@ impl Nodes {
             units.extend_from_slice(&key);
             varint::put(&mut units, author);
         }
-        let hub = &self.worlds[0].door.pubsub;
+        let hub = &self.worlds[0].frontend.pubsub;
         hub.answer(&Ask::Written(units.into()));
         self.turn();
     }
@@ -417,7 +417,7 @@ fn kill_and_unblock_reach_a_client_of_another_node() {
     nodes.run(1_000);
     assert!(nodes.received(admin).starts_with("-UNKNOWN "));
     nodes.ways[0].is_cut.store(false, Ordering::Relaxed);
-    nodes.worlds[1].door.sample(nodes.now);
+    nodes.worlds[1].frontend.sample(nodes.now);
     assert_eq!(nodes.ask(admin, &[&format!("{kill} MAXAGE 60")]), ":0 ");
     assert!(!is_closed(&nodes, far));
     assert_eq!(nodes.ask(admin, &[&format!("{kill} MAXAGE 1")]), ":1 ");

@@ -1,4 +1,4 @@
-//! The door's shell with real sockets, over a store that answers from another thread.
+//! The frontend's shell with real sockets, over a store that answers from another thread.
 
 use crate::common;
 
@@ -11,7 +11,7 @@ use rangekv_proto::*;
 use rangekv_router::cache::SharedCache;
 use rangekv_router::stores::Stores;
 use rangekv_router_redis::server::Workplace;
-use rangekv_router_redis::session::{Config, Door, Node};
+use rangekv_router_redis::session::{Config, RedisFrontend, Node};
 use rangekv_router_redis::users::{PasswordHash, Records, Users};
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-/// The door has two threads.
+/// The frontend has two threads.
 fn places(stores: &Arc<dyn Stores>) -> Vec<Workplace> {
     (0..2)
         .map(|_| Workplace::new(stores.clone()).unwrap())
@@ -104,7 +104,7 @@ impl Stores for OneRange {
 
 struct Server {
     address: SocketAddr,
-    door: Arc<Door>,
+    frontend: Arc<RedisFrontend>,
     stop: oneshot::Sender<()>,
     task: tokio::task::JoinHandle<std::io::Result<()>>,
 }
@@ -121,9 +121,9 @@ async fn start_over(stores: Arc<dyn Stores>, node: Arc<dyn Node>, config: Config
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let cache = Arc::new(SharedCache::new());
-    let door = Arc::new(crate::common::door(config, cache, node));
+    let frontend = Arc::new(crate::common::frontend(config, cache, node));
     let (stop, stopped) = oneshot::channel();
-    let served = door.clone();
+    let served = frontend.clone();
     let task = tokio::spawn(async move {
         let stopped = async {
             stopped.await.ok();
@@ -134,7 +134,7 @@ async fn start_over(stores: Arc<dyn Stores>, node: Arc<dyn Node>, config: Config
     });
     Server {
         address,
-        door,
+        frontend,
         stop,
         task,
     }
@@ -211,7 +211,7 @@ async fn a_client_may_write_a_long_pipeline_before_it_reads() {
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     let (request, expected) = long_pipeline(48);
     let written = tokio::time::timeout(Duration::from_secs(60), stream.write_all(&request)).await;
-    written.expect("the door goes on reading").unwrap();
+    written.expect("the frontend goes on reading").unwrap();
     let mut replies = vec![0; expected.len()];
     stream.read_exact(&mut replies).await.unwrap();
     assert!(replies == expected);
@@ -229,7 +229,7 @@ async fn a_client_that_never_reads_is_cut_off() {
     let (request, _) = long_pipeline(48);
     let written = tokio::time::timeout(Duration::from_secs(60), stream.write_all(&request)).await;
     written.expect("the end in time").unwrap_err();
-    let clients = &server.door.clients;
+    let clients = &server.frontend.clients;
     assert_eq!((clients.were_cut_off(), clients.count()), (1, 0));
 }
 
@@ -257,7 +257,7 @@ async fn of_clients_that_hold_too_much_together_the_largest_are_closed() {
             large.write_all(&request).await
         }));
     }
-    let clients = &server.door.clients;
+    let clients = &server.frontend.clients;
     let evicted = async {
         while clients.were_evicted() == 0 {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -549,12 +549,12 @@ async fn with_password(config: Config) -> Server {
     let server = start(config).await;
     let password = Some(PasswordHash::of(b"secret"));
     server
-        .door
+        .frontend
         .set_users(Users::new(&Records::new(), password, true));
     server
 }
 
-/// Waits until the door closes or resets the connection.
+/// Waits until the frontend closes or resets the connection.
 async fn ends(stream: &mut TcpStream) {
     let mut rest = Vec::new();
     let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut rest)).await;
@@ -615,7 +615,7 @@ async fn unauthenticated_get_little_time() {
     exchange(&mut user, b"PING\r\n", b"+PONG\r\n").await;
     let password = Some(PasswordHash::of(b"secret"));
     server
-        .door
+        .frontend
         .set_users(Users::new(&Records::new(), password, true));
     for request in ["", "*2\r\n$4\r\nAUTH\r\n$6\r\nsec"] {
         let mut stream = TcpStream::connect(server.address).await.unwrap();

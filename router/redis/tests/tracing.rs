@@ -34,11 +34,11 @@ impl Tracer for Told {
 fn traced(faults: Faults) -> (World, Arc<Told>) {
     let mut world = World::new(1, 3, faults);
     let told = Arc::<Told>::default();
-    let cache = world.door.cache.clone();
-    let mut door = crate::common::door(Default::default(), cache, Arc::new(TestNode));
-    door.tracer = Some(told.clone());
-    world.door = Arc::new(door);
-    world.session = session(&world.door, 1);
+    let cache = world.frontend.cache.clone();
+    let mut frontend = crate::common::frontend(Default::default(), cache, Arc::new(TestNode));
+    frontend.tracer = Some(told.clone());
+    world.frontend = Arc::new(frontend);
+    world.session = session(&world.frontend, 1);
     (world, told)
 }
 

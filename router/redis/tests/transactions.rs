@@ -106,7 +106,7 @@ fn what_is_wrong_before_exec_discards_all() {
 }
 
 #[test]
-fn the_door_answers_in_its_places() {
+fn the_frontend_answers_in_its_places() {
     let mut world = world();
     for command in [
         "MULTI",
@@ -285,7 +285,7 @@ fn an_unknown_outcome_is_told() {
     assert!(world.ask("EXEC").starts_with("-EXECABORT"));
 }
 
-/// The door asks what became of a write whose answer is lost, and sends it again only if it is not there.
+/// The gateway asks what became of a write whose answer is lost, and sends it again only if it is not there.
 #[test]
 fn a_lost_answer_is_found_out() {
     let lossy = Faults {
@@ -297,7 +297,7 @@ fn a_lost_answer_is_found_out() {
         assert_eq!(world.ask("INCR n"), format!(":{n}\r\n"));
         assert_eq!(world.ask("RPUSH list x"), format!(":{n}\r\n"));
     }
-    let found = &world.door.transactions.names.metrics;
+    let found = &world.frontend.transactions.names.metrics;
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     assert!(count(&found.done) > 20 && count(&found.absent) > 20);
     assert_eq!(
@@ -310,7 +310,7 @@ fn a_lost_answer_is_found_out() {
 #[test]
 fn a_transaction_publishes_if_it_is_executed() {
     let mut world = world();
-    let mut other = common::session(&world.door, 2);
+    let mut other = common::session(&world.frontend, 2);
     let mut heard = |world: &mut World, lines: &[&str]| {
         std::mem::swap(&mut world.session, &mut other);
         for line in lines {

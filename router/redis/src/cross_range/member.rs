@@ -216,7 +216,7 @@ impl Member for Commands {
         let command = ask.command.slice_ref(codec::split_author(&ask.command).1);
         let command = decode_command(&command).ok()?;
         let name = command.args.first()?;
-        // The door reads the replies to its other internal commands as records, and trusts them.
+        // The gateway reads the replies to its other internal commands as records, and trusts them.
         if Internal::parse(name).is_some_and(|it| it != Internal::Exec) {
             return None;
         }

@@ -8,7 +8,7 @@
 //! units are unchanged since. If so, all values stood together at the moment between the two rounds. If others keep
 //! writing, the third try locks what it reads. So does every try that visits all keys, since others could create more of them.
 //!
-//! [`member`] has what the commands need to be part of a batch, at their own door or at a sequencer.
+//! [`member`] has what the commands need to be part of a batch, at their own gateway or at a sequencer.
 
 mod ends;
 pub mod execution;
@@ -24,7 +24,7 @@ pub use watch::Watch;
 
 use crate::reply as parse;
 use crate::session::commands::scripting::Inquiry;
-use crate::session::Door;
+use crate::session::RedisFrontend;
 use bytes::Bytes;
 use execution::{Execution, Round};
 use rangekv_model::eval::SEED_STEP;
@@ -47,7 +47,7 @@ use std::sync::Arc;
 /// See the module's documentation.
 pub struct Commands {
     /// Answers what scripts ask about this node. A sequencer has none.
-    door: Option<Arc<Door>>,
+    frontend: Option<Arc<RedisFrontend>>,
     protocol: Protocol,
     /// Record keys with the stamps of their `WATCH`.
     watched: Vec<(Bytes, Bytes)>,
@@ -170,7 +170,7 @@ struct Group {
 impl Commands {
     /// A command that a client has sent alone.
     pub fn one(
-        door: Arc<Door>,
+        frontend: Arc<RedisFrontend>,
         protocol: Protocol,
         db: Database,
         spec: &'static Spec,
@@ -179,7 +179,7 @@ impl Commands {
     ) -> Self {
         let one = One::new(protocol, db, Some(spec), args, origin);
         Commands::new(
-            Some(door),
+            Some(frontend),
             protocol,
             Vec::new(),
             vec![one],
@@ -191,7 +191,7 @@ impl Commands {
     /// The transaction in [`exec::arguments`]; `None` if they are malformed. The reply has a null in place of each command
     /// that the session answers.
     pub fn exec(
-        door: Arc<Door>,
+        frontend: Arc<RedisFrontend>,
         protocol: Protocol,
         args: &[Bytes],
         origin: Origin,
@@ -217,7 +217,7 @@ impl Commands {
         let commands = exec::commands(args)?.into_iter().map(one).collect();
         let author = origin.author;
         Some(Commands::new(
-            Some(door),
+            Some(frontend),
             protocol,
             watched,
             commands,
@@ -228,7 +228,7 @@ impl Commands {
 
     /// Pipelined commands, which take effect in their order. The reply is an array of theirs.
     pub fn pipeline(
-        door: Arc<Door>,
+        frontend: Arc<RedisFrontend>,
         commands: Vec<Pipelined>,
         scripts: Scripts,
         origin: Origin,
@@ -244,9 +244,9 @@ impl Commands {
             )
         };
         let (commands, sent_as) = ((0..).zip(commands).map(one), SentAs::Pipeline(scripts));
-        let (door, protocol) = (Some(door), Protocol::Resp2);
+        let (frontend, protocol) = (Some(frontend), Protocol::Resp2);
         Commands::new(
-            door,
+            frontend,
             protocol,
             Vec::new(),
             commands.collect(),
@@ -256,7 +256,7 @@ impl Commands {
     }
 
     fn new(
-        door: Option<Arc<Door>>,
+        frontend: Option<Arc<RedisFrontend>>,
         protocol: Protocol,
         watched: Vec<(Bytes, Bytes)>,
         commands: Vec<One>,
@@ -264,7 +264,7 @@ impl Commands {
         author: u64,
     ) -> Self {
         Commands {
-            door,
+            frontend,
             protocol,
             watched,
             reads: match sent_as {
@@ -442,8 +442,8 @@ impl Commands {
                 Next::Offload
             }
             Round::Inquire(protocol, db, args) => {
-                let door = self.door.as_ref().filter(|_| !self.is_member);
-                let inquiry = Inquiry::new(door.ok_or(Next::GiveWay)?, db, &args, protocol);
+                let frontend = self.frontend.as_ref().filter(|_| !self.is_member);
+                let inquiry = Inquiry::new(frontend.ok_or(Next::GiveWay)?, db, &args, protocol);
                 Next::Inquire(self.inquiry.insert(inquiry).question())
             }
             Round::Last(pieces) if self.is_optimistic && pieces.iter().any(Ask::writes) => {

@@ -45,7 +45,7 @@ use std::sync::Arc;
 /// Clients send their passwords to the address in this channel's messages. So no client's message is delivered there.
 pub(crate) const SWITCH_MASTER: &str = "+switch-master";
 
-/// The subscriptions of one node's connections, and what else doors ask each other for.
+/// The subscriptions of one node's connections, and what else frontends ask each other for.
 #[derive(Default)]
 pub struct Hub {
     // Read while a message is handed out, written when a connection subscribes.

@@ -1,4 +1,4 @@
-//! Requests between doors about Pub/Sub and scripts, and the messages that subscribers get.
+//! Requests between frontends about Pub/Sub and scripts, and the messages that subscribers get.
 //!
 //! ```text
 //! ask    = kind:u8 | field*        answer = kind:u8 | field* or u64*

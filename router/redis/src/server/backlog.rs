@@ -1,11 +1,11 @@
 //! Backpressure on clients that send commands and do not read the replies.
 //!
-//! A client may write a whole pipeline before it reads. So the door goes on reading while replies wait, up to
+//! A client may write a whole pipeline before it reads. So the frontend goes on reading while replies wait, up to
 //! [`Config::replies_bytes`](crate::session::Config::replies_bytes). Above that it reads nothing until some replies are
-//! sent. If the client still only writes, client and door would wait for each other for ever. So a connection is closed
+//! sent. If the client still only writes, client and frontend would wait for each other for ever. So a connection is closed
 //! when its client has taken no bytes for [`Config::replies_ms`](crate::session::Config::replies_ms).
 
-/// Since when a client and the door have been waiting for each other, in milliseconds.
+/// Since when a client and the frontend have been waiting for each other, in milliseconds.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     since_ms: Option<u64>,

@@ -7,7 +7,7 @@ use super::backlog::Backlog;
 use super::inbox::Mailbox;
 use super::unauthenticated::{Unauthenticated, OWN_BYTES};
 use crate::resp::Parser;
-use crate::session::{Client, Door, HangUp, Session};
+use crate::session::{Client, RedisFrontend, HangUp, Session};
 use bytes::{Buf, Bytes, BytesMut};
 use rangekv_model::memory::is_safe;
 use rangekv_net::poll::ports::Next;
@@ -44,7 +44,7 @@ const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 pub(super) struct Connection {
     pub(super) id: u64,
     pub(super) stream: Socket,
-    door: Arc<Door>,
+    frontend: Arc<RedisFrontend>,
     client: Arc<Client>,
     session: Session,
     parser: Parser,
@@ -81,7 +81,7 @@ pub(super) struct Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.door.clients.close(self.client.id);
+        self.frontend.clients.close(self.client.id);
     }
 }
 
@@ -89,7 +89,7 @@ impl Connection {
     /// Opens a connection. Returns `None` if there are too many, or if the client is already gone.
     pub(super) fn open(
         stream: Socket,
-        door: &Arc<Door>,
+        frontend: &Arc<RedisFrontend>,
         mailbox: &Arc<Mailbox>,
         epoch: Instant,
     ) -> Option<Self> {
@@ -101,7 +101,7 @@ impl Connection {
             tracing::debug!(%error, %peer, "can't set options of a Redis connection");
         }
         let now_ms = epoch.elapsed().as_millis() as u64;
-        let clients_max = door.settings.clients_max();
+        let clients_max = frontend.settings.clients_max();
         let clients_max = if is_safe(0) {
             clients_max
         } else {
@@ -109,7 +109,7 @@ impl Connection {
         };
         let (peer, local) = (peer.to_string(), local.to_string());
         let hang_up: Arc<dyn HangUp> = mailbox.clone();
-        let Some(client) = door.clients.open(peer, local, hang_up, now_ms, clients_max) else {
+        let Some(client) = frontend.clients.open(peer, local, hang_up, now_ms, clients_max) else {
             if let Err(error) = (&stream).write(TOO_MANY) {
                 tracing::debug!(%error, "a refused Redis client was not told why");
             }
@@ -117,11 +117,11 @@ impl Connection {
         };
         client.socket(tcp.as_raw_fd(), mailbox.thread);
         let sink: Arc<dyn ReplySink> = mailbox.clone();
-        let seed = door.node.unix_micros() ^ client.id.rotate_left(32);
-        let session = Session::new(door.clone(), client.clone(), sink, seed);
+        let seed = frontend.node.unix_micros() ^ client.id.rotate_left(32);
+        let session = Session::new(frontend.clone(), client.clone(), sink, seed);
         let unauthenticated = session
             .is_unauthenticated()
-            .then(|| Unauthenticated::new(door, client.id, now_ms));
+            .then(|| Unauthenticated::new(frontend, client.id, now_ms));
         // Commands may have come with the handshake.
         let read = stream.is_tls();
         Some(Connection {
@@ -129,9 +129,9 @@ impl Connection {
             stream,
             session,
             unauthenticated,
-            door: door.clone(),
+            frontend: frontend.clone(),
             client,
-            parser: Parser::new(door.config.limits),
+            parser: Parser::new(frontend.config.limits),
             buffer: BytesMut::new(),
             args: Vec::new(),
             ready: Readiness {
@@ -320,7 +320,7 @@ impl Connection {
             return unauthenticated.spend(bytes, now_ms);
         } else if self.session.is_idle() {
             // The client has logged out, and its earlier commands are answered.
-            self.unauthenticated = Some(Unauthenticated::new(&self.door, self.client.id, now_ms));
+            self.unauthenticated = Some(Unauthenticated::new(&self.frontend, self.client.id, now_ms));
         }
         true
     }
@@ -348,7 +348,7 @@ impl Connection {
     fn end_if_memory_is_short(&mut self) -> Option<Next> {
         let command =
             copies::REQUEST * self.buffer.len() + overhead::ARGUMENT * self.parser.arguments();
-        let fits = self.door.node.has_memory_for(self.held_bytes + command);
+        let fits = self.frontend.node.has_memory_for(self.held_bytes + command);
         (!fits).then(|| self.end_for_memory())
     }
 
@@ -368,7 +368,7 @@ impl Connection {
             return Next::Close;
         }
         self.buffer = BytesMut::new();
-        self.parser = Parser::new(self.door.config.limits);
+        self.parser = Parser::new(self.frontend.config.limits);
         if !is_told {
             self.session.close_for_memory();
             self.closing_bytes = self.session.memory_bytes();
@@ -378,7 +378,7 @@ impl Connection {
 
     /// Counts and logs that the connection is closed for want of memory.
     pub(super) fn count_short_of_memory(&self) {
-        let clients = &self.door.clients;
+        let clients = &self.frontend.clients;
         clients.count_short_of_memory(&self.client, self.held_bytes);
     }
 
@@ -404,16 +404,16 @@ impl Connection {
     }
 
     fn backlog_ends_ms(&self) -> Option<u64> {
-        self.backlog.ends_ms(self.door.config.replies_ms)
+        self.backlog.ends_ms(self.frontend.config.replies_ms)
     }
 
     /// Counts and logs a client that takes no replies.
     fn cut_off(&self, unsent: usize) {
-        self.door.clients.cut_off();
+        self.frontend.clients.cut_off();
         tracing::warn!(
             client = %self.client.address,
             unsent_bytes = unsent,
-            limit_bytes = self.door.config.replies_bytes,
+            limit_bytes = self.frontend.config.replies_bytes,
             "a Redis client sends commands and does not read the replies (client-output-buffer-limit); its connection is cut"
         );
     }
@@ -441,7 +441,7 @@ impl Connection {
             Ok(Some(0)) => self.session.close(None),
             Ok(Some(count)) => {
                 self.buffer.extend_from_slice(&scratch[..count]);
-                self.door.metrics.stripe(self.client.id).received(count);
+                self.frontend.metrics.stripe(self.client.id).received(count);
                 self.client.count_received(count);
                 return true;
             }
@@ -458,7 +458,7 @@ impl Connection {
             match (&self.stream).write(self.session.replies()) {
                 Ok(0) => self.broke(&ErrorKind::WriteZero.into()),
                 Ok(written) => {
-                    self.door.metrics.stripe(self.client.id).sent(written);
+                    self.frontend.metrics.stripe(self.client.id).sent(written);
                     self.client.count_sent(written);
                     self.session.replies().advance(written);
                 }

@@ -1,4 +1,4 @@
-//! Mail from other threads to a thread of the door: connections, responses, requests to close.
+//! Mail from other threads to a thread of the frontend: connections, responses, requests to close.
 //!
 //! Invariant: a thread does not sleep while it has mail. Mail that is there keeps it awake, and new
 //! mail wakes it. Only [deposited](ReplySink::deposit) responses wait until the depositor calls

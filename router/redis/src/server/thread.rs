@@ -1,4 +1,4 @@
-//! A thread of the door: waits for sockets, mail and timers, and gives connections their turns.
+//! A thread of the frontend: waits for sockets, mail and timers, and gives connections their turns.
 
 use super::connection::Connection;
 use super::inbox::{Inbox, Mail};
@@ -38,7 +38,7 @@ struct Thread {
     /// [`Connection::timer_at_ms`].
     timers: BinaryHeap<Reverse<(u64, u64)>>,
     scratch: Vec<u8>,
-    /// Ends a turn whose replies the door makes itself, and has no memory for.
+    /// Ends a turn whose replies the frontend makes itself, and has no memory for.
     guard: Guard,
     stopping: bool,
 }
@@ -60,7 +60,7 @@ pub(super) fn start(
         queue: Vec::new(),
         timers: BinaryHeap::new(),
         scratch: vec![0; READ_BYTES_MAX],
-        guard: Arc::new(|usage| is_safe(copies::MADE_AT_DOOR * usage.next_bytes as usize)),
+        guard: Arc::new(|usage| is_safe(copies::MADE_AT_FRONTEND * usage.next_bytes as usize)),
         stopping: false,
     };
     std::thread::Builder::new()

@@ -1,10 +1,10 @@
 //! Pre-authentication limits: admission control for a client that has not logged in.
 //!
 //! It has [`Config::login_ms`](crate::session::Config::login_ms), and [`BYTES_MAX`] of requests and replies together.
-//! Only the first [`OWN_BYTES`] are its own; the rest comes out of [`SHARED_BYTES`] for all such clients. If the door is
+//! Only the first [`OWN_BYTES`] are its own; the rest comes out of [`SHARED_BYTES`] for all such clients. If the frontend is
 //! full, the oldest of them makes room for a new connection. So they can't keep out a client that knows a password.
 
-use crate::session::Door;
+use crate::session::RedisFrontend;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ const SHARED_BYTES: usize = 8 << 20;
 
 /// The account of a client that must log in.
 pub(super) struct Unauthenticated {
-    door: Arc<Door>,
+    frontend: Arc<RedisFrontend>,
     client: u64,
     /// When the connection is closed.
     pub until_ms: u64,
@@ -23,12 +23,12 @@ pub(super) struct Unauthenticated {
 }
 
 impl Unauthenticated {
-    pub fn new(door: &Arc<Door>, client: u64, now_ms: u64) -> Self {
-        door.clients.set_unauthenticated(client, true);
+    pub fn new(frontend: &Arc<RedisFrontend>, client: u64, now_ms: u64) -> Self {
+        frontend.clients.set_unauthenticated(client, true);
         Unauthenticated {
-            door: door.clone(),
+            frontend: frontend.clone(),
             client,
-            until_ms: now_ms + door.config.login_ms,
+            until_ms: now_ms + frontend.config.login_ms,
             used_bytes: 0,
         }
     }
@@ -39,7 +39,7 @@ impl Unauthenticated {
         self.used_bytes += bytes;
         let more = self.borrowed() - before;
         let all = self
-            .door
+            .frontend
             .unauthenticated_bytes
             .fetch_add(more, Ordering::Relaxed)
             + more;
@@ -53,9 +53,9 @@ impl Unauthenticated {
 
 impl Drop for Unauthenticated {
     fn drop(&mut self) {
-        self.door
+        self.frontend
             .unauthenticated_bytes
             .fetch_sub(self.borrowed(), Ordering::Relaxed);
-        self.door.clients.set_unauthenticated(self.client, false);
+        self.frontend.clients.set_unauthenticated(self.client, false);
     }
 }

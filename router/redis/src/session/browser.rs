@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Least time between two log lines about such requests, in milliseconds: pages can try often.
 const LOG_EVERY_MS: u64 = 60_000;
 
-/// When the log last reported a web page's request, in milliseconds of the door's clock; 0 = never.
+/// When the log last reported a web page's request, in milliseconds of the frontend's clock; 0 = never.
 #[derive(Default)]
 pub(super) struct Logged(AtomicU64);
 
@@ -37,7 +37,7 @@ pub(super) fn is_http(word: &[u8]) -> bool {
 impl Session {
     /// Ends the connection at once, because of an HTTP request.
     pub(super) fn cut_http(&mut self, now_ms: u64) {
-        if self.door.http_logged.is_due(now_ms) {
+        if self.frontend.http_logged.is_due(now_ms) {
             tracing::warn!(
                 client = %self.client.address,
                 "possible security attack: HTTP on the Redis port. A web page may try to have commands executed by way \

@@ -1,6 +1,6 @@
 //! Tells the [node](super::Node::note_deletion) what a connection has flushed or deleted, and when that command was read.
 
-use super::{Door, Session};
+use super::{RedisFrontend, Session};
 use crate::reply as parse;
 use bytes::Bytes;
 use rangekv_model_redis::answer::Verdict;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// A command that deletes. It is reported when it is dropped, so also if the connection ends before the reply.
 pub(super) struct Deleting {
-    door: Arc<Door>,
+    frontend: Arc<RedisFrontend>,
     user: Bytes,
     /// Its number in the pipeline, and its place in an `EXEC`.
     at: (u64, Option<usize>),
@@ -24,7 +24,7 @@ pub(super) struct Deleting {
 impl Drop for Deleting {
     fn drop(&mut self) {
         if self.count > 0 {
-            let node = &self.door.node;
+            let node = &self.frontend.node;
             node.note_deletion(self.what, &self.user, self.count, self.began_us);
         }
     }
@@ -42,7 +42,7 @@ impl Session {
     ) {
         let Some(kind) = spec.deletes() else { return };
         self.telemetry.deleting.push_back(Deleting {
-            door: self.door.clone(),
+            frontend: self.frontend.clone(),
             user: self.login.user.name.clone(),
             at: (self.pipeline.next_number(), place),
             what: (kind, db),
@@ -76,6 +76,6 @@ impl Session {
         let oldest = self.pipeline.get(self.pipeline.first());
         let began_us = oldest.map_or(self.telemetry.tally.turn_us(), |it| it.began_us);
         let user = &self.login.user.name;
-        self.door.node.note_deletion(what, user, count, began_us);
+        self.frontend.node.note_deletion(what, user, count, began_us);
     }
 }

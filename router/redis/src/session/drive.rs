@@ -5,7 +5,7 @@ use super::jobs::blocking::Blocked;
 use super::jobs::download::Download;
 use super::jobs::{Job, JobContext, JobInput, Step};
 use super::pipeline::{Pending, Stage};
-use super::{door_error, invalidations, token, Client, Session};
+use super::{router_error, invalidations, token, Client, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::blocking::may_block;
@@ -13,7 +13,7 @@ use rangekv_model_redis::reply;
 use rangekv_model_redis::table::spec::{Flags, Group};
 use rangekv_proto::{RequestError, Response};
 use rangekv_router::dispatch::Outcome;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn;
 use std::sync::Arc;
@@ -131,7 +131,7 @@ impl Session {
         let mut cx = JobContext {
             command,
             is_first,
-            door: &self.door,
+            frontend: &self.frontend,
             client: &self.client,
             sink: &self.sink,
             calls: &mut self.calls,
@@ -203,12 +203,12 @@ impl Session {
         &mut self,
         first: u64,
         count: usize,
-        answer: Result<Answer, DoorError>,
+        answer: Result<Answer, RouterError>,
         now_ms: u64,
     ) {
         let replies = answer.and_then(|answer| {
             let replies = crate::reply::array(&self.reply_in(answer));
-            let unreadable = || DoorError::ReplyLost("it can't be read".into());
+            let unreadable = || RouterError::ReplyLost("it can't be read".into());
             replies
                 .filter(|it| it.len() == count)
                 .ok_or_else(unreadable)
@@ -221,7 +221,7 @@ impl Session {
     }
 
     /// Answers the commands from `first` on, which have run together.
-    fn set_replies(&mut self, first: u64, replies: Vec<Result<Bytes, DoorError>>, now_ms: u64) {
+    fn set_replies(&mut self, first: u64, replies: Vec<Result<Bytes, RouterError>>, now_ms: u64) {
         for (number, reply) in (first..).zip(replies) {
             let reads = || {
                 self.pipeline
@@ -232,9 +232,9 @@ impl Session {
                 Ok(reply) => reply,
                 // It can't be tried again: the commands behind it may have taken effect.
                 Err(_) if reads() => {
-                    door_error(&DoorError::Unavailable("the reply is lost".into()))
+                    router_error(&RouterError::Unavailable("the reply is lost".into()))
                 }
-                Err(error) => door_error(&error),
+                Err(error) => router_error(&error),
             };
             self.set_reply(number, reply, now_ms);
         }

@@ -164,7 +164,7 @@ impl Session {
             id,
             store,
             token,
-            until_ms: now_ms + self.door.config.others_ms,
+            until_ms: now_ms + self.frontend.config.others_ms,
             args: std::mem::take(args),
         });
         let (client, changes) = (id, Vec::new());
@@ -193,7 +193,7 @@ impl Session {
 
     /// The connection with this id, as a target. The error is the reply.
     pub(super) fn find_target(&self, id: u64) -> Result<Target, Bytes> {
-        if let Some(client) = self.door.clients.get(id) {
+        if let Some(client) = self.frontend.clients.get(id) {
             return Ok(Target::Here(Arc::downgrade(&client)));
         }
         let found = self.invalidations.found.get(&id).ok_or_else(no_target)?;
@@ -315,7 +315,7 @@ impl Session {
         }
         let token = next_token(&mut self.invalidations.questions);
         remote.token = Some(token);
-        remote.due_ms = Some(now_ms + self.door.config.deadline_ms);
+        remote.due_ms = Some(now_ms + self.frontend.config.deadline_ms);
         let ask = Ask::Redirect { client, changes }.encode();
         stores.call(store, PeerCall::PubSub(ask), &self.sink, token);
     }
@@ -351,7 +351,7 @@ impl Session {
             None => {
                 remote.unsent.take();
                 remote.unsent.push(None);
-                remote.due_ms = Some(now_ms + self.door.config.others_ms);
+                remote.due_ms = Some(now_ms + self.frontend.config.others_ms);
                 if !self.client.has_lost_redirect() {
                     self.show_broken_redirect();
                 }
@@ -377,7 +377,7 @@ impl Session {
 
     /// Through the outbox, whose limits then hold.
     fn leave_message(&self, message: Bytes) {
-        let (hub, limit) = (&self.door.pubsub, self.door.config.messages_limit);
+        let (hub, limit) = (&self.frontend.pubsub, self.frontend.config.messages_limit);
         self.client.outbox(hub, limit).push(&message);
     }
 }

@@ -1,6 +1,6 @@
 //! Follows the number of databases, which the setting `databases` raises.
 
-use super::{Door, Session};
+use super::{RedisFrontend, Session};
 use crate::users::Records;
 use rangekv_model_redis::layout::keys::Layout;
 use rangekv_proto::settings::last_database;
@@ -16,7 +16,7 @@ impl Default for KnownLayout {
     }
 }
 
-impl Door {
+impl RedisFrontend {
     /// Takes the number of databases from the cluster metadata.
     pub fn follow_databases(&self, records: &Records) {
         let last = last_database(records);
@@ -25,9 +25,9 @@ impl Door {
 }
 
 impl Session {
-    /// Takes in the door's number of databases.
+    /// Takes in the frontend's number of databases.
     #[inline]
     pub(super) fn follow_layout(&mut self) {
-        self.state.db.layout = Layout::up_to(self.door.known_layout.0.load(Ordering::Acquire));
+        self.state.db.layout = Layout::up_to(self.frontend.known_layout.0.load(Ordering::Acquire));
     }
 }

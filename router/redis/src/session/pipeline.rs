@@ -27,14 +27,14 @@ use super::jobs::download::Streamed;
 use super::jobs::one_range::OneRange;
 use super::jobs::wait_queue::Ticket;
 use super::jobs::Job;
-use super::replies::door_error;
+use super::replies::router_error;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::table::spec::{self, Spec};
 use rangekv_proto::Route;
 use rangekv_router::dispatch::Dispatcher;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use std::collections::VecDeque;
 
 /// Bytes that an entry counts for, besides its arguments and its reply.
@@ -560,7 +560,7 @@ impl Pipeline {
         let expired: Vec<u64> = self.waiting.iter().copied().filter(is_over).collect();
         for number in expired {
             let why = "an earlier request of this connection is still waiting";
-            let error = door_error(&DoorError::Unavailable(why.into()));
+            let error = router_error(&RouterError::Unavailable(why.into()));
             self.set_stage(number, Stage::Done(error), now_ms);
         }
     }

@@ -1,6 +1,6 @@
-//! Commands and bytes per second of a door, for `INFO`.
+//! Commands and bytes per second of a frontend, for `INFO`.
 //!
-//! The rates need no counters of their own: the door's driver samples the door's counters
+//! The rates need no counters of their own: the frontend's driver samples the frontend's counters
 //! [twice a second](SAMPLE_EVERY_MS), and a rate is their growth over the last two seconds.
 
 use parking_lot::Mutex;

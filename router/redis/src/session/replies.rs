@@ -4,7 +4,7 @@ use super::pipeline::{Context, Stage};
 use super::Session;
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::reply;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 
 /// The buffer of replies grows to so many bytes without a look at the memory.
@@ -78,10 +78,10 @@ impl Session {
         if self.output.buffer.is_empty() {
             // Nothing is copied if the reply is the only user of its memory.
             self.output.buffer = reply.into();
-        } else if self.door.node.has_memory_for(bytes) {
+        } else if self.frontend.node.has_memory_for(bytes) {
             self.output.buffer.extend_from_slice(&reply);
         } else if !std::mem::replace(&mut self.ending.is_cut, true) {
-            self.door.clients.count_short_of_memory(&self.client, bytes);
+            self.frontend.clients.count_short_of_memory(&self.client, bytes);
         }
     }
 
@@ -89,7 +89,7 @@ impl Session {
     fn send_reply(&mut self, number: u64, context: Context, began_us: u64, reply: Bytes) {
         self.telemetry
             .tally
-            .replied(context.command, began_us, &reply, &self.door.metrics);
+            .replied(context.command, began_us, &reply, &self.frontend.metrics);
         self.telemetry.tally.replied_in(context, began_us, &reply);
         if self.calls.is_tracing() {
             self.end_trace(number, &reply);
@@ -129,15 +129,15 @@ impl Session {
 /// - `UNKNOWN …`: the write may or may not take effect, even later. Redis has no such error; its
 ///   clients must conclude the same from a broken connection. If only the reply is unknown, the text says so.
 /// - `TRYAGAIN …`: nothing was written; the range is busy.
-pub fn door_error(error: &DoorError) -> Bytes {
+pub fn router_error(error: &RouterError) -> Bytes {
     reply::error(&match error {
-        DoorError::Unavailable(why) => format!("CLUSTERDOWN The cluster is down: {why}"),
-        DoorError::OutcomeUnknown(why) => {
+        RouterError::Unavailable(why) => format!("CLUSTERDOWN The cluster is down: {why}"),
+        RouterError::OutcomeUnknown(why) => {
             format!("UNKNOWN outcome unknown: {why}; the write may or may not take effect")
         }
-        DoorError::ReplyLost(_) => format!("UNKNOWN {error}; do not repeat it"),
-        DoorError::Busy(why) => format!("TRYAGAIN The range is busy, nothing was written: {why}"),
-        DoorError::Invalid(why) => format!("ERR {why}"),
+        RouterError::ReplyLost(_) => format!("UNKNOWN {error}; do not repeat it"),
+        RouterError::Busy(why) => format!("TRYAGAIN The range is busy, nothing was written: {why}"),
+        RouterError::Invalid(why) => format!("ERR {why}"),
     })
 }
 
@@ -147,13 +147,13 @@ mod tests {
 
     #[test]
     fn an_error_says_one_thing_about_the_effect() {
-        let text = |error| String::from_utf8(door_error(&error).to_vec()).unwrap();
-        let lost = text(DoorError::ReplyLost("a leader was lost".into()));
+        let text = |error| String::from_utf8(router_error(&error).to_vec()).unwrap();
+        let lost = text(RouterError::ReplyLost("a leader was lost".into()));
         assert!(
             lost.contains("has taken effect") && !lost.contains("may not"),
             "{lost}"
         );
-        let unknown = text(DoorError::OutcomeUnknown("a leader was lost".into()));
+        let unknown = text(RouterError::OutcomeUnknown("a leader was lost".into()));
         assert!(
             unknown.contains("may not") && !unknown.contains("has taken"),
             "{unknown}"

@@ -93,7 +93,7 @@ impl Session {
             2.. => place(&self.calls, spec, &record_keys),
             _ => Placed::of(&self.calls, &first_key),
         };
-        if self.door.config.orders_pipelines && !self.keeps_order(command, &placed) {
+        if self.frontend.config.orders_pipelines && !self.keeps_order(command, &placed) {
             return Stage::Waiting;
         }
         if !spec.is_readonly() {
@@ -144,7 +144,7 @@ impl Session {
     /// Gives the connection's calls a name that no other connection of the cluster has.
     #[cold]
     fn name_request_streams(&mut self) {
-        let id = self.door.transactions.next_id();
+        let id = self.frontend.transactions.next_id();
         self.calls.keep_order(self.login.tag.request_stream_name(id));
     }
 
@@ -245,7 +245,7 @@ impl Session {
         // ones.
         let route = self.calls.lookup(&call.key);
         let has_moved = route.is_some_and(|route| call.has_moved_to(&route.range));
-        let is_ordered = self.door.config.orders_pipelines && !bugs::active(Bug::OrderLostInSplit);
+        let is_ordered = self.frontend.config.orders_pipelines && !bugs::active(Bug::OrderLostInSplit);
         if has_moved && (is_ordered || one_range::finds_keys(command)) {
             return None;
         }

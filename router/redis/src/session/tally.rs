@@ -1,4 +1,4 @@
-//! Counters of a session. They are added to the door's counters once per batch of inputs, so a pipeline of a thousand
+//! Counters of a session. They are added to the frontend's counters once per batch of inputs, so a pipeline of a thousand
 //! GETs costs one addition.
 //!
 //! A command's latency runs from the turn of the driver's loop that took it in, to the moment when its reply is in the
@@ -7,7 +7,7 @@
 
 use super::pipeline::Context;
 use super::Session;
-use crate::metrics::{DoorMetrics, RESP_ERRORS};
+use crate::metrics::{FrontendMetrics, RESP_ERRORS};
 use crate::tenant_load::TenantLoads;
 use bytes::Bytes;
 use rangekv_model_redis::table::spec::{self, Spec};
@@ -59,7 +59,7 @@ impl Tally {
     }
 
     /// Counts a command that was taken in; `None` = its name is unknown.
-    pub(super) fn command(&mut self, spec: Option<&'static Spec>, metrics: &DoorMetrics) {
+    pub(super) fn command(&mut self, spec: Option<&'static Spec>, metrics: &FrontendMetrics) {
         self.commands += 1;
         let index = position(spec);
         if self.run.0 != index {
@@ -70,7 +70,7 @@ impl Tally {
     }
 
     /// Counts a command that was refused before it began.
-    pub(super) fn rejected(&self, command: usize, metrics: &DoorMetrics) {
+    pub(super) fn rejected(&self, command: usize, metrics: &FrontendMetrics) {
         metrics.stripe(self.stripe).rejected(command);
     }
 
@@ -80,7 +80,7 @@ impl Tally {
         command: usize,
         began_us: u64,
         reply: &[u8],
-        metrics: &DoorMetrics,
+        metrics: &FrontendMetrics,
     ) {
         if reply.first() == Some(&b'-') {
             let end = reply.iter().position(|b| matches!(b, b' ' | b'\r'));
@@ -135,7 +135,7 @@ impl Tally {
     }
 
     /// Ends the turn, and counts the latencies of the commands that it has taken in and answered.
-    pub(super) fn end_turn(&mut self, now_us: u64, metrics: &DoorMetrics) {
+    pub(super) fn end_turn(&mut self, now_us: u64, metrics: &FrontendMetrics) {
         let took = now_us.saturating_sub(self.turn_us);
         let stripe = metrics.stripe(self.stripe);
         let all: u64 = self.fresh.iter().map(|(_, count)| count).sum();
@@ -145,8 +145,8 @@ impl Tally {
         }
     }
 
-    /// Adds the counts to the door's counters. Returns the number of commands.
-    pub(super) fn flush(&mut self, metrics: &DoorMetrics) -> u64 {
+    /// Adds the counts to the frontend's counters. Returns the number of commands.
+    pub(super) fn flush(&mut self, metrics: &FrontendMetrics) -> u64 {
         self.end_run(metrics);
         self.flushed = self.pipelines();
         std::mem::take(&mut self.commands)
@@ -161,7 +161,7 @@ impl Tally {
         )
     }
 
-    fn end_run(&mut self, metrics: &DoorMetrics) {
+    fn end_run(&mut self, metrics: &FrontendMetrics) {
         let count = std::mem::take(&mut self.run.1);
         if count > 0 {
             metrics.stripe(self.stripe).requests(self.run.0, count);
@@ -174,17 +174,17 @@ impl Session {
     pub(super) fn answer_instead(&mut self, context: Context, reply: Bytes) {
         let mut command = context.command;
         if reply.first() == Some(&b'-') {
-            self.telemetry.tally.rejected(command, &self.door.metrics);
+            self.telemetry.tally.rejected(command, &self.frontend.metrics);
             command = position(None);
         }
         self.push_reply(Context { command, ..context }, reply);
     }
 }
 
-/// The counters of a Redis door.
-pub(super) fn metrics() -> DoorMetrics {
+/// The counters of a Redis frontend.
+pub(super) fn metrics() -> FrontendMetrics {
     let names = spec::all().iter().map(|spec| spec.name);
-    DoorMetrics::new(names.collect(), RESP_ERRORS)
+    FrontendMetrics::new(names.collect(), RESP_ERRORS)
 }
 
 /// Index of a command's counters; `None` = its name is unknown.

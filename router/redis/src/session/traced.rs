@@ -13,7 +13,7 @@ const WORD_MAX: usize = 32;
 impl Session {
     /// Begins to trace the command that is being taken in.
     pub(super) fn begin_trace(&mut self, mark: Mark, spec: Option<&'static Spec>) {
-        let Some(tracer) = &self.door.tracer else {
+        let Some(tracer) = &self.frontend.tracer else {
             return;
         };
         self.calls.trace(Open {
@@ -29,7 +29,7 @@ impl Session {
     /// only while some command is traced.
     #[cold]
     pub(super) fn end_trace(&mut self, number: u64, reply: &[u8]) {
-        let (Some(open), Some(tracer)) = (self.calls.end_trace(number), &self.door.tracer) else {
+        let (Some(open), Some(tracer)) = (self.calls.end_trace(number), &self.frontend.tracer) else {
             return;
         };
         tracer.answered(Answered {

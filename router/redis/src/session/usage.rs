@@ -1,4 +1,4 @@
-//! What a door's clients have done in the last minute, from the counters of `CLIENT LIST`.
+//! What a frontend's clients have done in the last minute, from the counters of `CLIENT LIST`.
 //!
 //! A client here is all connections with one host, name and user. So a pool counts as one, and so does a program that connects for each
 //! request. Commands pay nothing for this: the counters are collected every ten seconds, when a connection closes, and when somebody asks.
@@ -55,7 +55,7 @@ impl Sum for Usage {
     }
 }
 
-/// The usage of all clients of a door.
+/// The usage of all clients of a frontend.
 #[derive(Default)]
 pub(super) struct Usages(Mutex<Collected>);
 

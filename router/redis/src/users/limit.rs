@@ -83,7 +83,7 @@ pub(crate) struct RateLimiter {
     pub limit: RateLimit,
     /// The sum of the waits of all connections.
     pub waited_ms: u64,
-    /// For requests and for bytes, by the door's clock.
+    /// For requests and for bytes, by the frontend's clock.
     paid_until_ns: [u64; 2],
     /// Decaying sums of commands and of their bytes.
     recent: (u64, u64),

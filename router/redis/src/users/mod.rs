@@ -1,7 +1,7 @@
 //! Redis's users, as one node knows them.
 //!
 //! Each user is a record of the cluster metadata. The process replicates the records, applies a [`Change`] to them,
-//! and gives its door a new [`Users`] after each change.
+//! and gives its frontend a new [`Users`] after each change.
 //!
 //! A node may be started with a password. The user `default` then needs this password on this node whenever the records
 //! would let `default` in without one. So such a node is never open.

@@ -37,7 +37,7 @@ impl Refusal {
     }
 }
 
-/// The log of a door.
+/// The log of a frontend.
 #[derive(Default)]
 pub(crate) struct Refusals(Mutex<Log>);
 

@@ -1,5 +1,5 @@
 //! The leaders' part in transactions across ranges, as `docs/design/transactions.md` has it, without a log: what is
-//! evaluated is durable. It panics where a door breaks a rule.
+//! evaluated is durable. It panics where a gateway breaks a rule.
 
 use super::{apply, Inner};
 use bytes::Bytes;

@@ -20,7 +20,7 @@ use rangekv_proto::*;
 use rangekv_router::cache::SharedCache;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::{is_for_lock_resolver, Transactions};
-use rangekv_router_redis::session::{Config, Door, HangUp, Lookups, Node, NodeRequest, Session};
+use rangekv_router_redis::session::{Config, RedisFrontend, HangUp, Lookups, Node, NodeRequest, Session};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -756,10 +756,10 @@ impl Stores for Fake {
     }
 }
 
-/// A door on store 1.
-pub fn door(config: Config, cache: Arc<SharedCache>, node: Arc<dyn Node>) -> Door {
+/// A frontend on store 1.
+pub fn frontend(config: Config, cache: Arc<SharedCache>, node: Arc<dyn Node>) -> RedisFrontend {
     let transactions = transactions(&cache, 1);
-    Door::new(config, cache, transactions, node)
+    RedisFrontend::new(config, cache, transactions, node)
 }
 
 /// The transactions of a process on store 1.
@@ -797,9 +797,9 @@ pub struct Closed(Arc<std::sync::atomic::AtomicBool>);
 
 impl Closed {
     /// Opens it.
-    pub fn open(&self, door: &Door, now_ms: u64) -> Arc<rangekv_router_redis::session::Client> {
+    pub fn open(&self, frontend: &RedisFrontend, now_ms: u64) -> Arc<rangekv_router_redis::session::Client> {
         let thread = Arc::new(self.clone());
-        let clients = &door.clients;
+        let clients = &frontend.clients;
         let client = clients.open("a".into(), "b".into(), thread, now_ms, 100);
         client.expect("room for a client")
     }
@@ -817,8 +817,8 @@ impl HangUp for Closed {
     fn wake(&self) {}
 }
 
-pub fn session(door: &Arc<Door>, seed: u64) -> Session {
-    let client = door
+pub fn session(frontend: &Arc<RedisFrontend>, seed: u64) -> Session {
+    let client = frontend
         .clients
         .open(
             "127.0.0.1:1".into(),
@@ -828,13 +828,13 @@ pub fn session(door: &Arc<Door>, seed: u64) -> Session {
             100,
         )
         .expect("room for a client");
-    Session::new(door.clone(), client, Arc::new(Nowhere), seed)
+    Session::new(frontend.clone(), client, Arc::new(Nowhere), seed)
 }
 
 /// A session on a fake cluster, with a clock.
 pub struct World {
     pub fake: Arc<Fake>,
-    pub door: Arc<Door>,
+    pub frontend: Arc<RedisFrontend>,
     pub session: Session,
     pub now: u64,
 }
@@ -847,17 +847,17 @@ impl World {
     pub fn with_config(seed: u64, stores: u64, faults: Faults, config: Config) -> Self {
         let cache = Arc::new(SharedCache::new());
         let fake = Fake::new(seed, stores, faults, cache.clone());
-        let door = Door::new(
+        let frontend = RedisFrontend::new(
             config,
             cache.clone(),
             transactions(&cache, seed),
             Arc::new(TestNode),
         );
-        let door = Arc::new(door);
-        let session = session(&door, seed);
+        let frontend = Arc::new(frontend);
+        let session = session(&frontend, seed);
         World {
             fake,
-            door,
+            frontend,
             session,
             now: 0,
         }
@@ -876,7 +876,7 @@ impl World {
     pub fn step(&mut self) {
         self.session.pump(self.now, &*self.fake);
         self.now += 1;
-        let lock_resolver = &self.door.transactions.lock_resolver;
+        let lock_resolver = &self.frontend.transactions.lock_resolver;
         for (token, response) in self.fake.step() {
             if is_for_lock_resolver(token) {
                 lock_resolver.on_response(token, response, self.now, &*self.fake);
@@ -885,7 +885,7 @@ impl World {
                     .on_response(token, response, self.now, &*self.fake);
             }
         }
-        node::tell_users(&self.door);
+        node::tell_users(&self.frontend);
         for (token, response) in NODE_REPLIES.take() {
             self.session
                 .on_response(token, response, self.now, &*self.fake);

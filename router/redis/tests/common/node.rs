@@ -8,27 +8,27 @@ pub struct TestNode;
 
 thread_local! {
     static LIBRARIES: RefCell<Map> = const { RefCell::new(Map::new()) };
-/// The records of users, and whether the door has yet to be told.
+/// The records of users, and whether the frontend has yet to be told.
 static USERS: RefCell<(Records, bool)> = const { RefCell::new((Records::new(), false)) };
     /// Node requests that are done. `World::step` tells the session.
     pub static NODE_REPLIES: RefCell<Vec<(u64, Response)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Gives the door the users and settings if they have changed.
-pub fn tell_users(door: &Door) {
+/// Gives the frontend the users and settings if they have changed.
+pub fn tell_users(frontend: &RedisFrontend) {
     if USERS.with_borrow_mut(|(_, are_new)| std::mem::take(are_new)) {
-        replicate(door);
+        replicate(frontend);
     }
 }
 
-/// Gives the door the users and settings.
-pub fn replicate(door: &Door) {
+/// Gives the frontend the users and settings.
+pub fn replicate(frontend: &RedisFrontend) {
     USERS.with_borrow(|(records, _)| {
         let values = Values::new(records);
-        door.pubsub.peer_subscriptions.set_classes(events(&values));
-        door.follow_databases(records);
-        door.set_settings(values);
-        door.set_users(Users::new(records, None, true));
+        frontend.pubsub.peer_subscriptions.set_classes(events(&values));
+        frontend.follow_databases(records);
+        frontend.set_settings(values);
+        frontend.set_users(Users::new(records, None, true));
     });
 }
 

@@ -9,7 +9,7 @@ use rangekv_proto::{ReplySink, Response};
 use rangekv_router::cache::SharedCache;
 use rangekv_router::txn::is_for_lock_resolver;
 use rangekv_router_redis::reply as parse;
-use rangekv_router_redis::session::{Config, Door, HangUp, Session};
+use rangekv_router_redis::session::{Config, RedisFrontend, HangUp, Session};
 use std::sync::Arc;
 
 const ACCOUNTS: usize = 10;
@@ -43,10 +43,10 @@ struct Client {
     done: u64,
 }
 
-/// Doors of one process, and its clients.
+/// The frontend of one process, and its clients.
 struct Bank {
     fake: Arc<Fake>,
-    door: Arc<Door>,
+    frontend: Arc<RedisFrontend>,
     lock_resolver: Arc<Inbox>,
     clients: Vec<Client>,
     rng: Rng,
@@ -63,7 +63,7 @@ impl Bank {
         }
         let lock_resolver = Arc::new(Inbox::default());
         let transactions = common::transactions_with(&cache, seed, lock_resolver.clone());
-        let door = Door::new(
+        let frontend = RedisFrontend::new(
             Config::default(),
             cache.clone(),
             transactions,
@@ -71,7 +71,7 @@ impl Bank {
         );
         let mut bank = Bank {
             fake,
-            door: Arc::new(door),
+            frontend: Arc::new(frontend),
             lock_resolver,
             clients: Vec::new(),
             rng: Rng::new(seed ^ 0xba9c),
@@ -88,10 +88,10 @@ impl Bank {
     fn client(&self, seed: u64) -> Client {
         let inbox = Arc::new(Inbox::default());
         let (peer, own) = ("127.0.0.1:1".into(), "127.0.0.1:2".into());
-        let client = self.door.clients.open(peer, own, inbox.clone(), 0, 1000);
+        let client = self.frontend.clients.open(peer, own, inbox.clone(), 0, 1000);
         let client = client.expect("room for a client");
         Client {
-            session: Session::new(self.door.clone(), client, inbox.clone(), seed),
+            session: Session::new(self.frontend.clone(), client, inbox.clone(), seed),
             inbox,
             began: self.now,
             reads: false,
@@ -162,7 +162,7 @@ impl Bank {
     fn step(&mut self) {
         self.now += 1;
         self.fake.deliver();
-        let transactions = self.door.transactions.as_ref();
+        let transactions = self.frontend.transactions.as_ref();
         let lock_resolver = &transactions.lock_resolver;
         let mail = std::mem::take(&mut *self.lock_resolver.0.lock());
         for (token, response) in mail {
@@ -209,7 +209,7 @@ impl Bank {
                 }
             }
         }
-        let transactions = self.door.transactions.clone();
+        let transactions = self.frontend.transactions.clone();
         for _ in 0..60_000 {
             self.step();
             let idle = self.clients.iter().all(|client| client.session.is_idle());

@@ -36,7 +36,7 @@ fn cost(world: &mut World, args: &[&str]) -> (String, u64, usize) {
     let counts = |world: &World| {
         (
             world
-                .door
+                .frontend
                 .transactions
                 .metrics
                 .speculative_runs
@@ -206,9 +206,9 @@ fn arguments(args: &[&str]) -> Vec<Bytes> {
 }
 
 fn script(world: &World, args: &[&str]) -> Box<dyn Work> {
-    let (door, spec) = (world.door.clone(), spec::lookup(b"eval").unwrap());
+    let (frontend, spec) = (world.frontend.clone(), spec::lookup(b"eval").unwrap());
     let commands = Commands::one(
-        door,
+        frontend,
         Protocol::Resp2,
         Database::new(0),
         spec,
@@ -216,14 +216,14 @@ fn script(world: &World, args: &[&str]) -> Box<dyn Work> {
         ORIGIN,
     );
     Box::new(Batch::of_one(
-        world.door.transactions.clone(),
+        world.frontend.transactions.clone(),
         Box::new(commands),
     ))
 }
 
 /// The replies of [`end_at_sequencer`].
 fn run_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<String> {
-    // The door learns all leaders.
+    // The frontend learns all leaders.
     world.ask("DBSIZE");
     let ended = end_at_sequencer(world, works).into_iter();
     let replies = ended.map(|(_, ended)| text(&ended.unwrap())).collect();
@@ -236,7 +236,7 @@ fn end_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, E
     world.ask(
         "MSET a0 0 b0 0 c0 0 d0 0 e0 0 f0 0 g0 0 h0 0 i0 0 j0 0 k0 0 l0 0 m0 0 n0 0 o0 0 p0 0",
     );
-    let shared = world.door.transactions.clone();
+    let shared = world.frontend.transactions.clone();
     shared
         .conflicts
         .note(&record_key(Database::new(0), b"a"), world.now);
@@ -291,7 +291,7 @@ fn scripts_that_conflict_take_one_log_entry_together() {
     let add = ["EVAL", ADD, "2", "a", "b", "x"];
     (0..2).for_each(|_| drop(cost(&mut world, &add)));
     let speculative_runs = world
-        .door
+        .frontend
         .transactions
         .metrics
         .speculative_runs
@@ -302,7 +302,7 @@ fn scripts_that_conflict_take_one_log_entry_together() {
         replies,
         (3..103).map(|id| format!(":{id}")).collect::<Vec<_>>()
     );
-    let metrics = &world.door.transactions.metrics;
+    let metrics = &world.frontend.transactions.metrics;
     let counts = [
         &metrics.batches,
         &metrics.members,
@@ -343,7 +343,7 @@ fn a_member_whose_watched_key_has_changed_fails_alone() {
     };
     let transaction = |watched: &[(Bytes, Bytes)]| -> Box<dyn Work> {
         let args = exec::arguments(watched, vec![incr("a"), incr("b")]);
-        Box::new(Commands::exec(world.door.clone(), Protocol::Resp2, &args, ORIGIN).unwrap())
+        Box::new(Commands::exec(world.frontend.clone(), Protocol::Resp2, &args, ORIGIN).unwrap())
     };
     let stale = [(
         record_key(Database::new(0), b"c"),
@@ -354,7 +354,7 @@ fn a_member_whose_watched_key_has_changed_fails_alone() {
         run_at_sequencer(&mut world, works),
         ["*2 :1 :1", "*-1", "*2 :2 :2"]
     );
-    assert_eq!(world.door.transactions.metrics.batches.load(Relaxed), 1);
+    assert_eq!(world.frontend.transactions.metrics.batches.load(Relaxed), 1);
 }
 
 #[test]
@@ -368,14 +368,14 @@ fn a_script_that_only_reads_logs_nothing() {
 
 /// Lets a transaction reserve a key. It says no more, so the key is held for six seconds.
 fn hold(world: &mut World, key: &str) -> TxnRun {
-    let door = world.door.clone();
+    let frontend = world.frontend.clone();
     let (args, spec) = (
         arguments(&["EVAL", "redis.call('incr', KEYS[1])", "1", key]),
         spec::lookup(b"eval").unwrap(),
     );
-    let work = Commands::one(door, Protocol::Resp2, Database::new(0), spec, args, ORIGIN);
+    let work = Commands::one(frontend, Protocol::Resp2, Database::new(0), spec, args, ORIGIN);
     let mut run = TxnRun::new(
-        world.door.transactions.clone(),
+        world.frontend.transactions.clone(),
         Box::new(work),
         world.now + 5_000,
     );
@@ -401,7 +401,7 @@ fn a_script_does_not_wait_for_a_key_that_it_has_only_predicted() {
     world.send_args(&args);
     assert!(world.settle() < 1_000);
     assert_eq!(text(&world.replies()[0]), ":1");
-    assert_eq!(world.door.transactions.metrics.conflicts.load(Relaxed), 1);
+    assert_eq!(world.frontend.transactions.metrics.conflicts.load(Relaxed), 1);
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn missing_keys_are_reported_as_in_one_range() {
     let mut world = world(1, Faults::default());
     world.send("DBSIZE");
     world.settle();
-    let routes = world.door.cache.snapshot().cache;
+    let routes = world.frontend.cache.snapshot().cache;
     let mut filled = Keyspace::default();
     for line in [
         "SET s v",
@@ -136,7 +136,7 @@ fn missing_keys_are_reported_as_in_one_range() {
 }
 
 #[test]
-fn a_get_reports_its_key_as_the_door_sends_it() {
+fn a_get_reports_its_key_as_the_frontend_sends_it() {
     let mut writer = rangekv_model_redis::get_fast_path::Writer::default();
     let mut keyspace = Keyspace::default();
     keyspace.evaluate(

@@ -36,7 +36,7 @@ fn ask(world: &mut World, commands: &[(&str, &str)]) {
 
 /// Runs until the lock resolver has nothing to do. Then nothing may be left of any transaction.
 fn rest(world: &mut World) {
-    let transactions = world.door.transactions.clone();
+    let transactions = world.frontend.transactions.clone();
     for _ in 0..20_000 {
         if transactions.lock_resolver.is_empty() {
             return world.fake.assert_no_locks();

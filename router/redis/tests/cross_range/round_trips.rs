@@ -65,7 +65,7 @@ impl Keyspace {
 
     /// The reply of a transaction, and its round trips. One that only reads must hold nothing.
     fn run(&mut self, world: &World, work: &mut dyn Work) -> (Bytes, u32) {
-        let routes = world.door.cache.snapshot().cache;
+        let routes = world.frontend.cache.snapshot().cache;
         let (mut replies, mut round_trips) = (Vec::new(), 0);
         work.begin(0);
         loop {
@@ -119,7 +119,7 @@ fn a_thousand_commands_between_ranges_share_their_round_trips() {
         many.exec(&repeated(fill, 900));
         let mut one = many.clone();
         let (args, check) = (repeated(lines, 1_000), repeated(check, 1_000));
-        let mut work = Commands::exec(world.door.clone(), Protocol::Resp2, &args, ORIGIN).unwrap();
+        let mut work = Commands::exec(world.frontend.clone(), Protocol::Resp2, &args, ORIGIN).unwrap();
         let expected = (one.exec(&args), round_trips);
         assert_eq!(many.run(&world, &mut work), expected, "{lines}");
         assert_eq!(many.exec(&check), one.exec(&check), "{lines}");
@@ -135,10 +135,10 @@ fn a_script_reads_a_hundred_keys_in_two_or_three_round_trips() {
         let mut keyspace = Keyspace::default();
         keyspace.exec(&repeated(&format!("SET k:# {}", "x".repeat(bytes)), 100));
         for round_trips in runs {
-            let (door, spec) = (world.door.clone(), spec::lookup(b"eval_ro").unwrap());
+            let (frontend, spec) = (world.frontend.clone(), spec::lookup(b"eval_ro").unwrap());
             let args = ["EVAL_RO", SUM, "0"].map(Bytes::from).to_vec();
-            let script = Commands::one(door, Protocol::Resp2, Database::new(0), spec, args, ORIGIN);
-            let mut work = Batch::of_one(world.door.transactions.clone(), Box::new(script));
+            let script = Commands::one(frontend, Protocol::Resp2, Database::new(0), spec, args, ORIGIN);
+            let mut work = Batch::of_one(world.frontend.transactions.clone(), Box::new(script));
             let sum = Bytes::from(format!(":{}\r\n", 100 * bytes));
             assert_eq!(keyspace.run(&world, &mut work), (sum, round_trips));
         }
@@ -158,7 +158,7 @@ fn a_script_whose_keys_keep_changing_locks_them_in_its_third_try() {
         write();
     }
     assert_eq!(world.replies(), [":100\r\n"]);
-    let metrics = &world.door.transactions.metrics;
+    let metrics = &world.frontend.transactions.metrics;
     let counts = [&metrics.reads_repeated, &metrics.speculative_runs];
     assert_eq!(counts.map(|it| it.load(Relaxed)), [2, 1]);
     rest(&mut world);

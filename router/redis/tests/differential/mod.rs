@@ -399,7 +399,7 @@ impl Ours {
             let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
             since_epoch.as_millis() as u64
         });
-        let other = common::session(&world.door, 2);
+        let other = common::session(&world.frontend, 2);
         let mut ours = Ours { world, other };
         for who in [0, 1] {
             ours.run(who, words(protocol));

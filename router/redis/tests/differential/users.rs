@@ -106,7 +106,7 @@ impl Both {
         let world = World::new(1, 3, Faults::default());
         world.fake.split_at(&slot_start(8000));
         Some(Both {
-            other: session(&world.door, 2),
+            other: session(&world.frontend, 2),
             world,
             redis,
             differences: Vec::new(),

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 /// Increments its declared key.
 const INCR: &str = "return redis.call('incr', KEYS[1])";
 
-/// So many ranges, whose routes the door knows.
+/// So many ranges, whose routes the frontend knows.
 fn world(ranges: u16) -> World {
     let mut world = World::new(1, 3, Faults::default());
     (1..ranges).for_each(|n| world.fake.split_at(&slot_start(16_384 / ranges * n)));
@@ -108,7 +108,7 @@ fn a_pipeline_fails_within_one_deadline_if_no_range_answers() {
     let mut world = world(16);
     world.fake.set_down(true);
     (0..500).for_each(|n| world.send(&format!("SET k{n} 1")));
-    assert!(world.settle() < 2 * world.door.config.deadline_ms);
+    assert!(world.settle() < 2 * world.frontend.config.deadline_ms);
     let replies = replies(&mut world);
     assert!(replies.len() == 500 && replies.iter().all(|it| it.starts_with("-CLUSTERDOWN")));
 }
@@ -135,7 +135,7 @@ fn a_slow_read_of_keys_that_keep_changing_gets_as_far_as_locking_them() {
     let mut world = world(16);
     assert_eq!(world.ask("MSET a 1 b 2"), "+OK\r\n");
     (0..1_000).for_each(|_| world.step());
-    let repeated = |world: &World| world.door.transactions.metrics.reads_repeated.load(Relaxed);
+    let repeated = |world: &World| world.frontend.transactions.metrics.reads_repeated.load(Relaxed);
     world.send("MGET a b");
     world.session.pump(world.now, &*world.fake);
     for (spoiled, seconds) in [(0, 20), (1, 10)] {

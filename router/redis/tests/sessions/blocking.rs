@@ -137,7 +137,7 @@ fn nothing_waits_for_a_client_that_has_gone() {
 
 /// The reply to a command about clients, on a connection of its own.
 fn ask_another(world: &World, command: &str) -> String {
-    let mut session = session(&world.door, 1);
+    let mut session = session(&world.frontend, 1);
     let mut args = command
         .split(' ')
         .map(|arg| arg.to_owned().into())

@@ -48,8 +48,8 @@ fn world() -> World {
 /// The reply to a command on another connection, of the user `default` in database 0.
 fn admin(world: &World, command: &str) -> String {
     let mut other = World::new(6, 3, Faults::default());
-    other.door = world.door.clone();
-    other.session = session(&world.door, 99);
+    other.frontend = world.frontend.clone();
+    other.session = session(&world.frontend, 99);
     other.ask(command)
 }
 
@@ -197,7 +197,7 @@ fn scripts_do_not_see_the_size_of_the_shared_heap() {
 fn a_user_of_database_0_does_not_see_connections_that_only_began_there() {
     let mut world = world();
     admin(&world, "ACL SETUSER zero on >p +@all db=0");
-    let _of_t = std::mem::replace(&mut world.session, session(&world.door, 7));
+    let _of_t = std::mem::replace(&mut world.session, session(&world.frontend, 7));
     assert_eq!(world.ask("AUTH zero p"), OK);
     let list = world.ask("CLIENT LIST");
     assert!(list.contains("user=zero"), "{list}");
@@ -227,7 +227,7 @@ fn no_chunk_of_a_large_value_reaches_another_database() {
 fn reports_show_only_the_databases_of_the_selectors_that_allow_them() {
     let mut world = world();
     admin(&world, "ACL SETUSER t (+function|load)");
-    let _other = session(&world.door, 7);
+    let _other = session(&world.frontend, 7);
     assert_eq!(world.ask("SLOWLOG LEN"), ":0\r\n");
     world.ask("SELECT 3");
     world.ask("SET mine 1");
@@ -259,7 +259,7 @@ fn events_of_other_databases_are_neither_received_nor_forged() {
         ("news", 1),
     ] {
         assert_eq!(
-            world.door.pubsub.publish(false, channel.as_bytes(), b"set"),
+            world.frontend.pubsub.publish(false, channel.as_bytes(), b"set"),
             receivers
         );
     }
@@ -267,7 +267,7 @@ fn events_of_other_databases_are_neither_received_nor_forged() {
     world.step();
     assert_eq!(
         world
-            .door
+            .frontend
             .pubsub
             .publish(false, b"__keyspace@3__:a", b"set"),
         0

@@ -46,7 +46,7 @@ const PROBES: &[&str] = &["MGET {a}s {b}s {c}s", "LRANGE {c}q 0 -1", "STRLEN {c}
 /// Another client pushes an element this often, while a command is unanswered. Only a blocked command takes so long.
 const PUSH_EVERY_MS: u64 = 400;
 
-/// A cluster of two ranges whose routes the door knows. `leader` leads both.
+/// A cluster of two ranges whose routes the frontend knows. `leader` leads both.
 fn world(seed: u64, leader: u64) -> World {
     let large_bytes_min = 100;
     let config = Config {
@@ -120,7 +120,7 @@ fn every_pair_of_jobs_keeps_its_order_across_a_split() {
         for (second, second_commands) in KINDS {
             let commands = [*first_commands, *second_commands].concat();
             let expected = one_by_one(&mut world(0, 1), &[&commands, PROBES].concat());
-            // The door's own store reads at once. The split meets the first job, or the second.
+            // The frontend's own store reads at once. The split meets the first job, or the second.
             for (leader, split_ms) in [(1, 0), (2, 0), (1, 4), (2, 3), (2, 9), (2, 20)] {
                 seed += 1;
                 let mut world = world(seed, leader);

@@ -38,7 +38,7 @@ struct Connection {
 fn limit(world: &World, setting: &str, typed: &str) {
     let mut records = Records::new();
     RateLimit::set(&mut records, "default", setting, typed).unwrap();
-    world.door.set_users(Users::new(&records, None, true));
+    world.frontend.set_users(Users::new(&records, None, true));
 }
 
 fn limited(setting: &str, typed: &str) -> World {
@@ -53,11 +53,11 @@ fn connect(world: &World, count: usize, input: &str) -> Vec<Connection> {
         let woken = Arc::new(Woken(AtomicBool::new(true)));
         let client =
             world
-                .door
+                .frontend
                 .clients
                 .open("a".into(), "b".into(), woken.clone(), world.now, 1_000);
         Connection {
-            session: Session::new(world.door.clone(), client.unwrap(), woken.clone(), 1),
+            session: Session::new(world.frontend.clone(), client.unwrap(), woken.clone(), 1),
             woken,
             parser: Parser::new(Limits::default()),
             input: input.into(),
@@ -107,7 +107,7 @@ fn a_deep_pipeline_is_spread_evenly_until_the_limit_is_lifted() {
         assert_eq!(run(&mut world, &mut all, 100), 100);
     }
     assert!(!all[0].session.accepts_more());
-    assert_eq!(world.door.users().limits()[0].2, 1_000);
+    assert_eq!(world.frontend.users().limits()[0].2, 1_000);
     limit(&world, "requests", "default");
     run(&mut world, &mut all, 1);
     assert_eq!(all[0].replies, 5_000);
@@ -193,7 +193,7 @@ fn a_throttled_connection_is_not_idle() {
     limit(&world, "bytes", "1");
     let mut all = connect(&world, 2, "PING\r\nPING\r\n".repeat(100).as_str());
     run(&mut world, &mut all, 3_000);
-    world.door.sample(world.now);
+    world.frontend.sample(world.now);
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn requests_count_for_their_database_and_leave_the_last_minute() {
     let mut world = World::new(1, 3, Faults::default());
     let mut all = connect(&world, 1, "SELECT 3\r\nPING\r\nNONSENSE\r\n");
     run(&mut world, &mut all, 1);
-    let loads = &world.door.databases;
+    let loads = &world.frontend.databases;
     let counts = loads
         .last_minute()
         .into_iter()

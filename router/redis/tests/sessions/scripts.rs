@@ -4,7 +4,7 @@ use super::common::{session, Faults, World};
 use super::text;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::slot_start;
-use rangekv_router_redis::session::{Config, Door, Session};
+use rangekv_router_redis::session::{Config, RedisFrontend, Session};
 use std::sync::Arc;
 
 fn ask(world: &mut World, args: &[&str]) -> String {
@@ -110,7 +110,7 @@ fn a_range_without_a_leader_ends_a_transaction_although_the_other_answers() {
         assert_eq!(world.ask("EXISTS a"), ":0\r\n");
         world.fake.kill_leader(1);
         world.send_args(command);
-        let config = world.door.config;
+        let config = world.frontend.config;
         let late_ms = world.now + config.deadline_ms + config.policy.at_work_ms;
         world.step();
         while !world.session.is_idle() {
@@ -161,7 +161,7 @@ fn messages_of_a_script_follow_its_effects() {
         world.settle();
         let reply = world.replies().pop().unwrap();
         assert_eq!(text(&reply), format!("*2\r\n:{}\r\n+OK\r\n", cuts * 2 + 2));
-        assert_eq!(world.door.pubsub.metrics().published, 2 * (cuts + 1));
+        assert_eq!(world.frontend.pubsub.metrics().published, 2 * (cuts + 1));
         for slot in (1_000..16_000).step_by(1_000) {
             world.fake.split_at(&slot_start(slot));
         }
@@ -270,7 +270,7 @@ fn functions_are_read_before_they_are_called() {
         let raised = ask(&mut world, &["FCALL", "Raise", "2", "a", "b", "2"]);
         let sum = round * 4 - 2;
         assert_eq!(raised, format!("*2\r\n:{sum}\r\n:{sum}\r\n"));
-        world.door.pubsub.functions.forget();
+        world.frontend.pubsub.functions.forget();
         world.send("MULTI");
         world.send_args(&["FCALL", "raise", "2", "a", "b", "2"]);
         world.send_args(&["FCALL", "none", "0"]);
@@ -288,9 +288,9 @@ fn functions_are_read_before_they_are_called() {
     assert_eq!(ask(&mut world, &["FUNCTION", "foo"]), unknown);
 }
 
-/// A connection that subscribes, on the node of this door.
-fn subscriber(door: &Arc<Door>, line: &'static str, world: &World) -> Session {
-    let mut session = session(door, 1);
+/// A connection that subscribes, on the node of this frontend.
+fn subscriber(frontend: &Arc<RedisFrontend>, line: &'static str, world: &World) -> Session {
+    let mut session = session(frontend, 1);
     let mut args = line.split(' ').map(Bytes::from).collect();
     session.execute(&mut args, world.now, &*world.fake);
     session.pump(world.now, &*world.fake);
@@ -300,7 +300,7 @@ fn subscriber(door: &Arc<Door>, line: &'static str, world: &World) -> Session {
 #[test]
 fn messages_of_scripts_and_of_commands_keep_their_order() {
     let mut world = World::new(38, 3, Faults::default());
-    let mut listener = subscriber(&world.door.clone(), "SUBSCRIBE c", &world);
+    let mut listener = subscriber(&world.frontend.clone(), "SUBSCRIBE c", &world);
     let script = "redis.call('incr', KEYS[1]) redis.call('publish', 'c', ARGV[1])";
     for _ in 0..2 {
         // All sequences of four: a script, a `PUBLISH`, or another command that the session answers.
@@ -336,9 +336,9 @@ fn messages_of_scripts_and_of_commands_keep_their_order() {
 #[test]
 fn a_script_counts_subscribers_and_reads_info() {
     let mut world = World::new(36, 3, Faults::default());
-    let door = world.door.clone();
+    let frontend = world.frontend.clone();
     let mut listeners = ["SUBSCRIBE c", "PSUBSCRIBE c*", "PSUBSCRIBE d*"]
-        .map(|line| subscriber(&door, line, &world));
+        .map(|line| subscriber(&frontend, line, &world));
     let script = "redis.call('incr', 'a') local n = redis.call('publish', 'c', 'hi') redis.call('incrby', 'b', n) \
                   return {n, redis.call('spublish', 'c', 1), redis.call('pubsub', 'numsub', 'c')[2], \
                   string.match(redis.call('info', 'replication'), 'role:(%a+)')}";

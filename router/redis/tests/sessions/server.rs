@@ -254,7 +254,7 @@ fn a_transaction_sees_its_own_settings_and_stores_the_last() {
     );
     // Another node gets what was stored.
     let mut other = self::world();
-    super::common::node::replicate(&other.door);
+    super::common::node::replicate(&other.frontend);
     assert!(other.ask("CONFIG GET timeout").ends_with("\r\n7\r\n"));
 }
 
@@ -266,10 +266,10 @@ fn idle_clients_are_disconnected_if_that_is_set() {
     assert_eq!(reply, "*2\r\n$7\r\ntimeout\r\n$2\r\n10\r\n");
     // The other connection's hang-up is noted by its thread.
     let closed = super::common::Closed::default();
-    let client = closed.open(&world.door, 5_000);
-    world.door.sample(15_000);
+    let client = closed.open(&world.frontend, 5_000);
+    world.frontend.sample(15_000);
     assert!(!closed.is_closed());
-    world.door.sample(15_001);
+    world.frontend.sample(15_001);
     assert!(closed.is_closed());
-    world.door.clients.close(client.id);
+    world.frontend.clients.close(client.id);
 }

@@ -1,4 +1,4 @@
-//! The settings that make a door more like a single Redis.
+//! The settings that make a frontend more like a single Redis.
 
 use super::common::{Faults, World};
 use super::text;
@@ -7,7 +7,7 @@ use rangekv_router::retry::Policy;
 use rangekv_router_redis::session::{ClusterMode, Config};
 
 #[test]
-fn a_door_answers_cluster_but_announces_it_only_if_asked() {
+fn a_frontend_answers_cluster_but_announces_it_only_if_asked() {
     for (cluster_mode, is_standalone, is_announced) in [
         (Config::default().cluster_mode, false, false),
         (ClusterMode::Refused, true, false),
@@ -44,7 +44,7 @@ fn overtaken(orders_pipelines: bool) -> usize {
     let overtakes = |seed: &u64| {
         let mut world = World::with_config(*seed, 3, busy, config);
         (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
-        // The door learns the bounds of both ranges.
+        // The frontend learns the bounds of both ranges.
         while !world.ask("MGET a b").starts_with('*') {}
         world.send("SET a job");
         world.send("RPUSH b a");

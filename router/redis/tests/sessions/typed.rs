@@ -240,7 +240,7 @@ fn every_row_of_the_table_is_answered() {
             let command = args.join(" ");
             let reply = World::new(12, 1, Faults::default()).ask(&command);
             for wrong in [
-                "is not answered by this door".to_owned(),
+                "is not answered by this frontend".to_owned(),
                 format!("unknown subcommand '{typed}'"),
                 format!("wrong number of arguments for '{name}'"),
             ] {

@@ -29,8 +29,8 @@ fn world() -> World {
 /// The reply to a command on another connection, of the user `default`.
 fn admin(world: &mut World, command: &str) -> String {
     let mut other = World::new(6, 3, Faults::default());
-    other.door = world.door.clone();
-    other.session = session(&world.door, world.now * 2 + 99);
+    other.frontend = world.frontend.clone();
+    other.session = session(&world.frontend, world.now * 2 + 99);
     other.ask(command)
 }
 
@@ -193,9 +193,9 @@ fn a_node_that_has_just_started_serves_no_data_by_the_users_that_it_remembers() 
     ] {
         let mut world = World::new(5, 3, Faults::default());
         world
-            .door
+            .frontend
             .set_users(Users::new(&Records::new(), None, false));
-        world.session = session(&world.door, 1);
+        world.session = session(&world.frontend, 1);
         assert_eq!(world.ask("PING"), "+PONG\r\n");
         for command in [
             "GET a",
@@ -212,7 +212,7 @@ fn a_node_that_has_just_started_serves_no_data_by_the_users_that_it_remembers() 
         (0..50).for_each(|_| world.step());
         assert!(!world.session.accepts_more());
         world
-            .door
+            .frontend
             .set_users(Users::new(&Records::new(), password, true));
         assert_eq!(replies(&mut world), [expected]);
     }

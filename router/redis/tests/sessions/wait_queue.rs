@@ -6,7 +6,7 @@ use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_router::txn::is_for_lock_resolver;
 use rangekv_router_redis::session::Session;
 
-/// A world, and further sessions on its door.
+/// A world, and further sessions on its frontend.
 struct Clients {
     world: World,
     sessions: Vec<Session>,
@@ -18,7 +18,7 @@ impl Clients {
         Clients::over(8, "a b c", command)
     }
 
-    /// The same over so many ranges. The door knows the ranges of `keys`.
+    /// The same over so many ranges. The frontend knows the ranges of `keys`.
     fn over(ranges: u16, keys: &str, command: &str) -> Self {
         let world = World::new(51, 3, Faults::default());
         (1..ranges).for_each(|n| world.fake.split_at(&slot_start(16_000 / ranges * n)));
@@ -36,7 +36,7 @@ impl Clients {
 
     fn add(&mut self, command: &str) {
         let world = &self.world;
-        let mut session = session(&world.door, 1);
+        let mut session = session(&world.frontend, 1);
         let mut args = command
             .split(' ')
             .map(|it| Bytes::from(it.to_owned()))
@@ -48,11 +48,11 @@ impl Clients {
     /// Returns the most requests that were under way at a time.
     fn run(&mut self, ms: u64) -> usize {
         let World {
-            fake, door, now, ..
+            fake, frontend, now, ..
         } = &mut self.world;
         let step = |_| {
             *now += 1;
-            let lock_resolver = &door.transactions.lock_resolver;
+            let lock_resolver = &frontend.transactions.lock_resolver;
             // Transactions have tokens of their own, so each session knows which responses are for it.
             for (token, response) in fake.step() {
                 if is_for_lock_resolver(token) {

@@ -1,4 +1,4 @@
-//! State that the door's threads share, in every order of their steps. See `store/tests/threads`.
+//! State that the frontend's threads share, in every order of their steps. See `store/tests/threads`.
 
 #![allow(dead_code, reason = "these files have more than the tests use")]
 

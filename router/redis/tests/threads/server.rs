@@ -1,4 +1,4 @@
-//! Mail to a thread of the door.
+//! Mail to a thread of the frontend.
 
 #[path = "../../src/server/inbox.rs"]
 mod inbox;

@@ -1,4 +1,4 @@
-//! The Redis door's entries in the [audit log](audit): refusals, changes of users, settings or the cluster, and exports of data.
+//! The Redis frontend's entries in the [audit log](audit): refusals, changes of users, settings or the cluster, and exports of data.
 //!
 //! Invariant: each such command gets one entry, also if its client hangs up before the reply. No entry holds a password.
 
@@ -11,7 +11,7 @@ use rangekv_model_redis::table::spec::{Flags, Group, Spec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_net::audit::{self, Entry, Outcome};
 
-const DOOR: &str = "redis";
+const FRONTEND: &str = "redis";
 
 /// A command that is to be audited. Its entry is written when it is dropped.
 pub(crate) struct Audited {
@@ -33,7 +33,7 @@ impl Drop for Audited {
             self.words.truncate(1);
         }
         audit::record(&Entry {
-            door: DOOR,
+            frontend: FRONTEND,
             who: &self.who,
             from: &self.from,
             action: self.action,
@@ -99,7 +99,7 @@ impl Session {
 
     pub(crate) fn audit_now(&self, who: &[u8], action: &str, object: &[u8], outcome: Outcome<'_>) {
         audit::record(&Entry {
-            door: DOOR,
+            frontend: FRONTEND,
             who: &String::from_utf8_lossy(who),
             from: &self.client.address,
             action,

@@ -5,7 +5,7 @@
 //! - **closed-until-confirmed**: until the node's users are confirmed, nobody logs in, and only commands that neither
 //!   touch data nor change the node are answered. Other commands wait.
 
-use crate::session::{door_error, Door, Session};
+use crate::session::{router_error, RedisFrontend, Session};
 use crate::users::{PasswordHash, User, Users, DEFAULT};
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
@@ -13,7 +13,7 @@ use rangekv_model_redis::reply;
 use rangekv_model_redis::table::spec::Spec;
 use rangekv_model_redis::table::subcommands;
 use rangekv_proto::UserTag;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const GIVEN_UP_MS: u64 = 100;
 
 /// See the module's documentation.
 pub(crate) struct Login {
-    /// The door's number of `users`.
+    /// The frontend's number of `users`.
     generation: u64,
     pub users: Arc<Users>,
     pub user: Arc<User>,
@@ -53,9 +53,9 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    pub fn new(door: &Door, client_id: u64) -> Self {
-        let generation = door.users_generation.load(Ordering::Acquire);
-        let users = door.users();
+    pub fn new(frontend: &RedisFrontend, client_id: u64) -> Self {
+        let generation = frontend.users_generation.load(Ordering::Acquire);
+        let users = frontend.users();
         let mut login = Login {
             generation,
             user: users.default_user().clone(),
@@ -72,7 +72,7 @@ impl Login {
             gave_up_ms: None,
         };
         login.set(login.user.clone(), login.users.are_open());
-        door.pubsub.confined.set(client_id, &login.user);
+        frontend.pubsub.confined.set(client_id, &login.user);
         login
     }
 
@@ -85,7 +85,7 @@ impl Login {
     }
 }
 
-impl Door {
+impl RedisFrontend {
     /// The users that connections are checked by.
     pub fn users(&self) -> Arc<Users> {
         self.users.lock().clone()
@@ -109,10 +109,10 @@ impl Session {
         self.login.is_unauthenticated
     }
 
-    /// Takes in the door's users if they have changed.
+    /// Takes in the frontend's users if they have changed.
     #[inline]
     pub(crate) fn follow_users(&mut self) {
-        let generation = self.door.users_generation.load(Ordering::Acquire);
+        let generation = self.frontend.users_generation.load(Ordering::Acquire);
         if generation != self.login.generation {
             self.login.generation = generation;
             self.users_changed();
@@ -121,7 +121,7 @@ impl Session {
 
     #[cold]
     fn users_changed(&mut self) {
-        let before = std::mem::replace(&mut self.login.users, self.door.users());
+        let before = std::mem::replace(&mut self.login.users, self.frontend.users());
         if !before.are_confirmed {
             return self.log_out();
         }
@@ -147,7 +147,7 @@ impl Session {
 
     /// Filters messages by the current user. It follows `revoke`, because a user without any rights is not confined.
     fn filter_messages(&self) {
-        let confined = &self.door.pubsub.confined;
+        let confined = &self.frontend.pubsub.confined;
         confined.set(self.client.id, &self.login.user);
     }
 
@@ -205,7 +205,7 @@ impl Session {
 
     fn change_user(&mut self, user: Arc<User>, is_logged_in: bool) {
         if self.login.user.name != DEFAULT {
-            self.door.clients.usages.collect(&self.client);
+            self.frontend.clients.usages.collect(&self.client);
         }
         self.client.set_user(user.name.clone());
         self.login.earlier_user_below = self.pipeline.next_number();
@@ -233,7 +233,7 @@ impl Session {
             .gave_up_ms
             .is_some_and(|at_ms| now_ms < at_ms + GIVEN_UP_MS);
         let waits = !login.users.are_confirmed && !has_given_up;
-        login.waits_until_ms = waits.then_some(now_ms + self.door.config.deadline_ms);
+        login.waits_until_ms = waits.then_some(now_ms + self.frontend.config.deadline_ms);
         waits
     }
 
@@ -258,7 +258,7 @@ impl Session {
         }
         let why =
             "this node has just started, and has not yet reached a majority to learn the users";
-        Some(door_error(&DoorError::Unavailable(why.into())))
+        Some(router_error(&RouterError::Unavailable(why.into())))
     }
 }
 

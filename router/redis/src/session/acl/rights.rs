@@ -21,7 +21,7 @@ use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, reply};
 
 /// Stands in a transaction for a refused command, with the error as its argument. No command has this name, so ranges
-/// leave its place to the door.
+/// leave its place to the frontend.
 pub(crate) const REFUSED: &[u8] = b"-refused";
 
 impl Session {
@@ -106,7 +106,7 @@ impl Session {
             &user.name,
             &user.rights,
             self.tracking.follows_reads(),
-            self.door.node.full_databases(),
+            self.frontend.node.full_databases(),
         );
     }
 
@@ -136,7 +136,7 @@ impl Session {
             allows(&[command.into()]) && rights.allow_channel(name, space == Space::Pattern)
         };
         let monitors = || {
-            self.door
+            self.frontend
                 .pubsub
                 .monitors
                 .lock()
@@ -151,7 +151,7 @@ impl Session {
 
     /// Ends the connection because of its user's rights. It gets the replies that it is owed, but no further message.
     pub(crate) fn revoke(&mut self) {
-        self.door.pubsub.monitors.lock().remove(&self.client.id);
+        self.frontend.pubsub.monitors.lock().remove(&self.client.id);
         self.end_tracking();
         self.pubsub.end();
         self.close(None);
@@ -215,11 +215,11 @@ impl Session {
     }
 
     fn note_refusal(&self, refusal: Refusal) {
-        let (door, now_ms) = (&self.door, self.telemetry.tally.turn_us() / 1000);
+        let (frontend, now_ms) = (&self.frontend, self.telemetry.tally.turn_us() / 1000);
         self.client.update(&self.state, self.holdings(), now_ms);
-        let (client, unix_ms) = (self.client.line(now_ms), door.node.unix_micros() / 1000);
-        door.refusals
-            .add(refusal, client, unix_ms, door.settings.refusals_max());
+        let (client, unix_ms) = (self.client.line(now_ms), frontend.node.unix_micros() / 1000);
+        frontend.refusals
+            .add(refusal, client, unix_ms, frontend.settings.refusals_max());
     }
 
     fn log_context(&self) -> &'static str {

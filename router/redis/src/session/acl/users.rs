@@ -83,16 +83,16 @@ impl Session {
                 return dry_run(user, self.state.db.number, command);
             }
             (b"log", [reset]) if reset.eq_ignore_ascii_case(b"reset") => {
-                self.door.refusals.clear();
+                self.frontend.refusals.clear();
                 reply.simple("OK")
             }
             (b"log", [] | [_]) => {
                 let count = args
                     .get(2)
                     .map_or(Ok(LOG_DEFAULT), |count| integer(count))?;
-                let unix_ms = self.door.node.unix_micros() / 1000;
+                let unix_ms = self.frontend.node.unix_micros() / 1000;
                 return Ok(self
-                    .door
+                    .frontend
                     .refusals
                     .reply(count.max(0) as usize, unix_ms, protocol));
             }
@@ -128,7 +128,7 @@ impl Session {
                  up to 4096",
             ));
         }
-        let random = self.door.node.secret();
+        let random = self.frontend.node.secret();
         let random = random.ok_or_else(|| reply::error("ERR there is no source of randomness"))?;
         let mut digits = String::new();
         for byte in random {

@@ -1,4 +1,4 @@
-//! The connections of a Redis door: `CLIENT LIST` shows them, `CLIENT KILL` closes them.
+//! The connections of a Redis frontend: `CLIENT LIST` shows them, `CLIENT KILL` closes them.
 //!
 //! An id has 53 bits, so that JavaScript holds it exactly: the low 20 bits of the store's id, and a counter of 33 bits. So
 //! ids are unique in the cluster, and say which node to ask. The counter begins at the time of the process's start, so a
@@ -229,13 +229,13 @@ impl ClientType {
     }
 }
 
-/// The connections of a door.
+/// The connections of a frontend.
 #[derive(Default)]
 pub struct Clients {
     /// Locked while a connection is admitted, so that two threads can't both take the last free place.
     last_id: Mutex<u64>,
     accepted: AtomicU64,
-    /// The door's clock, at most one [sample](crate::session::Door::sample) ago. Other nodes' questions have no clock.
+    /// The frontend's clock, at most one [sample](crate::session::RedisFrontend::sample) ago. Other nodes' questions have no clock.
     now_ms: AtomicU64,
     refused: AtomicU64,
     cut_off: AtomicU64,
@@ -267,7 +267,7 @@ impl Clients {
         }
     }
 
-    /// Takes in the time of the door's clock.
+    /// Takes in the time of the frontend's clock.
     pub(crate) fn note_time(&self, now_ms: u64) {
         self.now_ms.fetch_max(now_ms, Ordering::Relaxed);
         self.usages.turn(now_ms, || self.collect_usage());
@@ -292,7 +292,7 @@ impl Clients {
         Vec::from_iter(self.usage().into_iter().map(|(of, it)| (of.user, it)))
     }
 
-    /// The door's clock, as of the last [`note_time`](Self::note_time).
+    /// The frontend's clock, as of the last [`note_time`](Self::note_time).
     pub(crate) fn now_ms(&self) -> u64 {
         self.now_ms.load(Ordering::Relaxed)
     }

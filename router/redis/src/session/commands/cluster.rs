@@ -261,7 +261,7 @@ impl Session {
 
     fn slot_map(&mut self, stores: &dyn Stores) -> SlotMap {
         self.calls.refresh();
-        let map = SlotMap::new(self.door.node.cluster(), self.calls.routes().routes());
+        let map = SlotMap::new(self.frontend.node.cluster(), self.calls.routes().routes());
         if !map.is_served() {
             // The routes may be out of date. Newer ones are requested for the next client that
             // asks.
@@ -277,9 +277,9 @@ impl Session {
         host.trim_matches(['[', ']']).to_owned()
     }
 
-    /// Refuses a command of Redis Cluster if the door is [standalone](ClusterMode::Refused).
+    /// Refuses a command of Redis Cluster if the frontend is [standalone](ClusterMode::Refused).
     pub(crate) fn as_cluster(&self) -> Result<(), Bytes> {
-        if self.door.config.cluster_mode == ClusterMode::Refused {
+        if self.frontend.config.cluster_mode == ClusterMode::Refused {
             return Err(reply::error(
                 "ERR This instance has cluster support disabled",
             ));
@@ -309,7 +309,7 @@ impl Session {
             ("info", []) => text(&self.slot_map(stores).info()),
             ("nodes", []) => text(&self.slot_map(stores).nodes(&self.here())),
             // Its map would name only itself. A client that took it would ask no other node again.
-            ("slots" | "shards", []) if self.door.node.cluster().is_cut_off => reply::error(
+            ("slots" | "shards", []) if self.frontend.node.cluster().is_cut_off => reply::error(
                 "CLUSTERDOWN this node is cut off from the other stores; ask another one",
             ),
             ("slots", []) => self.slot_map(stores).slots(&self.here(), protocol).finish(),
@@ -318,16 +318,16 @@ impl Session {
                 .shards(&self.here(), protocol)
                 .finish(),
             ("myid", []) => {
-                let view = self.door.node.cluster();
+                let view = self.frontend.node.cluster();
                 reply::bulk(view.node_id(view.me).as_bytes())
             }
             ("myshardid", []) => {
-                let view = self.door.node.cluster();
+                let view = self.frontend.node.cluster();
                 reply::bulk(view.shard_id(view.me).as_bytes())
             }
             // Nodes do not vote on failures.
             ("count-failure-reports", [id]) => self.known_node(id).map(|_| reply::int(0))?,
-            ("links", []) => self.door.node.cluster().links(protocol).finish(),
+            ("links", []) => self.frontend.node.cluster().links(protocol).finish(),
             ("replicas" | "slaves", [id]) => {
                 let master = self.known_node(id)?;
                 let map = self.slot_map(stores);
@@ -353,7 +353,7 @@ impl Session {
             ("meet", [host, port, bus]) => return meet(host, port, Some(bus)),
             ("forget", [id]) => {
                 let store = self.known_node(id)?;
-                if store == self.door.node.cluster().me {
+                if store == self.frontend.node.cluster().me {
                     let text = "ERR I tried hard but I can't forget myself...";
                     return Err(reply::error(text));
                 }
@@ -379,7 +379,7 @@ impl Session {
     }
 
     fn known_node(&self, id: &[u8]) -> Result<StoreId, Bytes> {
-        let view = self.door.node.cluster();
+        let view = self.frontend.node.cluster();
         let unknown = || {
             let id = String::from_utf8_lossy(&id[..id.len().min(128)]);
             reply::error(&format!("ERR Unknown node {id}"))

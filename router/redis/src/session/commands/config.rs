@@ -6,7 +6,7 @@
 use super::cluster::{NodeRequest, Start};
 use super::connection::{arity, unknown_subcommand};
 use crate::session::pipeline::Pending;
-use crate::session::{ClusterMode, Config, Door, Session};
+use crate::session::{ClusterMode, Config, RedisFrontend, Session};
 use crate::settings::{self, Change, Scope, Setting, Values};
 use crate::settings::{
     BUSY_AFTER, CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOWER_THAN, SLOW_MAX_LEN, TIMEOUT,
@@ -141,9 +141,9 @@ impl Settings {
     }
 }
 
-impl Door {
+impl RedisFrontend {
     /// Replaces the settings. The [classes of events](crate::pubsub::events::PeerSubscriptions::set_classes) are left to the process,
-    /// which needs them also without a door.
+    /// which needs them also without a frontend.
     pub fn set_settings(&self, values: Values) {
         let keys_max = values.number(&settings::TRACKED_KEYS_MAX) as usize;
         self.pubsub.caches.set_keys_max(keys_max);
@@ -221,7 +221,7 @@ impl Session {
         match (sub.as_str(), &args[2..]) {
             ("get", patterns @ [_, ..]) => Ok(self.config_get(patterns, pending)),
             ("resetstat", []) => {
-                self.door.reset_stats();
+                self.frontend.reset_stats();
                 Ok(reply::ok())
             }
             ("rewrite", []) => {
@@ -235,7 +235,7 @@ impl Session {
 
     /// All parameters by name, with their values.
     fn parameters(&self, pending: &Values) -> Vec<(&'static str, String)> {
-        let config = &self.door.config;
+        let config = &self.frontend.config;
         let is_cluster = config.cluster_mode == ClusterMode::Announced;
         let bulk_max = config.limits.bulk_bytes_max;
         let messages = config.messages_limit;
@@ -261,7 +261,7 @@ impl Session {
             ),
             (
                 BUSY_AFTER_ALIAS,
-                self.door.settings.shown(&BUSY_AFTER, pending),
+                self.frontend.settings.shown(&BUSY_AFTER, pending),
             ),
             (
                 "cluster-enabled",
@@ -275,7 +275,7 @@ impl Session {
             ("save", String::new()),
         ];
         all.extend(BOUNDS.map(|(name, bound)| (name, bound.to_string())));
-        let shown = |it: &Setting| (it.name, self.door.settings.shown(it, pending));
+        let shown = |it: &Setting| (it.name, self.frontend.settings.shown(it, pending));
         all.extend(Scope::Redis.settings().map(shown));
         all.sort_unstable();
         all
@@ -302,7 +302,7 @@ impl Session {
             return Err(arity("config|set"));
         }
         let facts = self.parameters(pending);
-        let possible = self.door.config.clients_possible;
+        let possible = self.frontend.config.clients_possible;
         let mut seen = BTreeSet::new();
         let mut values = pending.clone();
         for pair in pairs.chunks_exact(2) {

@@ -1,4 +1,4 @@
-//! Commands about the connection or the door. They are answered without asking a store.
+//! Commands about the connection or the frontend. They are answered without asking a store.
 //!
 //! Error texts and their precedence are those of Redis 7.4.
 
@@ -66,7 +66,7 @@ const HELLO_FIRST: &str = "NOAUTH HELLO must be called with the client already a
                            RESP protocol version at the same time";
 
 impl Session {
-    /// Answers a command about the connection or its door.
+    /// Answers a command about the connection or its frontend.
     pub(crate) fn connection_command(
         &mut self,
         action: Local,
@@ -91,7 +91,7 @@ impl Session {
             Local::Reset => {
                 self.end_subscriptions();
                 self.end_tracking();
-                self.door.pubsub.monitors.lock().remove(&self.client.id);
+                self.frontend.pubsub.monitors.lock().remove(&self.client.id);
                 self.state = ClientState {
                     db: self.state.db.layout.first(),
                     ..ClientState::default()
@@ -179,7 +179,7 @@ impl Session {
     }
 
     fn time(&self) -> Bytes {
-        let micros = self.door.node.unix_micros();
+        let micros = self.frontend.node.unix_micros();
         let mut reply = Reply::new(self.state.protocol);
         reply.array(2);
         reply.bulk((micros / 1_000_000).to_string().as_bytes());
@@ -268,7 +268,7 @@ impl Session {
         self.client.update(&self.state, self.holdings(), now_ms);
         let is_user = |name: &[u8]| self.login.users.get(name).is_some();
         let filter = Filter::parse(options, Purpose::List, self.state.db.layout.last(), is_user)?;
-        let mut chosen = self.door.clients.all();
+        let mut chosen = self.frontend.clients.all();
         let visible = self.visible_databases(&["client".into(), "list".into()]);
         if visible != Databases::ALL {
             chosen.retain(|client| {

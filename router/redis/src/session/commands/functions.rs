@@ -67,7 +67,7 @@ impl Session {
         if !is_or_has(command.spec, &command.args, lacks_library) {
             return None;
         }
-        let functions = &self.door.pubsub.functions;
+        let functions = &self.frontend.pubsub.functions;
         loop {
             let learning = command.state.as_ref().and_then(|it| it.learning.as_ref());
             if learning.is_some_and(|learning| !learning.is_done) {
@@ -117,7 +117,7 @@ impl Session {
         let Some(learning) = command.and_then(|it| it.state().learning.as_mut()) else {
             return;
         };
-        if let Err(error) = learning.learn(&self.door.pubsub.functions, reply) {
+        if let Err(error) = learning.learn(&self.frontend.pubsub.functions, reply) {
             self.pipeline.set_stage(number, Stage::Done(error), now_ms);
         }
     }

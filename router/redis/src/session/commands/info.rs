@@ -1,9 +1,9 @@
-//! `INFO`: the door's own metrics, and those that the node adds to each section.
+//! `INFO`: the frontend's own metrics, and those that the node adds to each section.
 //!
 //! All metrics are true. Metrics of Redis that would mean nothing here are absent: `docs/reference/info.md` lists both.
 
-use crate::metrics::{DoorMetricsSnapshot, Outcomes, OTHER};
-use crate::session::{ClusterView, Door, Session};
+use crate::metrics::{FrontendMetricsSnapshot, Outcomes, OTHER};
+use crate::session::{ClusterView, RedisFrontend, Session};
 use crate::settings::{MEMORY_MAX, POLICY};
 use bytes::Bytes;
 use rangekv_model_redis::cache::Memory;
@@ -46,10 +46,10 @@ pub(crate) struct Since {
     pub too_long: u64,
     pub evicted_scripts: u64,
     pub lookups: Lookups,
-    pub snapshot: DoorMetricsSnapshot,
+    pub snapshot: FrontendMetricsSnapshot,
 }
 
-/// The version of Redis that the door reports. Libraries choose their commands by it. From 8.4 on they would send `FT.HYBRID`.
+/// The version of Redis that the frontend reports. Libraries choose their commands by it. From 8.4 on they would send `FT.HYBRID`.
 pub(crate) const REDIS_VERSION: &str = "8.2.0";
 
 /// Results of key lookups since the process started.
@@ -67,7 +67,7 @@ pub struct Lookups {
     pub evicted: u64,
 }
 
-impl Door {
+impl RedisFrontend {
     /// `CONFIG RESETSTAT`: starts the counters of `INFO` anew.
     pub(crate) fn reset_stats(&self) {
         *self.since.lock() = Since {
@@ -120,11 +120,11 @@ impl Session {
         let db = std::iter::once(db.number)
             .chain(0..=db.layout.last())
             .find(|db| visible.contains(*db));
-        self.door.info_text(args, db, &self.here())
+        self.frontend.info_text(args, db, &self.here())
     }
 }
 
-impl Door {
+impl RedisFrontend {
     /// The lines of the sections that an `INFO` requests. `here` is the host under which the client has reached this node.
     pub(crate) fn info_text(&self, args: &[Bytes], db: Option<u8>, here: &str) -> String {
         let mut text = String::new();
@@ -183,41 +183,41 @@ pub fn human_bytes(bytes: u64) -> String {
     format!("{size:.2}{}", units[at])
 }
 
-fn own_lines(door: &Door, section: &str, db: Option<u8>, here: &str) -> Vec<(String, String)> {
+fn own_lines(frontend: &RedisFrontend, section: &str, db: Option<u8>, here: &str) -> Vec<(String, String)> {
     match section {
-        "server" => server(door),
-        "clients" => clients(door),
-        "memory" => memory(door, db),
+        "server" => server(frontend),
+        "clients" => clients(frontend),
+        "memory" => memory(frontend, db),
         "persistence" => {
             let mut all = lines([
-                ("loading", u8::from(door.node.is_loading()).to_string()),
+                ("loading", u8::from(frontend.node.is_loading()).to_string()),
                 // As `LASTSAVE`.
                 (
                     "rdb_last_save_time",
-                    (door.node.restore_point_ms() / 1_000).to_string(),
+                    (frontend.node.restore_point_ms() / 1_000).to_string(),
                 ),
             ]);
             all.extend(lines(PERSISTENCE.map(|(name, value)| (name, value.into()))));
             all
         }
-        "stats" => stats(door),
+        "stats" => stats(frontend),
         "modules" => lines(MODULES.map(|module| {
             let (name, version) = (module.name, modules::VERSION);
             let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
             ("module", format!("name={name},ver={version},{rest}"))
         })),
-        "commandstats" => command_stats(door),
+        "commandstats" => command_stats(frontend),
         "errorstats" => {
-            let (since, snapshot) = (door.since.lock(), door.metrics.snapshot());
+            let (since, snapshot) = (frontend.since.lock(), frontend.metrics.snapshot());
             errors(&snapshot, &since.snapshot)
                 .filter(|(_, count)| *count > 0)
                 .map(|(kind, count)| (format!("errorstat_{kind}"), format!("count={count}")))
                 .collect()
         }
-        "replication" => replication(&door.node.cluster(), here),
+        "replication" => replication(&frontend.node.cluster(), here),
         "cluster" => {
             let is_enabled =
-                u8::from(door.config.cluster_mode == crate::session::ClusterMode::Announced);
+                u8::from(frontend.config.cluster_mode == crate::session::ClusterMode::Announced);
             lines([("cluster_enabled", is_enabled.to_string())])
         }
         _ => Vec::new(),
@@ -255,17 +255,17 @@ fn replication(view: &ClusterView, here: &str) -> Vec<(String, String)> {
     all
 }
 
-fn memory(door: &Door, db: Option<u8>) -> Vec<(String, String)> {
+fn memory(frontend: &RedisFrontend, db: Option<u8>) -> Vec<(String, String)> {
     let memory = db
-        .and_then(|db| door.node.memory(db))
+        .and_then(|db| frontend.node.memory(db))
         .unwrap_or_else(|| Memory {
-            limit_bytes: door
+            limit_bytes: frontend
                 .settings
                 .text(&MEMORY_MAX)
                 .parse()
                 .expect("a checked number"),
             used_bytes: None,
-            policy: door.settings.text(&POLICY),
+            policy: frontend.settings.text(&POLICY),
         });
     let size = |name: &str, bytes: u64| {
         [
@@ -287,7 +287,7 @@ fn memory(door: &Door, db: Option<u8>) -> Vec<(String, String)> {
     all
 }
 
-fn server(door: &Door) -> Vec<(String, String)> {
+fn server(frontend: &RedisFrontend) -> Vec<(String, String)> {
     let mut all = lines([
         ("redis_version", REDIS_VERSION.into()),
         ("rangekv_version", env!("CARGO_PKG_VERSION").into()),
@@ -295,54 +295,54 @@ fn server(door: &Door) -> Vec<(String, String)> {
         ("arch_bits", usize::BITS.to_string()),
         ("multiplexing_api", "epoll".into()),
         ("process_id", std::process::id().to_string()),
-        ("server_time_usec", door.node.unix_micros().to_string()),
+        ("server_time_usec", frontend.node.unix_micros().to_string()),
     ]);
-    let (store, boot) = door.transactions.process;
+    let (store, boot) = frontend.transactions.process;
     all.extend(lines([("run_id", crate::session::node_id(boot, store))]));
     all
 }
 
-fn clients(door: &Door) -> Vec<(String, String)> {
-    // The door itself holds one reference.
-    let blocked = door.clients.blocked();
-    let (watching, watched_keys) = door.clients.watching();
+fn clients(frontend: &RedisFrontend) -> Vec<(String, String)> {
+    // The frontend itself holds one reference.
+    let blocked = frontend.clients.blocked();
+    let (watching, watched_keys) = frontend.clients.watching();
     lines([
-        ("connected_clients", door.clients.count().to_string()),
-        ("maxclients", door.settings.clients_max().to_string()),
+        ("connected_clients", frontend.clients.count().to_string()),
+        ("maxclients", frontend.settings.clients_max().to_string()),
         ("blocked_clients", blocked.to_string()),
-        ("tracking_clients", door.pubsub.caches.clients().to_string()),
+        ("tracking_clients", frontend.pubsub.caches.clients().to_string()),
         (
             "pubsub_clients",
-            door.pubsub.metrics().subscribers.to_string(),
+            frontend.pubsub.metrics().subscribers.to_string(),
         ),
         ("watching_clients", watching.to_string()),
         ("total_watched_keys", watched_keys.to_string()),
     ])
 }
 
-fn stats(door: &Door) -> Vec<(String, String)> {
-    let lookups = door.node.lookups();
+fn stats(frontend: &RedisFrontend) -> Vec<(String, String)> {
+    let lookups = frontend.node.lookups();
     // The counters are read under the lock. Otherwise a reset in between would make `since` the greater.
-    let since = door.since.lock();
-    let snapshot = door.metrics.snapshot();
-    let cut_off = door.cut_off();
+    let since = frontend.since.lock();
+    let snapshot = frontend.metrics.snapshot();
+    let cut_off = frontend.cut_off();
     let bytes_in = snapshot.bytes_in - since.snapshot.bytes_in;
     let bytes_out = snapshot.bytes_out - since.snapshot.bytes_out;
     let errors = errors(&snapshot, &since.snapshot).map(|(_, count)| count);
-    let [channels, patterns, shard_channels] = door.pubsub.metrics().names;
-    let tracked = door.pubsub.caches.metrics();
-    let [commands_rate, in_rate, out_rate] = door.rates.per_second();
+    let [channels, patterns, shard_channels] = frontend.pubsub.metrics().names;
+    let tracked = frontend.pubsub.caches.metrics();
+    let [commands_rate, in_rate, out_rate] = frontend.rates.per_second();
     let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
-    let refusals = |reason| door.refusals.count(reason).to_string();
-    let accepted = door.clients.accepted() - since.accepted;
-    let refused = door.clients.refused() - since.refused;
-    let evicted = door.clients.were_evicted() - since.evicted;
-    let evicted_scripts = door.pubsub.scripts.evicted() - since.evicted_scripts;
+    let refusals = |reason| frontend.refusals.count(reason).to_string();
+    let accepted = frontend.clients.accepted() - since.accepted;
+    let refused = frontend.clients.refused() - since.refused;
+    let evicted = frontend.clients.were_evicted() - since.evicted;
+    let evicted_scripts = frontend.pubsub.scripts.evicted() - since.evicted_scripts;
     let mut all = lines([
         ("total_connections_received", accepted.to_string()),
         (
             "total_commands_processed",
-            (door.commands() - since.commands).to_string(),
+            (frontend.commands() - since.commands).to_string(),
         ),
         ("instantaneous_ops_per_sec", commands_rate.to_string()),
         ("total_net_input_bytes", bytes_in.to_string()),
@@ -365,7 +365,7 @@ fn stats(door: &Door) -> Vec<(String, String)> {
         ),
         (
             "client_query_buffer_limit_disconnections",
-            (door.clients.were_too_long() - since.too_long).to_string(),
+            (frontend.clients.were_too_long() - since.too_long).to_string(),
         ),
         ("acl_access_denied_auth", refusals("auth")),
         ("acl_access_denied_cmd", refusals("command")),
@@ -398,8 +398,8 @@ fn stats(door: &Door) -> Vec<(String, String)> {
 
 /// Calls, times and errors of each command. The time runs until the answer. There is no processor time of a single
 /// command, which may run on several stores and together with many others.
-fn command_stats(door: &Door) -> Vec<(String, String)> {
-    let (since, snapshot) = (door.since.lock(), door.metrics.snapshot());
+fn command_stats(frontend: &RedisFrontend) -> Vec<(String, String)> {
+    let (since, snapshot) = (frontend.since.lock(), frontend.metrics.snapshot());
     let before = |name: &str| {
         let at = since.snapshot.requests.iter().position(|(n, _)| *n == name);
         at.map_or((0, Outcomes::default()), |at| {
@@ -432,8 +432,8 @@ fn command_stats(door: &Door) -> Vec<(String, String)> {
 
 /// Error replies by kind, since the last reset.
 fn errors<'a>(
-    snapshot: &'a DoorMetricsSnapshot,
-    since: &'a DoorMetricsSnapshot,
+    snapshot: &'a FrontendMetricsSnapshot,
+    since: &'a FrontendMetricsSnapshot,
 ) -> impl Iterator<Item = (&'static str, u64)> + 'a {
     let before = |i: usize| since.errors.get(i).map_or(0, |(_, count)| *count);
     let all = snapshot.errors.iter().enumerate();
@@ -453,7 +453,7 @@ mod tests {
     /// Counts a byte and resets the counters, once, while `INFO` is being answered.
     #[derive(Default)]
     struct Resets {
-        door: OnceLock<Weak<Door>>,
+        frontend: OnceLock<Weak<RedisFrontend>>,
         done: AtomicBool,
     }
 
@@ -463,10 +463,10 @@ mod tests {
         }
         fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
         fn lookups(&self) -> Option<Lookups> {
-            let door = self.door.get()?.upgrade()?;
+            let frontend = self.frontend.get()?.upgrade()?;
             if !self.done.swap(true, Ordering::Relaxed) {
-                door.metrics.stripe(0).received(1);
-                door.reset_stats();
+                frontend.metrics.stripe(0).received(1);
+                frontend.reset_stats();
             }
             None
         }
@@ -478,26 +478,26 @@ mod tests {
         fn at_work(&self, _: u64) {}
     }
 
-    fn door(node: Arc<Resets>) -> Door {
+    fn frontend(node: Arc<Resets>) -> RedisFrontend {
         let (config, sink) = (crate::session::Config::default(), node.clone());
         let transactions = Transactions::new(StoreId(1), 1, Arc::default(), config.policy, sink);
-        Door::new(config, Arc::default(), Arc::new(transactions), node)
+        RedisFrontend::new(config, Arc::default(), Arc::new(transactions), node)
     }
 
     #[test]
     fn a_reset_may_come_in_between() {
         let node = Arc::<Resets>::default();
-        let door = Arc::new(door(node.clone()));
-        assert!(node.door.set(Arc::downgrade(&door)).is_ok());
-        let lines = own_lines(&door, "stats", None, "");
+        let frontend = Arc::new(frontend(node.clone()));
+        assert!(node.frontend.set(Arc::downgrade(&frontend)).is_ok());
+        let lines = own_lines(&frontend, "stats", None, "");
         let received = ("total_net_input_bytes".to_owned(), "0".to_owned());
         assert!(lines.contains(&received), "{lines:?}");
     }
 
     #[test]
     fn nothing_is_left_to_save() {
-        let door = door(Arc::<Resets>::default());
-        let text = door.info_text(&["INFO".into(), "persistence".into()], None, "");
+        let frontend = frontend(Arc::<Resets>::default());
+        let text = frontend.info_text(&["INFO".into(), "persistence".into()], None, "");
         for line in ["rdb_changes_since_last_save:0\r", "rdb_last_save_time:0\r"] {
             assert!(text.contains(line), "{text}");
         }

@@ -72,7 +72,7 @@ impl Session {
             |name| self.login.users.get(name).is_some(),
         )?;
         self.client.update(&self.state, self.holdings(), now_ms);
-        self.door.clients.note_time(now_ms);
+        self.frontend.clients.note_time(now_ms);
         let is_own = filter.includes_asker && filter.matches(&self.client, now_ms);
         // It still gets the reply.
         self.ending.is_closing |= is_own;

@@ -69,7 +69,7 @@ impl Session {
         if sub == "histogram" {
             return Ok(self.histograms(&args[2..]));
         }
-        let mut events = self.door.latency.0.lock();
+        let mut events = self.frontend.latency.0.lock();
         let mut reply = Reply::new(self.state.protocol);
         let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         match (sub.as_str(), &args[2..]) {
@@ -90,7 +90,7 @@ impl Session {
                 }
             }
             ("doctor", []) => {
-                let is_on = self.door.settings.watches_latency();
+                let is_on = self.frontend.settings.watches_latency();
                 return Ok(self.text(&diagnosis(&events, is_on)));
             }
             ("graph", [name]) => {
@@ -100,7 +100,7 @@ impl Session {
                     let text = format!("ERR No samples available for event '{name}'");
                     return Err(reply::error(&text));
                 };
-                let now = (self.door.node.unix_micros() / 1_000_000) as i64;
+                let now = (self.frontend.node.unix_micros() / 1_000_000) as i64;
                 return Ok(self.text(&graph(name, event, now)));
             }
             ("reset", names) => {
@@ -120,7 +120,7 @@ impl Session {
     /// `LATENCY HISTOGRAM`: for each command how many took up to so many microseconds. Bounds at which nothing is added are
     /// left out. There is no distinction of subcommands.
     fn histograms(&self, names: &[Bytes]) -> Bytes {
-        let metrics = &self.door.metrics;
+        let metrics = &self.frontend.metrics;
         let named: Vec<&Spec> = match names {
             [] => spec::all().iter().collect(),
             names => names.iter().filter_map(|name| spec::lookup(name)).collect(),

@@ -47,7 +47,7 @@ impl Session {
 
     fn memory_metrics(&self) -> MemoryUse {
         let mut lines = Vec::new();
-        self.door.node.info("memory", &mut lines);
+        self.frontend.node.info("memory", &mut lines);
         let of = |name: &str| {
             let line = lines.iter().find(|(known, _)| known == name);
             line.and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
@@ -57,7 +57,7 @@ impl Session {
             used,
             peak: of("used_memory_peak").max(used),
             of_machine: of("total_system_memory"),
-            clients: self.door.clients.buffered() as u64,
+            clients: self.frontend.clients.buffered() as u64,
         }
     }
 
@@ -83,7 +83,7 @@ impl Session {
             clients,
             ..
         } = self.memory_metrics();
-        let clients_max = self.door.config.clients_bytes_max() as u64;
+        let clients_max = self.frontend.config.clients_bytes_max() as u64;
         let mut text = format!(
             "This node uses {} of the machine's {}. Its clients' buffers have {} of at most {}.\n",
             human_bytes(used),

@@ -62,7 +62,7 @@ fn line(micros: u64, db: u8, address: &str, args: &[Bytes]) -> Bytes {
 impl Session {
     /// `MONITOR`. The others hear of it by a greeting.
     pub(crate) fn monitor(&mut self) -> Bytes {
-        let (hub, limit) = (&self.door.pubsub, self.door.config.messages_limit);
+        let (hub, limit) = (&self.frontend.pubsub, self.frontend.config.messages_limit);
         let outbox = self.client.outbox(hub, limit);
         hub.monitors.lock().insert(self.client.id, outbox);
         reply::ok()
@@ -85,13 +85,13 @@ impl Session {
     fn show_from(&self, address: &str, args: &[Bytes], db: Database, stores: &dyn Stores) {
         // `SELECT` is shown with the database that it chooses.
         let selected = super::transaction::selected(db.layout, args).unwrap_or(db);
-        let micros = self.door.node.unix_micros();
+        let micros = self.frontend.node.unix_micros();
         let line = line(micros, selected.number, address, args);
         let ask = Ask::Command(line);
         let me = stores.local();
-        let mut listeners = self.door.pubsub.peer_subscriptions.listeners(COMMANDS);
+        let mut listeners = self.frontend.pubsub.peer_subscriptions.listeners(COMMANDS);
         if listeners.contains(&me) {
-            self.door.pubsub.answer(&ask);
+            self.frontend.pubsub.answer(&ask);
         }
         listeners.retain(|store| *store != me);
         self.tell(&listeners, &ask, stores);

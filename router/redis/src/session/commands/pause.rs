@@ -1,7 +1,7 @@
 //! `CLIENT PAUSE`: holds commands until a given time, on all connections of the cluster.
 //!
 //! Every node is told until when, as Unix time, and counts from there by its own clock. Commands on data or messages wait,
-//! and their deadlines start anew when the pause ends. Commands about the connection or the door are answered even during
+//! and their deadlines start anew when the pause ends. Commands about the connection or the frontend are answered even during
 //! a pause of `ALL`. In Redis they wait too, so that not even `CLIENT UNPAUSE` gets through.
 
 use super::clients::HangUp;
@@ -110,14 +110,14 @@ impl Session {
             spec.action,
             Action::Broadcast(Broadcast::Clients | Broadcast::Listen(Local::Client))
         );
-        self.door.pubsub.pause.is_on() && !is_client && self.hold_back(spec, args, now_ms)
+        self.frontend.pubsub.pause.is_on() && !is_client && self.hold_back(spec, args, now_ms)
     }
 
     #[cold]
     fn hold_back(&mut self, spec: &Spec, args: &[Bytes], now_ms: u64) -> bool {
-        let unix_ms = || self.door.node.unix_micros() / 1000;
-        let pause = &self.door.pubsub.pause;
-        let writes = may_write(spec, args, &self.door.pubsub.functions);
+        let unix_ms = || self.frontend.node.unix_micros() / 1000;
+        let pause = &self.frontend.pubsub.pause;
+        let writes = may_write(spec, args, &self.frontend.pubsub.functions);
         let until_ms = pause.holds(writes, now_ms, unix_ms);
         if let Some(until_ms) = until_ms {
             pause.note(self.client.id, self.client.thread());
@@ -141,7 +141,7 @@ impl Session {
             }
             _ => return Err(CommandError::subcommand_syntax("CLIENT", &args[1]).to_reply()),
         };
-        let now_unix_ms = self.door.node.unix_micros() / 1000;
+        let now_unix_ms = self.frontend.node.unix_micros() / 1000;
         let ask = Ask::Pause {
             now_unix_ms,
             until_unix_ms: now_unix_ms.saturating_add(pause_ms(timeout)?),

@@ -269,7 +269,7 @@ impl Session {
                 if parse::is_error(&reply) {
                     return Ok(reply);
                 }
-                (self.door.pubsub.greeting(), Shape::Told(reply))
+                (self.frontend.pubsub.greeting(), Shape::Told(reply))
             }
             Broadcast::Scripts => match scripting::question(hub, args, protocol) {
                 Ok(asked) => asked,
@@ -296,7 +296,7 @@ impl Session {
             answer,
             missing: others.len(),
             has_failed: false,
-            until_ms: now_ms + self.door.config.others_ms,
+            until_ms: now_ms + self.frontend.config.others_ms,
             shape,
         };
         for store in others {
@@ -412,7 +412,7 @@ impl Session {
                     pubsub.hub.unsubscribe(space, name, pubsub.id);
                 }
             } else if known.insert(Bytes::copy_from_slice(name)) {
-                let limit = self.door.config.messages_limit;
+                let limit = self.frontend.config.messages_limit;
                 let outbox = self.client.outbox(&pubsub.hub, limit);
                 pubsub.hub.subscribe(space, name, pubsub.id, &outbox);
                 pubsub.outbox = Some(outbox);
@@ -440,7 +440,7 @@ impl Job for Asking {
         let JobInput::OtherNode { response, .. } = heard else {
             return Step::Running;
         };
-        let reply = self.heard(&response, &cx.door.pubsub, cx.command.context.protocol);
+        let reply = self.heard(&response, &cx.frontend.pubsub, cx.command.context.protocol);
         reply.map_or(Step::Running, Step::NodeReply)
     }
 
@@ -452,7 +452,7 @@ impl Job for Asking {
         if cx.now_ms < self.until_ms {
             return Step::Running;
         }
-        Step::NodeReply(self.give_up(&cx.door.pubsub, cx.command.context.protocol))
+        Step::NodeReply(self.give_up(&cx.frontend.pubsub, cx.command.context.protocol))
     }
 }
 

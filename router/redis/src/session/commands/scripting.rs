@@ -4,7 +4,7 @@ use super::connection::{arity, unknown_subcommand};
 use super::info;
 use super::pubsub::{introspection, Shape};
 use crate::pubsub::{Answer, Ask, Hub};
-use crate::session::{token, Door, Session};
+use crate::session::{token, RedisFrontend, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer as Evaluated;
 use rangekv_model_redis::codec::Protocol;
@@ -130,10 +130,10 @@ pub(crate) enum Inquiry {
 
 impl Inquiry {
     /// Lets this node answer the command.
-    pub(crate) fn new(door: &Door, db: u8, args: &[Bytes], protocol: Protocol) -> Self {
+    pub(crate) fn new(frontend: &RedisFrontend, db: u8, args: &[Bytes], protocol: Protocol) -> Self {
         let asked = match &args[0].to_ascii_lowercase()[..] {
             b"info" => Err(info::reply(
-                &door.info_text(args, Some(db), "localhost"),
+                &frontend.info_text(args, Some(db), "localhost"),
                 protocol,
             )),
             b"pubsub" => introspection(args, protocol),
@@ -143,7 +143,7 @@ impl Inquiry {
             }
         };
         asked.map_or_else(Inquiry::Answered, |(ask, shape)| Inquiry::Open {
-            answer: door.pubsub.answer(&ask),
+            answer: frontend.pubsub.answer(&ask),
             ask,
             shape,
             protocol,
@@ -208,7 +208,7 @@ impl Session {
     /// Tells all clients with caches to empty them, because all keys are about to be removed. What they read again before
     /// that is told key by key.
     pub(crate) fn tell_flushed(&mut self, stores: &dyn Stores) {
-        self.door.pubsub.answer(&Ask::Flushed);
+        self.frontend.pubsub.answer(&Ask::Flushed);
         self.tell(&stores.others(), &Ask::Flushed, stores);
     }
 
@@ -254,7 +254,7 @@ impl Session {
                 Message::Read(_) | Message::Deleted(..) => unreachable!("taken off with the reply"),
                 Message::Turn => return self.pubsub.unsent.push_front(message),
             };
-            self.door.pubsub.publish(shard, &channel, &payload);
+            self.frontend.pubsub.publish(shard, &channel, &payload);
             let ask = Ask::Publish {
                 shard,
                 channel,

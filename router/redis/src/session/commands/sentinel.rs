@@ -5,7 +5,7 @@
 
 use super::connection::unknown_subcommand;
 use super::slots::{ClusterView, StoreView};
-use crate::session::{Door, Session};
+use crate::session::{RedisFrontend, Session};
 use crate::settings::MASTER_NAMES;
 use bytes::Bytes;
 use rangekv_model_redis::reply::{self, Reply};
@@ -145,7 +145,7 @@ fn put_all(reply: &mut Reply, all: impl Iterator<Item = Fields>) {
     all.iter().for_each(|fields| put(reply, fields));
 }
 
-impl Door {
+impl RedisFrontend {
     /// The names in `sentinel-master-name`, in its order.
     pub fn master_names(&self) -> Vec<String> {
         self.settings
@@ -165,8 +165,8 @@ impl Door {
 
 impl Session {
     pub(crate) fn sentinel_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
-        let names = self.door.master_names();
-        let (view, here) = (self.door.node.sentinel(&names), &self.here());
+        let names = self.frontend.master_names();
+        let (view, here) = (self.frontend.node.sentinel(&names), &self.here());
         let typed = args
             .get(2)
             .map_or("".into(), |it| String::from_utf8_lossy(it));

@@ -47,15 +47,15 @@ impl Session {
             ServerCommand::BgSave => match &args[1..] {
                 [how] if !how.eq_ignore_ascii_case(b"schedule") => Err(CommandError::Syntax.to_reply()),
                 [_, _, ..] => Err(CommandError::Syntax.to_reply()),
-                _ if self.door.node.ask_for_restore_point() => Ok(reply::simple("Background saving started")),
+                _ if self.frontend.node.ask_for_restore_point() => Ok(reply::simple("Background saving started")),
                 _ => refused(NO_BACKUP),
             },
             ServerCommand::BgRewriteAof => Ok(reply::simple(
                 "Background append only file rewriting started",
             )),
-            ServerCommand::LastSave => Ok(reply::int((self.door.node.restore_point_ms() / 1_000) as i64)),
+            ServerCommand::LastSave => Ok(reply::int((self.frontend.node.restore_point_ms() / 1_000) as i64)),
             ServerCommand::Role if self.login.user.name == SENTINEL_USER => {
-                let (names, mut reply) = (self.door.master_names(), Reply::new(self.state.protocol));
+                let (names, mut reply) = (self.frontend.master_names(), Reply::new(self.state.protocol));
                 reply.array(2).bulk(b"sentinel").array(names.len());
                 for name in names {
                     reply.bulk(name.as_bytes());

@@ -11,7 +11,7 @@
 use super::clients::Client;
 use super::connection::unknown_subcommand;
 use crate::session::acl::secrets;
-use crate::session::{Door, Session};
+use crate::session::{RedisFrontend, Session};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::acl::{carried, Databases};
@@ -53,7 +53,7 @@ const COMMANDLOG_HELP: &[&str] = &[
     "    Prints this help.",
 ];
 
-/// The latest slow commands of all connections of a door.
+/// The latest slow commands of all connections of a frontend.
 #[derive(Default)]
 pub(crate) struct SlowLog(Mutex<Entries>);
 
@@ -82,7 +82,7 @@ pub struct SlowEntry {
     pub name: String,
 }
 
-impl Door {
+impl RedisFrontend {
     /// The entries of the slow log that are at most so many seconds old, the latest first.
     pub fn slow_commands(&self, age_max_s: i64) -> Vec<SlowEntry> {
         let since_s = (self.node.unix_micros() / 1_000_000) as i64 - age_max_s;
@@ -146,14 +146,14 @@ impl Session {
     /// pipeline this is the time when the previous command was answered.
     pub(crate) fn start_lap(&mut self) -> Option<u64> {
         let lap = self.telemetry.lap_us.take();
-        let matters = self.door.settings.logs_slow();
-        matters.then(|| lap.unwrap_or_else(|| self.door.node.unix_micros()))
+        let matters = self.frontend.settings.logs_slow();
+        matters.then(|| lap.unwrap_or_else(|| self.frontend.node.unix_micros()))
     }
 
     /// Logs a command that was answered at once, if it is slow. `began_us` is its beginning.
     pub(crate) fn end_lap(&mut self, began_us: Option<u64>, args: &[Bytes]) {
         if let Some(began_us) = began_us {
-            let now_us = self.door.node.unix_micros();
+            let now_us = self.frontend.node.unix_micros();
             self.note(
                 self.state.db.number,
                 || args.to_vec(),
@@ -165,27 +165,27 @@ impl Session {
 
     /// Logs a command if it is slow.
     pub(crate) fn note(&self, db: u8, args: impl FnOnce() -> Vec<Bytes>, took_us: u64) {
-        let settings = &self.door.settings;
+        let settings = &self.frontend.settings;
         let (is_slow, is_latency) = (settings.is_slow(took_us), settings.is_latency(took_us));
         if !is_slow && !is_latency {
             return;
         }
         let args = super::functions::typed(crate::session::jobs::upload::typed(args()));
         let args = secrets::without(carried::typed(&args));
-        let unix_s = (self.door.node.unix_micros() / 1_000_000) as i64;
+        let unix_s = (self.frontend.node.unix_micros() / 1_000_000) as i64;
         // As in Redis, an `EXEC` is no entry.
         let is_exec = args
             .first()
             .is_some_and(|name| name[..] == *Internal::Exec.name());
         if is_slow && !is_exec {
             let (client, max_len) = (&self.client, settings.slow_max_len());
-            self.door
+            self.frontend
                 .slow
                 .add(db, &args, unix_s, took_us, client, max_len);
         }
         if is_latency {
             let name = args.first().map_or(&b""[..], |name| name);
-            self.door.latency.add(name, unix_s, took_us / 1000);
+            self.frontend.latency.add(name, unix_s, took_us / 1000);
         }
     }
 
@@ -200,12 +200,12 @@ impl Session {
                 Ok(self.slowlog_get(visible, count.ok_or_else(|| reply::error(text))?))
             }
             ("len", []) => {
-                let log = self.door.slow.0.lock();
+                let log = self.frontend.slow.0.lock();
                 let entries = log.entries.iter().filter(|it| visible.contains(it.db));
                 Ok(reply::int(entries.count() as i64))
             }
             ("reset", []) => {
-                self.door.slow.trim(0);
+                self.frontend.slow.trim(0);
                 Ok(reply::ok())
             }
             ("help", []) => Ok(reply::lines(self.state.protocol, HELP)),
@@ -231,7 +231,7 @@ impl Session {
     }
 
     fn slowlog_get(&self, visible: Databases, count: i64) -> Bytes {
-        let log = self.door.slow.0.lock();
+        let log = self.frontend.slow.0.lock();
         let entries = log.entries.iter().filter(|it| visible.contains(it.db));
         let entries = Vec::from_iter(entries.take(usize::try_from(count).unwrap_or(usize::MAX)));
         let mut reply = Reply::new(self.state.protocol);

@@ -273,7 +273,7 @@ impl Session {
             }
         }
         self.invalidations.set_target(target);
-        self.door.pubsub.caches.add(Cacher {
+        self.frontend.pubsub.caches.add(Cacher {
             client: self.client.clone(),
             author: if options.no_loop { self.client.id } else { 0 },
             prefixes: options.broadcasts.then(|| options.prefixes.clone()),
@@ -424,7 +424,7 @@ impl Session {
         }
     }
 
-    /// Takes in that the door has answered its commands of a transaction.
+    /// Takes in that the frontend has answered its commands of a transaction.
     ///
     /// A `CLIENT TRACKING` among them took effect only after the range had answered. So what was read behind it was not
     /// tracked in time, and counts as changed.

@@ -103,7 +103,7 @@ impl Job for Executed {
         let reply = match heard {
             JobInput::OwnNode { place, reply } => self.answered(place, reply),
             JobInput::OtherNode { place, response } => {
-                self.heard(place, &response, &cx.door.pubsub)
+                self.heard(place, &response, &cx.frontend.pubsub)
             }
             JobInput::Call(_) | JobInput::Transaction(..) => None,
         };
@@ -121,7 +121,7 @@ impl Job for Executed {
         {
             return Step::Running;
         }
-        let reply = self.give_up(&cx.door.pubsub);
+        let reply = self.give_up(&cx.frontend.pubsub);
         reply.map_or(Step::Running, Step::NodeReply)
     }
 }
@@ -272,7 +272,7 @@ impl Session {
         };
         let transaction = &mut self.transaction;
         let bytes: usize = args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum();
-        let bytes_max = self.door.config.limits.request_bytes_max;
+        let bytes_max = self.frontend.config.limits.request_bytes_max;
         let refusal = refusal.or_else(|| {
             let many = transaction.queued.len() >= exec::COMMANDS_MAX;
             let large = transaction.queued_bytes + bytes > bytes_max;
@@ -340,7 +340,7 @@ impl Session {
         if transaction.failed || transaction.unconfirmed > 0 {
             return Taken::Reply(reply::error(ABORTED));
         }
-        let (full, mut db) = (self.door.node.full_databases(), context.db);
+        let (full, mut db) = (self.frontend.node.full_databases(), context.db);
         for (spec, queued) in transaction.queued.iter().take_while(|_| !full.is_empty()) {
             db = selected(db.layout, queued).unwrap_or(db);
             if let Some(error) = rangekv_model_redis::cache::refusal(full, db, spec, queued) {
@@ -349,7 +349,7 @@ impl Session {
         }
         let mut db = context.db;
         let mut to_range = !transaction.watched.is_empty();
-        let mut to_door = false;
+        let mut to_frontend = false;
         let mut sent_as = &exec::READS;
         let mut publishes = false;
         let number = self.pipeline.next_number();
@@ -361,14 +361,14 @@ impl Session {
                     db,
                     &[REFUSED.into(), error],
                 ));
-                to_door = true;
+                to_frontend = true;
                 continue;
             }
             self.audit(spec, queued, Some(place));
             self.expect_deletion(spec, queued, db.number, Some(place));
             if spec.group == Group::Scripting {
                 self.attach_rights(queued);
-                scripting::resolve(&self.door.pubsub, queued);
+                scripting::resolve(&self.frontend.pubsub, queued);
                 // A short call has become its script and its user's rights. It is copied here and into the `EXEC`.
                 make(2 * queued.iter().map(Bytes::len).sum::<usize>());
                 if publishes {
@@ -378,7 +378,7 @@ impl Session {
             publishes |= spec.action.publishes();
             commands.push(encode_command(context.protocol, db, queued));
             if exec::is_for_router(spec, queued) {
-                to_door = true;
+                to_frontend = true;
                 // Behind a SELECT the commands use another database.
                 db = selected(db.layout, queued).unwrap_or(db);
             } else {
@@ -390,8 +390,8 @@ impl Session {
         }
         *args = exec::arguments(&transaction.watched, commands);
         // Only what is sent to a range can be held.
-        to_range |= publishes && self.door.pubsub.pause.is_on();
-        if to_door {
+        to_range |= publishes && self.frontend.pubsub.pause.is_on();
+        if to_frontend {
             self.transaction.awaited = Some(number);
         }
         if to_range {
@@ -472,7 +472,7 @@ impl Session {
         reply::ok()
     }
 
-    /// Answers the transaction's commands that are for the door, each in its place.
+    /// Answers the transaction's commands that are for the frontend, each in its place.
     fn executed(
         &mut self,
         args: &[Bytes],
@@ -481,14 +481,14 @@ impl Session {
         now_ms: u64,
         stores: &dyn Stores,
     ) -> Stage {
-        // `exec` has noted whether the door answers any of the commands.
+        // `exec` has noted whether the frontend answers any of the commands.
         if self.transaction.awaited != Some(self.pipeline.first()) {
             return Stage::Done(reply);
         }
         let commands: Vec<Command> = exec::commands(args).unwrap_or_default();
-        let is_for_door = |command: &Command| exec::is_answered_by_router(&command.args);
+        let is_for_frontend = |command: &Command| exec::is_answered_by_router(&command.args);
         let places = match parse::array(&reply) {
-            Some(places) if commands.iter().any(is_for_door) => places,
+            Some(places) if commands.iter().any(is_for_frontend) => places,
             _ => return Stage::Done(reply),
         };
         if commands.len() != places.len() {
@@ -505,7 +505,7 @@ impl Session {
         // The transaction is at the front of the pipeline.
         let number = self.pipeline.first();
         let mut settings = Values::default();
-        for (place, command) in commands.iter().enumerate().filter(|(_, c)| is_for_door(c)) {
+        for (place, command) in commands.iter().enumerate().filter(|(_, c)| is_for_frontend(c)) {
             let args = &command.args;
             let row = spec::lookup(&args[0]).map(|spec| subcommands::row(spec, args));
             let reply = match row.map(|row| (row, row.action)) {

@@ -5,7 +5,7 @@
 //! meanwhile, and ends with the replies of all *members*.
 //!
 //! A pipeline is no transaction, so a batch never waits and never decides a member's outcome (members-fail-alone):
-//! - If another transaction holds a key, the batch has no effect. The door remembers the key as contended, and forms batches without
+//! - If another transaction holds a key, the batch has no effect. The frontend remembers the key as contended, and forms batches without
 //!   it. The member that has the key goes alone, and waits at its leader.
 //! - After any other failure without effect, the members go one by one.
 //!
@@ -63,11 +63,11 @@ impl PipelineBatch {
         now_ms: u64,
         stores: &dyn Stores,
     ) -> Option<Stage> {
-        let may_batch = session.door.config.orders_pipelines
+        let may_batch = session.frontend.config.orders_pipelines
             && session.calls.is_idle()
             && session.pipeline.waiting_from(first).nth(1).is_some()
             && first >= session.login.outdated_below
-            && !session.door.pubsub.pause.is_on();
+            && !session.frontend.pubsub.pause.is_on();
         if !may_batch {
             return None;
         }
@@ -101,9 +101,9 @@ impl PipelineBatch {
             spec: command.spec,
             args: command.args.clone(),
         };
-        let (door, origin) = (&session.door, origin(session, first));
+        let (frontend, origin) = (&session.frontend, origin(session, first));
         let work = Commands::pipeline(
-            door.clone(),
+            frontend.clone(),
             commands().map(pipelined).collect(),
             scripts,
             origin,
@@ -111,14 +111,14 @@ impl PipelineBatch {
         let script = work.name().filter(|_| scripts == Scripts::Predicted);
         let work: Box<dyn Work> = match script {
             Some(_) => Box::new(txn::batch::Batch::of_one(
-                door.transactions.clone(),
+                frontend.transactions.clone(),
                 Box::new(work),
             )),
             None => Box::new(work),
         };
         // If a range does not answer, the members before its first one still have time.
-        let deadline_ms = now_ms + door.config.deadline_ms / 2;
-        let mut run = TxnRun::new(door.transactions.clone(), work, deadline_ms);
+        let deadline_ms = now_ms + frontend.config.deadline_ms / 2;
+        let mut run = TxnRun::new(frontend.transactions.clone(), work, deadline_ms);
         run.trace(session.calls.mark(first));
         run.charge_to(session.login.tag);
         Some(Stage::running(PipelineBatch {
@@ -136,16 +136,16 @@ impl PipelineBatch {
         cx.calls.note_asked(cx.command.number, self.run.asked());
         match ended {
             Ok(replies) => Step::Members(self.members, Ok(Answer::decode(replies))),
-            Err(Failure::Door(error)) if error.may_have_effect() => {
+            Err(Failure::Router(error)) if error.may_have_effect() => {
                 Step::Members(self.members, Err(error))
             }
             Err(Failure::Conflict(unit)) if self.keys.contains(&unit) => Step::StartAgain,
             Err(failure) => {
                 if let Some(script) = &self.script {
-                    cx.door.transactions.unpredictable.note(script, cx.now_ms);
+                    cx.frontend.transactions.unpredictable.note(script, cx.now_ms);
                     // The wait for one member's key must not use up the time of the others.
                     let has_waited =
-                        cx.now_ms + cx.door.config.deadline_ms / 2 >= cx.command.deadline_ms;
+                        cx.now_ms + cx.frontend.config.deadline_ms / 2 >= cx.command.deadline_ms;
                     if has_waited && matches!(failure, Failure::Conflict(_)) {
                         return Step::Woken;
                     }
@@ -289,7 +289,7 @@ fn place(session: &Session, command: &Pending, now_ms: u64) -> Option<(RangeId, 
     let fits = |key: &Bytes| {
         let is_placed = range.contains(key)
             || command.spec.plan != Plan::Script && routes.lookup(key).is_some();
-        is_placed && !session.door.transactions.conflicts.has(key, now_ms)
+        is_placed && !session.frontend.transactions.conflicts.has(key, now_ms)
     };
     keys.iter().all(fits).then_some((range.id, keys))
 }

@@ -144,7 +144,7 @@ impl Blocked {
             return None;
         }
         let ranges = gather::group_all(session.calls.routes(), &keys).len();
-        let ticket = session.door.wait_queues.join(kind_of(spec), keys, ranges);
+        let ticket = session.frontend.wait_queues.join(kind_of(spec), keys, ranges);
         let skips = command
             .state()
             .ticket
@@ -192,7 +192,7 @@ impl Blocked {
         let since_ms = self.since_ms.min(others_since_ms.unwrap_or(u64::MAX));
         let (spec, args) = (cx.command.spec, &cx.command.args);
         let keys = sources(spec, cx.command.context.db, args);
-        let transactions = cx.door.transactions.clone();
+        let transactions = cx.frontend.transactions.clone();
         let wait = Wait::new(
             keys,
             kind_of(spec),

@@ -8,7 +8,7 @@ use super::independent::Pieces;
 use super::{follow, Job, JobContext, JobInput, Step};
 use crate::cross_range::{member, Commands, Ends, Origin, Watch};
 use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
-use crate::session::{door_error, Session};
+use crate::session::{router_error, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::Command;
@@ -60,7 +60,7 @@ impl CrossRange {
         let Some(work) = work(session, command, keys, now_ms) else {
             return Stage::Done(reply::error("ERR malformed transaction"));
         };
-        let mut run = TxnRun::new(session.door.transactions.clone(), work, command.deadline_ms);
+        let mut run = TxnRun::new(session.frontend.transactions.clone(), work, command.deadline_ms);
         if let Err(failure) = run.reserve_for_keys(key_count, stores) {
             return Stage::Done(reply_of(Err(failure)));
         }
@@ -124,23 +124,23 @@ fn work(
     keys: Vec<Bytes>,
     now_ms: u64,
 ) -> Option<Box<dyn Work>> {
-    let (spec, args, door) = (command.spec, &command.args, session.door.clone());
+    let (spec, args, frontend) = (command.spec, &command.args, session.frontend.clone());
     let Context { db, protocol, .. } = command.context;
     let origin = origin(session, command.number);
     let commands = if is_exec(spec) {
-        Commands::exec(door, protocol, args, origin)?
+        Commands::exec(frontend, protocol, args, origin)?
     } else if spec.action == Action::Multi(Multi::Watch) {
         return Some(Box::new(Watch::new(db, keys)));
     } else if follow::has_open_end(spec, args) {
         return Some(Box::new(Ends::new(db, keys)));
     } else {
-        Commands::one(door, protocol, db, spec, args.clone(), origin)
+        Commands::one(frontend, protocol, db, spec, args.clone(), origin)
     };
     let predicts = commands
         .name()
         .is_some_and(|name| may_predict(session, &name, now_ms));
     Some(if predicts && commands.fit_batch() {
-        let transactions = session.door.transactions.clone();
+        let transactions = session.frontend.transactions.clone();
         Box::new(Batch::of_one(transactions, Box::new(commands)))
     } else {
         Box::new(commands)
@@ -149,14 +149,14 @@ fn work(
 
 /// Whether a script of this name runs on predicted replies, and not step by step.
 pub(super) fn may_predict(session: &Session, name: &Name, now_ms: u64) -> bool {
-    !session.door.transactions.unpredictable.has(name, now_ms)
+    !session.frontend.transactions.unpredictable.has(name, now_ms)
 }
 
 /// Whether a command is a script that needs a coordinator, although its declared keys may lie in one range: its range has said so,
 /// or the same script has just met others in a transaction.
 #[inline]
 pub(crate) fn reaches_out(session: &Session, command: &Pending, now_ms: u64) -> bool {
-    let is_contended = |name: Name| session.door.transactions.conflicts.has(&name, now_ms);
+    let is_contended = |name: Name| session.frontend.transactions.conflicts.has(&name, now_ms);
     command
         .state
         .as_ref()
@@ -174,13 +174,13 @@ fn is_split(session: &Session, db: Database) -> bool {
 
 /// What the transaction of the command with this number is given.
 pub(super) fn origin(session: &Session, number: u64) -> Origin {
-    let door = &session.door;
+    let frontend = &session.frontend;
     Origin {
-        unix_us: door.node.unix_micros(),
+        unix_us: frontend.node.unix_micros(),
         seed: session.seed.wrapping_mul(number | 1),
         author: session.tracking.author().unwrap_or(0),
-        is_monitored: door.pubsub.peer_subscriptions.is_monitored(),
-        reports_misses: door.pubsub.peer_subscriptions.classes().has(Classes::MISS),
+        is_monitored: frontend.pubsub.peer_subscriptions.is_monitored(),
+        reports_misses: frontend.pubsub.peer_subscriptions.classes().has(Classes::MISS),
     }
 }
 
@@ -234,7 +234,7 @@ pub(crate) fn record_keys(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Byte
 fn reply_of(ended: Ended) -> Bytes {
     match ended {
         Ok(reply) => reply,
-        Err(Failure::Door(error)) => door_error(&error),
+        Err(Failure::Router(error)) => router_error(&error),
         Err(Failure::Conflict(_)) => reply::error(
             "TRYAGAIN Another transaction holds a key of this command, nothing was written",
         ),

@@ -15,7 +15,7 @@
 
 use super::{Job, JobContext, JobInput, Step};
 use crate::session::pipeline::{Access, Context, Holds, KeysUsed, Pending, Pipeline, Stage};
-use crate::session::{door_error, Config, Session};
+use crate::session::{router_error, Config, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_slices, Protocol};
@@ -27,7 +27,7 @@ use rangekv_model_redis::reply;
 use rangekv_proto::reservation::{FixedPool, Reservation};
 use rangekv_proto::EvaluatorId;
 use rangekv_router::dispatch::{Call, CallId};
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ const RESERVE_EVERY_MS: u64 = 20;
 const OVERTAKEN: &str = "TRYAGAIN the string is long, and was written while commands for its key were sent behind this \
                          GET: send them when GET is answered";
 
-/// The strings that a door fetches in chunks.
+/// The strings that a frontend fetches in chunks.
 pub(crate) struct Downloading {
     /// Bytes of the strings that are under way.
     pool: Arc<FixedPool>,
@@ -138,11 +138,11 @@ impl Download {
 
     /// Requests the next chunk of the string, if there is memory for it.
     fn ask_for_chunk(&mut self, cx: &mut JobContext<'_>) -> Step {
-        let busy = |why: &str| Step::Reply(door_error(&DoorError::Busy(why.into())));
-        let (door, now_ms) = (cx.door, cx.now_ms);
-        let deadline_ms = now_ms + door.config.deadline_ms;
+        let busy = |why: &str| Step::Reply(router_error(&RouterError::Busy(why.into())));
+        let (frontend, now_ms) = (cx.frontend, cx.now_ms);
+        let deadline_ms = now_ms + frontend.config.deadline_ms;
         if self.reservation.is_none() {
-            self.reservation = door.downloading.reserve(self.length as usize);
+            self.reservation = frontend.downloading.reserve(self.length as usize);
         }
         if self.reservation.is_none() {
             if now_ms >= *self.deadline_ms.get_or_insert(deadline_ms) {
@@ -151,7 +151,7 @@ impl Download {
             self.due_ms = Some(now_ms + RESERVE_EVERY_MS);
             return Step::Running;
         }
-        if !door.node.has_memory_for(0) {
+        if !frontend.node.has_memory_for(0) {
             return busy("this node has too little memory for so long a string");
         }
         self.due_ms = None;
@@ -161,7 +161,7 @@ impl Download {
             part: 0,
         };
         let key = keys::record_key(get.context.db, &get.args[1]);
-        let question = self.question(get, &door.downloading.whole_max[0]);
+        let question = self.question(get, &frontend.downloading.whole_max[0]);
         let mut call = Call::new(id, key, EvaluatorId::REDIS, true, question, deadline_ms);
         call.patient = true;
         cx.calls.refresh();
@@ -239,7 +239,7 @@ impl Job for Download {
         };
         match outcome.result {
             Ok(answer) => self.answered(Answer::decode(answer)),
-            Err(error) => Step::Reply(door_error(&error)),
+            Err(error) => Step::Reply(router_error(&error)),
         }
     }
 
@@ -315,7 +315,7 @@ impl Session {
         key: &[u8],
         reads_alone: bool,
     ) -> Bytes {
-        let whole_max = self.door.downloading.whole_max[usize::from(!reads_alone)];
+        let whole_max = self.frontend.downloading.whole_max[usize::from(!reads_alone)];
         let fast = self.get_fast_path.request(protocol, db, key, whole_max);
         fast.unwrap_or_else(|| {
             encode_slices(protocol, db, &[Internal::Get.name(), key, &whole_max])
@@ -349,7 +349,7 @@ impl Session {
         if self.is_followed() {
             self.output
                 .turn_bytes_max
-                .min(self.door.config.replies_bytes)
+                .min(self.frontend.config.replies_bytes)
         } else {
             STREAMED_BYTES
         }

@@ -10,13 +10,13 @@
 use super::keyspace_scan::{AfterPage, KeyspaceScan};
 use super::{Job, JobContext, JobInput, Step};
 use crate::reply::is_error;
-use crate::session::door_error;
+use crate::session::router_error;
 use crate::session::pipeline::{Holds, KeysUsed};
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 use rangekv_proto::EvaluatorId;
 use rangekv_router::dispatch::{Call, CallId};
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Pages under way at the same time.
@@ -35,7 +35,7 @@ pub(crate) struct Flush {
     calls: u32,
     may_have_removed: bool,
     /// The first failure: a range's error reply, or why there was no reply. No further page is asked for after it.
-    failure: Option<Result<Bytes, DoorError>>,
+    failure: Option<Result<Bytes, RouterError>>,
 }
 
 impl Flush {
@@ -55,7 +55,7 @@ impl Flush {
     /// Asks for the pages that are due, at most one of each range.
     fn ask(&mut self, cx: &mut JobContext<'_>) {
         let (command, calls) = (cx.command.number, &mut *cx.calls);
-        let deadline_ms = cx.now_ms + cx.door.config.deadline_ms;
+        let deadline_ms = cx.now_ms + cx.frontend.config.deadline_ms;
         calls.refresh();
         let mut later = VecDeque::new();
         while self.failure.is_none() && self.asked.len() < PAGES_MAX {
@@ -95,7 +95,7 @@ impl Flush {
     fn on_page(
         &mut self,
         part: u32,
-        page: Result<Bytes, DoorError>,
+        page: Result<Bytes, RouterError>,
         range_end: &Bytes,
     ) -> Option<Bytes> {
         let mut keyspace_scan = self.asked.remove(&part)?;
@@ -119,12 +119,12 @@ impl Flush {
         let why = match &self.failure {
             None => return self.due.is_empty().then(reply::ok),
             Some(Ok(error)) if !self.may_have_removed => return Some(error.clone()),
-            Some(Err(error)) if !self.may_have_removed => return Some(door_error(error)),
+            Some(Err(error)) if !self.may_have_removed => return Some(router_error(error)),
             Some(Ok(error)) => String::from_utf8_lossy(error[1..].trim_ascii()).into_owned(),
             Some(Err(error)) => error.to_string(),
         };
         let why = format!("some of the keys may be deleted; {why}");
-        Some(door_error(&DoorError::OutcomeUnknown(why)))
+        Some(router_error(&RouterError::OutcomeUnknown(why)))
     }
 }
 
@@ -171,8 +171,8 @@ mod tests {
 
     /// The first word of the reply after two pages with these results.
     fn reply_after(
-        first: Result<&'static str, DoorError>,
-        second: Result<&'static str, DoorError>,
+        first: Result<&'static str, RouterError>,
+        second: Result<&'static str, RouterError>,
     ) -> String {
         let args = [Bytes::from("FLUSHALL")];
         let spec = spec::lookup(&args[0]).unwrap();
@@ -216,8 +216,8 @@ mod tests {
 
     #[test]
     fn a_failure_waits_for_the_other_pages_and_says_if_they_had_an_effect() {
-        let down = || DoorError::Unavailable("no leader".into());
-        let unknown = || DoorError::OutcomeUnknown("no answer".into());
+        let down = || RouterError::Unavailable("no leader".into());
+        let unknown = || RouterError::OutcomeUnknown("no answer".into());
         let done = || Ok("*2\r\n$0\r\n\r\n:1\r\n");
         assert_eq!(reply_after(Err(down()), Err(down())), "-CLUSTERDOWN");
         assert_eq!(reply_after(Err(down()), Ok("-ERR no\r\n")), "-ERR");

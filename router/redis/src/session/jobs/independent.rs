@@ -9,7 +9,7 @@ use super::{Job, JobContext, JobInput, Step};
 use crate::cross_range::execution::{unreadable, Execution, Round};
 use crate::cross_range::member;
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
-use crate::session::{door_error, Session};
+use crate::session::{router_error, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
@@ -21,7 +21,7 @@ use rangekv_model_redis::table::action::Action;
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Flags, Spec};
 use rangekv_proto::EvaluatorId;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use rangekv_router::trace::Asked;
 use rangekv_router::txn::group_commit::{self, Ticket, UNITS_MAX};
@@ -85,7 +85,7 @@ impl Pieces {
         if !spec.is_readonly()
             && keys
                 .iter()
-                .any(|key| session.door.transactions.conflicts.has(key, now_ms))
+                .any(|key| session.frontend.transactions.conflicts.has(key, now_ms))
         {
             return None;
         }
@@ -193,10 +193,10 @@ impl Pieces {
                 evaluator,
                 asks,
                 may_be_forwarded: !is_pipeline,
-                timeout_ms: session.door.config.deadline_ms,
+                timeout_ms: session.frontend.config.deadline_ms,
                 mark,
             };
-            Access::Write(transaction.join(&session.door.transactions, &session.sink)?)
+            Access::Write(transaction.join(&session.frontend.transactions, &session.sink)?)
         } else {
             Access::Read(SnapshotRead::new(
                 evaluator,
@@ -218,9 +218,9 @@ impl Independent {
         let replies = match ended {
             None => return Step::Running,
             Some(Ok(replies)) => self.merge(replies, cx),
-            Some(Err(Failure::Door(error))) => vec![Err(error); self.commands.len()],
+            Some(Err(Failure::Router(error))) => vec![Err(error); self.commands.len()],
             Some(Err(Failure::Conflict(unit))) => {
-                // Otherwise the door knows the unit as contended, and the next start heeds that.
+                // Otherwise the frontend knows the unit as contended, and the next start heeds that.
                 if unit.is_empty() {
                     cx.command.state().needs_own_transaction = true;
                 }
@@ -235,7 +235,7 @@ impl Independent {
         }
         Step::Evaluated(Answer::Done(
             match replies.into_iter().collect::<Result<Vec<Bytes>, _>>() {
-                Err(error) => door_error(&error),
+                Err(error) => router_error(&error),
                 Ok(replies) if is_exec(cx.command.spec) => {
                     let mut all = Reply::new(cx.command.context.protocol);
                     all.array(replies.len());
@@ -248,7 +248,7 @@ impl Independent {
     }
 
     /// The reply to each command, given those to all pieces.
-    fn merge(&mut self, replies: Vec<Bytes>, cx: &JobContext<'_>) -> Vec<Result<Bytes, DoorError>> {
+    fn merge(&mut self, replies: Vec<Bytes>, cx: &JobContext<'_>) -> Vec<Result<Bytes, RouterError>> {
         let mut replies = replies.into_iter();
         let merge = |division: Division| match division {
             Division::Whole => replies.next().filter(|it| !it.is_empty()),
@@ -263,7 +263,7 @@ impl Independent {
                 }
             }
         };
-        let lost = || DoorError::ReplyLost("a leader was lost".into());
+        let lost = || RouterError::ReplyLost("a leader was lost".into());
         self.commands
             .drain(..)
             .map(merge)
@@ -286,7 +286,7 @@ impl Job for Independent {
             return Step::Running;
         };
         let ended = match &mut self.access {
-            Access::Read(read) => read.on_response(token, response, &cx.door.transactions, cx.io()),
+            Access::Read(read) => read.on_response(token, response, &cx.frontend.transactions, cx.io()),
             Access::Write(ticket) => ticket.take(token),
         };
         self.step(ended, cx)
@@ -304,7 +304,7 @@ impl Job for Independent {
         let Access::Read(read) = &mut self.access else {
             return Step::Running;
         };
-        let ended = read.on_timer(&cx.door.transactions, cx.io());
+        let ended = read.on_timer(&cx.frontend.transactions, cx.io());
         self.step(ended, cx)
     }
 }

@@ -19,7 +19,7 @@ use super::{Job, JobContext, JobInput, Step};
 use crate::reply as parse;
 use crate::session::commands::info;
 use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
-use crate::session::{door_error, Session};
+use crate::session::{router_error, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
@@ -471,7 +471,7 @@ impl Scanning {
         }
         let (args, Context { db, protocol, .. }) = (&command.args, command.context);
         let scan = if command.spec.scope == Scope::Keyspace {
-            let bytes_max = session.door.config.keys_reply_bytes_max;
+            let bytes_max = session.frontend.config.keys_reply_bytes_max;
             KeyspaceScan::new(
                 command.spec,
                 args,
@@ -519,7 +519,7 @@ impl Scanning {
                 Step::Running
             }
             Ok(AfterPage::Reply(reply)) => Step::Reply(reply),
-            Err(error) => Step::Reply(self.scan.fail(door_error(&error))),
+            Err(error) => Step::Reply(self.scan.fail(router_error(&error))),
         }
     }
 }
@@ -550,7 +550,7 @@ impl Job for Scanning {
             if !std::mem::take(&mut self.is_due) {
                 break;
             }
-            let most_ms = cx.door.config.deadline_ms;
+            let most_ms = cx.frontend.config.deadline_ms;
             let deadline_ms =
                 cx.now_ms + self.scan.time_budget_ms().unwrap_or(most_ms).min(most_ms);
             let id = CallId {

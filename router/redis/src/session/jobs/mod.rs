@@ -45,13 +45,13 @@ pub(crate) mod wait_queue;
 
 use super::ending::Ending;
 use super::pipeline::{Holds, KeysUsed, Pending};
-use super::{Client, Door};
+use super::{Client, RedisFrontend};
 use bytes::{Bytes, BytesMut};
 use download::Streamed;
 use rangekv_model_redis::answer::Answer;
 use rangekv_proto::{ReplySink, Response};
 use rangekv_router::dispatch::{Dispatcher, Outcome};
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::Io;
 use std::sync::Arc;
@@ -115,9 +115,9 @@ pub(crate) enum Step {
     /// [grouped](super::pipeline::Pipeline::may_be_grouped).
     OneByOne(usize),
     /// So many commands from this one on are answered: by the elements of an array, or by an error that leaves their effect open.
-    Members(usize, Result<Answer, DoorError>),
+    Members(usize, Result<Answer, RouterError>),
     /// The same, with a reply or such an error for each command.
-    Replies(Vec<Result<Bytes, DoorError>>),
+    Replies(Vec<Result<Bytes, RouterError>>),
 }
 
 /// What a job may use.
@@ -125,7 +125,7 @@ pub(crate) struct JobContext<'a> {
     pub command: &'a mut Pending,
     /// All earlier commands are answered.
     pub is_first: bool,
-    pub door: &'a Door,
+    pub frontend: &'a RedisFrontend,
     pub client: &'a Client,
     pub sink: &'a Arc<dyn ReplySink>,
     pub calls: &'a mut Dispatcher,

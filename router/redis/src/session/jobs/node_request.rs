@@ -79,6 +79,6 @@ impl Session {
     /// Hands a request of command `number` to the process. Returns the reply, or `None` if it comes later, for `place`.
     pub(crate) fn request(&self, request: NodeRequest, number: u64, place: usize) -> Option<Bytes> {
         let token = token::new(token::NODE_REQUEST, number, place);
-        self.door.node.run(request, self.sink.clone(), token)
+        self.frontend.node.run(request, self.sink.clone(), token)
     }
 }

@@ -8,7 +8,7 @@ use super::download::Download;
 use super::{Job, JobContext, JobInput, Step};
 use crate::session::drive::after_reply;
 use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
-use crate::session::{door_error, Session};
+use crate::session::{router_error, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::blocking::may_block;
@@ -121,7 +121,7 @@ impl Job for OneRange {
                 Step::OneByOne(usize::MAX)
             }
             Ok(answer) => Step::Evaluated(answer),
-            Err(error) => Step::Reply(door_error(&error)),
+            Err(error) => Step::Reply(router_error(&error)),
         }
     }
 

@@ -70,7 +70,7 @@ impl SnapshotJob {
         // Before the first byte leaves: a client can put off the end for as long as it likes.
         let object = ["all keys", "functions"][usize::from(wanted.is_only_functions)].as_bytes();
         session.audit_now(&session.login.user.name, "sync", object, Outcome::Done);
-        match session.door.node.snapshot(wanted.is_only_functions) {
+        match session.frontend.node.snapshot(wanted.is_only_functions) {
             Some(chunks) => Stage::running(SnapshotJob { chunks, due_ms: 0 }),
             None => Stage::Done(reply::error("ERR this process is no part of a cluster")),
         }

@@ -13,7 +13,7 @@
 
 use crate::reply as parse;
 use crate::resp::{Parsed, Parser, ProtocolError};
-use crate::session::{door_error, Session};
+use crate::session::{router_error, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::upload::{self, Reference};
@@ -22,7 +22,7 @@ use rangekv_model_redis::reply;
 use rangekv_model_redis::table::spec;
 use rangekv_proto::EvaluatorId;
 use rangekv_router::dispatch::{Call, CallId, Outcome};
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use std::collections::VecDeque;
 
@@ -89,7 +89,7 @@ impl Arriving {
     }
 
     /// Takes in the end of a call: how much of the value the range has, or why that is unknown.
-    fn ended(&mut self, result: Result<Reference, DoorError>) -> Result<(), DoorError> {
+    fn ended(&mut self, result: Result<Reference, RouterError>) -> Result<(), RouterError> {
         self.in_flight -= 1;
         match result {
             Ok(upload) => {
@@ -109,10 +109,10 @@ impl Arriving {
                 });
             }
             // The chunk may still be written, but that has no effect.
-            Err(DoorError::OutcomeUnknown(why) | DoorError::ReplyLost(why))
+            Err(RouterError::OutcomeUnknown(why) | RouterError::ReplyLost(why))
                 if self.failures >= FAILURES_MAX =>
             {
-                return Err(DoorError::Unavailable(why));
+                return Err(RouterError::Unavailable(why));
             }
             Err(error) if self.failures >= FAILURES_MAX => return Err(error),
             Err(_) => {}
@@ -215,7 +215,7 @@ impl Session {
                 Ok(Parsed::Chunk(bytes)) => self.on_chunk(&bytes, now_ms, stores),
                 Err(error) => {
                     if matches!(error, ProtocolError::RequestTooBig(_)) {
-                        self.door.clients.count_too_long();
+                        self.frontend.clients.count_too_long();
                     }
                     self.close(Some(&error.to_string()));
                 }
@@ -259,7 +259,7 @@ impl Session {
             uploads.refusal = Some(reply::error(&format!(
                 "ERR the command has more than {} bytes. Only SET, SETNX, SETEX, PSETEX, GETSET, MSET and MSETNX take \
                  longer values, outside of MULTI and for keys of up to {} bytes",
-                self.door.config.limits.request_bytes_max,
+                self.frontend.config.limits.request_bytes_max,
                 upload::KEY_BYTES_MAX,
             )));
         }
@@ -286,7 +286,7 @@ impl Session {
         };
         if let Some(arriving) = &mut uploads.arriving {
             match uploads.refusal {
-                None => arriving.take_in(bytes, self.door.config.upload_chunk_bytes),
+                None => arriving.take_in(bytes, self.frontend.config.upload_chunk_bytes),
                 Some(_) => arriving.missing -= bytes.len(),
             }
         }
@@ -331,7 +331,7 @@ impl Session {
                 command: number,
                 part: arriving.calls,
             };
-            let deadline_ms = now_ms + self.door.config.deadline_ms;
+            let deadline_ms = now_ms + self.frontend.config.deadline_ms;
             let key = arriving.record.clone();
             let mut call = Call::new(id, key, EvaluatorId::REDIS, false, command, deadline_ms);
             call.patient = true;
@@ -363,11 +363,11 @@ impl Session {
                 .and_then(|upload| Reference::parse(&upload))
                 .ok_or_else(|| {
                     refusal = Some(reply);
-                    DoorError::Invalid("the range has refused a part of the value".into())
+                    RouterError::Invalid("the range has refused a part of the value".into())
                 })
         });
         if let Err(error) = arriving.ended(result) {
-            refusal.get_or_insert_with(|| door_error(&error));
+            refusal.get_or_insert_with(|| router_error(&error));
         }
         if let Some(refusal) = refusal {
             uploads.refusal.get_or_insert(refusal);
@@ -394,7 +394,7 @@ impl Session {
         }
         let context = self.context();
         self.state.skip_one = false;
-        self.telemetry.tally.command(found, &self.door.metrics);
+        self.telemetry.tally.command(found, &self.frontend.metrics);
         self.transaction.fail();
         self.push_reply(context, uploads.refusal.unwrap_or_default());
     }

@@ -1,7 +1,7 @@
-//! The clients of a door that wait for the same keys share their requests: request coalescing.
+//! The clients of a frontend that wait for the same keys share their requests: request coalescing.
 //!
 //! Hundreds of idle workers repeat one `BRPOP` over many queues. If each asked the leaders by itself, they would keep a core busy. So in
-//! such a *wait queue* only [`WATCHERS`] clients wait at the leaders. The others *stand by* at the door, and send nothing.
+//! such a *wait queue* only [`WATCHERS`] clients wait at the leaders. The others *stand by* at the frontend, and send nothing.
 //!
 //! | when | then |
 //! |---|---|
@@ -43,7 +43,7 @@ const TRIED_KEYS_MAX: usize = 1_600;
 /// Whether they pop from lists, and the record keys, sorted.
 type Wanted = (bool, Vec<Bytes>);
 
-/// The wait queues of a door.
+/// The wait queues of a frontend.
 #[derive(Default)]
 pub(crate) struct WaitQueues(Arc<DashMap<Wanted, Weak<WaitQueue>>>);
 

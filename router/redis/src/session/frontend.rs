@@ -1,4 +1,4 @@
-//! The shared state of a Redis door: its limits, its counters, and the process that it belongs to.
+//! The shared state of a Redis frontend: its limits, its counters, and the process that it belongs to.
 
 use super::browser;
 use super::commands::clients::Clients;
@@ -14,7 +14,7 @@ use super::jobs::wait_queue::WaitQueues;
 use super::layout::KnownLayout;
 use super::rates::Rates;
 use super::tally;
-use crate::metrics::DoorMetrics;
+use crate::metrics::FrontendMetrics;
 use crate::pubsub::{Hub, Limit};
 use crate::resp::Limits;
 use crate::tenant_load::TenantLoads;
@@ -35,18 +35,18 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::mpsc::Receiver;
 use std::sync::Arc;
 
-/// Limits and timeouts of a Redis door.
+/// Limits and timeouts of a Redis frontend.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
     /// How long a command may go without an answer, in milliseconds. A keyspace scan has this time for each
     /// page.
     pub deadline_ms: u64,
-    /// Most unanswered commands of one connection. With so many, the door reads no more from it.
+    /// Most unanswered commands of one connection. With so many, the frontend reads no more from it.
     pub window_commands: usize,
     /// Most bytes of arguments and replies, also of expected ones, in the unanswered commands of one connection. They
     /// may exceed it by what the last command takes.
     pub window_bytes: usize,
-    /// Bytes of waiting replies above which the door reads nothing more from a client.
+    /// Bytes of waiting replies above which the frontend reads nothing more from a client.
     /// [All clients together](Self::clients_bytes_max) may hold twice as much.
     pub replies_bytes: usize,
     /// Most bytes of one reply of `KEYS`.
@@ -68,7 +68,7 @@ pub struct Config {
     pub messages_limit: Limit,
     /// How long a `PUBLISH` waits for the answers of other nodes, in milliseconds.
     pub others_ms: u64,
-    /// How long a client from which the door reads nothing more may take no replies before it is disconnected, in
+    /// How long a client from which the frontend reads nothing more may take no replies before it is disconnected, in
     /// milliseconds.
     pub replies_ms: u64,
     /// How long a client that needs a password has to log in, in milliseconds.
@@ -77,13 +77,13 @@ pub struct Config {
     pub limits: Limits,
     /// How requests are retried after an error.
     pub policy: Policy,
-    /// What the door shows of the cluster.
+    /// What the frontend shows of the cluster.
     pub cluster_mode: ClusterMode,
     /// The commands of a connection take effect in their order. Otherwise only those on the same key do.
     pub orders_pipelines: bool,
 }
 
-/// How far a door looks like a node of a Redis Cluster. No mode serves all clients: see docs/reference/redis-cluster.md.
+/// How far a frontend looks like a node of a Redis Cluster. No mode serves all clients: see docs/reference/redis-cluster.md.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClusterMode {
     /// `CLUSTER` is refused, as by a single Redis.
@@ -128,7 +128,7 @@ impl Default for Config {
     }
 }
 
-/// What the door needs from its process.
+/// What the frontend needs from its process.
 pub trait Node: Send + Sync {
     /// Microseconds since the Unix epoch, for `TIME`.
     fn unix_micros(&self) -> u64;
@@ -204,7 +204,7 @@ pub trait Node: Send + Sync {
         None
     }
 
-    /// Runs a command that needs more than this door. Returns the reply, or `None`; then the reply
+    /// Runs a command that needs more than this frontend. Returns the reply, or `None`; then the reply
     /// goes to `sink` later, once, as the response to `token`.
     fn run(
         &self,
@@ -217,21 +217,21 @@ pub trait Node: Send + Sync {
     }
 }
 
-/// State that all connections of a Redis door share.
-pub struct Door {
+/// State that all connections of a Redis frontend share.
+pub struct RedisFrontend {
     /// Limits and timeouts.
     pub config: Config,
     /// The known ranges and their leaders.
     pub cache: Arc<SharedCache>,
-    /// The process that the door belongs to.
+    /// The process that the frontend belongs to.
     pub node: Arc<dyn Node>,
     /// The open connections.
     pub clients: Arc<Clients>,
-    /// The door's counters.
-    pub metrics: DoorMetrics,
+    /// The frontend's counters.
+    pub metrics: FrontendMetrics,
     /// The requests of each database.
     pub databases: TenantLoads,
-    /// The subscriptions. A process has one hub, even if it has several doors.
+    /// The subscriptions. A process has one hub, even if it has several frontends.
     pub pubsub: Arc<Hub>,
     /// Parameters that `CONFIG SET` changes.
     pub settings: Settings,
@@ -255,14 +255,14 @@ pub struct Door {
     pub(super) wait_queues: WaitQueues,
 }
 
-impl Door {
-    /// Gives a new door the hub of its process, through which other nodes reach its connections.
+impl RedisFrontend {
+    /// Gives a new frontend the hub of its process, through which other nodes reach its connections.
     pub fn set_hub(&mut self, hub: Arc<Hub>) {
         self.clients = hub.clients.clone();
         self.pubsub = hub;
     }
 
-    /// A door without connections.
+    /// A frontend without connections.
     pub fn new(
         config: Config,
         cache: Arc<SharedCache>,
@@ -270,7 +270,7 @@ impl Door {
         node: Arc<dyn Node>,
     ) -> Self {
         let pubsub = Arc::<Hub>::default();
-        Door {
+        RedisFrontend {
             config,
             cache,
             node,

@@ -5,7 +5,7 @@
 //! 127.0.0.1.
 
 use crate::process::Process;
-use crate::resp::{describe, Door, Reply};
+use crate::resp::{describe, RedisClient, Reply};
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -132,7 +132,7 @@ impl Cluster {
     }
 
     /// The Redis ports of all nodes.
-    pub fn doors(&self) -> Vec<SocketAddr> {
+    pub fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.redis).collect()
     }
 
@@ -328,8 +328,8 @@ impl Node {
     }
 
     /// A client of the node's Redis port, not yet connected.
-    pub fn door(&self) -> Door {
-        Door::new(self.redis, TIME_BUDGET)
+    pub fn client(&self) -> RedisClient {
+        RedisClient::new(self.redis, TIME_BUDGET)
     }
 
     /// Everything that the node has printed, over all its runs.
@@ -339,9 +339,9 @@ impl Node {
 
     /// Waits until the node's Redis port gives any reply.
     pub fn wait_until_listening(&self) {
-        let mut door = self.door();
+        let mut client = self.client();
         until(&format!("{} listens", self.name), || {
-            match door.call(&[b"PING"]) {
+            match client.call(&[b"PING"]) {
                 Ok(_) => Ok(()),
                 other => Err(describe(&other)),
             }
@@ -350,11 +350,11 @@ impl Node {
 
     /// Waits until the node writes keys in every range.
     pub fn wait_until_serving(&self) {
-        let mut door = self.door();
+        let mut client = self.client();
         for n in 0..SPREAD_KEYS {
             let key = format!("spread-{n}");
             until(&format!("{} serves {key}", self.name), || {
-                match door.call(&[b"SET", key.as_bytes(), b"x"]) {
+                match client.call(&[b"SET", key.as_bytes(), b"x"]) {
                     Ok(Reply::Simple(_)) => Ok(()),
                     other => Err(describe(&other)),
                 }

@@ -3,7 +3,7 @@
 use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::{gauge, metric};
 use crate::operator::ask;
-use crate::resp::{Door, Reply};
+use crate::resp::{RedisClient, Reply};
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -26,10 +26,10 @@ fn what_sets_have_split_is_merged_for_a_queue() {
     };
 
     set("20");
-    let sets = |door: &mut Door, round: u64| {
+    let sets = |client: &mut RedisClient, round: u64| {
         // A pipeline would keep its range whole.
         let key = format!("key:{}", round % 5_000);
-        door.call(&[b"SET", key.as_bytes(), b"v"]).unwrap();
+        client.call(&[b"SET", key.as_bytes(), b"v"]).unwrap();
     };
     under_load(&cluster, sets, || {
         wait_for_ranges(&cluster, "a split", |count| count > 1)
@@ -37,7 +37,7 @@ fn what_sets_have_split_is_merged_for_a_queue() {
     set("default");
 
     let jobs = AtomicU64::new(0);
-    let add = |door: &mut Door, _| match door
+    let add = |client: &mut RedisClient, _| match client
         .call(&[b"EVAL", ADD, b"2", b"a", b"b", b"data"])
         .unwrap()
     {
@@ -52,7 +52,7 @@ fn what_sets_have_split_is_merged_for_a_queue() {
         });
         wait_for_ranges(&cluster, "one range", |count| count == 1);
     });
-    let length = cluster.nodes[0].door().call(&[b"LLEN", b"b"]).unwrap();
+    let length = cluster.nodes[0].client().call(&[b"LLEN", b"b"]).unwrap();
     assert_eq!(length, Reply::Integer(jobs.into_inner() as i64));
 
     // A job that meets a lock waits for it, or begins again.
@@ -67,7 +67,7 @@ fn what_sets_have_split_is_merged_for_a_queue() {
 /// Runs `work` again and again through each node, with the number of its round, until `watch` returns.
 fn under_load<T>(
     cluster: &Cluster,
-    work: impl Fn(&mut Door, u64) + Sync,
+    work: impl Fn(&mut RedisClient, u64) + Sync,
     watch: impl FnOnce() -> T,
 ) {
     struct Stop<'a>(&'a AtomicBool);
@@ -79,11 +79,11 @@ fn under_load<T>(
     let (is_over, work) = (&AtomicBool::new(false), &work);
     std::thread::scope(|scope| {
         let _stop = Stop(is_over);
-        for address in cluster.doors() {
+        for address in cluster.redis_addresses() {
             scope.spawn(move || {
-                let mut door = Door::new(address, TIME_BUDGET);
+                let mut client = RedisClient::new(address, TIME_BUDGET);
                 let rounds = (0..).take_while(|_| !is_over.load(Ordering::Relaxed));
-                rounds.for_each(|round| work(&mut door, round));
+                rounds.for_each(|round| work(&mut client, round));
             });
         }
         watch();

@@ -7,7 +7,7 @@
 //! A refused write must never become visible: the server has promised that nothing was written.
 
 use crate::cluster::TIME_BUDGET;
-use crate::resp::{describe, CallError, Door, Reply};
+use crate::resp::{describe, CallError, RedisClient, Reply};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -54,14 +54,14 @@ impl Record {
     }
 
     /// Sends the next write.
-    pub fn write(&mut self, door: &mut Door) -> Outcome {
+    pub fn write(&mut self, client: &mut RedisClient) -> Outcome {
         let token = format!("{}:{};", self.key, self.writes.len());
         let command: &[u8] = match self.kind {
             WriteKind::Register => b"SET",
             WriteKind::Journal => b"APPEND",
         };
         assert!(self.is_open(), "{} after an unknown outcome", self.key);
-        let reply = door.call(&[command, self.key.as_bytes(), token.as_bytes()]);
+        let reply = client.call(&[command, self.key.as_bytes(), token.as_bytes()]);
         let outcome = self.classify(&reply);
         if outcome != Outcome::Acknowledged {
             println!("{token} {outcome:?}: {}", describe(&reply));
@@ -147,16 +147,16 @@ impl Ledger {
         writes.filter(|(_, o)| *o == outcome).count()
     }
 
-    /// Reads every key back through two doors, and returns all violations.
-    pub fn violations(&self, doors: &[SocketAddr]) -> Vec<String> {
-        let mut doors: Vec<Door> = doors
+    /// Reads every key back through two frontends, and returns all violations.
+    pub fn violations(&self, addresses: &[SocketAddr]) -> Vec<String> {
+        let mut clients: Vec<RedisClient> = addresses
             .iter()
-            .map(|address| Door::new(*address, TIME_BUDGET))
+            .map(|address| RedisClient::new(*address, TIME_BUDGET))
             .collect();
         let mut violations = Vec::new();
         for (n, record) in self.records.iter().enumerate() {
-            for through in [n % doors.len(), (n + 1 + n / doors.len()) % doors.len()] {
-                let value = read_back(&mut doors[through], &record.key);
+            for through in [n % clients.len(), (n + 1 + n / clients.len()) % clients.len()] {
+                let value = read_back(&mut clients[through], &record.key);
                 violations.extend(record.check(value.as_deref()).err());
             }
         }
@@ -164,8 +164,8 @@ impl Ledger {
     }
 
     /// Fails if an acknowledged write is lost or a refused one is visible.
-    pub fn verify(&self, doors: &[SocketAddr]) {
-        let violations = self.violations(doors);
+    pub fn verify(&self, addresses: &[SocketAddr]) {
+        let violations = self.violations(addresses);
         println!(
             "{} keys, {} writes acknowledged, {} unknown, {} refused, {} violations",
             self.records.len(),
@@ -184,10 +184,10 @@ impl Ledger {
 }
 
 /// Reads a key, repeating the read until it is answered.
-fn read_back(door: &mut Door, key: &str) -> Option<String> {
+fn read_back(client: &mut RedisClient, key: &str) -> Option<String> {
     let deadline = Instant::now() + TIME_BUDGET;
     loop {
-        match door.call(&[b"GET", key.as_bytes()]) {
+        match client.call(&[b"GET", key.as_bytes()]) {
             Ok(Reply::Bulk(value)) => {
                 return value.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
             }

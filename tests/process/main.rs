@@ -50,7 +50,7 @@ mod browser;
 mod cluster;
 mod collector;
 mod disk;
-mod doors;
+mod client_pool;
 mod ledger;
 mod operator;
 mod process;

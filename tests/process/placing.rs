@@ -24,7 +24,7 @@ fn a_new_store_is_known_before_the_next_regular_heartbeat() {
     std::thread::sleep(Duration::from_secs(2));
     cluster.join();
     cluster.wait_until_serving();
-    let call = |node: usize, args: &[&[u8]]| match cluster.nodes[node].door().call(args) {
+    let call = |node: usize, args: &[&[u8]]| match cluster.nodes[node].client().call(args) {
         Ok(Reply::Simple(_)) => Ok(()),
         other => Err(describe(&other)),
     };
@@ -40,7 +40,7 @@ fn a_new_store_is_known_before_the_next_regular_heartbeat() {
 #[test]
 fn stores_join_are_lost_and_replaced_and_leave_under_load() {
     let mut cluster = Cluster::serving(3);
-    let writers = Writers::start("placed", WRITERS, &cluster.doors());
+    let writers = Writers::start("placed", WRITERS, &cluster.redis_addresses());
     writers.wait_for(100, TIME_BUDGET);
 
     let started = Instant::now();
@@ -125,13 +125,13 @@ fn stores_join_are_lost_and_replaced_and_leave_under_load() {
         "{left} requests failed, {lost} of them with n5"
     );
     let ledger = writers.finish();
-    ledger.verify(&cluster.doors()[..4]);
+    ledger.verify(&cluster.redis_addresses()[..4]);
 }
 
 #[test]
 fn one_node_becomes_three_and_the_first_is_lost() {
     let mut cluster = Cluster::serving(1);
-    let writers = Writers::start("one", WRITERS, &cluster.doors());
+    let writers = Writers::start("one", WRITERS, &cluster.redis_addresses());
     writers.wait_for(100, TIME_BUDGET);
     cluster.join();
     cluster.join();
@@ -140,14 +140,14 @@ fn one_node_becomes_three_and_the_first_is_lost() {
     let ledger = writers.finish();
     cluster.nodes[0].kill();
     cluster.wait_until_serving();
-    ledger.verify(&cluster.doors()[1..]);
+    ledger.verify(&cluster.redis_addresses()[1..]);
 }
 
 /// The size of the placement driver's group and the replication factor change while writers run.
 #[test]
 fn the_number_of_replicas_changes_while_all_runs() {
     let mut cluster = Cluster::serving(5);
-    let writers = Writers::start("factor", WRITERS, &cluster.doors());
+    let writers = Writers::start("factor", WRITERS, &cluster.redis_addresses());
     let placement = |cluster: &Cluster, wanted: usize| {
         let what = format!("{wanted} members of the placement driver's group");
         until(&what, || {
@@ -201,14 +201,14 @@ fn the_number_of_replicas_changes_while_all_runs() {
     set(&cluster, "placement-replicas", "auto");
     placement(&cluster, 5);
     cluster.wait_until_serving();
-    ledger.verify(&cluster.doors());
+    ledger.verify(&cluster.redis_addresses());
 }
 
 /// Ranges that were split merge again when they are small and unused, until one is left.
 #[test]
 fn small_cold_ranges_merge() {
     let cluster = Cluster::serving(3);
-    let writers = Writers::start("cold", WRITERS, &cluster.doors());
+    let writers = Writers::start("cold", WRITERS, &cluster.redis_addresses());
     writers.wait_for(200, TIME_BUDGET);
     for slot in ["1000", "2000", "9000", "12000"] {
         until("a split", || {
@@ -225,7 +225,7 @@ fn small_cold_ranges_merge() {
     });
     all_ranges(&cluster, "three voters each", |voters| voters.len() == 3);
     cluster.wait_until_serving();
-    ledger.verify(&cluster.doors());
+    ledger.verify(&cluster.redis_addresses());
 }
 
 /// Two of the three stores that exist are a majority, so they can confirm a change of users.
@@ -244,7 +244,7 @@ fn a_founder_that_never_came_is_given_up_and_may_still_come() {
     cluster.nodes[1].kill();
     let add_user = |node: &Node| {
         let words = [b"ACL", &b"SETUSER"[..], node.name.as_bytes()];
-        until("a user is added", || match node.door().call(&words) {
+        until("a user is added", || match node.client().call(&words) {
             Ok(Reply::Simple(_)) => Ok(()),
             other => Err(describe(&other)),
         })

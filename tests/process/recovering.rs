@@ -44,12 +44,12 @@ fn refused(output: Output, why: &str) {
 #[expect(clippy::too_many_lines, reason = "one story, step by step")]
 fn two_of_five_are_left() {
     let mut cluster = Cluster::serving(5);
-    let mut door = cluster.nodes[0].door();
+    let mut client = cluster.nodes[0].client();
     let mut written = 0;
     for n in 0..KEYS {
         let (key, value) = (format!("kept-{n}"), format!("value-{n}"));
         until("a write", || {
-            match door.call(&[b"SET", key.as_bytes(), value.as_bytes()]) {
+            match client.call(&[b"SET", key.as_bytes(), value.as_bytes()]) {
                 Ok(Reply::Simple(_)) => Ok(()),
                 other => Err(format!("{other:?}")),
             }
@@ -124,10 +124,10 @@ fn two_of_five_are_left() {
     for node in &mut cluster.nodes[..2] {
         node.start();
     }
-    let mut door = cluster.nodes[1].door();
+    let mut client = cluster.nodes[1].client();
     for n in 0..KEYS {
         let (key, value) = (format!("kept-{n}"), format!("value-{n}"));
-        until(&key, || match door.call(&[b"GET", key.as_bytes()]) {
+        until(&key, || match client.call(&[b"GET", key.as_bytes()]) {
             Ok(Reply::Bulk(Some(found))) if found == value.as_bytes() => Ok(()),
             other => Err(format!("{other:?}")),
         });

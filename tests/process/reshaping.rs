@@ -29,8 +29,8 @@ const DATA_RANGE: &str = "2";
 fn ranges_are_split_and_led_by_others_while_nodes_are_killed() {
     let mut cluster = Cluster::serving(5);
     let mut random = SmallRng::seed_from_u64(1);
-    let writers = Writers::start("split", 3, &cluster.doors());
-    let probe = Probe::start("probe", 4, 1, &cluster.doors());
+    let writers = Writers::start("split", 3, &cluster.redis_addresses());
+    let probe = Probe::start("probe", 4, 1, &cluster.redis_addresses());
     let before = ranges(&cluster).len();
     for round in 0..8 {
         for _ in 0..3 {
@@ -60,7 +60,7 @@ fn ranges_are_split_and_led_by_others_while_nodes_are_killed() {
     }
     let ledger = writers.finish();
     cluster.wait_until_serving();
-    ledger.verify(&cluster.doors());
+    ledger.verify(&cluster.redis_addresses());
     probe.finish();
 
     let ranges = ranges(&cluster);
@@ -87,10 +87,10 @@ fn a_node_that_was_away_for_long_gets_a_snapshot() {
 
     let key = |n: usize| format!("large-{n}");
     let value = |n: usize| format!("{n:08}").repeat(LARGE / 8);
-    let mut door = cluster.nodes[0].door();
+    let mut client = cluster.nodes[0].client();
     for n in 0..LARGE_KEYS {
         until("a large value is written", || {
-            match door.call(&[b"SET", key(n).as_bytes(), value(n).as_bytes()]) {
+            match client.call(&[b"SET", key(n).as_bytes(), value(n).as_bytes()]) {
                 Ok(Reply::Simple(_)) => Ok(()),
                 other => Err(describe(&other)),
             }
@@ -111,7 +111,7 @@ fn a_node_that_was_away_for_long_gets_a_snapshot() {
         output[written..].contains("snapshot received")
     };
     // Writes continue, so that the snapshot must fit the log entries that follow it.
-    let writers = Writers::start("meanwhile", 3, &cluster.doors()[..2]);
+    let writers = Writers::start("meanwhile", 3, &cluster.redis_addresses()[..2]);
     for pause in [100, 300, 500] {
         cluster.nodes[2].start();
         std::thread::sleep(Duration::from_millis(pause));
@@ -133,11 +133,11 @@ fn a_node_that_was_away_for_long_gets_a_snapshot() {
         ask(&cluster, &["range", "transfer-leader", DATA_RANGE, "3"])
     });
     cluster.nodes[1].kill();
-    ledger.verify(&cluster.doors()[2..]);
-    let mut door = cluster.nodes[2].door();
+    ledger.verify(&cluster.redis_addresses()[2..]);
+    let mut client = cluster.nodes[2].client();
     for n in (0..LARGE_KEYS).step_by(7) {
         let got = until("a large value is read", || {
-            match door.call(&[b"GET", key(n).as_bytes()]) {
+            match client.call(&[b"GET", key(n).as_bytes()]) {
                 Ok(Reply::Bulk(value)) => Ok(value),
                 other => Err(describe(&other)),
             }
@@ -147,7 +147,7 @@ fn a_node_that_was_away_for_long_gets_a_snapshot() {
     }
     cluster.start_all();
     cluster.wait_until_serving();
-    ledger.verify(&cluster.doors());
+    ledger.verify(&cluster.redis_addresses());
 }
 
 fn ranges(cluster: &Cluster) -> Vec<Value> {

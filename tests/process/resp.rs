@@ -33,16 +33,16 @@ pub enum CallError {
 }
 
 /// A client of one node's Redis port. It connects when needed.
-pub struct Door {
+pub struct RedisClient {
     address: SocketAddr,
     timeout: Duration,
     connection: Option<BufReader<TcpStream>>,
 }
 
-impl Door {
+impl RedisClient {
     /// `timeout` bounds the wait for each reply.
-    pub fn new(address: SocketAddr, timeout: Duration) -> Door {
-        Door {
+    pub fn new(address: SocketAddr, timeout: Duration) -> RedisClient {
+        RedisClient {
             address,
             timeout,
             connection: None,

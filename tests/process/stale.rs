@@ -8,8 +8,8 @@
 //! After a write of unknown outcome the register is abandoned and replaced by a new one: the write
 //! may take effect later, so no other write may follow it.
 
-use crate::doors::Doors;
-use crate::resp::{describe, CallError, Door, Reply};
+use crate::client_pool::ClientPool;
+use crate::resp::{describe, CallError, RedisClient, Reply};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
@@ -111,8 +111,8 @@ impl Read {
 }
 
 impl Probe {
-    /// Starts one writer per register, and `readers` readers per door.
-    pub fn start(name: &str, registers: usize, readers: usize, doors: &[SocketAddr]) -> Probe {
+    /// Starts one writer per register, and `readers` readers per frontend.
+    pub fn start(name: &str, registers: usize, readers: usize, addresses: &[SocketAddr]) -> Probe {
         let register = |n| Mutex::new(Register::new(format!("{name}{n}-0")));
         let mut probe = Probe {
             registers: Arc::new((0..registers).map(register).collect()),
@@ -123,22 +123,22 @@ impl Probe {
         };
         for n in 0..registers {
             let (registers, stop) = (probe.registers.clone(), probe.stop.clone());
-            let (name, doors) = (format!("{name}{n}"), doors.to_vec());
+            let (name, addresses) = (format!("{name}{n}"), addresses.to_vec());
             probe.threads.push(std::thread::spawn(move || {
-                write(&name, n, &registers[n], &doors, &stop);
+                write(&name, n, &registers[n], &addresses, &stop);
             }));
         }
-        for (n, door) in doors.iter().cycle().take(doors.len() * readers).enumerate() {
+        for (n, address) in addresses.iter().cycle().take(addresses.len() * readers).enumerate() {
             let (registers, stop) = (probe.registers.clone(), probe.stop.clone());
             let (reads, violations) = (probe.reads.clone(), probe.violations.clone());
-            let door = *door;
+            let address = *address;
             probe.threads.push(std::thread::spawn(move || {
-                let mut door = Door::new(door, READ_MAX);
+                let mut client = RedisClient::new(address, READ_MAX);
                 let mut random = SmallRng::seed_from_u64(n as u64);
                 while !stop.load(Ordering::Relaxed) {
                     let register = current(&registers[random.random_range(0..registers.len())]);
                     let read = register.begin_read();
-                    match read.end(&door.call(&[b"GET", register.key.as_bytes()])) {
+                    match read.end(&client.call(&[b"GET", register.key.as_bytes()])) {
                         Some(Ok(())) => {
                             reads.fetch_add(1, Ordering::Relaxed);
                         }
@@ -221,25 +221,25 @@ fn write(
     name: &str,
     seed: usize,
     slot: &Mutex<Arc<Register>>,
-    doors: &[SocketAddr],
+    addresses: &[SocketAddr],
     stop: &AtomicBool,
 ) {
-    let mut doors = Doors::new(doors, WRITE_MAX, seed as u64);
+    let mut pool = ClientPool::new(addresses, WRITE_MAX, seed as u64);
     let mut generation = 0;
     while !stop.load(Ordering::Relaxed) {
         let register = current(slot);
         let value = register.issued.fetch_add(1, Ordering::SeqCst) + 1;
         let (key, digits) = (&register.key, value.to_string());
-        let (at, door) = doors.pick();
+        let (at, client) = pool.pick();
         let started = Instant::now();
-        let reply = door.call(&[b"SET", key.as_bytes(), digits.as_bytes()]);
+        let reply = client.call(&[b"SET", key.as_bytes(), digits.as_bytes()]);
         if matches!(&reply, Ok(Reply::Simple(_))) {
             register.floor.fetch_max(value, Ordering::SeqCst);
             continue;
         }
         let waited = started.elapsed();
         println!(
-            "SET {key} {value} through door {at}, {waited:?}: {}",
+            "SET {key} {value} through node {at}, {waited:?}: {}",
             describe(&reply)
         );
         match reply {
@@ -256,7 +256,7 @@ fn write(
             }
             Ok(reply) => panic!("SET {key}: {reply:?}"),
         }
-        doors.avoid(at, waited);
+        pool.avoid(at, waited);
         std::thread::sleep(Duration::from_millis(10));
     }
 }

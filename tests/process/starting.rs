@@ -4,7 +4,7 @@ use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
 use crate::interfaces::status::metric;
 use crate::operator::ask;
 use crate::process::{children, Process};
-use crate::resp::{describe, Door, Reply};
+use crate::resp::{describe, RedisClient, Reply};
 use crate::writers::Writers;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -94,12 +94,12 @@ fn a_node_started_alone_waits_and_never_leads() {
     let mut cluster = Cluster::new(3);
     cluster.nodes[1].start();
     cluster.nodes[1].wait_until_listening();
-    let mut door = cluster.nodes[1].door();
+    let mut client = cluster.nodes[1].client();
     let (started, mut slowest) = (Instant::now(), Duration::ZERO);
     while started.elapsed() < ALONE {
         for command in [&[&b"SET"[..], b"k", b"v"][..], &[b"GET", b"k"]] {
             let asked = Instant::now();
-            let reply = door.call(command);
+            let reply = client.call(command);
             assert!(
                 matches!(&reply, Ok(Reply::Error(e)) if e.starts_with("CLUSTERDOWN")),
                 "{}",
@@ -115,10 +115,10 @@ fn a_node_started_alone_waits_and_never_leads() {
     cluster.nodes[1].stop();
     cluster.nodes[0].start();
     cluster.nodes[0].wait_until_listening();
-    let mut door = cluster.nodes[0].door();
+    let mut client = cluster.nodes[0].client();
     let started = Instant::now();
     while started.elapsed() < ALONE {
-        let reply = door.call(&[b"SET", b"k", b"v"]);
+        let reply = client.call(&[b"SET", b"k", b"v"]);
         let refused = match &reply {
             Ok(Reply::Error(e)) => e.starts_with("CLUSTERDOWN"),
             Err(_) => true, // The node closes its connections when it becomes a member.
@@ -129,7 +129,7 @@ fn a_node_started_alone_waits_and_never_leads() {
 
     cluster.start_all();
     cluster.wait_until_serving();
-    let reply = cluster.nodes[1].door().call(&[b"GET", b"k"]);
+    let reply = cluster.nodes[1].client().call(&[b"GET", b"k"]);
     assert!(
         matches!(reply, Ok(Reply::Bulk(None))),
         "{}",
@@ -149,7 +149,7 @@ fn a_wiped_founder_makes_no_second_cluster() {
     }
     cluster.start_all();
     cluster.wait_until_serving();
-    let writers = Writers::start("founder", 2, &cluster.doors());
+    let writers = Writers::start("founder", 2, &cluster.redis_addresses());
     writers.wait_for(20, TIME_BUDGET);
     until("the others can do without the founder", || {
         ask(&cluster, &["store", "can-stop", "n1"])
@@ -170,7 +170,7 @@ fn a_wiped_founder_makes_no_second_cluster() {
             let output = founder.output().split_off(before);
             output.contains(waits).then_some(()).ok_or(output)
         });
-        let reply = founder.door().call(&[b"SET", b"lock", b"1", b"NX"]);
+        let reply = founder.client().call(&[b"SET", b"lock", b"1", b"NX"]);
         let is_refused = matches!(&reply, Ok(Reply::Error(e)) if e.starts_with("CLUSTERDOWN"));
         assert!(is_refused, "{}", describe(&reply));
         founder.kill();
@@ -190,7 +190,7 @@ fn a_wiped_founder_makes_no_second_cluster() {
     });
     cluster.start_all();
     cluster.wait_until_serving();
-    ledger.verify(&cluster.doors());
+    ledger.verify(&cluster.redis_addresses());
 }
 
 /// Members are killed at random steps of the bootstrap.
@@ -207,9 +207,9 @@ fn a_cluster_is_made_though_its_members_are_killed() {
             victim.start();
         }
         cluster.wait_until_serving();
-        let writers = Writers::start("made", 2, &cluster.doors());
+        let writers = Writers::start("made", 2, &cluster.redis_addresses());
         writers.wait_for(50, TIME_BUDGET);
-        writers.finish().verify(&cluster.doors());
+        writers.finish().verify(&cluster.redis_addresses());
     }
 }
 
@@ -221,10 +221,10 @@ fn a_single_node_keeps_its_data() {
     cluster.nodes[0].single = true;
     cluster.start_all();
     cluster.wait_until_serving();
-    let doors = cluster.doors();
+    let redis_addresses = cluster.redis_addresses();
     let mut ledger = crate::ledger::Ledger::default();
     for round in 0..4 {
-        let writers = Writers::start(&format!("single{round}-"), 3, &doors);
+        let writers = Writers::start(&format!("single{round}-"), 3, &redis_addresses);
         writers.wait_for(100, TIME_BUDGET);
         match round % 2 {
             0 => cluster.nodes[0].stop(),
@@ -233,7 +233,7 @@ fn a_single_node_keeps_its_data() {
         ledger.merge(writers.finish());
         cluster.start_all();
         cluster.wait_until_serving();
-        ledger.verify(&doors);
+        ledger.verify(&redis_addresses);
     }
 }
 
@@ -259,10 +259,10 @@ fn stores_rejoin_when_all_addresses_change() {
     let mut cluster = Cluster::serving(3);
     let mut ledger = crate::ledger::Ledger::default();
     let mut write = |cluster: &Cluster, what: &str| {
-        let writers = Writers::start(what, 3, &cluster.doors());
+        let writers = Writers::start(what, 3, &cluster.redis_addresses());
         writers.wait_for(100, TIME_BUDGET);
         ledger.merge(writers.finish());
-        ledger.verify(&cluster.doors());
+        ledger.verify(&cluster.redis_addresses());
     };
     write(&cluster, "before");
     let kill_all = |cluster: &mut Cluster| cluster.nodes.iter_mut().for_each(|n| n.kill());
@@ -320,10 +320,10 @@ fn placement_nodes_and_stores_rejoin_when_their_addresses_change() {
     let write = |cluster: &Cluster, what: &str| {
         let stores = &cluster.nodes[3..];
         stores.iter().for_each(Node::wait_until_serving);
-        let doors = &cluster.doors()[3..];
-        let writers = Writers::start(what, 3, doors);
+        let redis_addresses = &cluster.redis_addresses()[3..];
+        let writers = Writers::start(what, 3, redis_addresses);
         writers.wait_for(100, TIME_BUDGET);
-        writers.finish().verify(doors);
+        writers.finish().verify(redis_addresses);
     };
     point(&mut cluster);
     cluster.start_all();
@@ -339,7 +339,7 @@ fn placement_nodes_and_stores_rejoin_when_their_addresses_change() {
 #[test]
 fn a_terminated_node_hands_over_and_exits() {
     let mut cluster = Cluster::serving(5);
-    let writers = Writers::start("terminated", 4, &cluster.doors());
+    let writers = Writers::start("terminated", 4, &cluster.redis_addresses());
     let mut handed_over = 0;
     for victims in [[3, 4], [0, 1]] {
         writers.wait_for(50, TIME_BUDGET);
@@ -361,7 +361,7 @@ fn a_terminated_node_hands_over_and_exits() {
     // A node gives up after some seconds, so on a busy machine not every node hands over.
     assert!(handed_over > 0, "each node that led has exited as a leader");
     let ledger = writers.finish();
-    ledger.verify(&cluster.doors());
+    ledger.verify(&cluster.redis_addresses());
 }
 
 /// `rangekv demo` serves through each of its stores, and leaves no process behind.
@@ -389,25 +389,25 @@ fn a_demo_serves_until_interrupted() {
         .arg("--data-dir")
         .arg(scratch.root().join("demo"));
     let mut demo = Process::spawn("demo", &mut command, &log);
-    let doors = until("the demo prints three Redis ports", || {
+    let redis_addresses = until("the demo prints three Redis ports", || {
         let output = demo.output();
-        let doors = redis_ports(&output);
-        match doors.len() {
-            3 => Ok(doors),
+        let redis_addresses = redis_ports(&output);
+        match redis_addresses.len() {
+            3 => Ok(redis_addresses),
             _ => Err(output),
         }
     });
-    for (n, address) in doors.iter().enumerate() {
-        let mut door = Door::new(*address, TIME_BUDGET);
+    for (n, address) in redis_addresses.iter().enumerate() {
+        let mut client = RedisClient::new(*address, TIME_BUDGET);
         let key = format!("demo-{n}");
         until("the demo serves", || {
-            match door.call(&[b"SET", key.as_bytes(), b"x"]) {
+            match client.call(&[b"SET", key.as_bytes(), b"x"]) {
                 Ok(Reply::Simple(_)) => Ok(()),
                 other => Err(describe(&other)),
             }
         });
-        for other in &doors {
-            let reply = Door::new(*other, TIME_BUDGET).call(&[b"GET", key.as_bytes()]);
+        for other in &redis_addresses {
+            let reply = RedisClient::new(*other, TIME_BUDGET).call(&[b"GET", key.as_bytes()]);
             assert!(
                 matches!(&reply, Ok(Reply::Bulk(Some(value))) if value == b"x"),
                 "{}",
@@ -428,8 +428,8 @@ fn a_demo_serves_until_interrupted() {
         let alive = std::path::Path::new(&format!("/proc/{pid}")).exists();
         assert!(!alive, "process {pid} of the demo goes on");
     }
-    for address in doors {
-        let reply = Door::new(address, TIME_BUDGET).call(&[b"PING"]);
+    for address in redis_addresses {
+        let reply = RedisClient::new(address, TIME_BUDGET).call(&[b"PING"]);
         assert!(reply.is_err(), "{address} answers {}", describe(&reply));
     }
 }

@@ -63,7 +63,7 @@ fn an_operator_steers_a_cluster() {
             up => Err(format!("{up} are up")),
         }
     });
-    let writers = Writers::start("steered", 2, &cluster.doors());
+    let writers = Writers::start("steered", 2, &cluster.redis_addresses());
 
     // Add a member to the placement driver's group and remove it, by name and by id.
     let added = told(&cluster, &["placement", "members", "add", "n4"]);
@@ -146,7 +146,7 @@ fn an_operator_steers_a_cluster() {
     );
 
     let ledger = writers.finish();
-    ledger.verify(&cluster.doors());
+    ledger.verify(&cluster.redis_addresses());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Threads that write through random nodes until a test stops them.
 
-use crate::doors::Doors;
+use crate::client_pool::ClientPool;
 use crate::ledger::{Ledger, Outcome, Record, WriteKind};
 use rand::Rng;
 use std::net::SocketAddr;
@@ -32,13 +32,13 @@ struct Shared {
 }
 
 impl Writers {
-    /// Starts `threads` writers through `doors`. Their keys begin with `name`.
-    pub fn start(name: &str, threads: usize, doors: &[SocketAddr]) -> Writers {
+    /// Starts `threads` writers through `addresses`. Their keys begin with `name`.
+    pub fn start(name: &str, threads: usize, addresses: &[SocketAddr]) -> Writers {
         let shared = Arc::new(Shared::default());
         let start = |n: usize| {
-            let (shared, doors) = (shared.clone(), doors.to_vec());
+            let (shared, addresses) = (shared.clone(), addresses.to_vec());
             let prefix = format!("{name}{n}");
-            std::thread::spawn(move || run(&prefix, n as u64, &doors, &shared))
+            std::thread::spawn(move || run(&prefix, n as u64, &addresses, &shared))
         };
         Writers {
             threads: (0..threads).map(start).collect(),
@@ -91,8 +91,8 @@ impl Drop for Writers {
     }
 }
 
-fn run(prefix: &str, seed: u64, doors: &[SocketAddr], shared: &Shared) -> Ledger {
-    let mut doors = Doors::new(doors, REPLY_MAX, seed);
+fn run(prefix: &str, seed: u64, addresses: &[SocketAddr], shared: &Shared) -> Ledger {
+    let mut pool = ClientPool::new(addresses, REPLY_MAX, seed);
     let mut ledger = Ledger::default();
     let mut keys = 0;
     let mut new_record = || {
@@ -102,16 +102,16 @@ fn run(prefix: &str, seed: u64, doors: &[SocketAddr], shared: &Shared) -> Ledger
     };
     let mut open: Vec<Record> = (0..OPEN_KEYS).map(|_| new_record()).collect();
     while !shared.stop.load(Ordering::Relaxed) {
-        let record = &mut open[doors.random.random_range(0..OPEN_KEYS)];
-        let (at, door) = doors.pick();
+        let record = &mut open[pool.random.random_range(0..OPEN_KEYS)];
+        let (at, client) = pool.pick();
         let started = Instant::now();
-        match record.write(door) {
+        match record.write(client) {
             Outcome::Acknowledged => {
                 shared.acknowledged.fetch_add(1, Ordering::Relaxed);
             }
             Outcome::Refused | Outcome::Unknown => {
                 shared.failed.fetch_add(1, Ordering::Relaxed);
-                doors.avoid(at, started.elapsed());
+                pool.avoid(at, started.elapsed());
                 std::thread::sleep(Duration::from_millis(10));
             }
         }

@@ -3,7 +3,7 @@
 
 use crate::cluster::{Cluster, TIME_BUDGET};
 use crate::operator::{ask, stop_balancing};
-use crate::resp::{describe, CallError, Door, Reply};
+use crate::resp::{describe, CallError, RedisClient, Reply};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
@@ -43,11 +43,11 @@ fn took_effect(reply: &Result<Reply, CallError>) -> Option<bool> {
 }
 
 /// The sum of all accounts, which are read in one step.
-fn sum(door: &mut Door) -> Result<i64, String> {
+fn sum(client: &mut RedisClient) -> Result<i64, String> {
     let accounts: Vec<Vec<u8>> = (0..ACCOUNTS).map(account).collect();
     let mut args: Vec<&[u8]> = vec![b"MGET"];
     args.extend(accounts.iter().map(|account| &account[..]));
-    match door.call(&args) {
+    match client.call(&args) {
         Ok(Reply::Array(Some(all))) => {
             let amount = |reply: &Reply| match reply {
                 Reply::Bulk(Some(text)) => String::from_utf8_lossy(text).parse().unwrap_or(0),
@@ -59,13 +59,13 @@ fn sum(door: &mut Door) -> Result<i64, String> {
     }
 }
 
-fn transfer(door: &mut Door, random: &mut SmallRng) -> Option<bool> {
+fn transfer(client: &mut RedisClient, random: &mut SmallRng) -> Option<bool> {
     let from = random.random_range(0..ACCOUNTS);
     let to = (from + random.random_range(1..ACCOUNTS)) % ACCOUNTS;
     let (from, to) = (account(from), account(to));
     let amount = random.random_range(1..50).to_string().into_bytes();
     if random.random_bool(0.5) {
-        return took_effect(&door.call(&[b"EVAL", TRANSFER, b"2", &from, &to, &amount]));
+        return took_effect(&client.call(&[b"EVAL", TRANSFER, b"2", &from, &to, &amount]));
     }
     let queued = [
         &[&b"MULTI"[..]][..],
@@ -73,12 +73,12 @@ fn transfer(door: &mut Door, random: &mut SmallRng) -> Option<bool> {
         &[b"INCRBY", &to, &amount],
     ];
     for command in queued {
-        if door.call(command).is_err() {
+        if client.call(command).is_err() {
             return Some(false);
         }
     }
     // On a connection that was opened since, there is nothing to execute.
-    match door.call(&[b"EXEC"]) {
+    match client.call(&[b"EXEC"]) {
         Ok(Reply::Error(e)) if e == "ERR EXEC without MULTI" => Some(false),
         reply => took_effect(&reply),
     }
@@ -92,12 +92,12 @@ struct Clients<T> {
 }
 
 impl<T: Send + 'static> Clients<T> {
-    /// `each` is called again and again with its client's door, and returns whether something was done. A client keeps to
+    /// `each` is called again and again with its client's connection, and returns whether something was done. A client keeps to
     /// its node. If clients went to others, they could all end up waiting at the one that is paused.
     fn start<S: Default + Send + 'static>(
-        doors: &[SocketAddr],
+        addresses: &[SocketAddr],
         count: usize,
-        each: impl Fn(&mut Door, &mut SmallRng, &mut S) -> bool + Clone + Send + 'static,
+        each: impl Fn(&mut RedisClient, &mut SmallRng, &mut S) -> bool + Clone + Send + 'static,
         end: impl Fn(S) -> T + Clone + Send + 'static,
     ) -> Self {
         let (stop, done) = (
@@ -106,16 +106,16 @@ impl<T: Send + 'static> Clients<T> {
         );
         let client = |n: usize| {
             let (stop, done, each, end) = (stop.clone(), done.clone(), each.clone(), end.clone());
-            let home = doors[n % doors.len()];
+            let home = addresses[n % addresses.len()];
             thread::spawn(move || {
                 let mut random = SmallRng::seed_from_u64(n as u64);
                 let mut state = S::default();
-                let mut door = Door::new(home, TIME_BUDGET);
+                let mut client = RedisClient::new(home, TIME_BUDGET);
                 while !stop.load(Ordering::Relaxed) {
-                    if each(&mut door, &mut random, &mut state) {
+                    if each(&mut client, &mut random, &mut state) {
                         done.fetch_add(1, Ordering::Relaxed);
                     } else {
-                        door = Door::new(home, TIME_BUDGET);
+                        client = RedisClient::new(home, TIME_BUDGET);
                         thread::sleep(Duration::from_millis(5));
                     }
                 }
@@ -165,18 +165,18 @@ struct Jobs {
 }
 
 /// Half of the clients push jobs, the others wait for them.
-fn work(door: &mut Door, random: &mut SmallRng, jobs: &mut Jobs) -> bool {
+fn work(client: &mut RedisClient, random: &mut SmallRng, jobs: &mut Jobs) -> bool {
     let queue = [&b"jobs-a"[..], b"jobs-b", b"jobs-c"];
     if *jobs.pushes.get_or_insert_with(|| random.random_bool(0.5)) {
         let job = format!("{}-{}", random.random::<u32>(), jobs.next);
         jobs.next += 1;
         let at = random.random_range(0..queue.len());
-        let outcome = took_effect(&door.call(&[b"RPUSH", queue[at], job.as_bytes()]));
+        let outcome = took_effect(&client.call(&[b"RPUSH", queue[at], job.as_bytes()]));
         jobs.pushed.insert(job, outcome);
         thread::sleep(Duration::from_millis(2));
         return outcome == Some(true);
     }
-    let reply = door.call(&[b"BLPOP", queue[0], queue[1], queue[2], b"0.5"]);
+    let reply = client.call(&[b"BLPOP", queue[0], queue[1], queue[2], b"0.5"]);
     match &reply {
         Ok(Reply::Array(None)) => true,
         Ok(Reply::Array(Some(found))) => {
@@ -196,16 +196,16 @@ fn work(door: &mut Door, random: &mut SmallRng, jobs: &mut Jobs) -> bool {
 fn money_and_jobs_survive_kills_pauses_splits_and_merges() {
     let mut cluster = Cluster::serving(3);
     stop_balancing(&cluster);
-    let mut door = cluster.nodes[0].door();
+    let mut client = cluster.nodes[0].client();
     for n in 0..ACCOUNTS {
-        let opened = door.call(&[b"SET", &account(n), OPENING.to_string().as_bytes()]);
+        let opened = client.call(&[b"SET", &account(n), OPENING.to_string().as_bytes()]);
         assert_eq!(took_effect(&opened), Some(true), "{}", describe(&opened));
     }
-    let doors = cluster.doors();
+    let addresses = cluster.redis_addresses();
     let all = OPENING * ACCOUNTS as i64;
-    let each = move |door: &mut Door, random: &mut SmallRng, _: &mut ()| {
+    let each = move |client: &mut RedisClient, random: &mut SmallRng, _: &mut ()| {
         if random.random_bool(0.3) {
-            return match sum(door) {
+            return match sum(client) {
                 Ok(sum) => {
                     assert_eq!(sum, all, "money was made or lost");
                     true
@@ -213,10 +213,10 @@ fn money_and_jobs_survive_kills_pauses_splits_and_merges() {
                 Err(_) => false,
             };
         }
-        transfer(door, random) == Some(true)
+        transfer(client, random) == Some(true)
     };
-    let bank = Clients::start(&doors, 4, each, |()| ());
-    let queue = Clients::start(&doors, 6, work, |jobs: Jobs| jobs);
+    let bank = Clients::start(&addresses, 4, each, |()| ());
+    let queue = Clients::start(&addresses, 6, work, |jobs: Jobs| jobs);
 
     for round in 0..6 {
         let victim = round % 3;
@@ -247,7 +247,7 @@ fn money_and_jobs_survive_kills_pauses_splits_and_merges() {
 
     bank.finish();
     cluster.wait_until_serving();
-    assert_eq!(sum(&mut door), Ok(all));
+    assert_eq!(sum(&mut client), Ok(all));
 
     let jobs = queue.finish();
     let (mut pushed, mut taken, mut lost) = (BTreeMap::new(), Vec::new(), 0);
@@ -257,7 +257,7 @@ fn money_and_jobs_survive_kills_pauses_splits_and_merges() {
         lost += jobs.lost;
     }
     for queue in [&b"jobs-a"[..], b"jobs-b", b"jobs-c"] {
-        if let Ok(Reply::Array(Some(left))) = door.call(&[b"LRANGE", queue, b"0", b"-1"]) {
+        if let Ok(Reply::Array(Some(left))) = client.call(&[b"LRANGE", queue, b"0", b"-1"]) {
             let text = |job| match job {
                 Reply::Bulk(Some(job)) => String::from_utf8_lossy(&job).into_owned(),
                 other => panic!("{other:?} in a queue"),

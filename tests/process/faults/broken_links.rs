@@ -48,13 +48,13 @@ fn a_transaction_that_loses_its_link_does_not_block_its_keys() {
     }
     let script = b"redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])";
     let (is_over, transfers) = (AtomicBool::new(false), AtomicU64::new(0));
-    let mut door = cluster.nodes[(leader + 1) % 3].door();
+    let mut client = cluster.nodes[(leader + 1) % 3].client();
     let mut failures = Vec::new();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Relaxed) {
                 // A transfer may fail. The sum shows whether it was whole.
-                let reply = door.call(&[b"EVAL", script, b"2", b"a", b"b"]);
+                let reply = client.call(&[b"EVAL", script, b"2", b"a", b"b"]);
                 transfers.fetch_add(matches!(reply, Ok(Reply::Integer(_))).into(), Relaxed);
             }
         });
@@ -72,7 +72,7 @@ fn a_transaction_that_loses_its_link_does_not_block_its_keys() {
                     (broken > 0).then_some(()).ok_or_else(String::new)
                 });
                 let began = std::time::Instant::now();
-                let reply = cluster.nodes[leader].door().call(&[b"INCRBY", b"a", b"0"]);
+                let reply = cluster.nodes[leader].client().call(&[b"INCRBY", b"a", b"0"]);
                 println!("the key was free after {:?}", began.elapsed());
                 failures.extend((!matches!(reply, Ok(Reply::Integer(_)))).then_some(reply));
             }
@@ -83,7 +83,7 @@ fn a_transaction_that_loses_its_link_does_not_block_its_keys() {
     assert!(failures.is_empty(), "{failures:?}");
     let sum = b"return redis.call('GET', KEYS[1]) + redis.call('GET', KEYS[2])";
     let sum = cluster.nodes[leader]
-        .door()
+        .client()
         .call(&[b"EVAL", sum, b"2", b"a", b"b"]);
     assert_eq!(sum.unwrap(), Reply::Integer(0));
 }
@@ -102,9 +102,9 @@ fn a_snapshot_that_loses_its_connection_goes_on_where_it_was() {
     }
     cluster.join();
     let records = || (0..128u8).map(|n| ([b'k', n], vec![n; 64 << 10]));
-    let mut door = cluster.nodes[0].door();
+    let mut client = cluster.nodes[0].client();
     for (key, value) in records() {
-        let reply = door.call(&[b"SET", &key, &value]);
+        let reply = client.call(&[b"SET", &key, &value]);
         assert!(matches!(reply, Ok(Reply::Simple(_))), "{reply:?}");
     }
     cluster.wait_until_serving();
@@ -128,9 +128,9 @@ fn a_snapshot_that_loses_its_connection_goes_on_where_it_was() {
         sender.contains("snapshot resumed") && !sender.contains("snapshot not sent"),
         "{sender}"
     );
-    let mut door = cluster.nodes[1].door();
+    let mut client = cluster.nodes[1].client();
     for (key, value) in records() {
-        let reply = door.call(&[b"GET", &key]).unwrap();
+        let reply = client.call(&[b"GET", &key]).unwrap();
         assert!(reply == Reply::Bulk(Some(value)), "{key:?}");
     }
 }

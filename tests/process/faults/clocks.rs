@@ -3,7 +3,7 @@
 
 use crate::cluster::{rangekv, until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::gauge;
-use crate::resp::{describe, Door, Reply};
+use crate::resp::{describe, RedisClient, Reply};
 use crate::stale::Probe;
 use std::path::PathBuf;
 
@@ -38,14 +38,14 @@ fn wall_clocks_jump_and_reads_stay_linearizable() {
     ];
     cluster.start_all();
     cluster.wait_until_serving();
-    let mut door = cluster.nodes[0].door();
+    let mut client = cluster.nodes[0].client();
     for key in keys() {
-        match door.call(&[b"SET", &key, b"v", b"EX", b"1800"]) {
+        match client.call(&[b"SET", &key, b"v", b"EX", b"1800"]) {
             Ok(Reply::Simple(_)) => {}
             other => panic!("{}", describe(&other)),
         }
     }
-    let probe = Probe::start("clock", 6, 2, &cluster.doors());
+    let probe = Probe::start("clock", 6, 2, &cluster.redis_addresses());
     for offset in [3600, -60, 1, 60, -3600, 0] {
         set(&format!("{offset:+}"));
         until("the others tell that the clock is off", || {
@@ -57,13 +57,13 @@ fn wall_clocks_jump_and_reads_stay_linearizable() {
         if matches!(offset, 3600 | -3600) {
             status_names_the_clock(&cluster, offset);
         }
-        let (before, told, after) = (now(), time(&mut door), now());
+        let (before, told, after) = (now(), time(&mut client), now());
         assert!(
             before - 5 < told && told < after + 5,
             "TIME is {told}, between {before} and {after} of ours"
         );
         for key in keys() {
-            match door.call(&[b"TTL", &key]) {
+            match client.call(&[b"TTL", &key]) {
                 Ok(Reply::Integer(left)) if (1..=1800).contains(&left) => {}
                 other => panic!("{offset} s ahead: {}", describe(&other)),
             }
@@ -96,8 +96,8 @@ fn keys() -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// The cluster's time, in seconds since 1970.
-fn time(door: &mut Door) -> i64 {
-    match door.call(&[b"TIME"]) {
+fn time(client: &mut RedisClient) -> i64 {
+    match client.call(&[b"TIME"]) {
         Ok(Reply::Array(Some(parts))) => match &parts[0] {
             Reply::Bulk(Some(digits)) => String::from_utf8_lossy(digits).parse().unwrap(),
             other => panic!("{other:?}"),

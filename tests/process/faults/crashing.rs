@@ -12,21 +12,21 @@ use std::time::{Duration, Instant};
 #[test]
 fn the_leader_is_killed_right_after_its_acknowledgement() {
     let mut cluster = Cluster::serving(5);
-    let writers = Writers::start("killed", 4, &cluster.doors());
+    let writers = Writers::start("killed", 4, &cluster.redis_addresses());
     for round in 0..6 {
         writers.wait_for(50, TIME_BUDGET);
         let key = format!("just-acknowledged-{round}");
         let leader = leader_of(&cluster, &key);
-        let mut door = cluster.nodes[leader].door();
+        let mut client = cluster.nodes[leader].client();
         until("the leader takes a write", || {
-            match door.call(&[b"SET", key.as_bytes(), b"ok"]) {
+            match client.call(&[b"SET", key.as_bytes(), b"ok"]) {
                 Ok(Reply::Simple(_)) => Ok(()),
                 other => Err(describe(&other)),
             }
         });
         cluster.nodes[leader].kill();
         let killed = Instant::now();
-        let mut another = cluster.nodes[(leader + 1 + round % 4) % 5].door();
+        let mut another = cluster.nodes[(leader + 1 + round % 4) % 5].client();
         let value = until("another node reads it", || {
             match another.call(&[b"GET", key.as_bytes()]) {
                 Ok(Reply::Bulk(value)) => Ok(value),
@@ -40,14 +40,14 @@ fn the_leader_is_killed_right_after_its_acknowledgement() {
         cluster.wait_until_serving();
     }
     let ledger = writers.finish();
-    ledger.verify(&cluster.doors());
+    ledger.verify(&cluster.redis_addresses());
 }
 
 /// Any three of five nodes are a quorum.
 #[test]
 fn two_of_five_are_killed_and_come_back() {
     let mut cluster = Cluster::serving(5);
-    let writers = Writers::start("two", 4, &cluster.doors());
+    let writers = Writers::start("two", 4, &cluster.redis_addresses());
     for victims in [[0, 1], [2, 3], [4, 0], [1, 2]] {
         writers.wait_for(50, TIME_BUDGET);
         for victim in victims {
@@ -58,7 +58,7 @@ fn two_of_five_are_killed_and_come_back() {
         cluster.wait_until_serving();
     }
     let ledger = writers.finish();
-    ledger.verify(&cluster.doors());
+    ledger.verify(&cluster.redis_addresses());
 }
 
 /// With slow disks, other threads do the syncs while the store's rounds continue. Acknowledged
@@ -71,7 +71,7 @@ fn nodes_with_slow_disks_are_killed_and_come_back() {
     }
     cluster.start_all();
     cluster.wait_until_serving();
-    let writers = Writers::start("slow", 8, &cluster.doors());
+    let writers = Writers::start("slow", 8, &cluster.redis_addresses());
     for victims in [&[0][..], &[1], &[2], &[0, 1, 2]] {
         writers.wait_for(200, TIME_BUDGET);
         let beside = metric(
@@ -87,17 +87,17 @@ fn nodes_with_slow_disks_are_killed_and_come_back() {
         cluster.wait_until_serving();
     }
     let ledger = writers.finish();
-    ledger.verify(&cluster.doors());
+    ledger.verify(&cluster.redis_addresses());
 }
 
 /// All acknowledged writes are there from the first answer after the restart.
 #[test]
 fn all_are_killed_and_come_back() {
     let mut cluster = Cluster::serving(5);
-    let doors = cluster.doors();
+    let addresses = cluster.redis_addresses();
     let mut ledger = crate::ledger::Ledger::default();
     for round in 0..3 {
-        let writers = Writers::start(&format!("all{round}-"), 4, &doors);
+        let writers = Writers::start(&format!("all{round}-"), 4, &addresses);
         writers.wait_for(100, TIME_BUDGET);
         for node in &mut cluster.nodes {
             node.pause();
@@ -108,7 +108,7 @@ fn all_are_killed_and_come_back() {
         let stopped = std::thread::spawn(|| writers.finish());
         cluster.start_all();
         ledger.merge(stopped.join().expect("a writer failed"));
-        ledger.verify(&doors);
+        ledger.verify(&addresses);
     }
     cluster.wait_until_serving();
 }
@@ -119,8 +119,8 @@ fn all_are_killed_and_come_back() {
 #[ignore = "long tier"]
 fn without_a_quorum_commands_fail_and_a_third_node_brings_it_back() {
     let mut cluster = Cluster::serving(5);
-    let mut door = cluster.nodes[0].door();
-    let set = door.call(&[b"SET", b"kept", b"yes"]);
+    let mut client = cluster.nodes[0].client();
+    let set = client.call(&[b"SET", b"kept", b"yes"]);
     assert!(matches!(set, Ok(Reply::Simple(_))), "{}", describe(&set));
     for victim in 1..5 {
         cluster.nodes[victim].kill();
@@ -130,7 +130,7 @@ fn without_a_quorum_commands_fail_and_a_third_node_brings_it_back() {
     for command in [&[&b"SET"[..], b"lost", b"x"][..], &[b"GET", b"kept"]] {
         until("the command is refused", || {
             let asked = Instant::now();
-            let reply = door.call(command);
+            let reply = client.call(command);
             println!("{:?}: {}", asked.elapsed(), describe(&reply));
             match &reply {
                 Ok(Reply::Error(e)) if e.starts_with("CLUSTERDOWN") => Ok(()),
@@ -140,7 +140,7 @@ fn without_a_quorum_commands_fail_and_a_third_node_brings_it_back() {
             }
         });
     }
-    let get = door.call(&[b"GET", b"kept"]);
+    let get = client.call(&[b"GET", b"kept"]);
     assert!(
         matches!(&get, Ok(Reply::Error(e)) if e.starts_with("CLUSTERDOWN")),
         "{} after the lease has ended",
@@ -149,7 +149,7 @@ fn without_a_quorum_commands_fail_and_a_third_node_brings_it_back() {
 
     cluster.nodes[1].start();
     cluster.nodes[1].wait_until_listening();
-    let set = door.call(&[b"SET", b"two", b"x"]);
+    let set = client.call(&[b"SET", b"two", b"x"]);
     assert!(
         matches!(&set, Ok(Reply::Error(_))),
         "{} by two of five",
@@ -163,7 +163,7 @@ fn without_a_quorum_commands_fail_and_a_third_node_brings_it_back() {
         "serving {:?} after the third node was started",
         third.elapsed()
     );
-    let get = cluster.nodes[2].door().call(&[b"GET", b"kept"]);
+    let get = cluster.nodes[2].client().call(&[b"GET", b"kept"]);
     assert!(
         matches!(&get, Ok(Reply::Bulk(Some(value))) if value == b"yes"),
         "{}",
@@ -176,20 +176,20 @@ fn without_a_quorum_commands_fail_and_a_third_node_brings_it_back() {
 #[test]
 fn a_wiped_node_is_refused_until_it_is_replaced() {
     let mut cluster = Cluster::serving(5);
-    let writers = Writers::start("wiped", 3, &cluster.doors());
+    let writers = Writers::start("wiped", 3, &cluster.redis_addresses());
     writers.wait_for(50, TIME_BUDGET);
     cluster.nodes[4].stop();
     std::fs::remove_dir_all(&cluster.nodes[4].data_dir).unwrap();
     let before = cluster.nodes[4].output().len();
     cluster.nodes[4].start();
     let mut process = cluster.nodes[4].take_process();
-    let mut door = cluster.nodes[4].door();
+    let mut client = cluster.nodes[4].client();
     let why = until("n5 says why it is refused", || {
         let output = cluster.nodes[4].output().split_off(before);
         if output.contains("wiped") && process.wait(Duration::ZERO).is_some() {
             return Ok(output);
         }
-        match door.call(&[b"GET", b"k"]) {
+        match client.call(&[b"GET", b"k"]) {
             Ok(Reply::Error(e)) if e.contains("wiped") => Ok(e),
             other => Err(describe(&other)),
         }
@@ -204,10 +204,10 @@ fn a_wiped_node_is_refused_until_it_is_replaced() {
     let ledger = writers.finish();
     cluster.nodes[2].kill();
     cluster.nodes[3].kill();
-    let mut door = cluster.nodes[0].door();
+    let mut client = cluster.nodes[0].client();
     let lonely = Instant::now();
     while lonely.elapsed() < Duration::from_secs(6) {
-        let set = door.call(&[b"SET", b"two-and-a-wiped-one", b"x"]);
+        let set = client.call(&[b"SET", b"two-and-a-wiped-one", b"x"]);
         assert!(
             matches!(&set, Ok(Reply::Error(_))),
             "{} by two of five and a wiped one",
@@ -220,7 +220,7 @@ fn a_wiped_node_is_refused_until_it_is_replaced() {
     for node in 0..4 {
         cluster.nodes[node].wait_until_serving();
     }
-    ledger.verify(&cluster.doors()[..4]);
+    ledger.verify(&cluster.redis_addresses()[..4]);
 
     // Do what the message says.
     drop(process);
@@ -234,5 +234,5 @@ fn a_wiped_node_is_refused_until_it_is_replaced() {
     cluster.nodes[4].flags = vec!["--join".into(), others.join(",")];
     cluster.nodes[4].start();
     cluster.wait_until_serving();
-    ledger.verify(&cluster.doors());
+    ledger.verify(&cluster.redis_addresses());
 }

@@ -21,10 +21,10 @@ fn filled(value_bytes: usize) -> (Cluster, Written) {
     keep_leaders(&cluster);
     let noise = || Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(value_bytes));
     let written = Written::from_iter((0..100).map(|n| (format!("k{n}"), noise())));
-    let mut door = cluster.nodes[0].door();
+    let mut client = cluster.nodes[0].client();
     for (key, value) in &written {
         until("SET", || {
-            match door.call(&[b"SET", key.as_bytes(), value]) {
+            match client.call(&[b"SET", key.as_bytes(), value]) {
                 Ok(Reply::Simple(_)) => Ok(()),
                 other => Err(describe(&other)),
             }
@@ -79,9 +79,9 @@ fn assert_has_all(cluster: &Cluster, node: usize, written: &Written) {
         ask(cluster, &["range", "check"])
     });
     lead_all(cluster, node);
-    let mut door = cluster.nodes[node].door();
+    let mut client = cluster.nodes[node].client();
     for (key, value) in written {
-        let found = until("GET", || match door.call(&[b"GET", key.as_bytes()]) {
+        let found = until("GET", || match client.call(&[b"GET", key.as_bytes()]) {
             Ok(Reply::Bulk(found)) => Ok(found),
             other => Err(describe(&other)),
         });
@@ -155,10 +155,10 @@ fn a_store_that_a_damaged_file_has_stopped_mends_itself() {
     let mut process = cluster.nodes[2].take_process();
     let ended = until("the store stops", || {
         let led = try_to_lead_all(&cluster, 2);
-        let mut door = cluster.nodes[0].door();
+        let mut client = cluster.nodes[0].client();
         let is_read = written
             .keys()
-            .all(|key| door.call(&[b"GET", key.as_bytes()]).is_ok());
+            .all(|key| client.call(&[b"GET", key.as_bytes()]).is_ok());
         process
             .wait(Duration::from_secs(1))
             .ok_or(format!("{led:?}; all keys were read: {is_read}"))

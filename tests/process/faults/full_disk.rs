@@ -22,20 +22,20 @@ fn an_emptied_store_gives_its_space_back_and_takes_writes_again() {
     };
     cluster.start_all();
     cluster.wait_until_serving();
-    let mut door = cluster.nodes[0].door();
+    let mut client = cluster.nodes[0].client();
     let noise: Vec<u8> = std::iter::repeat_with(rand::random).take(500_000).collect();
     let mut keys = (0..).map(|n| format!("k{n}"));
     until("the store refuses writes", || {
         // The store looks at its disk once a second. A quick client would use up the reserve meanwhile.
         let is_low = disk.free_mib() < RESERVE_MIB - 32;
         let value = if is_low { &noise[..1] } else { &noise };
-        match door.call(&[b"SET", keys.next().unwrap().as_bytes(), value]) {
+        match client.call(&[b"SET", keys.next().unwrap().as_bytes(), value]) {
             Ok(Reply::Error(why)) if why.contains("disk is almost full") => Ok(()),
             other => Err(describe(&other)),
         }
     });
     let ok = Reply::Simple("OK".into());
-    assert_eq!(door.call(&[b"FLUSHALL"]).unwrap(), ok);
+    assert_eq!(client.call(&[b"FLUSHALL"]).unwrap(), ok);
     // Another program takes all that an empty store can spare.
     let other = std::fs::File::create(path.join("other")).unwrap();
     let bytes = (DISK_MIB - RESERVE_MIB - EMPTY_MIB) << 20;
@@ -45,16 +45,16 @@ fn an_emptied_store_gives_its_space_back_and_takes_writes_again() {
         free => Err(format!("{free} MiB are free")),
     });
     until("the store takes writes", || {
-        match door.call(&[b"SET", b"k", b"v"]) {
+        match client.call(&[b"SET", b"k", b"v"]) {
             Ok(reply) if reply == ok => Ok(()),
             other => Err(describe(&other)),
         }
     });
     cluster.nodes[0].kill();
     cluster.start_all();
-    let mut door = cluster.nodes[0].door();
+    let mut client = cluster.nodes[0].client();
     until("only the last key is there after a crash", || {
-        match door.call(&[b"DBSIZE"]) {
+        match client.call(&[b"DBSIZE"]) {
             Ok(Reply::Integer(1)) => Ok(()),
             other => Err(describe(&other)),
         }
@@ -89,10 +89,10 @@ fn leaders_leave_a_disk_that_another_program_fills_and_return_when_it_has_space(
     let bytes = (disk.free_mib() - 200) << 20;
     rustix::fs::fallocate(&other, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
     wait_until_n1_leads(false);
-    // The full store is a follower, and its door still serves.
-    let writers = Writers::start("beside", 3, &cluster.doors());
+    // The full store is a follower, and its frontend still serves.
+    let writers = Writers::start("beside", 3, &cluster.redis_addresses());
     writers.wait_for(200, TIME_BUDGET);
     other.set_len(0).unwrap();
     wait_until_n1_leads(true);
-    writers.finish().verify(&cluster.doors());
+    writers.finish().verify(&cluster.redis_addresses());
 }

@@ -25,8 +25,8 @@ fn a_node_whose_disk_hangs_serves_through_the_others() {
     cluster.wait_until_serving();
     for victim in 0..2 {
         let name = cluster.nodes[victim].name.clone();
-        let writers = Writers::start(&name, 4, &cluster.doors()[victim..=victim]);
-        let mut subscriber = cluster.nodes[victim].door();
+        let writers = Writers::start(&name, 4, &cluster.redis_addresses()[victim..=victim]);
+        let mut subscriber = cluster.nodes[victim].client();
         subscriber.call(&[b"SUBSCRIBE", b"news"]).unwrap();
         writers.wait_for(100, TIME_BUDGET);
         // This is the process that releases the node's syncs.
@@ -34,7 +34,7 @@ fn a_node_whose_disk_hangs_serves_through_the_others() {
         wait_for_state(&cluster, victim, "down");
         writers.wait_for(300, TIME_BUDGET);
         // The node can't keep the new user on its disk, and must know it all the same.
-        let mut other = cluster.nodes[2].door();
+        let mut other = cluster.nodes[2].client();
         let user = [
             b"ACL".as_slice(),
             b"SETUSER",
@@ -45,7 +45,7 @@ fn a_node_whose_disk_hangs_serves_through_the_others() {
         other.call(&user).unwrap();
         until("the node knows the user", || {
             let login = [b"AUTH".as_slice(), name.as_bytes(), b"word"];
-            let reply = describe(&cluster.nodes[victim].door().call(&login));
+            let reply = describe(&cluster.nodes[victim].client().call(&login));
             reply.contains("OK").then_some(()).ok_or(reply)
         });
         other.call(&[b"PUBLISH", b"news", b"still here"]).unwrap();
@@ -55,6 +55,6 @@ fn a_node_whose_disk_hangs_serves_through_the_others() {
         wait_for_state(&cluster, victim, "up");
         writers.wait_for(100, TIME_BUDGET);
         println!("{} writes at {name} have failed", writers.failed());
-        writers.finish().verify(&cluster.doors());
+        writers.finish().verify(&cluster.redis_addresses());
     }
 }

@@ -49,7 +49,7 @@ fn a_node_with_a_slow_disk_leads_no_data_until_it_is_well() {
     cluster.start_all();
     cluster.wait_until_serving();
     forgive_soon(&cluster);
-    let writers = Writers::start("disk", 8, &cluster.doors());
+    let writers = Writers::start("disk", 8, &cluster.redis_addresses());
     wait_for(&cluster, 0, "n1 leads no data", |store, places| {
         is_slow(store) && store["leaders"] == u64::from(places)
     });
@@ -64,7 +64,7 @@ fn a_node_with_a_slow_disk_leads_no_data_until_it_is_well() {
     wait_for(&cluster, 0, "n1 leads again", |store, _| {
         !is_slow(store) && store["leaders"].as_u64() > Some(0)
     });
-    writers.finish().verify(&cluster.doors());
+    writers.finish().verify(&cluster.redis_addresses());
 }
 
 /// The node that leads the placement driver runs for a tenth of the time. It keeps the placement driver.
@@ -72,7 +72,7 @@ fn a_node_with_a_slow_disk_leads_no_data_until_it_is_well() {
 fn a_node_without_cpu_leads_no_data() {
     let mut cluster = Cluster::serving(3);
     forgive_soon(&cluster);
-    let writers = Writers::start("core", 8, &cluster.doors());
+    let writers = Writers::start("core", 8, &cluster.redis_addresses());
     let victim = until("a placement driver", || {
         let status = ask(&cluster, &["status"])?;
         let leader = status["placement_leader"].as_u64().ok_or("none")?;
@@ -103,5 +103,5 @@ fn a_node_without_cpu_leads_no_data() {
         done.store(true, Ordering::Relaxed);
         waited.unwrap_or_else(|why| std::panic::resume_unwind(why));
     });
-    writers.finish().verify(&cluster.doors());
+    writers.finish().verify(&cluster.redis_addresses());
 }

@@ -1,7 +1,7 @@
 //! Slow commands delay no other client, and do not cost the leader its leadership.
 
 use crate::cluster::{Cluster, TIME_BUDGET};
-use crate::resp::{Door, Reply};
+use crate::resp::{RedisClient, Reply};
 use crate::writers::Writers;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,17 +19,17 @@ const IN_LUA: &str = "local s = ('x'):rep(1e6) for i = 1, 4000 do s:upper() end 
 const SORTS: &str =
     "local t, s = {}, ('\\0'):rep(1e5) for i = 1, 200 do t[i] = s end table.sort(t) return #t";
 
-fn ask(door: &mut Door, words: &[&str]) -> Reply {
+fn ask(client: &mut RedisClient, words: &[&str]) -> Reply {
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    let reply = door.call(&words);
+    let reply = client.call(&words);
     reply.unwrap_or_else(|error| panic!("{:?}: {error:?}", &words[..2.min(words.len())]))
 }
 
 /// Writes values of [`LONG_VALUE`] bytes, five in a second, until `over`.
-fn write_long_values(mut door: Door, key: &str, over: &AtomicBool) {
+fn write_long_values(mut client: RedisClient, key: &str, over: &AtomicBool) {
     let value = vec![b'x'; LONG_VALUE];
     while !over.load(Ordering::Relaxed) {
-        let reply = door.call(&[b"SET", key.as_bytes(), &value]).unwrap();
+        let reply = client.call(&[b"SET", key.as_bytes(), &value]).unwrap();
         assert_eq!(reply, Reply::Simple("OK".into()));
         std::thread::sleep(Duration::from_millis(200));
     }
@@ -47,21 +47,21 @@ fn slow_commands_succeed_and_leaders_stay() {
         cluster.nodes.iter().map(begun).sum()
     };
     let before = elections();
-    let writers = Writers::start("beside", 2, &cluster.doors());
+    let writers = Writers::start("beside", 2, &cluster.redis_addresses());
     writers.wait_for(100, TIME_BUDGET);
-    let mut door = cluster.nodes[1].door();
+    let mut client = cluster.nodes[1].client();
     let members: Vec<String> = (0..MEMBERS).map(|n| n.to_string()).collect();
     let mut sadd = vec!["SADD", "{t}set"];
     sadd.extend(members.iter().map(String::as_str));
     let all = MEMBERS as i64;
-    assert_eq!(ask(&mut door, &sadd), Reply::Integer(all));
-    assert_eq!(ask(&mut door, &sadd), Reply::Integer(0));
-    ask(&mut door, &["MULTI"]);
+    assert_eq!(ask(&mut client, &sadd), Reply::Integer(all));
+    assert_eq!(ask(&mut client, &sadd), Reply::Integer(0));
+    ask(&mut client, &["MULTI"]);
     for member in &members[..COMMANDS] {
-        ask(&mut door, &["ZADD", "{t}sorted", member, member]);
+        ask(&mut client, &["ZADD", "{t}sorted", member, member]);
     }
     let added = vec![Reply::Integer(1); COMMANDS];
-    assert_eq!(ask(&mut door, &["EXEC"]), Reply::Array(Some(added)));
+    assert_eq!(ask(&mut client, &["EXEC"]), Reply::Array(Some(added)));
     for (words, expected) in [
         (&["SDIFFSTORE", "{t}copy", "{t}set", "{t}none"][..], all),
         (&["SINTERCARD", "2", "{t}set", "{t}copy"], all),
@@ -77,19 +77,19 @@ fn slow_commands_succeed_and_leaders_stay() {
         (&["EVAL", SORTS, "1", "{t}text"], 200),
         (&["DEL", "{t}set", "{t}copy", "{t}sorted", "{t}list"], 4),
     ] {
-        assert_eq!(ask(&mut door, words), Reply::Integer(expected), "{words:?}");
+        assert_eq!(ask(&mut client, words), Reply::Integer(expected), "{words:?}");
     }
     // Each member is looked for in a small set, which lies in one record.
     sadd[1] = "{t}small";
-    assert_eq!(ask(&mut door, &sadd[..502]), Reply::Integer(500));
+    assert_eq!(ask(&mut client, &sadd[..502]), Reply::Integer(500));
     let mut srem = vec!["SREM", "{t}small"];
     (0..4).for_each(|_| srem.extend(&sadd[502..]));
-    assert_eq!(ask(&mut door, &srem), Reply::Integer(0));
+    assert_eq!(ask(&mut client, &srem), Reply::Integer(0));
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for n in 0..8 {
-            let (door, over) = (cluster.nodes[n % 3].door(), &over);
-            scope.spawn(move || write_long_values(door, &format!("{{t}}long{n}"), over));
+            let (client, over) = (cluster.nodes[n % 3].client(), &over);
+            scope.spawn(move || write_long_values(client, &format!("{{t}}long{n}"), over));
         }
         writers.wait_for(1_000, TIME_BUDGET);
         over.store(true, Ordering::Relaxed);
@@ -109,7 +109,7 @@ fn commands_behind_a_slow_one_keep_their_order() {
     let mut sadd = vec!["SADD", "{o}a"];
     sadd.extend(members.iter().map(String::as_str));
     for node in &cluster.nodes {
-        let mut door = node.door();
+        let mut client = node.client();
         for (behind, expected) in [
             (
                 &["RENAME {o}a {o}b", "SADD {o}b new", "SCARD {o}b"][..],
@@ -128,18 +128,18 @@ fn commands_behind_a_slow_one_keep_their_order() {
                 [Some(1), Some(1), Some(all - 1)],
             ),
         ] {
-            ask(&mut door, &["DEL", "{o}a", "{o}b"]);
+            ask(&mut client, &["DEL", "{o}a", "{o}b"]);
             let lines = behind
                 .iter()
                 .map(|line| line.split(' ').collect::<Vec<_>>());
             let commands: Vec<Vec<&str>> = std::iter::once(sadd.clone()).chain(lines).collect();
             for command in &commands {
                 let words: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
-                door.send(&words).unwrap();
+                client.send(&words).unwrap();
             }
-            assert_eq!(door.receive().unwrap(), Reply::Integer(all));
+            assert_eq!(client.receive().unwrap(), Reply::Integer(all));
             for (line, expected) in behind.iter().zip(expected) {
-                let reply = door.receive().unwrap();
+                let reply = client.receive().unwrap();
                 let expected = expected.map_or(Reply::Simple("OK".into()), Reply::Integer);
                 assert_eq!(reply, expected, "{line} in {behind:?}");
             }

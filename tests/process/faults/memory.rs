@@ -55,7 +55,7 @@ fn stores_stay_below_the_limit_of_their_control_group() {
     }
     cluster.start_all();
     cluster.wait_until_serving();
-    let writers = Writers::start("memory", 4, &cluster.doors());
+    let writers = Writers::start("memory", 4, &cluster.redis_addresses());
     let value = vec![b'x'; VALUE_BYTES];
     let mut client = ::redis::Client::open(format!("redis://{}", cluster.nodes[0].redis))
         .and_then(|client| client.get_connection())
@@ -79,7 +79,7 @@ fn stores_stay_below_the_limit_of_their_control_group() {
         assert!(found.iter().all(|one| *one == value));
     }
     writers.wait_for(200, TIME_BUDGET);
-    writers.finish().verify(&cluster.doors());
+    writers.finish().verify(&cluster.redis_addresses());
     for group in &groups {
         assert_eq!(group.kills(), 0);
     }
@@ -97,7 +97,7 @@ fn a_store_takes_no_transparent_huge_pages() {
 
 #[test]
 #[ignore = "long tier"]
-fn greedy_clients_of_any_door_do_not_end_a_store_of_a_cluster() {
+fn greedy_clients_of_any_frontend_do_not_end_a_store_of_a_cluster() {
     crate::interfaces::security::check("greedy.py");
 }
 

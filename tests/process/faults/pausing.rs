@@ -1,7 +1,7 @@
 //! A node is paused while it serves requests, and resumes without knowing that it was paused.
 
 use crate::cluster::{Cluster, TIME_BUDGET};
-use crate::resp::{describe, Door};
+use crate::resp::{describe, RedisClient};
 use crate::stale::Probe;
 use std::time::Duration;
 
@@ -14,16 +14,16 @@ const WAITING_READS: usize = 48;
 #[test]
 fn a_leader_paused_during_reads_answers_nothing_old() {
     let mut cluster = Cluster::serving(5);
-    let probe = Probe::start("paused", 10, 2, &cluster.doors());
+    let probe = Probe::start("paused", 10, 2, &cluster.redis_addresses());
     let mut answered = 0;
     for round in 0..7 {
         probe.wait_for_writes(TIME_BUDGET);
         let victim = round % 5;
-        let mut doors: Vec<Door> = (0..WAITING_READS)
-            .map(|_| cluster.nodes[victim].door())
+        let mut clients: Vec<RedisClient> = (0..WAITING_READS)
+            .map(|_| cluster.nodes[victim].client())
             .collect();
-        for door in &mut doors {
-            let pong = door.call(&[b"PING"]);
+        for client in &mut clients {
+            let pong = client.call(&[b"PING"]);
             assert!(pong.is_ok(), "{}", describe(&pong));
         }
         println!("n{} pauses", victim + 1);
@@ -36,16 +36,16 @@ fn a_leader_paused_during_reads_answers_nothing_old() {
         }
         let registers = probe.registers();
         let mut reads = Vec::new();
-        for (n, door) in doors.iter_mut().enumerate() {
+        for (n, client) in clients.iter_mut().enumerate() {
             let register = &registers[n % registers.len()];
             reads.push(register.begin_read());
-            door.send(&[b"GET", register.key().as_bytes()]).unwrap();
+            client.send(&[b"GET", register.key().as_bytes()]).unwrap();
         }
         // The other nodes hold values that were acknowledged before these reads were sent.
         println!("n{} goes on", victim + 1);
         cluster.nodes[victim].resume();
-        for (door, read) in doors.iter_mut().zip(reads) {
-            if let Some(verdict) = read.end(&door.receive()) {
+        for (client, read) in clients.iter_mut().zip(reads) {
+            if let Some(verdict) = read.end(&client.receive()) {
                 verdict.unwrap_or_else(|stale| panic!("n{} after its pause: {stale}", victim + 1));
                 answered += 1;
             }

@@ -74,18 +74,18 @@ fn a_single_node_survives_power_cuts() {
     let Some(mut machines) = Machines::new(1) else {
         return;
     };
-    let doors = machines.cluster.doors();
+    let addresses = machines.cluster.redis_addresses();
     let mut ledger = Ledger::default();
     for cut in 0..8 {
         machines.cluster.start_all();
-        ledger.verify(&doors);
-        let writers = Writers::start(&format!("cut{cut}-"), 3, &doors);
+        ledger.verify(&addresses);
+        let writers = Writers::start(&format!("cut{cut}-"), 3, &addresses);
         writers.wait_for(20 + 60 * cut, TIME_BUDGET);
         machines.cut_all();
         ledger.merge(writers.finish());
     }
     machines.cluster.start_all();
-    ledger.verify(&doors);
+    ledger.verify(&addresses);
 }
 
 #[test]
@@ -93,18 +93,18 @@ fn a_cluster_survives_a_power_cut_of_all_its_nodes() {
     let Some(mut machines) = Machines::new(3) else {
         return;
     };
-    let doors = machines.cluster.doors();
+    let addresses = machines.cluster.redis_addresses();
     let mut ledger = Ledger::default();
     for cut in 0..4 {
         machines.cluster.start_all();
-        ledger.verify(&doors);
-        let writers = Writers::start(&format!("cuts{cut}-"), 4, &doors);
+        ledger.verify(&addresses);
+        let writers = Writers::start(&format!("cuts{cut}-"), 4, &addresses);
         writers.wait_for(100, TIME_BUDGET);
         machines.cut_all();
         ledger.merge(writers.finish());
     }
     machines.cluster.start_all();
-    ledger.verify(&doors);
+    ledger.verify(&addresses);
 }
 
 /// Nodes lose power in turn. After the restart each must know all acknowledged writes from its own
@@ -115,14 +115,14 @@ fn a_node_remembers_through_a_power_cut_what_it_acknowledged() {
         return;
     };
     machines.cluster.start_all();
-    let doors = machines.cluster.doors();
+    let addresses = machines.cluster.redis_addresses();
     let mut ledger = Ledger::default();
     for round in 0..3 {
         let [cut, witness, absent] = [round % 3, (round + 1) % 3, (round + 2) % 3];
         machines.cluster.wait_until_serving();
         machines.cluster.nodes[absent].kill();
         // Both remaining nodes have all writes that are acknowledged from here on.
-        let two = [doors[cut], doors[witness]];
+        let two = [addresses[cut], addresses[witness]];
         let writers = Writers::start(&format!("lonely{round}-"), 3, &two);
         writers.wait_for(100, TIME_BUDGET);
         machines.cut(cut);
@@ -130,11 +130,11 @@ fn a_node_remembers_through_a_power_cut_what_it_acknowledged() {
         ledger.merge(writers.finish());
         machines.cluster.nodes[cut].start();
         machines.cluster.nodes[absent].start();
-        ledger.verify(&[doors[cut], doors[absent]]);
+        ledger.verify(&[addresses[cut], addresses[absent]]);
         machines.cluster.nodes[witness].start();
     }
     machines.cluster.wait_until_serving();
-    ledger.verify(&doors);
+    ledger.verify(&addresses);
 }
 
 /// The control: on a disk that ignores fsync, the same test must find lost writes. Otherwise the
@@ -147,10 +147,10 @@ fn without_fsync_a_power_cut_loses_acknowledged_writes() {
     let Some(mut machines) = Machines::new(1) else {
         return;
     };
-    let doors = machines.cluster.doors();
+    let addresses = machines.cluster.redis_addresses();
     // Begin with real syncs, so that the node has a valid state to return to.
     machines.cluster.start_all();
-    let writers = Writers::start("honest-", 3, &doors);
+    let writers = Writers::start("honest-", 3, &addresses);
     writers.wait_for(100, TIME_BUDGET);
     machines.cluster.nodes[0].stop();
     let honest = writers.finish();
@@ -160,8 +160,8 @@ fn without_fsync_a_power_cut_loses_acknowledged_writes() {
     // The system may write data back at any time, and so save data that was not synced.
     for attempt in 0..5 {
         machines.cluster.start_all();
-        honest.verify(&doors);
-        let writers = Writers::start(&format!("lie{attempt}-"), 3, &doors);
+        honest.verify(&addresses);
+        let writers = Writers::start(&format!("lie{attempt}-"), 3, &addresses);
         writers.wait_for(100, TIME_BUDGET);
         machines.cut_all();
         let ledger = writers.finish();
@@ -181,20 +181,20 @@ fn without_fsync_a_power_cut_loses_acknowledged_writes() {
 
 /// Number of violations after the cut. A node that finds its directory damaged has lost all writes.
 fn lost_writes(machines: &mut Machines, ledger: &Ledger) -> usize {
-    let doors = machines.cluster.doors();
+    let addresses = machines.cluster.redis_addresses();
     let node = &mut machines.cluster.nodes[0];
-    let mut door = node.door();
+    let mut client = node.client();
     let serves = until("the node answers or gives up", || {
         if node.process().wait(Duration::ZERO).is_some() {
             return Ok(false);
         }
-        match door.call(&[b"GET", b"k"]) {
+        match client.call(&[b"GET", b"k"]) {
             Ok(Reply::Bulk(_)) => Ok(true),
             other => Err(describe(&other)),
         }
     });
     if serves {
-        ledger.violations(&doors).len()
+        ledger.violations(&addresses).len()
     } else {
         println!("{}", node.output());
         drop(node.take_process());

@@ -23,7 +23,7 @@ fn a_command_that_crashes_a_store_crashes_no_other() {
         let others = [(leader + 1) % 3, (leader + 2) % 3];
         let is_refused = |cluster: &Cluster, n: usize| {
             until("the refusal", || {
-                match cluster.nodes[n].door().call(command) {
+                match cluster.nodes[n].client().call(command) {
                     Ok(Reply::Error(why)) if why.contains("has crashed a store") => Ok(()),
                     other => Err(format!("{other:?}")),
                 }
@@ -34,7 +34,7 @@ fn a_command_that_crashes_a_store_crashes_no_other() {
             .take_process()
             .wait(Duration::from_secs(60));
         assert!(ended.is_some_and(|status| !status.success()), "{ended:?}");
-        let written = cluster.nodes[others[0]].door().call(&[b"SET", b"k", b"v"]);
+        let written = cluster.nodes[others[0]].client().call(&[b"SET", b"k", b"v"]);
         assert_eq!(written.unwrap(), Reply::Simple("OK".into()));
 
         // The others tell the store when it is back.

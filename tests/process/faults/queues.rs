@@ -33,7 +33,7 @@ fn run(rounds: u32) {
     cluster.wait_until_serving();
 
     let endpoints: Vec<String> = cluster.nodes.iter().map(|n| n.grpc.to_string()).collect();
-    let doors: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
+    let addresses: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
     let python =
         PathBuf::from(env!("CARGO_BIN_EXE_rangekv")).with_file_name("../applications/bin/python3");
     let scripts = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/redis/applications");
@@ -41,7 +41,7 @@ fn run(rounds: u32) {
         .arg("-B")
         .arg(scripts.join("under_faults.py"))
         .arg(env!("CARGO_BIN_EXE_rangekv"))
-        .args([rounds.to_string(), endpoints.join(","), doors.join(",")])
+        .args([rounds.to_string(), endpoints.join(","), addresses.join(",")])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()

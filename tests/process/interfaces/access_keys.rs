@@ -1,4 +1,4 @@
-//! Access keys close the DynamoDB door of every node, and it stays closed after a crash.
+//! Access keys close the DynamoDB frontend of every node, and it stays closed after a crash.
 
 use super::grpc::python;
 use crate::cluster::{until, Cluster, Node};
@@ -85,7 +85,7 @@ fn boto3_and_the_aws_cli_with_replicated_keys() {
 }
 
 #[test]
-fn a_file_of_keys_closes_the_door_from_the_start() {
+fn a_file_of_keys_closes_the_frontend_from_the_start() {
     let mut cluster = Cluster::new(1);
     let file = cluster.root().join("credentials");
     std::fs::write(

@@ -2,19 +2,19 @@
 
 use crate::cluster::{until, Cluster, Node};
 use crate::operator::{ask, keep_leaders_through_stalls};
-use crate::resp::{Door, Reply};
+use crate::resp::{RedisClient, Reply};
 use std::collections::BTreeSet;
 
 const KEYS: usize = 60;
 
-fn call(door: &mut Door, line: &str) -> Reply {
+fn call(client: &mut RedisClient, line: &str) -> Reply {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    let reply = door.call(&words);
+    let reply = client.call(&words);
     reply.unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
-fn id_of(door: &mut Door) -> i64 {
-    match call(door, "CLIENT ID") {
+fn id_of(client: &mut RedisClient) -> i64 {
+    match call(client, "CLIENT ID") {
         Reply::Integer(id @ 1..0x20_0000_0000_0000) => id,
         other => panic!("{other:?} is no id below 2^53"),
     }
@@ -23,15 +23,15 @@ fn id_of(door: &mut Door) -> i64 {
 /// Calls until the range has a leader.
 fn set(node: &Node, key: &str, value: usize) {
     let line = format!("SET {key} {value}");
-    until(&line, || match call(&mut node.door(), &line) {
+    until(&line, || match call(&mut node.client(), &line) {
         Reply::Simple(_) => Ok(()),
         other => Err(format!("{other:?}")),
     });
 }
 
 /// The last part of the next message.
-fn next(door: &mut Door) -> Reply {
-    match door.receive() {
+fn next(client: &mut RedisClient) -> Reply {
+    match client.receive() {
         Ok(Reply::Array(Some(mut parts))) => parts.pop().expect("a message has parts"),
         other => panic!("{}", crate::resp::describe(&other)),
     }
@@ -41,27 +41,27 @@ fn next(door: &mut Door) -> Reply {
 fn every_node_hears_of_changes_through_all_nodes() {
     let cluster = Cluster::serving(3);
     keep_leaders_through_stalls(&cluster);
-    let mut subscribers: Vec<Door> = cluster.nodes.iter().map(Node::door).collect();
-    for door in &mut subscribers {
-        call(door, "SUBSCRIBE __keyevent@0__:set");
+    let mut subscribers: Vec<RedisClient> = cluster.nodes.iter().map(Node::client).collect();
+    for client in &mut subscribers {
+        call(client, "SUBSCRIBE __keyevent@0__:set");
     }
     let setting = "CONFIG SET notify-keyspace-events E$";
-    let set_it = call(&mut cluster.nodes[1].door(), setting);
+    let set_it = call(&mut cluster.nodes[1].client(), setting);
     assert_eq!(set_it, Reply::Simple("OK".into()));
     let keys: BTreeSet<String> = (0..KEYS).map(|n| format!("k{n}")).collect();
     for (n, key) in keys.iter().enumerate() {
-        let reply = call(&mut cluster.nodes[n % 3].door(), &format!("SET {key} 1"));
+        let reply = call(&mut cluster.nodes[n % 3].client(), &format!("SET {key} 1"));
         assert_eq!(reply, Reply::Simple("OK".into()));
     }
-    for door in &mut subscribers {
-        let heard = (0..KEYS).map(|_| match next(door) {
+    for client in &mut subscribers {
+        let heard = (0..KEYS).map(|_| match next(client) {
             Reply::Bulk(Some(key)) => String::from_utf8(key).expect("a key"),
             other => panic!("{other:?}"),
         });
         assert_eq!(heard.collect::<BTreeSet<_>>(), keys);
     }
     // A client is reached through any node.
-    let (mut admin, mut far) = (cluster.nodes[0].door(), cluster.nodes[2].door());
+    let (mut admin, mut far) = (cluster.nodes[0].client(), cluster.nodes[2].client());
     let id = id_of(&mut far);
     far.send(&[b"WAIT", b"9", b"0"])
         .expect("an open connection");
@@ -81,14 +81,14 @@ fn settings_hold_on_all_nodes_and_outlast_them() {
     let mut cluster = Cluster::serving(3);
     cluster.nodes[2].kill();
     let line = "CONFIG SET notify-keyspace-events E$ slowlog-max-len 7 maxclients 99";
-    until(line, || match call(&mut cluster.nodes[0].door(), line) {
+    until(line, || match call(&mut cluster.nodes[0].client(), line) {
         Reply::Simple(_) => Ok(()),
         other => Err(format!("{other:?}")),
     });
     let has = |node: &Node, name: &str, value: &str| {
         let bulk = |text: &str| Reply::Bulk(Some(text.into()));
         let expected = Reply::Array(Some(vec![bulk(name), bulk(value)]));
-        call(&mut node.door(), &format!("CONFIG GET {name}")) == expected
+        call(&mut node.client(), &format!("CONFIG GET {name}")) == expected
     };
     assert!(has(&cluster.nodes[1], "slowlog-max-len", "7"));
     cluster.nodes[..2].iter_mut().for_each(Node::kill);
@@ -106,7 +106,7 @@ fn settings_hold_on_all_nodes_and_outlast_them() {
         assert!(has(node, "slowlog-max-len", "7") && has(node, "timeout", "600"));
         assert!(!has(node, "maxclients", "99"));
     }
-    let mut subscriber = cluster.nodes[2].door();
+    let mut subscriber = cluster.nodes[2].client();
     call(&mut subscriber, "SUBSCRIBE __keyevent@0__:set");
     set(&cluster.nodes[0], "k", 1);
     assert_eq!(next(&mut subscriber), Reply::Bulk(Some("k".into())));
@@ -116,10 +116,10 @@ fn settings_hold_on_all_nodes_and_outlast_them() {
 fn no_cache_keeps_an_old_value_when_a_leader_dies() {
     let mut cluster = Cluster::serving(3);
     // On another node than the reader.
-    let mut hears = cluster.nodes[1].door();
+    let mut hears = cluster.nodes[1].client();
     let id = id_of(&mut hears);
     call(&mut hears, "SUBSCRIBE __redis__:invalidate");
-    let mut reader = cluster.nodes[0].door();
+    let mut reader = cluster.nodes[0].client();
     let on = call(&mut reader, &format!("CLIENT TRACKING ON REDIRECT {id}"));
     assert_eq!(on, Reply::Simple("OK".into()));
     for n in 0..KEYS {
@@ -154,18 +154,18 @@ fn no_cache_keeps_an_old_value_when_a_leader_dies() {
 #[test]
 fn keys_expire_after_their_range_is_merged_into_an_idle_one() {
     let cluster = Cluster::serving(1);
-    let (mut door, mut subscriber) = (cluster.nodes[0].door(), cluster.nodes[0].door());
+    let (mut client, mut subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
     until("a split", || {
         ask(&cluster, &["range", "split", "--slot", "1"])
     });
-    call(&mut door, "CONFIG SET notify-keyspace-events Ex");
+    call(&mut client, "CONFIG SET notify-keyspace-events Ex");
     call(&mut subscriber, "SUBSCRIBE __keyevent@0__:expired");
     // After two events, range 2 has had a pass. The key lies in its right neighbour.
     let first = [0, 1].map(|_| {
-        call(&mut door, "SET k78 1 PX 1");
+        call(&mut client, "SET k78 1 PX 1");
         next(&mut subscriber)
     });
-    call(&mut door, "SET k78 1 PX 2000");
+    call(&mut client, "SET k78 1 PX 2000");
     until("a merge", || ask(&cluster, &["range", "merge", "2"]));
     assert_eq!(next(&mut subscriber), first[0]);
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 fn ask(node: &Node, words: &[&str]) -> Reply {
     let bytes: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    let reply = node.door().call(&bytes);
+    let reply = node.client().call(&bytes);
     reply.unwrap_or_else(|error| panic!("{words:?}: {error:?}"))
 }
 

@@ -55,9 +55,9 @@ fn without_a_majority_the_status_is_critical() {
     let detailed = get(n1.http, "/health/detailed").json();
     assert_eq!(detailed["health"], "critical");
     assert_eq!(detailed["checks"][0]["name"], "no-majority");
-    let mut door = n1.door();
+    let mut client = n1.client();
     until("the errors of clients show", || {
-        let reply = describe(&door.call(&[b"SET", b"k", b"v"]));
+        let reply = describe(&client.call(&[b"SET", b"k", b"v"]));
         fails(n1, "client-errors").then_some(()).ok_or(reply)
     });
 

@@ -67,10 +67,10 @@ fn the_same_keys_through_every_node_and_through_redis() {
     for node in nodes {
         let (status, found) = get(node, "/kv/get?key=user%3A123");
         assert_eq!((status, &found["value"]), (200, &json!("John Doe")));
-        let redis = node.door().call(&[b"GET", key.as_bytes()]).unwrap();
+        let redis = node.client().call(&[b"GET", key.as_bytes()]).unwrap();
         assert_eq!(redis, Reply::Bulk(Some(b"John Doe".to_vec())));
     }
-    let mut redis = nodes[1].door();
+    let mut redis = nodes[1].client();
     redis.call(&[b"SET", b"\xff\x00", b"\x00\xfe"]).unwrap();
     let (status, found) = get(&nodes[2], "/kv/get?key=%FF%00");
     assert_eq!(status, 200, "{found}");

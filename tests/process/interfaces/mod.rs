@@ -1,4 +1,4 @@
-//! What clients and operators see through each door.
+//! What clients and operators see through each frontend.
 
 mod access_keys;
 mod dynamo;

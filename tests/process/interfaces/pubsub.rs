@@ -2,7 +2,7 @@
 //! node that is killed.
 
 use crate::cluster::{until, Cluster, Node};
-use crate::resp::{Door, Reply};
+use crate::resp::{RedisClient, Reply};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::ops::RangeInclusive;
@@ -15,21 +15,21 @@ const PIPELINE: usize = 50;
 /// kernel's buffers hold.
 const FLOOD: usize = 1_200;
 const FLOOD_BYTES: usize = 60_000;
-/// A reply that has come sooner than this has not given up on a running node. A door waits a second for the answers of
+/// A reply that has come sooner than this has not given up on a running node. A frontend waits a second for the answers of
 /// other nodes, and a link ends after 750 ms of silence at the earliest.
 const GIVING_UP_MIN: Duration = Duration::from_millis(500);
 
 /// A connection in subscriber mode.
-fn subscribed(node: &Node, command: &str, name: &str) -> Door {
-    let mut door = node.door();
-    let confirmed = door.call(&[command.as_bytes(), name.as_bytes()]).unwrap();
+fn subscribed(node: &Node, command: &str, name: &str) -> RedisClient {
+    let mut client = node.client();
+    let confirmed = client.call(&[command.as_bytes(), name.as_bytes()]).unwrap();
     assert!(matches!(confirmed, Reply::Array(Some(_))), "{confirmed:?}");
-    door
+    client
 }
 
 /// The payload of the next message.
-fn next(door: &mut Door) -> Vec<u8> {
-    match door.receive() {
+fn next(client: &mut RedisClient) -> Vec<u8> {
+    match client.receive() {
         Ok(Reply::Array(Some(mut parts))) => match parts.pop() {
             Some(Reply::Bulk(Some(payload))) => payload,
             other => panic!("{other:?}"),
@@ -38,15 +38,15 @@ fn next(door: &mut Door) -> Vec<u8> {
     }
 }
 
-fn publish(door: &mut Door, channel: &str, payload: &str) -> i64 {
-    match door.call(&[b"PUBLISH", channel.as_bytes(), payload.as_bytes()]) {
+fn publish(client: &mut RedisClient, channel: &str, payload: &str) -> i64 {
+    match client.call(&[b"PUBLISH", channel.as_bytes(), payload.as_bytes()]) {
         Ok(Reply::Integer(receivers)) => receivers,
         other => panic!("{}", crate::resp::describe(&other)),
     }
 }
 
 /// Checks the count in the reply to a command that was `sent` at that time. A busy machine may delay another node until
-/// the door gives up on it. Only such a late reply may count too few, and it still counts the door's `own` subscribers.
+/// the frontend gives up on it. Only such a late reply may count too few, and it still counts the frontend's `own` subscribers.
 #[track_caller]
 fn assert_counted(count: i64, expected: RangeInclusive<i64>, own: i64, sent: Instant) {
     let waited = sent.elapsed();
@@ -59,10 +59,10 @@ fn assert_counted(count: i64, expected: RangeInclusive<i64>, own: i64, sent: Ins
 
 /// Publishes until `receivers` subscribers get the message. [`in_order`] skips its payload.
 fn until_heard_by(node: &Node, receivers: i64) {
-    let mut door = node.door();
+    let mut client = node.client();
     until(
         &format!("{} reaches all subscribers", node.name),
-        || match publish(&mut door, "news", "probe") {
+        || match publish(&mut client, "news", "probe") {
             got if got == receivers => Ok(()),
             got => Err(format!("{got} of {receivers}")),
         },
@@ -71,10 +71,10 @@ fn until_heard_by(node: &Node, receivers: i64) {
 
 /// Reads until all messages of all publishers have arrived. Fails unless each publisher's are in
 /// order.
-fn in_order(door: &mut Door, publishers: usize, messages: usize) {
+fn in_order(client: &mut RedisClient, publishers: usize, messages: usize) {
     let mut expected = vec![0; publishers];
     while expected.iter().any(|next| *next < messages) {
-        let payload = String::from_utf8(next(door)).unwrap();
+        let payload = String::from_utf8(next(client)).unwrap();
         let Some((publisher, number)) = payload.split_once(':') else {
             assert_eq!(payload, "probe");
             continue;
@@ -108,16 +108,16 @@ fn metric(node: &Node, name: &str) -> u64 {
 /// Shard channels have a name space of their own, and also work across nodes. The channel `news` has three subscribers.
 fn shard_channels_are_apart(cluster: &Cluster) {
     let mut shard = subscribed(&cluster.nodes[2], "SSUBSCRIBE", "news");
-    let mut door = cluster.nodes[0].door();
+    let mut client = cluster.nodes[0].client();
     let sent = Instant::now();
-    match door.call(&[b"SPUBLISH", b"news", b"s"]).unwrap() {
+    match client.call(&[b"SPUBLISH", b"news", b"s"]).unwrap() {
         Reply::Integer(heard) => assert_counted(heard, 1..=1, 0, sent),
         other => panic!("{other:?}"),
     }
     assert_eq!(next(&mut shard), b"s");
     let counted = until("all nodes answer in time", || {
         let sent = Instant::now();
-        let counted = door.call(&[b"PUBSUB", b"NUMSUB", b"news"]).unwrap();
+        let counted = client.call(&[b"PUBSUB", b"NUMSUB", b"news"]).unwrap();
         let counted = format!("{counted:?}");
         if sent.elapsed() < GIVING_UP_MIN {
             Ok(counted)
@@ -131,7 +131,7 @@ fn shard_channels_are_apart(cluster: &Cluster) {
 #[test]
 fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
     let mut cluster = Cluster::serving(PUBLISHERS);
-    let mut subscribers: Vec<Door> = Vec::new();
+    let mut subscribers: Vec<RedisClient> = Vec::new();
     for node in &cluster.nodes {
         subscribers.push(subscribed(node, "SUBSCRIBE", "news"));
         subscribers.push(subscribed(node, "PSUBSCRIBE", "n?w*"));
@@ -143,21 +143,21 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
     std::thread::scope(|scope| {
         for (publisher, node) in cluster.nodes.iter().enumerate() {
             scope.spawn(move || {
-                let mut door = node.door();
+                let mut client = node.client();
                 for first in (0..MESSAGES).step_by(PIPELINE) {
                     let sent = Instant::now();
                     for number in first..first + PIPELINE {
                         let payload = format!("{publisher}:{number}");
-                        door.send(&[b"PUBLISH", b"news", payload.as_bytes()])
+                        client.send(&[b"PUBLISH", b"news", payload.as_bytes()])
                             .unwrap();
-                        door.send(&[b"SET", b"k", payload.as_bytes()]).unwrap();
+                        client.send(&[b"SET", b"k", payload.as_bytes()]).unwrap();
                     }
                     for _ in 0..PIPELINE {
-                        match door.receive().unwrap() {
+                        match client.receive().unwrap() {
                             Reply::Integer(heard) => assert_counted(heard, 6..=6, 2, sent),
                             other => panic!("{other:?}"),
                         }
-                        assert_eq!(door.receive().unwrap(), Reply::Simple("OK".into()));
+                        assert_eq!(client.receive().unwrap(), Reply::Simple("OK".into()));
                     }
                 }
             });
@@ -173,12 +173,12 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
     let mut good = subscribed(&cluster.nodes[2], "SUBSCRIBE", "flood");
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let mut door = cluster.nodes[0].door();
+            let mut client = cluster.nodes[0].client();
             for number in 0..FLOOD {
                 let payload = format!("{number:0>FLOOD_BYTES$}");
                 // The slow subscriber counts until it is cut off.
                 let sent = Instant::now();
-                assert_counted(publish(&mut door, "flood", &payload), 1..=2, 0, sent);
+                assert_counted(publish(&mut client, "flood", &payload), 1..=2, 0, sent);
             }
         });
         for number in 0..FLOOD {
@@ -201,10 +201,10 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
         until_heard_by(node, 4);
     }
     for (publisher, node) in cluster.nodes[..2].iter().enumerate() {
-        let mut door = node.door();
+        let mut client = node.client();
         for number in 0..PIPELINE {
             let sent = Instant::now();
-            let heard = publish(&mut door, "news", &format!("{publisher}:{number}"));
+            let heard = publish(&mut client, "news", &format!("{publisher}:{number}"));
             assert_counted(heard, 4..=4, 2, sent);
         }
     }
@@ -219,7 +219,7 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
     for node in &cluster.nodes {
         until_heard_by(node, 5);
     }
-    publish(&mut back.door(), "news", "0:0");
+    publish(&mut back.client(), "news", "0:0");
     for subscriber in &mut subscribers {
         in_order(subscriber, 1, 1);
     }

@@ -18,7 +18,7 @@ fn redis_clients_and_tools() {
     cluster.nodes[2].flags.push("--redis-cluster".into());
     cluster.start_all();
     cluster.wait_until_serving();
-    let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
+    let nodes: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
     run("client.py", &nodes, &mut cluster);
 }
 
@@ -30,7 +30,7 @@ fn operators_steer_a_cluster_by_redis() {
     let waiting = cluster.add_joining();
     waiting.flags.clear();
     waiting.start();
-    let mut arguments: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
+    let mut arguments: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
     arguments.push(cluster.nodes[3].grpc.to_string());
     run("operators.py", &arguments, &mut cluster);
 }
@@ -39,14 +39,14 @@ fn operators_steer_a_cluster_by_redis() {
 #[test]
 fn keys_move_pauses_hold_and_nodes_end_by_redis() {
     let mut cluster = with_steady_leaders();
-    let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
+    let nodes: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
     run("server_commands.py", &nodes, &mut cluster);
 }
 
 #[test]
 fn migrate_keeps_the_last_copy_of_a_value() {
     let mut cluster = with_steady_leaders();
-    let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
+    let nodes: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
     run("migrate.py", &nodes, &mut cluster);
 }
 
@@ -55,7 +55,7 @@ fn busy_reply_threshold_reaches_the_leader_and_info_names_the_other_nodes() {
     let cluster = with_steady_leaders();
     let ask = |node: usize, line: &str| {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        match cluster.nodes[node].door().call(&words) {
+        match cluster.nodes[node].client().call(&words) {
             Ok(Reply::Bulk(Some(text))) => String::from_utf8(text).expect("text"),
             other => format!("{other:?}"),
         }
@@ -66,13 +66,13 @@ fn busy_reply_threshold_reaches_the_leader_and_info_names_the_other_nodes() {
             reply => Err(reply),
         })
     };
-    for other in &cluster.doors()[1..] {
+    for other in &cluster.redis_addresses()[1..] {
         let line = format!(":ip={},port={},state=online,", other.ip(), other.port());
         until_it_has(0, "INFO replication", &line);
     }
     until_it_has(1, "CONFIG SET lua-time-limit 50", "OK");
     until_it_has(2, "CONFIG GET busy-reply-threshold", "\"50\"");
-    let mut endless = cluster.nodes[0].door();
+    let mut endless = cluster.nodes[0].client();
     endless
         .send(&[b"EVAL", b"while true do end", b"1", b"k"])
         .expect("sent");
@@ -100,7 +100,7 @@ fn of_many_ranges() -> Cluster {
 #[test]
 fn scripts_and_large_values_over_many_ranges() {
     let mut cluster = of_many_ranges();
-    let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
+    let nodes: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
     run("cross_range.py", &nodes, &mut cluster);
 }
 
@@ -118,7 +118,7 @@ fn applications_run_unchanged() {
                 "/tests/redis/applications/run.py"
             ),
         ])
-        .args(cluster.doors().iter().map(ToString::to_string))
+        .args(cluster.redis_addresses().iter().map(ToString::to_string))
         .args(["bullmq_queue", "celery_tasks", "locks", "rq_jobs"])
         .output()
         .expect("the Python that `./x setup` installs");

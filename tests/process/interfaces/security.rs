@@ -52,7 +52,7 @@ fn redis_rs_logs_in_over_tls() {
             std::fs::read(certs.join(name)).map_err(|e| e.to_string())
         })
     };
-    until("the door is open", || {
+    until("the port is open", || {
         std::net::TcpStream::connect(address).map_err(|e| e.to_string())
     });
     let certificates = || TlsCertificates {

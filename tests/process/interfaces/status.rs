@@ -108,43 +108,43 @@ fn a_new_cluster_has_the_newest_version() {
 #[expect(clippy::too_many_lines, reason = "one story, step by step")]
 fn metrics_move_and_any_node_answers() {
     let cluster = Cluster::serving(3);
-    let doors: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.http).collect();
-    let mut redis = cluster.nodes[0].door();
+    let addresses: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.http).collect();
+    let mut redis = cluster.nodes[0].client();
 
     let sets = ("command", "set");
-    let before = metric(doors[0], "rangekv_frontend_requests_total", Some(sets));
+    let before = metric(addresses[0], "rangekv_frontend_requests_total", Some(sets));
     let errors = metric(
-        doors[0],
+        addresses[0],
         "rangekv_frontend_errors_total",
         Some(("kind", "WRONGTYPE")),
     );
-    let syncs = metric(doors[0], "rangekv_log_syncs_total", None);
+    let syncs = metric(addresses[0], "rangekv_log_syncs_total", None);
     for n in 0..10 {
         redis
             .call(&[b"SET", format!("k{n}").as_bytes(), b"v"])
             .unwrap();
     }
     assert_eq!(
-        metric(doors[0], "rangekv_frontend_requests_total", Some(sets)),
+        metric(addresses[0], "rangekv_frontend_requests_total", Some(sets)),
         before + 10
     );
     assert_eq!(
         metric(
-            doors[0],
+            addresses[0],
             "rangekv_frontend_errors_total",
             Some(("kind", "WRONGTYPE"))
         ),
         errors
     );
-    assert!(metric(doors[0], "rangekv_log_syncs_total", None) > syncs);
+    assert!(metric(addresses[0], "rangekv_log_syncs_total", None) > syncs);
     assert!(
         metric(
-            doors[0],
+            addresses[0],
             "rangekv_frontend_request_seconds",
             Some(("frontend", "redis"))
         ) >= 10
     );
-    let text = get(doors[0], "/metrics?format=prometheus");
+    let text = get(addresses[0], "/metrics?format=prometheus");
     assert!(
         text.headers.contains("openmetrics-text"),
         "{}",
@@ -155,9 +155,9 @@ fn metrics_move_and_any_node_answers() {
     // Every node shows the same leader of range 1, and the range's applied index grows with a
     // change of settings.
     let state =
-        |door: SocketAddr, group: u64| get(door, &format!("/raft/state?group={group}")).json();
+        |address: SocketAddr, group: u64| get(address, &format!("/raft/state?group={group}")).json();
     until("one leader in all answers", || {
-        let leaders: Vec<Value> = doors
+        let leaders: Vec<Value> = addresses
             .iter()
             .map(|d| state(*d, 1)["leader"]["store"].clone())
             .collect();
@@ -167,11 +167,11 @@ fn metrics_move_and_any_node_answers() {
             Err(format!("{leaders:?}"))
         }
     });
-    let before = state(doors[1], 1);
+    let before = state(addresses[1], 1);
     assert_eq!(before["members"].as_array().map(Vec::len), Some(3));
     let set = json!({ "name": "leader-balance-tolerance", "value": "7" }).to_string();
     let post = "POST /pd/api/v1/config HTTP/1.1\r\ncontent-type: application/json";
-    let done = request(doors[2], post, &set).unwrap();
+    let done = request(addresses[2], post, &set).unwrap();
     assert_eq!(
         (done.status, &done.json()["value"]),
         (200, &json!("7")),
@@ -179,7 +179,7 @@ fn metrics_move_and_any_node_answers() {
         done.body
     );
     until("the follower applies it", || {
-        let now = state(doors[1], 1)["applied"].as_u64();
+        let now = state(addresses[1], 1)["applied"].as_u64();
         if now > before["applied"].as_u64() {
             Ok(())
         } else {
@@ -194,12 +194,12 @@ fn metrics_move_and_any_node_answers() {
         ("/nowhere", 404, "/nowhere"),
         ("/partitions/key", 400, "?key="),
     ] {
-        let answer = get(doors[0], path);
+        let answer = get(addresses[0], path);
         assert_eq!(answer.status, status, "{path}: {}", answer.body);
         assert!(answer.body.contains(quoted), "{path}: {}", answer.body);
         assert_eq!(answer.json()["success"], false);
     }
-    let wrong = request(doors[0], "DELETE /cluster HTTP/1.1", "").unwrap();
+    let wrong = request(addresses[0], "DELETE /cluster HTTP/1.1", "").unwrap();
     assert_eq!(
         (wrong.status, wrong.header("allow")),
         (405, Some("GET, HEAD"))
@@ -210,9 +210,9 @@ fn metrics_move_and_any_node_answers() {
     let wrong = get(cluster.nodes[0].grpc, "/health");
     let said = wrong.json()["message"].to_string();
     assert_eq!(wrong.status, 421, "{said}");
-    assert!(said.contains(&format!("http://{}/", doors[0])), "{said}");
+    assert!(said.contains(&format!("http://{}/", addresses[0])), "{said}");
     let probe = rangekv()
-        .args(["probe", &doors[0].to_string()])
+        .args(["probe", &addresses[0].to_string()])
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&probe.stderr).into_owned();
@@ -225,15 +225,15 @@ fn metrics_move_and_any_node_answers() {
 #[test]
 fn a_dead_node_stays_listed_and_the_page_says_so() {
     let mut cluster = Cluster::serving(3);
-    let door = cluster.nodes[0].http;
-    let ready = |door| get(door, "/ready").status;
+    let address = cluster.nodes[0].http;
+    let ready = |address| get(address, "/ready").status;
     // Its replicas catch up first.
-    until("n1 is ready", || match ready(door) {
+    until("n1 is ready", || match ready(address) {
         200 => Ok(()),
         status => Err(status.to_string()),
     });
-    assert_eq!(get(door, "/health").status, 200);
-    let detailed = get(door, "/health/detailed").json();
+    assert_eq!(get(address, "/health").status, 200);
+    let detailed = get(address, "/health/detailed").json();
     assert_eq!(detailed["node"], "n1");
     assert_eq!(
         detailed["groups"].as_array().map(Vec::len),
@@ -241,16 +241,16 @@ fn a_dead_node_stays_listed_and_the_page_says_so() {
     );
 
     let again = until("nothing changes", || {
-        let listed = get(door, "/cluster");
+        let listed = get(address, "/cluster");
         let etag = listed.header("etag").ok_or("no ETag")?;
         let again = format!("GET /cluster HTTP/1.1\r\nif-none-match: {etag}");
-        match request(door, &again, "") {
+        match request(address, &again, "") {
             Ok(answer) if answer.status == 304 => Ok(again),
             other => Err(other.map(|answer| answer.body).unwrap_or_default()),
         }
     });
 
-    let url = format!("http://{door}/");
+    let url = format!("http://{address}/");
     let profile = cluster.root().join("browser");
     let mut browser = Browser::start(&profile);
     match &mut browser {
@@ -264,13 +264,13 @@ fn a_dead_node_stays_listed_and_the_page_says_so() {
 
     cluster.nodes[2].kill();
     until("n3 is no longer active", || {
-        let nodes = get(door, "/cluster").json()["nodes"].clone();
+        let nodes = get(address, "/cluster").json()["nodes"].clone();
         match (nodes.as_array().map(Vec::len), nodes[2]["status"].as_str()) {
             (Some(3), Some("down")) => Ok(()),
             other => Err(format!("{other:?}")),
         }
     });
-    assert_eq!(request(door, &again, "").unwrap().status, 200);
+    assert_eq!(request(address, &again, "").unwrap().status, 200);
     if let Some(page) = &mut browser {
         page.until("document.querySelector('#stores [data-state=down] h3')?.textContent === 'n3'");
         page.until("document.querySelector('#verdict').textContent.includes('n3 is down')");
@@ -287,7 +287,7 @@ fn a_dead_node_stays_listed_and_the_page_says_so() {
     }
     // The last node keeps leading until it can no longer believe that the others hear it.
     until("nobody leads", || {
-        let refused = get(door, "/pd/api/v1/operators");
+        let refused = get(address, "/pd/api/v1/operators");
         match (refused.status, refused.json()["leader"].clone()) {
             (503, Value::Null) => Ok(()),
             other => Err(format!("{other:?}")),
@@ -328,7 +328,7 @@ fn look_at_the_page(page: &mut Browser, url: &str) {
 
 /// Checks the lists of hot keys and of the largest keys.
 fn look_at_the_keys(page: &mut Browser, cluster: &Cluster) {
-    let mut redis = cluster.nodes[0].door();
+    let mut redis = cluster.nodes[0].client();
     until("the large key is written", || {
         match describe(&redis.call(&[b"SET", b"large", &[b'x'; 4096]])).as_str() {
             "+OK" => Ok(()),

@@ -32,7 +32,7 @@ fn trace_all(cluster: &mut Cluster, endpoint: &str) {
 fn call(node: &Node, words: &[&str]) -> Reply {
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     until(&format!("{} answers", node.name), || {
-        match node.door().call(&words) {
+        match node.client().call(&words) {
             Ok(reply) => Ok(reply),
             other => Err(describe(&other)),
         }

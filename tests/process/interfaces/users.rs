@@ -1,12 +1,12 @@
 //! Redis's users hold on every node when the client hears so, and on a node that has missed their change.
 
 use crate::cluster::{rangekv, until, Cluster, Node};
-use crate::resp::{Door, Reply};
+use crate::resp::{RedisClient, Reply};
 
 /// The reply as text. Of an error it is the first word.
-fn ask(door: &mut Door, line: &str) -> String {
+fn ask(client: &mut RedisClient, line: &str) -> String {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    match door.call(&words) {
+    match client.call(&words) {
         Ok(Reply::Simple(text) | Reply::Error(text)) => text.split(' ').next().unwrap().into(),
         Ok(Reply::Integer(number)) => number.to_string(),
         Ok(other) => format!("{other:?}"),
@@ -15,28 +15,28 @@ fn ask(door: &mut Door, line: &str) -> String {
 }
 
 /// The first reply that is not about a node that starts or a leader that is lost.
-fn settled(door: &mut Door, line: &str) -> String {
-    until(line, || match ask(door, line) {
+fn settled(client: &mut RedisClient, line: &str) -> String {
+    until(line, || match ask(client, line) {
         reply if ["closed", "CLUSTERDOWN", "UNKNOWN"].contains(&&reply[..]) => Err(reply),
         reply => Ok(reply),
     })
 }
 
-fn logged_in(node: &Node, login: &str) -> Door {
-    let mut door = node.door();
-    assert_eq!(settled(&mut door, &format!("AUTH {login}")), "OK");
-    door
+fn logged_in(node: &Node, login: &str) -> RedisClient {
+    let mut client = node.client();
+    assert_eq!(settled(&mut client, &format!("AUTH {login}")), "OK");
+    client
 }
 
 #[test]
 fn a_change_holds_on_every_node_also_on_one_that_was_down() {
     let mut cluster = Cluster::serving(3);
-    let mut admins: Vec<Door> = cluster.nodes.iter().map(Node::door).collect();
+    let mut admins: Vec<RedisClient> = cluster.nodes.iter().map(Node::client).collect();
     assert_eq!(
         settled(&mut admins[0], "ACL SETUSER app on >hunter2 +@read"),
         "OK"
     );
-    let mut apps: Vec<Door> = cluster
+    let mut apps: Vec<RedisClient> = cluster
         .nodes
         .iter()
         .map(|node| logged_in(node, "app hunter2"))
@@ -74,7 +74,7 @@ fn a_change_holds_on_every_node_also_on_one_that_was_down() {
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
     cluster.nodes[2].start();
-    let mut early = cluster.nodes[2].door();
+    let mut early = cluster.nodes[2].client();
     assert_eq!(settled(&mut early, "PING"), "PONG");
     assert_eq!(ask(&mut early, "AUTH app hunter2"), "CLUSTERDOWN");
     cluster.start_all();
@@ -82,7 +82,7 @@ fn a_change_holds_on_every_node_also_on_one_that_was_down() {
     assert_eq!(settled(&mut early, "AUTH app hunter2"), "WRONGPASS");
     cluster.join();
     for node in &cluster.nodes {
-        assert_eq!(settled(&mut node.door(), "EXISTS n0"), "NOAUTH");
+        assert_eq!(settled(&mut node.client(), "EXISTS n0"), "NOAUTH");
         logged_in(node, "hunter3");
     }
 
@@ -105,7 +105,7 @@ fn a_node_that_was_started_with_a_password_is_never_open() {
     node.environment
         .push(("RANGEKV_REQUIREPASS", "first".into()));
     node.start();
-    assert_eq!(settled(&mut node.door(), "GET a"), "NOAUTH");
+    assert_eq!(settled(&mut node.client(), "GET a"), "NOAUTH");
     let mut admin = logged_in(node, "first");
     assert_eq!(settled(&mut admin, "ACL SETUSER default -flushall"), "OK");
     assert_eq!(settled(&mut admin, "CONFIG SET requirepass "), "ERR");
@@ -115,14 +115,14 @@ fn a_node_that_was_started_with_a_password_is_never_open() {
     node.flags
         .push(format!("--requirepass-file={}", file.display()));
     node.start();
-    assert_eq!(settled(&mut node.door(), "AUTH first"), "WRONGPASS");
+    assert_eq!(settled(&mut node.client(), "AUTH first"), "WRONGPASS");
     let mut admin = logged_in(node, "second");
     assert_eq!(ask(&mut admin, "FLUSHALL"), "NOPERM");
     assert_eq!(
         settled(&mut admin, "CONFIG SET requirepass forgotten"),
         "OK"
     );
-    assert_eq!(ask(&mut node.door(), "AUTH second"), "WRONGPASS");
+    assert_eq!(ask(&mut node.client(), "AUTH second"), "WRONGPASS");
 
     let reset = rangekv()
         .args([
@@ -134,6 +134,6 @@ fn a_node_that_was_started_with_a_password_is_never_open() {
         .output()
         .unwrap();
     assert!(reset.status.success(), "{reset:?}");
-    assert_eq!(ask(&mut node.door(), "GET a"), "NOAUTH");
+    assert_eq!(ask(&mut node.client(), "GET a"), "NOAUTH");
     logged_in(node, "second");
 }

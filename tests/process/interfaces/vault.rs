@@ -59,7 +59,7 @@ struct Vault {
 }
 
 impl Vault {
-    /// Starts a server that uses the DynamoDB door of `node`, with its files in `root`.
+    /// Starts a server that uses the DynamoDB frontend of `node`, with its files in `root`.
     fn start(root: &Path, node: &Node) -> Vault {
         let [address, peers] = draw_ports();
         let configuration = json!({

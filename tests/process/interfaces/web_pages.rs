@@ -105,7 +105,7 @@ fn pages_of_other_sites_change_nothing() {
 /// A page of the browser's own machine may use the DynamoDB port after its browser has sent a preflight
 /// request. Pages of other sites may not, although signatures are not verified.
 #[test]
-fn sdks_in_pages_reach_the_dynamodb_door() {
+fn sdks_in_pages_reach_the_dynamodb_frontend() {
     let cluster = Cluster::serving(1);
     let to = cluster.nodes[0].dynamo;
     let origin = "Origin: http://localhost:3000";

@@ -51,30 +51,30 @@ fn five_nodes() {
 
 fn scenario(size: usize) {
     let cluster = Cluster::serving(size);
-    let door = Everywhere::of(&cluster);
+    let everywhere = Everywhere::of(&cluster);
     block_on(async {
         let started = Instant::now();
         let done = |part: &str| println!("{part} passed, {:?}", started.elapsed());
-        door.create("music", ScalarAttributeType::N).await;
-        door.tables().await;
+        everywhere.create("music", ScalarAttributeType::N).await;
+        everywhere.tables().await;
         done("tables");
-        door.create("blobs", ScalarAttributeType::B).await;
+        everywhere.create("blobs", ScalarAttributeType::B).await;
         let (music, blobs) = (FIRST_TABLE, FIRST_TABLE + 1);
-        while_cut(&cluster, music, 0x8000, door.items()).await;
+        while_cut(&cluster, music, 0x8000, everywhere.items()).await;
         done("items");
-        while_cut(&cluster, blobs, 0x8000, door.binary_keys()).await;
+        while_cut(&cluster, blobs, 0x8000, everywhere.binary_keys()).await;
         done("binary keys");
-        while_cut(&cluster, music, 0x4000, door.pages()).await;
+        while_cut(&cluster, music, 0x4000, everywhere.pages()).await;
         done("pages");
-        while_cut(&cluster, blobs, 0x4000, door.large_batches()).await;
+        while_cut(&cluster, blobs, 0x4000, everywhere.large_batches()).await;
         done("large batches");
-        while_cut(&cluster, music, 0xc000, door.counter()).await;
+        while_cut(&cluster, music, 0xc000, everywhere.counter()).await;
         done("counter");
-        door.transactions().await;
+        everywhere.transactions().await;
         done("transactions");
-        door.expired().await;
+        everywhere.expired().await;
         done("expiry");
-        door.dropped().await;
+        everywhere.dropped().await;
         done("dropped tables");
     });
     for node in &cluster.nodes {

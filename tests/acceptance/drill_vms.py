@@ -246,7 +246,7 @@ class Drill(Base):
     def test_M1_dashboards_and_alerts_name_metrics_that_exist(self):
         exported = type_(f"curl -s '{self.leader().ip}:8080/metrics?format=prometheus'")
         families = set(re.findall(r"^# TYPE (\S+) ", exported, re.M))
-        doors = set(re.findall(r'frontend="([^"]+)"', exported))
+        frontends = set(re.findall(r'frontend="([^"]+)"', exported))
         files = [DEPLOY / "observability/alerts.yml", *(DEPLOY / "observability/dashboards").glob("*.json")]
         assert len(files) >= 5, files
         for file in files:
@@ -256,8 +256,8 @@ class Drill(Base):
                 # OpenMetrics names a counter's family without the suffix `_total`.
                 unknown = {name for name in named if name not in families and name.removesuffix("_total") not in families}
                 assert not unknown, f"{file.name} names {unknown}"
-                unknown = set(re.findall(r'frontend=\\*"([^"\\]+)', text)) - doors
-                assert not unknown, f"{file.name} names the doors {unknown}"
+                unknown = set(re.findall(r'frontend=\\*"([^"\\]+)', text)) - frontends
+                assert not unknown, f"{file.name} names the frontends {unknown}"
 
     def test_E12_two_of_five_stop(self):
         for host in self.hosts[3:]:

@@ -88,7 +88,7 @@ class Transactions:
 
     def __init__(self, hosts, seed, threads=6):
         once = Retry(NoBackoff(), 0)
-        self.doors = [redis.Redis(h.ip, socket_timeout=REPLY_MAX, socket_connect_timeout=2, retry=once) for h in hosts]
+        self.connections = [redis.Redis(h.ip, socket_timeout=REPLY_MAX, socket_connect_timeout=2, retry=once) for h in hosts]
         self.numbers, self.history, self.sums, self.errors = itertools.count(1), [], [], []
         self.ending = threading.Event()
         self.threads = [threading.Thread(target=self._run, args=(random.Random(seed + n),)) for n in range(threads)]
@@ -106,27 +106,27 @@ class Transactions:
     def _run(self, draw):
         while not self.ending.wait(0.01):
             try:
-                draw.choice([self._lists, self._lists, self._transfer, self._sum])(draw.choice(self.doors), draw)
+                draw.choice([self._lists, self._lists, self._transfer, self._sum])(draw.choice(self.connections), draw)
             except redis.RedisError as error:
                 self.errors.append(str(error).split()[0] if type(error) is redis.ResponseError else type(error).__name__)
                 self.ending.wait(0.05)
 
-    def _transfer(self, door, draw):
+    def _transfer(self, connection, draw):
         (source, target), amount = draw.sample(ACCOUNTS, 2), draw.randint(1, 50)
-        door.pipeline().decrby(source, amount).incrby(target, amount).execute()
+        connection.pipeline().decrby(source, amount).incrby(target, amount).execute()
 
-    def _sum(self, door, _=None):
-        self.sums.append(sum(int(amount or 0) for amount in door.mget(ACCOUNTS)))
+    def _sum(self, connection, _=None):
+        self.sums.append(sum(int(amount or 0) for amount in connection.mget(ACCOUNTS)))
 
-    def _lists(self, door, draw):
+    def _lists(self, connection, draw):
         number, appends = next(self.numbers), draw.choice([0, 2, 2])
         keys = [f"list:{number // TURN + n}" for n in draw.sample(range(LISTS), 3)]
         began, done, reads = time.monotonic_ns(), None, {}
         try:
             if draw.random() < 0.5:
-                replies = door.eval(SCRIPT, len(keys), *keys, number, appends)
+                replies = connection.eval(SCRIPT, len(keys), *keys, number, appends)
             else:
-                multi = door.pipeline()
+                multi = connection.pipeline()
                 for key in keys[:appends]:
                     multi.rpush(key, number)
                 for key in keys[appends:]:
@@ -142,8 +142,8 @@ class Transactions:
     def _read_all(self):
         keys = {key for one in self.history for key in [*one.appends, *one.reads]}
         try:
-            self._sum(self.doors[0])
-            return {key: list(map(int, self.doors[0].lrange(key, 0, -1))) for key in keys}
+            self._sum(self.connections[0])
+            return {key: list(map(int, self.connections[0].lrange(key, 0, -1))) for key in keys}
         except redis.RedisError as error:
             raise AssertionError(error) from None
 

@@ -42,7 +42,7 @@ def fill(client):
 
 def drill(cluster):
     """Types the lines of the guides. Only the place and the event are others."""
-    typed, client, door = block("docs/guides/restore.md", "--before 5f0c21d7"), cluster.redis(), cluster.nodes[0]
+    typed, client, first = block("docs/guides/restore.md", "--before 5f0c21d7"), cluster.redis(), cluster.nodes[0]
     before = dump(client)
     cluster.wait_for_point()
     cluster.wait_for_point()
@@ -50,7 +50,7 @@ def drill(cluster):
     client.set("written", "since")
     [event] = until("the flush is listed", lambda: cluster.ask("backup list --from archive")["events"])
     script = "\n".join(typed).replace("/backups/kv", "archive").replace("5f0c21d7", event["id"])
-    script = script.replace("rangekv", BINARY).replace("-h 10.0.0.11", f"-h {door.host} -p {door.ports['Redis']}")
+    script = script.replace("rangekv", BINARY).replace("-h 10.0.0.11", f"-h {first.host} -p {first.ports['Redis']}")
     said = subprocess.run(["bash", "-ec", script], env=os.environ | {"RANGEKV_ENDPOINTS": cluster.endpoints}, text=True,
                           stdout=subprocess.PIPE, timeout=PATIENCE, check=True).stdout
     print(said)

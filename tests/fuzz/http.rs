@@ -1,4 +1,4 @@
-//! Bytes at a port for HTTP/1: requests, and what the doors read in their heads and bodies. No signature is accepted.
+//! Bytes at a port for HTTP/1: requests, and what the frontends read in their heads and bodies. No signature is accepted.
 
 use crate::frontend::dynamo::{body, signature};
 use crate::frontend::http::query::Query;

@@ -42,9 +42,9 @@ fn as_unauthenticated(input: &[u8]) {
     // The password is longer than the input, so the input can't hold it.
     let password = PasswordHash::of(&[input, b"+"].concat());
     world
-        .door
+        .frontend
         .set_users(Users::new(&Records::new(), Some(password), true));
-    world.session = session(&world.door, 1);
+    world.session = session(&world.frontend, 1);
     let mut parser = Parser::new(Limits::default());
     world.session.take_in(
         &mut parser,

@@ -118,9 +118,9 @@ def try_read(address):
     """Returns why a read through the Redis port fails; None if it succeeds."""
     host, port = address.rsplit(":", 1)
     try:
-        with socket.create_connection((host, port), ANSWER_MAX) as door:
-            door.sendall(b"EXISTS diagnostics\r\n")
-            reply = door.makefile(errors="replace").readline().strip()
+        with socket.create_connection((host, port), ANSWER_MAX) as connection:
+            connection.sendall(b"EXISTS diagnostics\r\n")
+            reply = connection.makefile(errors="replace").readline().strip()
     except OSError as error:
         reply = repr(error)
     return None if reply.startswith(":") else f"serves no read: {reply}"

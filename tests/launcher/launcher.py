@@ -56,12 +56,12 @@ class Node:
         # `is_started` is true from `start` to `stop` or `kill`, even if the process has ended by itself.
         self.process, self.is_started = None, False
 
-    def address(self, door="gRPC"):
-        return f"{self.host}:{self.ports[door]}"
+    def address(self, frontend="gRPC"):
+        return f"{self.host}:{self.ports[frontend]}"
 
     def start(self, flags="", **environment):
         """Runs `rangekv start` with the node's addresses and data directory."""
-        addresses = [word for door, flag in ADDRESS_FLAGS.items() for word in (flag, self.address(door))]
+        addresses = [word for frontend, flag in ADDRESS_FLAGS.items() for word in (flag, self.address(frontend))]
         if self.advertised != self.address():
             addresses += ["--advertise-address", self.advertised]
         self.run(["start", *addresses, "--data-dir", self.dir, *_words(flags)], **environment)

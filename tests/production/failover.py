@@ -274,10 +274,10 @@ class Proxy:
     def __init__(self, site):
         self.site, self.node, self.tls = site, site.proxy, site.password and context()
         text = (ROOT / "deploy/haproxy/haproxy.cfg").read_text()
-        for port, door in {8080: "status", 8000: "DynamoDB", 9080: "key-value", 6379: "Redis"}.items():
-            text = text.replace(f"bind :{port}", f"bind {self.node.address(door)}")
+        for port, frontend in {8080: "status", 8000: "DynamoDB", 9080: "key-value", 6379: "Redis"}.items():
+            text = text.replace(f"bind :{port}", f"bind {self.node.address(frontend)}")
             for n, node in enumerate(site.nodes):
-                text = text.replace(f"10.0.0.{11 + n}:{port}", node.address(door))
+                text = text.replace(f"10.0.0.{11 + n}:{port}", node.address(frontend))
         Path("haproxy.cfg").write_text(re.sub(r".*10\.0\.0\..*\n", "", text) + f"global\n    stats socket unix@{self.node.name}.sock level admin\n")
         environment = {}
         if self.tls:

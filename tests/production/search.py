@@ -121,7 +121,7 @@ def skipped(cluster):
         check()
 
 
-def at_the_door(cluster):
+def at_the_coordinator(cluster):
     client = cluster.redis(2)
     client.execute_command("JSON.SET", "doc:long", "$", json.dumps({"n": -1, "other": "x" * 5_000_000}))
     for name in "doc:a", "doc:b", "doc:c":
@@ -186,7 +186,7 @@ def restored(cluster):
 
 def main():
     cluster = Cluster("n", 5)
-    for part in under_changes, skipped, at_the_door, graphs, restored:
+    for part in under_changes, skipped, at_the_coordinator, graphs, restored:
         print(part.__name__)
         part(cluster)
 

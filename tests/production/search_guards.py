@@ -29,7 +29,7 @@ TENFOLD = "[0,0,0,0,0,0,0,0,0,0]"
 
 
 def connect(cluster, user, n=0):
-    client = resp.Connection(cluster.doors[n % len(cluster.doors)])
+    client = resp.Connection(cluster.addresses[n % len(cluster.addresses)])
     cluster.wait("the node knows the user", lambda: client.exchange(resp.encode("AUTH", user, "word"), 1)[0] == [b"OK"])
     return client
 
@@ -209,7 +209,7 @@ def check(lab, part):
     cluster = lab.cluster("guards", 3, ["--initial-ranges", 1, "--memory", f"{MEMORY_MIB}MiB"], os.path.abspath(sys.argv[1]), limits=limits)
     cluster.keep_placement()
     before = elections(cluster)
-    with resp.Connection(cluster.doors[0]) as client:
+    with resp.Connection(cluster.addresses[0]) as client:
         for user in "hostile", "other":
             client.ask("ACL", "SETUSER", user, "on", ">word", "~*", "+@all", "-@dangerous")
         part(cluster, client)

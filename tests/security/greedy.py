@@ -1,7 +1,7 @@
 """Loads that need more memory than a store has. It refuses them, and serves again afterwards.
 
 Three stores run in control groups of version 1. Without those they get `--memory`, and nothing ends them beyond it.
-n1 is the door. It leads some ranges, and the others lead the rest.
+n1 is the gateway. It leads some ranges, and the others lead the rest.
 Further arguments name the loads to run.
 """
 
@@ -25,11 +25,11 @@ KEYS = [f"key-{n}" for n in range(30)]
 # Each element takes one byte in a range, and hundreds in a tree of JSON.
 NULLS = {"L": [{"NULL": True}] * 30_000}
 nodes = [Node(f"n{n}") for n in (1, 2, 3)]
-door = nodes[0]
+gateway = nodes[0]
 
 
 def client():
-    return door.redis(tls=False, password=False)
+    return gateway.redis(tls=False, password=False)
 
 
 def at_once(count, work):
@@ -45,8 +45,8 @@ def at_once(count, work):
 
 def post(port, path, body, headers=""):
     """Sends a request, and returns its socket."""
-    socket = door.connect(port)
-    head = f"POST {path} HTTP/1.1\r\nHost: {door.host}\r\n{headers}Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
+    socket = gateway.connect(port)
+    head = f"POST {path} HTTP/1.1\r\nHost: {gateway.host}\r\n{headers}Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
     socket.sendall(head.encode() + body)
     return socket
 
@@ -98,7 +98,7 @@ def a_string_that_is_longer_than_the_memory():
 
 def replies_that_nobody_reads(command="GET"):
     def ask(n):
-        socket = door.connect("Redis")
+        socket = gateway.connect("Redis")
         socket.sendall(f"{command} {KEYS[n % len(KEYS)]}\r\n".encode() * 500)
         return socket
     hold(at_once(100, ask))
@@ -109,7 +109,7 @@ def replies_to_writes_that_nobody_reads():
 
 
 def hold(sockets):
-    """Keeps sockets open until the door has worked for a while."""
+    """Keeps sockets open until the gateway has worked for a while."""
     for _ in range(20):
         at_once(1, lambda _: client().mget(KEYS[:2]))
     for socket in sockets:
@@ -127,7 +127,7 @@ def bodies_on_the_key_value_port():
 
 def answers_on_the_key_value_port():
     until("it is set", lambda: client().set("zeros", bytes(8 * MB)))
-    at_once(30, lambda _: door.http("key-value", "GET /kv/get?key=zeros")[0])
+    at_once(30, lambda _: gateway.http("key-value", "GET /kv/get?key=zeros")[0])
 
 
 def bodies_for_dynamodb():
@@ -167,7 +167,7 @@ def answers_of_dynamodb():
 
 
 def commands_that_read_little_and_make_much():
-    """Each one goes to the ranges of several keys, so that the door leads some of them."""
+    """Each one goes to the ranges of several keys, so that the gateway leads some of them."""
     for tag in ("{a}", "{b}", "{c}"):
         text, items, members, sparse, new = (tag + name for name in ("text", "items", "members", "sparse", "new"))
         until("they are set", lambda: client().pipeline().delete(items).set(text, "x" * 11_000).sadd(members, "m" * 60)
@@ -196,7 +196,7 @@ def an_update_that_copies_a_list():
 def send(port, count, request):
     """Opens so many connections, and sends `request(n)` on each. Returns those that are still open."""
     def one(n):
-        socket = door.connect(port)
+        socket = gateway.connect(port)
         socket.sendall(request(n))
         return socket
     return [result for first in range(0, count, 20) for result in at_once(20, lambda n: one(first + n))]
@@ -206,7 +206,7 @@ def resp(*words):
     return b"".join(redis.Connection().pack_command(*words))
 
 
-def what_a_door_keeps():
+def what_a_gateway_keeps():
     for n in range(500):
         until("a script", lambda: client().script_load(f"return {n} --" + "x" * MB))
     until("they are forgotten", lambda: client().script_flush())
@@ -216,7 +216,7 @@ def what_a_door_keeps():
     subscriber.close()
 
 
-def replies_that_a_door_makes():
+def replies_that_a_gateway_makes():
     at_once(1, lambda _: client().execute_command("COMMAND", "INFO", *["acl"] * 500_000))
     subscribers = send("Redis", 600, lambda n: resp("PSUBSCRIBE", f"[c{n}]*"))
     at_once(1, lambda _: client().publish("c", "m" * MB))
@@ -275,7 +275,7 @@ def unfinished_grpc_calls():
               "content-type": "application/grpc", "te": "trailers"}
     head = b"".join(bytes([0, len(name), *name.encode(), len(text), *text.encode()]) for name, text in fields.items())
     def connect(_):
-        socket = door.connect("gRPC")
+        socket = gateway.connect("gRPC")
         socket.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, 0, b""))
         socket.recv(999)
         socket.sendall(frame(4, 1, 0, b""))
@@ -291,7 +291,7 @@ LOADS = [commands_that_read_little_and_make_much, an_update_that_copies_a_list,
          a_transaction_that_writes_and_reads, a_script_over_several_ranges,
          a_string_that_is_longer_than_the_memory, replies_that_nobody_reads, replies_to_writes_that_nobody_reads,
          bodies_on_the_key_value_port, answers_on_the_key_value_port, bodies_for_dynamodb, answers_of_dynamodb,
-         what_a_door_keeps, replies_that_a_door_makes, heads_of_http_requests, readers_that_one_write_wakes,
+         what_a_gateway_keeps, replies_that_a_gateway_makes, heads_of_http_requests, readers_that_one_write_wakes,
          replies_that_sockets_take, what_connections_name, short_calls_of_long_scripts, unfinished_grpc_calls]
 
 
@@ -302,7 +302,7 @@ def peak_mib(node):
 
 def check():
     launcher.Cluster(nodes, "" if HAS_GROUPS else f"--memory {LIMIT_MIB}MiB").bootstrap("--initial-ranges 6")
-    door.wait(tls=False, password=False)
+    gateway.wait(tls=False, password=False)
     for key in KEYS:
         until("it is set", lambda: client().set(key, b"v" * MB))
     for load in [load for load in LOADS if load.__name__ in sys.argv[2:]] or LOADS:

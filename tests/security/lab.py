@@ -85,14 +85,14 @@ class Node(launcher.Node):
     def ctl(self, words, status=0, **environment):
         return rangekv(f"ctl --endpoints {self.address()} {words}", status, **environment)
 
-    def connect(self, door, tls=None):
-        plain = socket.create_connection((self.host, self.ports[door]), PATIENCE)
+    def connect(self, frontend, tls=None):
+        plain = socket.create_connection((self.host, self.ports[frontend]), PATIENCE)
         return tls.wrap_socket(plain, server_hostname=self.host) if tls else plain
 
-    def http(self, door, request, tls=None, token=None, body=None):
+    def http(self, frontend, request, tls=None, token=None, body=None):
         """Sends `METHOD PATH`, and returns the status and the body. An endless body is not read."""
-        with contextlib.closing(http.client.HTTPConnection(self.address(door))) as connection:
-            connection.sock = self.connect(door, tls)
+        with contextlib.closing(http.client.HTTPConnection(self.address(frontend))) as connection:
+            connection.sock = self.connect(frontend, tls)
             headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})
             connection.request(*request.split(), body and json.dumps(body), headers)
             answer = connection.getresponse()

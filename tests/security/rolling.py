@@ -98,7 +98,7 @@ def check():
     change_each(loads, lambda node: shutil.copy(CA, f"certs-{node.name}"))
     for node in nodes:
         issued = ssl.PEM_cert_to_DER_cert(Path(f"certs-{node.name}/node.{node.name}.crt").read_text())
-        assert all(node.connect(door, context()).getpeercert(True) == issued for door in node.ports)
+        assert all(node.connect(frontend, context()).getpeercert(True) == issued for frontend in node.ports)
         try:
             raise AssertionError(node.http("status", "GET /health", context("old/client.old")))
         except OSError:

@@ -11,7 +11,7 @@ from lab import BINARY, Node, rangekv, run, until
 
 def check_demo():
     demo = Node("demo")
-    ports = " ".join(f"--{door}-port 0" for door in ("redis", "grpc", "http", "dynamo", "kv-http"))
+    ports = " ".join(f"--{frontend}-port 0" for frontend in ("redis", "grpc", "http", "dynamo", "kv-http"))
     demo.run(f"demo --secure --nodes 3 --data-dir demo {ports}")
     until("the demo serves", lambda: "Ctrl-C" in demo.log())
     commands = re.findall("^  (.*)", demo.log().split("Every port needs TLS")[1].split("Kill a store")[0], re.M)

@@ -42,16 +42,16 @@ def peak_mib():
     return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[1]) >> 10
 
 
-def crowd(door):
+def crowd(frontend):
     held, tls = [], context()
     for n in range(PER_PORT):
         # A crowded node may evict a connection after 250 ms, which on a slow machine is within its handshake.
         with contextlib.suppress(ConnectionResetError, BrokenPipeError, ssl.SSLEOFError):
             # Redis has limits of its own for clients that have shaken hands.
-            held.append(node.connect(door, tls if n % 97 == 0 and door != "Redis" else None))
+            held.append(node.connect(frontend, tls if n % 97 == 0 and frontend != "Redis" else None))
             held[-1].sendall(HALVES[n % len(HALVES)])
-    assert door == "Redis" or any(isinstance(it, ssl.SSLSocket) for it in held), door
-    assert len(held) > 0.98 * PER_PORT, (door, len(held))
+    assert frontend == "Redis" or any(isinstance(it, ssl.SSLSocket) for it in held), frontend
+    assert len(held) > 0.98 * PER_PORT, (frontend, len(held))
     return held
 
 

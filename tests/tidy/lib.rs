@@ -11,14 +11,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The crates of this workspace that each crate may depend on. Only the doors, backups and the shell know Redis or DynamoDB, so a
+/// The crates of this workspace that each crate may depend on. Only the frontends, backups and the shell know Redis or DynamoDB, so a
 /// change to a command rebuilds neither the engine nor the other model.
 const EDGES: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("model", &["proto"]),
     ("model/redis", &["proto", "model"]),
     ("model/dynamo", &["proto", "model"]),
-    // It has a door of its own.
+    // It has a frontend of its own.
     ("model/search", &["proto", "model", "model/redis", "router"]),
     ("store", &["proto", "model"]),
     ("pd", &["proto", "model"]),
@@ -119,7 +119,7 @@ const LINES_MAX: usize = 1_000;
 /// A folder with more files has parts that deserve names.
 const FILES_MAX: usize = 25;
 
-/// The most lines of the Redis model and door that may compare the name of a command.
+/// The most lines of the Redis model and frontend that may compare the name of a command.
 const NAME_COMPARISONS_MAX: usize = 35;
 
 #[test]

@@ -47,8 +47,8 @@ def follow(cluster, source, url, name):
         refused("ResourceNotFound", put, ours, name, 1, 1)
         # Writes that change nothing leave no record.
         clients.wait(130)
-    doors = [cluster.dynamo(n) for n in range(3)]
-    result = importer.cut_over(f"--table {name}", then=lambda: [it.scan(TableName=name, IndexName="by-a", Limit=1) for it in doors])
+    dynamos = [cluster.dynamo(n) for n in range(3)]
+    result = importer.cut_over(f"--table {name}", then=lambda: [it.scan(TableName=name, IndexName="by-a", Limit=1) for it in dynamos])
     assert result["changes"] >= 100 and result["differences"] == 0, result
 
     table = ours.describe_table(TableName=name)["Table"]

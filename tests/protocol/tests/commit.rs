@@ -2,7 +2,7 @@
 //! (`docs/design/transactions.md`).
 //!
 //! The model has one transaction in two or three participants, and its second attempt. Leaders change, and their last
-//! entry survives or not; ranges split and merge; the door dies at any time; others recover the transaction at any time.
+//! entry survives or not; ranges split and merge; the gateway dies at any time; others recover the transaction at any time.
 //! `Commit` and `Abort` arrive late and repeatedly. A message that is lost is one that is never delivered.
 
 use rangekv_protocol::{assert_broken, assert_safe, Model};
@@ -170,8 +170,8 @@ impl Commit {
         next
     }
 
-    /// The messages of doors to ranges, and the door's decisions.
-    fn door(&self, state: &State, next: &mut dyn FnMut(String, State)) {
+    /// The messages of gateways to ranges, and the gateway's decisions.
+    fn gateway(&self, state: &State, next: &mut dyn FnMut(String, State)) {
         for (n, a) in state.attempts.iter().enumerate().filter(|(_, a)| a.begun) {
             for participant in 0..self.participants {
                 if a.arrived & 1 << participant == 0 {
@@ -405,7 +405,7 @@ impl Model for Commit {
     }
 
     fn steps(&self, state: &State, next: &mut dyn FnMut(String, State)) {
-        self.door(state, next);
+        self.gateway(state, next);
         self.resolve(state, next);
         self.recover(state, next);
         self.disturb(state, next);

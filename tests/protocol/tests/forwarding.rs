@@ -1,7 +1,7 @@
 //! A forwarded transaction takes effect at most once, and its client is told the truth (forwarded-once, T21).
 //!
-//! A door forwards a transaction, the *member*, to a sequencer. The member has an id, and the address of a leader. The batch that
-//! runs it logs an idempotency record there. A door that has lost the sequencer sends a `Probe` for the id.
+//! A gateway forwards a transaction, the *member*, to a sequencer. The member has an id, and the address of a leader. The batch that
+//! runs it logs an idempotency record there. A gateway that has lost the sequencer sends a `Probe` for the id.
 //!
 //! The model has one member, two attempts of its batch, and the leaders before, at and after the address. A split or merge acts like
 //! an election. Other members appear only through their `answered_below`. A process that dies or pauses just takes no step.
@@ -29,11 +29,11 @@ enum Without {
     ProbeWaits(Outcome),
     /// `Forget` removes a mark with idempotency records at once.
     MarkKept,
-    /// `answered_below` passes a member that the door still asks for.
+    /// `answered_below` passes a member that the gateway still asks for.
     LowestOpenNumber,
-    /// The `answered_below` of another boot of the door counts.
+    /// The `answered_below` of another boot of the gateway counts.
     BootCompared,
-    /// The door trusts a refusal after `MARKS_KEPT_MS`.
+    /// The gateway trusts a refusal after `MARKS_KEPT_MS`.
     TrustLimit,
 }
 
@@ -44,14 +44,14 @@ const ADDRESS: u8 = 1;
 struct State {
     leader: Leader,
     attempts: [Attempt; 2],
-    /// Answers on their way to the door.
+    /// Answers on their way to the gateway.
     from_sequencer: Option<Outcome>,
     from_probe: Option<Outcome>,
-    /// The door has given up on the sequencer. Its `Probe`s arrive at any time from now on.
+    /// The gateway has given up on the sequencer. Its `Probe`s arrive at any time from now on.
     is_probing: bool,
     /// `MARKS_KEPT_MS` have passed.
     is_late: bool,
-    /// The answer that the door has acted on.
+    /// The answer that the gateway has acted on.
     outcome: Option<Outcome>,
 }
 
@@ -84,7 +84,7 @@ enum Record {
 enum Outcome {
     /// The client gets the reply.
     Done,
-    /// The door runs the member itself.
+    /// The gateway runs the member itself.
     Refused,
     /// The client is told that the outcome is unknown.
     Unknown,
@@ -111,7 +111,7 @@ impl Forwarding {
         holds || self.0 == rule
     }
 
-    fn door(&self, state: &State, change: Change<'_>) {
+    fn gateway(&self, state: &State, change: Change<'_>) {
         if self.rule(Without::LowestOpenNumber, state.outcome.is_some()) {
             change("a later member's record arrives", &|to| {
                 to.leader.is_answered = true
@@ -125,14 +125,14 @@ impl Forwarding {
         if state.outcome.is_some() {
             return;
         }
-        change("the door sends a Probe", &|to| to.is_probing = true);
+        change("the gateway sends a Probe", &|to| to.is_probing = true);
         let trusts = self.rule(Without::TrustLimit, !state.is_late);
         let outcome = match state.from_probe {
             _ if !state.is_probing => state.from_sequencer,
             Some(Outcome::Refused) if !trusts => Some(Outcome::Unknown),
             answer => answer,
         };
-        change(&format!("the door hears {outcome:?}"), &|to| {
+        change(&format!("the gateway hears {outcome:?}"), &|to| {
             to.outcome = outcome
         });
     }
@@ -221,7 +221,7 @@ impl Model for Forwarding {
                 }
             });
         }
-        self.door(state, change);
+        self.gateway(state, change);
         if state.from_sequencer.is_none() {
             self.sequencer(state, change);
         }
@@ -242,7 +242,7 @@ impl Model for Forwarding {
         let rule = match state.outcome {
             _ if commits > 1 => "takes effect twice",
             Some(Outcome::Done) if commits == 0 => "has a reply but no effect",
-            Some(Outcome::Refused) if commits > 0 => "is run by its door and by a sequencer",
+            Some(Outcome::Refused) if commits > 0 => "is run by its gateway and by a sequencer",
             // unknown-is-over (T17).
             Some(Outcome::Unknown) if is_open && commits > 0 => {
                 "takes effect after its client was told that the outcome is unknown"

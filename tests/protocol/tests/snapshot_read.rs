@@ -1,7 +1,7 @@
 //! The replies to a snapshot read were all true at one moment during the read (true-when-asked).
 //!
 //! Two stores lead one key each. Each key gets a plain write, and a transaction writes both. Store 1 may lose its leadership or
-//! restart, and lead again later. Meanwhile another leader writes its key, which changes no mark. The door runs on store 0 or on
+//! restart, and lead again later. Meanwhile another leader writes its key, which changes no mark. The gateway runs on store 0 or on
 //! neither, and hears stamps from other reads at any time. So one round stands for the second one, too.
 //!
 //! A plain write takes effect when it becomes visible, and the transaction when both keys are locked. The model leaves out memory
@@ -13,13 +13,13 @@ use rangekv_protocol::{assert_broken, assert_safe, Model};
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Without {
     Nothing,
-    /// The door accepts any stamp up to the one at which the store began.
+    /// The gateway accepts any stamp up to the one at which the store began.
     KnownStamps,
-    /// The door uses stamps that it has heard during the round.
+    /// The gateway uses stamps that it has heard during the round.
     KnownBeforeRound,
-    /// The door asks the other store before its own one has answered.
+    /// The gateway asks the other store before its own one has answered.
     LocalFirst,
-    /// The door compares the stamps of different boots.
+    /// The gateway compares the stamps of different boots.
     BootCompared,
     /// A write gets its stamp before it is visible.
     StampedWhenVisible,
@@ -57,7 +57,7 @@ struct Store {
     changes: u8,
     /// The later one of the stamps of the mark and of the lease.
     true_since: u8,
-    /// The boot and the stamp that the door compares with.
+    /// The boot and the stamp that the gateway compares with.
     known: (u8, u8),
     read: Read,
 }
@@ -111,7 +111,7 @@ impl State {
 }
 
 struct SnapshotRead {
-    /// The door runs on store 0.
+    /// The gateway runs on store 0.
     is_local: bool,
     without: Without,
 }
@@ -172,7 +172,7 @@ impl SnapshotRead {
         let store = &state.stores[at];
         let rule = |rule: Without, holds: bool| holds || self.without == rule;
         if rule(Without::KnownBeforeRound, state.true_pairs == 0) {
-            change("the door hears a stamp", &|to| {
+            change("the gateway hears a stamp", &|to| {
                 to.known = (to.boot, to.changes)
             });
         }

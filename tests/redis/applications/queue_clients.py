@@ -46,16 +46,16 @@ def outcome_of(error):
     raise error
 
 
-def url(door):
-    return f"redis://{door}?socket_timeout={NEVER}&socket_connect_timeout={NEVER}"
+def url(address):
+    return f"redis://{address}?socket_timeout={NEVER}&socket_connect_timeout={NEVER}"
 
 
 class Queue:
     """What the clients of both libraries share. They start at once, in threads."""
 
-    def __init__(self, doors):
-        self.doors, self.name = doors, type(self).__name__
-        self.redis = redis.from_url(url(doors[0]), decode_responses=True)
+    def __init__(self, addresses):
+        self.addresses, self.name = addresses, type(self).__name__
+        self.redis = redis.from_url(url(addresses[0]), decode_responses=True)
         self.numbers = itertools.count()
         # The outcome of each add, by the job's number.
         self.added = {}
@@ -107,7 +107,7 @@ class Queue:
         threads[-1].start()
 
     def spread(self, count):
-        return itertools.islice(itertools.cycle(self.doors), count)
+        return itertools.islice(itertools.cycle(self.addresses), count)
 
     def is_full(self):
         lost_max = self.failed_takes.count(UNKNOWN)
@@ -146,13 +146,13 @@ class Bullmq(Queue):
     WAITING = "bull:faults:wait"
 
     def start(self):
-        for door, size in zip(self.spread(PRODUCERS), itertools.cycle([1, 1, 1, 3])):
-            self.spawn(self.producers, asyncio.run, self.produce(door, size))
-        for door in self.spread(CONSUMERS):
-            self.spawn(self.consumers, asyncio.run, self.consume(door))
+        for address, size in zip(self.spread(PRODUCERS), itertools.cycle([1, 1, 1, 3])):
+            self.spawn(self.producers, asyncio.run, self.produce(address, size))
+        for address in self.spread(CONSUMERS):
+            self.spawn(self.consumers, asyncio.run, self.consume(address))
 
-    async def produce(self, door, size):
-        queue = bullmq.Queue("faults", {"connection": url(door)})
+    async def produce(self, address, size):
+        queue = bullmq.Queue("faults", {"connection": url(address)})
         while self.is_adding:
             if self.is_full():
                 await asyncio.sleep(PAUSE)
@@ -169,7 +169,7 @@ class Bullmq(Queue):
             self.added.update(dict.fromkeys(numbers, outcome))
         await queue.close()
 
-    async def consume(self, door):
+    async def consume(self, address):
         async def work(job, token):
             self.done.append(job.data["n"])
 
@@ -184,7 +184,7 @@ class Bullmq(Queue):
             except Exception:
                 self.crashes.append(error)
 
-        options = {"connection": url(door), "lockDuration": NEVER * 1000, "stalledInterval": 1000, "drainDelay": 1}
+        options = {"connection": url(address), "lockDuration": NEVER * 1000, "stalledInterval": 1000, "drainDelay": 1}
         worker = bullmq.Worker("faults", work, options | {"autorun": False})
         worker.on("error", on_error)
         worker.on("failed", lambda job, error: on_error(error, job))
@@ -231,18 +231,18 @@ class Celery(Queue):
     def start(self):
         # By its tag, the number of each task that was popped.
         self.tags = {}
-        for door in self.spread(PRODUCERS):
-            self.spawn(self.producers, self.produce, door)
-        for door in self.spread(CONSUMERS):
-            self.spawn(self.consumers, self.consume, door)
+        for address in self.spread(PRODUCERS):
+            self.spawn(self.producers, self.produce, address)
+        for address in self.spread(CONSUMERS):
+            self.spawn(self.consumers, self.consume, address)
 
-    def connect(self, door):
-        app = celery.Celery("faults", broker=f"redis://{door}", set_as_current=False)
+    def connect(self, address):
+        app = celery.Celery("faults", broker=f"redis://{address}", set_as_current=False)
         options = dict.fromkeys(("socket_timeout", "socket_connect_timeout", "visibility_timeout"), NEVER)
         return app, app.connection_for_write(transport_options=options)
 
-    def produce(self, door):
-        app, connection = self.connect(door)
+    def produce(self, address):
+        app, connection = self.connect(address)
         producer = app.amqp.Producer(connection.default_channel, auto_declare=False)
         while self.is_adding:
             if self.is_full():
@@ -256,8 +256,8 @@ class Celery(Queue):
                 time.sleep(PAUSE)
             self.added[number] = outcome
 
-    def consume(self, door):
-        app, connection = self.connect(door)
+    def consume(self, address):
+        app, connection = self.connect(address)
         channel, popped = connection.default_channel, []
         note_unacknowledged = channel.qos.append
         channel.qos.restore_at_shutdown = False

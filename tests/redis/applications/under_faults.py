@@ -5,7 +5,7 @@ Usage: under_faults.py RANGEKV ROUNDS GRPC_ADDRESS,… REDIS_ADDRESS,…
 tests/process/faults/queues.rs runs this against five stores. To have a fault made, the script prints a line that begins
 with `DO`, and waits for the answer.
 
-The clients use the doors of the first two stores, which are never killed or paused. A library that loses its connection
+The clients use the first two stores as gateways, which are never killed or paused. A library that loses its connection
 sends its command again, and would add a job twice on Redis too. Before each fault, one of the other stores becomes the
 sequencer of conflicting transactions: the leader of the last range.
 
@@ -21,7 +21,7 @@ import time
 
 from queue_clients import TIME_BUDGET, Bullmq, Celery
 
-RANGEKV, ROUNDS, ENDPOINTS, DOORS = sys.argv[1:] if len(sys.argv) == 5 else sys.exit(__doc__)
+RANGEKV, ROUNDS, ENDPOINTS, ADDRESSES = sys.argv[1:] if len(sys.argv) == 5 else sys.exit(__doc__)
 SAFE_STORES = 2
 # Each queue finishes this many jobs after each step.
 JOBS_PER_STEP = 6
@@ -36,8 +36,8 @@ class Refused(Exception):
 
 def main():
     repeat(lambda: ctl("config", "set", "replica-balance", "off"))
-    doors = DOORS.split(",")[:SAFE_STORES]
-    queues, began = [Bullmq(doors), Celery(doors)], time.monotonic()
+    addresses = ADDRESSES.split(",")[:SAFE_STORES]
+    queues, began = [Bullmq(addresses), Celery(addresses)], time.monotonic()
 
     def after(step):
         goals = [len(queue.done) + JOBS_PER_STEP for queue in queues]
@@ -51,11 +51,11 @@ def main():
             sequencer = repeat(move_sequencer)
             after("a new sequencer")
             # Every third round hits any store that has no clients.
-            victim = random.randrange(SAFE_STORES, len(DOORS.split(","))) if number % 3 == 2 else sequencer
+            victim = random.randrange(SAFE_STORES, len(ADDRESSES.split(","))) if number % 3 == 2 else sequencer
             do(fault, victim)
             after(fault)
             do(remedy, victim)
-        # The requests of the doors break on their way to the sequencer, and then the requests of the sequencer and of the leaders.
+        # The requests of the gateways break on their way to the sequencer, and then the requests of the sequencer and of the leaders.
         for store in (repeat(move_sequencer), *range(SAFE_STORES)):
             do("CUT", store)
             after("CUT")

@@ -2,13 +2,13 @@
 //! that it believes to be the leader, and retries only when that is safe. It uses the router's own route cache
 //! and retry policy.
 //!
-//! If a write gets no reply, the client finds out what became of it, as doors do. If it sent the write in no certain term, it
+//! If a write gets no reply, the client finds out what became of it, as gateways do. If it sent the write in no certain term, it
 //! gives up, and the outcome is unknown. Reads are retried, and so are operations that take effect only once however often
 //! they are sent. An operation counts as not executed only if every attempt was refused.
 //!
-//! Some clients leave their operations on items to a door instead ([`crate::door`]).
+//! Some clients leave their operations on items to a gateway instead ([`crate::frontend`]).
 
-use crate::door::DoorRequest;
+use crate::frontend::GatewayRequest;
 use crate::history::{Op, OpId, Reply};
 use crate::workloads::items::{ItemOp, Once};
 use crate::world::schedule::{Time, MS};
@@ -25,7 +25,7 @@ use rangekv_proto::{
 use rangekv_router::ambiguous_result::{AmbiguousResult, Finding, WriteNames};
 use rangekv_router::cache::{Routes, SentTo};
 use rangekv_router::dispatch::{Destination, RangeCommand};
-use rangekv_router::retry::{Action, Ask, Attempt, DoorError, Policy};
+use rangekv_router::retry::{Action, Ask, Attempt, RouterError, Policy};
 use std::sync::Arc;
 
 /// An operation in progress.
@@ -64,8 +64,8 @@ pub struct InFlight {
 }
 
 impl InFlight {
-    /// Begins an attempt through a door. If the operation is repeatable, the attempt counts as lost at `try_until`.
-    fn leave(&mut self, request: DoorRequest, route: &Route, token: u64, try_until: Time) -> Step {
+    /// Begins an attempt through a gateway. If the operation is repeatable, the attempt counts as lost at `try_until`.
+    fn leave(&mut self, request: GatewayRequest, route: &Route, token: u64, try_until: Time) -> Step {
         self.tries += 1;
         self.open |= !self.read_only;
         let asked = SentTo {
@@ -101,10 +101,10 @@ pub enum Step {
         /// When to call [`Client::on_timer`].
         timer: Time,
     },
-    /// Leave the operation to any door, and call the client again at `timer`.
+    /// Leave the operation to any gateway, and call the client again at `timer`.
     Leave {
-        /// What the door is to do.
-        request: DoorRequest,
+        /// What the gateway is to do.
+        request: GatewayRequest,
         /// Identifies the response.
         token: u64,
         /// When to call [`Client::on_timer`].
@@ -235,13 +235,13 @@ impl Client {
         let members = &route.range.replicas;
         assert!(op.attempt.is_none(), "client {} sends twice", self.number);
         let command = op.command.clone();
-        let for_door = match &op.once {
+        let for_gateway = match &op.once {
             Some(once) if !route.range.contains(&once.claimed()) => {
-                Some(DoorRequest::Transaction(once.work()))
+                Some(GatewayRequest::Transaction(once.work()))
             }
             // A command with a token stays with the client, which must see a split between its item and its token.
             None if op.item.is_some() && !self.number.is_multiple_of(3) => {
-                Some(DoorRequest::Command(RangeCommand {
+                Some(GatewayRequest::Command(RangeCommand {
                     to: Destination::At(op.record.clone()),
                     evaluator: op.evaluator,
                     read_only: op.read_only,
@@ -250,7 +250,7 @@ impl Client {
             }
             _ => None,
         };
-        if let Some(request) = for_door {
+        if let Some(request) = for_gateway {
             return op.leave(request, &route, token, now + self.policy.read_try_ms * MS);
         }
         let (store, term) = match route.leader {
@@ -420,7 +420,7 @@ impl Client {
                 op.another = ask == Ask::Another;
                 Step::Wait(now.max(when_ms * MS))
             }
-            Action::GiveUp(DoorError::Invalid(why)) => self.end(Ended::Wrong(why)),
+            Action::GiveUp(RouterError::Invalid(why)) => self.end(Ended::Wrong(why)),
             Action::GiveUp(_) => self.give_up(),
         }
     }

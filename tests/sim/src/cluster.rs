@@ -37,7 +37,7 @@ use rand::rngs::SmallRng;
 use rand::Rng;
 use rangekv_pd::bootstrap::FIRST_ALLOCATED_ID;
 use rangekv_proto::{Request, Response, Route, StoreId};
-use rangekv_router_redis::session::Config as DoorConfig;
+use rangekv_router_redis::session::Config as FrontendConfig;
 use rangekv_store::event::Event as StoreEvent;
 use rangekv_store::wire;
 use std::collections::{BTreeMap, BTreeSet};
@@ -116,7 +116,7 @@ pub(crate) enum Event {
     /// A connection sends commands.
     Connection { connection: usize, wake: u64 },
     /// A session's timer goes off.
-    Doorbell {
+    SessionTimer {
         node: usize,
         connection: usize,
         generation: u64,
@@ -153,7 +153,7 @@ pub(crate) enum Event {
 pub struct Counts {
     /// Events of the schedule.
     pub events: u64,
-    /// DynamoDB commands of one range that a door has carried out.
+    /// DynamoDB commands of one range that a gateway has carried out.
     pub single_calls: u64,
     /// Rounds of workers.
     pub rounds: u64,
@@ -193,11 +193,11 @@ pub struct Counts {
     pub merges: u64,
     /// Ranges absorbed by merges, counted on each store.
     pub absorbed: u64,
-    /// Transactions that doors have sent to sequencers.
+    /// Transactions that gateways have sent to sequencers.
     pub forwarded: u64,
     /// Of these, those whose idempotency records were read.
     pub fenced: u64,
-    /// How often a door has heard that a leader or a sequencer is still working on its request.
+    /// How often a gateway has heard that a leader or a sequencer is still working on its request.
     pub at_work: u64,
     /// Batches of sequencers,
     pub batches: u64,
@@ -302,7 +302,7 @@ pub struct Cluster {
     pub(crate) clients: Vec<Client>,
     pub(crate) connections: Vec<Connection>,
     pub(crate) streams: Streams,
-    pub(crate) door_config: DoorConfig,
+    pub(crate) frontend_config: FrontendConfig,
     /// How many permanent keys were written, and at which position each was confirmed.
     pub(crate) kept: usize,
     pub(crate) kept_at: BTreeMap<Bytes, u64>,
@@ -334,7 +334,7 @@ pub struct Cluster {
     pub(crate) clients_stopped: bool,
     pub(crate) tuning: Tuning,
     pub(crate) timeouts: Timeouts,
-    /// If waits are measured: when each command through a front door was answered, and how long that took. No
+    /// If waits are measured: when each command through a frontend was answered, and how long that took. No
     /// command may fail then.
     pub(crate) waits: Option<Vec<(Time, Time)>>,
     /// Clients don't slow down as the history grows. That is for runs whose history is not checked.
@@ -375,7 +375,7 @@ fn draw_tuning(seed: u64, faults: &Faults, workload: &Workload, rng: &mut SmallR
         } else {
             OUTCOME_BYTES_MAX
         },
-        // Leaders forget steps only when doors stand still for seconds. Some runs make that frequent.
+        // Leaders forget steps only when gateways stand still for seconds. Some runs make that frequent.
         reserved_ms: match workload.cross_range {
             Some(_) if seed.is_multiple_of(5) => 0,
             _ => 6_000,
@@ -388,10 +388,10 @@ fn draw_tuning(seed: u64, faults: &Faults, workload: &Workload, rng: &mut SmallR
     }
 }
 
-/// The front door's settings. In one seed of three, even the shortest values are treated as large.
-fn draw_door(seed: u64) -> DoorConfig {
+/// The frontend's settings. In one seed of three, even the shortest values are treated as large.
+fn draw_frontend_config(seed: u64) -> FrontendConfig {
     let mut rng = stream(seed, "long values");
-    let mut config = DoorConfig::default();
+    let mut config = FrontendConfig::default();
     if rng.random_bool(1.0 / 3.0) {
         config.limits.large_bytes_min = rng.random_range(0..5);
         config.upload_chunk_bytes = rng.random_range(1..8);
@@ -434,7 +434,7 @@ impl Cluster {
         workload: Workload,
     ) -> Result<Cluster, String> {
         Cluster::configured(seed, faults, workload, false, |it| {
-            it.door_config = DoorConfig::default();
+            it.frontend_config = FrontendConfig::default();
             it.tuning.outcome_bytes_max = OUTCOME_BYTES_MAX;
         })
     }
@@ -462,10 +462,10 @@ impl Cluster {
         let scan_names = scan_names.chain(workload.cross_range.iter().flat_map(CrossRange::names));
         let scan_names = scan_names.chain(workload.queues.iter().flat_map(Queues::names));
         let scan_names = scan_names.chain(workload.groups.iter().flat_map(Groups::names));
-        let door_config = DoorConfig {
+        let frontend_config = FrontendConfig {
             deadline_ms: rng.random_range(700..4_000),
             orders_pipelines: !seed.is_multiple_of(5),
-            ..draw_door(seed)
+            ..draw_frontend_config(seed)
         };
         let mut cluster = Cluster {
             seed,
@@ -475,7 +475,7 @@ impl Cluster {
             kept_at: BTreeMap::new(),
             connections,
             streams: Streams::default(),
-            door_config,
+            frontend_config,
             schedule: Schedule::default(),
             nodes: Vec::new(),
             net: Net::new(seed, 0, &faults),
@@ -551,7 +551,7 @@ impl Cluster {
             clock,
             self.faults.sync_mean,
             self.tuning,
-            self.door_config,
+            self.frontend_config,
         ));
 
         self.note_clocks();
@@ -654,11 +654,11 @@ impl Cluster {
             }
             // The wake has been replaced by a later one.
             Event::Client { .. } | Event::Connection { .. } => {}
-            Event::Doorbell {
+            Event::SessionTimer {
                 connection,
                 generation,
                 ..
-            } => self.doorbell(connection, generation)?,
+            } => self.on_session_timer(connection, generation)?,
             Event::Stream { from, to, stream } => self.turn(from, to, stream),
             Event::Look { node, incarnation } => self.look(node, incarnation)?,
             Event::Alarm { node } => self.run_program(node)?,
@@ -789,7 +789,7 @@ fn event_node(event: &Event) -> Option<usize> {
         | Event::Unreachable { node, .. }
         | Event::Request { node, .. }
         | Event::Validate { node, .. }
-        | Event::Doorbell { node, .. }
+        | Event::SessionTimer { node, .. }
         | Event::Alarm { node }
         | Event::Backup(BackupEvent::Question { node, .. })
         | Event::Look { node, .. } => Some(*node),

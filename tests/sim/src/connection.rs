@@ -1,4 +1,4 @@
-//! A client with a Redis connection. It pipelines all kinds of commands that the front door knows, and records
+//! A client with a Redis connection. It pipelines all kinds of commands that the frontend knows, and records
 //! their replies.
 //!
 //! - Bytes arrive in arbitrary pieces. Replies come in the order of the commands.
@@ -38,7 +38,7 @@ struct Owed {
     sent_at: Time,
     /// Time after which the reply is late.
     late_at: Time,
-    /// The front door processes later commands only after this reply.
+    /// The frontend processes later commands only after this reply.
     holds_back: bool,
     /// It may take any time, as long as it makes progress.
     is_long: bool,
@@ -108,7 +108,7 @@ pub struct Connection {
     keyspace_scans: KeyspaceScans,
     /// Removals of all keys whose outcome is unknown.
     lost_flushes: usize,
-    /// When the door has last read a removal of all keys.
+    /// When the frontend has last read a removal of all keys.
     pub(crate) flush_read_at: Time,
     /// A compare-and-set in progress.
     pub(crate) swap: Option<Swap>,
@@ -487,7 +487,7 @@ impl Cluster {
         let is_script = args[0].starts_with(b"EVAL");
         let time_budget = waits_for(args);
         let waits = time_budget > 0;
-        let holds_back = self.door_config.orders_pipelines
+        let holds_back = self.frontend_config.orders_pipelines
             || args[0][..] == *b"WATCH"
             || self.takes_chunks()
             || is_cross_range
@@ -529,7 +529,7 @@ impl Cluster {
 
     /// Extends the deadlines of connection `c`, because a store has said that it is working on one of its commands, or has a full queue.
     pub(crate) fn give_more_time(&mut self, c: usize) {
-        let at_work = self.door_config.policy.at_work_ms * MS * 5 / 4;
+        let at_work = self.frontend_config.policy.at_work_ms * MS * 5 / 4;
         let late_at = self.schedule.now() + at_work + self.answer_time_max();
         for owed in &mut self.connections[c].owed {
             owed.late_at = owed.late_at.max(late_at);
@@ -542,12 +542,12 @@ impl Cluster {
         let times = if self.takes_chunks() { 20 } else { 1 };
         // The store's clock may be slow, by less than a quarter.
         // A transaction over several ranges has more time, to find out its outcome.
-        times * self.door_config.deadline_ms * MS * 5 / 4 + 4 * SEC
+        times * self.frontend_config.deadline_ms * MS * 5 / 4 + 4 * SEC
     }
 
     /// Whether short values travel like large ones.
     fn takes_chunks(&self) -> bool {
-        self.door_config.limits.large_bytes_min < 100
+        self.frontend_config.limits.large_bytes_min < 100
     }
 
     /// The store receives all sent bytes in one piece.
@@ -577,7 +577,7 @@ impl Cluster {
             return Ok(());
         }
         let mut received = std::mem::take(&mut connection.received);
-        let limits = self.door_config.limits;
+        let limits = self.frontend_config.limits;
         let mut parser = connection
             .parser
             .take()
@@ -761,7 +761,7 @@ impl Cluster {
     }
 
     /// After the run: reads each key once, and runs keyspace scans, through each store.
-    pub(crate) fn read_through_doors(&mut self, deadline: Time) -> Result<(), String> {
+    pub(crate) fn read_through_gateways(&mut self, deadline: Time) -> Result<(), String> {
         for node in 0..self.nodes.len() {
             if self.nodes[node].process.is_none() {
                 continue;

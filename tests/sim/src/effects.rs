@@ -272,7 +272,7 @@ impl Cluster {
                     .request(request, Arc::new(sink), token)
             }
             PeerCall::PubSub(message) => {
-                sink.complete(token, process.frontends.door.pubsub.answer_encoded(&message))
+                sink.complete(token, process.frontends.redis.pubsub.answer_encoded(&message))
             }
             PeerCall::Quarantine(_) => unreachable!("only the binary handles signals"),
         }

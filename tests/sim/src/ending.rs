@@ -54,8 +54,8 @@ impl Cluster {
         self.run_until_well("all was healed")?;
         self.end_backups()?;
         self.read_everything()?;
-        let through_doors = self.schedule.now() + 30 * SEC;
-        self.read_through_doors(through_doors)?;
+        let through_gateways = self.schedule.now() + 30 * SEC;
+        self.read_through_gateways(through_gateways)?;
         // The reads may have added log entries that followers must apply, and marks of transactions.
         self.run_until_well("the last reads")?;
         for node in &self.nodes {
@@ -284,9 +284,9 @@ impl Cluster {
             let (start, end) = (meta::LOCKS_START, meta::USER_START);
             node.settled().scan(start, end, &mut |key, record| {
                 // Nobody knows for certain that a lost store will not ask for its transactions, so their marks stay.
-                let door =
+                let gateway =
                     locks::parse(key).and_then(|(_, attempt, _)| self.node_of(attempt.store));
-                let is_lost = door.is_some_and(|door| self.nodes[door].wiped);
+                let is_lost = gateway.is_some_and(|gateway| self.nodes[gateway].wiped);
                 let is_mark =
                     locks::decode(record).is_ok_and(|it| !it.is_locked && it.packed.is_empty());
                 if is_lost && is_mark {

@@ -9,7 +9,7 @@
 //! - [`faults`] draws the strength of each fault from the seed, and [`nemesis`] causes the faults. [`timing`] ends links, and
 //!   changes the election timeout.
 //! - [`client`] and [`connection`] are the clients, [`workload`](workloads::workload) chooses their operations, and [`items`](workloads::items) has those of
-//!   DynamoDB clients. [`cross_range`](workloads::cross_range), [`queues`](workloads::queues) and [`groups`](workloads::groups) are workloads of their own. [`door`] and [`streams`](world::streams) connect
+//!   DynamoDB clients. [`cross_range`](workloads::cross_range), [`queues`](workloads::queues) and [`groups`](workloads::groups) are workloads of their own. [`frontend`] and [`streams`](world::streams) connect
 //!   the clients with the stores. `tasks` has a DynamoDB table with indexes and Redis's search, and `backups` a continuous backup.
 //! - `startup` founds, joins and upgrades. `effects` runs the tasks of the product's node. [`placement`] configures and checks the
 //!   placement driver. [`admin`] and `ctl` change ranges, too.
@@ -38,7 +38,7 @@ pub mod client;
 pub mod cluster;
 pub mod connection;
 mod ctl;
-pub mod door;
+pub mod frontend;
 mod effects;
 pub mod ending;
 pub mod faults;

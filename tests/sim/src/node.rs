@@ -8,7 +8,7 @@ use crate::backups::storage::BUCKET;
 use crate::backups::Standstills;
 use crate::bugs::FaultyCollector;
 use crate::checker::health::Replies;
-use crate::door::Frontends;
+use crate::frontend::Frontends;
 use crate::effects::OpenCall;
 use crate::startup::Program;
 use crate::workloads::items::Items;
@@ -34,7 +34,7 @@ use rangekv_node::{create_initial_ranges, NodeParts};
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, RangeId, ReplySink, RequestError, Response, StoreId,
 };
-use rangekv_router_redis::session::Config as DoorConfig;
+use rangekv_router_redis::session::Config as FrontendConfig;
 use rangekv_store::config::{Config, DrawElectionTicks};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::mem::MemEngine;
@@ -136,7 +136,7 @@ pub struct Process {
     pub(crate) machine: Arc<SimMachine>,
     /// Local reads that wait for their validation.
     reads: BTreeMap<u64, PendingRead>,
-    /// The front door, where client connections end.
+    /// The frontend, where client connections end.
     pub frontends: Frontends,
     /// The product's node.
     pub node: Arc<rangekv_node::Node>,
@@ -191,7 +191,7 @@ pub struct Node {
     pub has_registered: bool,
     seed: u64,
     tuning: Tuning,
-    pub(crate) door: DoorConfig,
+    pub(crate) frontend_config: FrontendConfig,
 }
 
 /// The result of running a part of the store.
@@ -214,7 +214,7 @@ pub(crate) fn guarded<T>(f: impl FnOnce() -> T) -> Ran<T> {
 
 impl Node {
     /// Creates an empty machine without a running process.
-    pub fn new(seed: u64, clock: Clock, sync_mean: Time, tuning: Tuning, door: DoorConfig) -> Node {
+    pub fn new(seed: u64, clock: Clock, sync_mean: Time, tuning: Tuning, frontend_config: FrontendConfig) -> Node {
         Node {
             store: StoreId(0),
             clock,
@@ -237,7 +237,7 @@ impl Node {
             has_registered: false,
             seed,
             tuning,
-            door,
+            frontend_config,
         }
     }
 
@@ -339,7 +339,7 @@ impl Node {
             models,
             sends_heartbeats,
         )?;
-        let frontends = Frontends::new(&node, &machine.world, self.door, self.tuning);
+        let frontends = Frontends::new(&node, &machine.world, self.frontend_config, self.tuning);
         self.process = Some(Process {
             worker,
             secondaries,

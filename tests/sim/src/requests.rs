@@ -130,7 +130,7 @@ impl Cluster {
             self.open_requests[node].remove(&token);
             self.refusals.answered(token, &response)?;
         } else if !matches!(caller, Caller::Store(_)) {
-            // Only doors wait longer for a store that is at work.
+            // Only gateways wait longer for a store that is at work.
             return Ok(());
         }
         if let Caller::Store(call) = caller {
@@ -319,7 +319,7 @@ impl Cluster {
                 timer,
             } => {
                 self.schedule.at(timer, Event::Timer { client });
-                self.ask_door(Caller::Client(client), token, request);
+                self.ask_gateway(Caller::Client(client), token, request);
             }
             Step::Wait(until) => self.wake(client, until),
             Step::End(id, ended) => {

@@ -197,7 +197,7 @@ fn a_queue_takes_all_room_that_a_cache_at_another_store_can_give() {
     ask(&mut cluster, 0, &push);
 }
 
-/// refused-at-the-door
+/// refused-at-the-gateway
 #[test]
 fn whether_a_command_is_refused_does_not_depend_on_the_splits() {
     for range in [0, 9] {

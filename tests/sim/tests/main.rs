@@ -199,7 +199,7 @@ fn fixed_seeds_of_items() {
         ),
         ("elections", sum(|r| r.elections.0), 250),
         (
-            "commands through a door",
+            "commands through a gateway",
             sum(|r| r.counts.single_calls),
             1_500,
         ),

@@ -1,4 +1,4 @@
-//! How long the marks of batches stay when their doors forward no more transactions.
+//! How long the marks of batches stay when their gateways forward no more transactions.
 
 use super::scaling::{key, with_connections, COUNT};
 use rangekv_model::slots::slot;

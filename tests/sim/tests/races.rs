@@ -12,7 +12,7 @@ pub fn finds(bug: &str) -> Option<fn()> {
         "stamps_not_compared" => {
             Some(a_late_read_of_two_stores_sees_no_write_without_an_earlier_one)
         }
-        "forwarded_twice" => Some(a_door_that_hears_nothing_from_its_sequencer_runs_nothing_twice),
+        "forwarded_twice" => Some(a_gateway_that_hears_nothing_from_its_sequencer_runs_nothing_twice),
         "expiry_over_locks" => Some(a_read_expires_no_key_that_a_transaction_has_replaced),
         "no_vote_ban" => Some(super::a_restarted_store_is_not_elected_under_a_lease),
         _ => None,
@@ -81,22 +81,22 @@ fn a_read_expires_no_key_that_a_transaction_has_replaced() {
 
 /// forwarded-once
 #[test]
-fn a_door_that_hears_nothing_from_its_sequencer_runs_nothing_twice() {
+fn a_gateway_that_hears_nothing_from_its_sequencer_runs_nothing_twice() {
     let (mut cluster, a) = (with_connections(9), key("a", 0));
-    // The other key has the same leader, so that a batch needs no answer of the door's store.
+    // The other key has the same leader, so that a batch needs no answer of the gateway.
     let sequencer = cluster.leader(slot(a.as_bytes()));
     let mut others = (1..RANGES).map(|range| key("b", range));
     let b = others
         .find(|key| cluster.leader(slot(key.as_bytes())) == sequencer)
         .unwrap();
-    let (script, door) = (format!("EVAL {COUNT} 2 {a} {b}"), (sequencer + 1) % 3);
+    let (script, gateway) = (format!("EVAL {COUNT} 2 {a} {b}"), (sequencer + 1) % 3);
     let before = cluster
         .replies_to_load(10, |_| script.clone())
         .concat()
         .len();
-    cluster.clog(sequencer, door, 2_000);
-    cluster.send(door, &script);
-    assert_eq!(cluster.replies(door)[0], "$-1\r\n");
-    cluster.send(door, &format!("INCRBY {a} 0"));
-    assert_eq!(cluster.replies(door), [format!(":{}\r\n", before + 1)]);
+    cluster.clog(sequencer, gateway, 2_000);
+    cluster.send(gateway, &script);
+    assert_eq!(cluster.replies(gateway)[0], "$-1\r\n");
+    cluster.send(gateway, &format!("INCRBY {a} 0"));
+    assert_eq!(cluster.replies(gateway), [format!(":{}\r\n", before + 1)]);
 }

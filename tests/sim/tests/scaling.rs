@@ -71,9 +71,9 @@ fn separate_queues_use_several_sequencers() {
 #[test]
 fn the_scripts_of_one_queue_meet_at_one_sequencer() {
     let used = sequencers(18, |c| {
-        let door = c % 3;
-        let (own, shared) = (key("queue", door), key("queue", 3));
-        format!("EVAL {COUNT};return({door}) 2 {own} {shared}")
+        let gateway = c % 3;
+        let (own, shared) = (key("queue", gateway), key("queue", 3));
+        format!("EVAL {COUNT};return({gateway}) 2 {own} {shared}")
     });
     assert_eq!(used, 1);
 }
@@ -81,7 +81,7 @@ fn the_scripts_of_one_queue_meet_at_one_sequencer() {
 /// members-decided-alone
 #[test]
 fn a_range_without_a_majority_holds_up_only_its_own_members_of_a_group() {
-    for door_dies in [false, true] {
+    for gateway_dies in [false, true] {
         let mut cluster = Scripted::new(6);
         let [held, free, other] = [0, 0, 1].map(|node| cluster.connect(node));
         let [a, b, c, lost] = [key("a", 0), key("b", 2), key("c", 0), key("lost", 1)];
@@ -92,12 +92,12 @@ fn a_range_without_a_majority_holds_up_only_its_own_members_of_a_group() {
         assert_eq!(cluster.replies(free), ["+OK\r\n"]);
         assert_eq!(cluster.take(0, |it| &it.groups), 1);
         assert_eq!(cluster.take(0, |it| &it.group_members), 2);
-        if door_dies {
+        if gateway_dies {
             cluster.crash(0);
         }
         cluster.send(other, &format!("INCR {a}\nINCR {b}"));
-        assert_eq!(cluster.replies(other), [":2\r\n"; 2], "{door_dies}");
-        if !door_dies {
+        assert_eq!(cluster.replies(other), [":2\r\n"; 2], "{gateway_dies}");
+        if !gateway_dies {
             let replies = cluster.replies(held);
             assert!(replies[0].starts_with(b"-UNKNOWN"), "{replies:?}");
         }
@@ -109,18 +109,18 @@ fn a_refused_member_keeps_its_deadline_in_the_next_group() {
     let mut cluster = Scripted::new(6);
     let [a, b] = [key("a", 0), key("b", 1)];
     let [leader, silent] = [&a, &b].map(|key| cluster.leader(slot(key.as_bytes())));
-    let door = (leader + 1) % 3;
-    let client = cluster.connect(door);
-    cluster.clog(door, silent, 20_000);
+    let gateway = (leader + 1) % 3;
+    let client = cluster.connect(gateway);
+    cluster.clog(gateway, silent, 20_000);
     // The other `Prepare` is late, and finds another leader.
-    cluster.clog(door, leader, 3_000);
+    cluster.clog(gateway, leader, 3_000);
     let began_ms = cluster.now_ms();
     cluster.send(client, &format!("MSET {a} 1 {b} 1"));
     cluster.transfer(slot(a.as_bytes()), (leader + 2) % 3);
     let (replies, took_ms) = (cluster.replies(client), cluster.now_ms() - began_ms);
     assert!(replies[0].starts_with(b"-UNKNOWN"), "{replies:?}");
     assert!((5_000..5_500).contains(&took_ms), "{took_ms} ms");
-    assert_eq!(cluster.take(door, |it| &it.groups), 2);
+    assert_eq!(cluster.take(gateway, |it| &it.groups), 2);
 }
 
 /// members-fail-alone

@@ -104,7 +104,7 @@ pub(crate) struct Backups {
     pause: u64,
     /// How many elections were won so far.
     elections: u64,
-    /// When doors have read a `FLUSHALL` or `FLUSHDB`, at the latest, by the ids of their events.
+    /// When frontends have read a `FLUSHALL` or `FLUSHDB`, at the latest, by the ids of their events.
     flushes: BTreeMap<u32, Time>,
 }
 

@@ -74,9 +74,9 @@ impl Replies {
 }
 
 impl Process {
-    /// Starts the product's monitor, with the gauges of this process and the counters of its Redis door.
+    /// Starts the product's monitor, with the gauges of this process and the counters of its Redis frontend.
     pub(crate) fn start_monitor(&self) {
-        let (machine, door) = (self.machine.clone(), self.frontends.door.clone());
+        let (machine, redis) = (self.machine.clone(), self.frontends.redis.clone());
         let read = move || {
             let gauges = machine.gauges.lock();
             let disk_free_bytes = gauges.disk_free_bytes.unwrap_or(1 << 40);
@@ -84,8 +84,8 @@ impl Process {
                 is_disk_full: disk_free_bytes < DISK_FREE_BYTES_MIN,
                 disk_free_bytes,
                 memory_short: gauges.is_memory_short.then(|| "memory is short".into()),
-                requests: door.metrics.totals()[0],
-                errors: door.metrics.errors().into_iter().collect(),
+                requests: redis.metrics.totals()[0],
+                errors: redis.metrics.errors().into_iter().collect(),
                 ..Readings::default()
             }
         };

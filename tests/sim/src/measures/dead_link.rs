@@ -37,8 +37,8 @@ pub fn kill_link(seed: u64, is_relayed: bool) -> Result<Time, String> {
     let leaders = cluster.leaders();
     let busiest = *leaders.keys().max_by_key(|s| leaders[s]).expect("stores");
     let b = cluster.node_of(busiest).expect("a store of the cluster");
-    let mut doors = cluster.connections.iter().map(|it| it.node);
-    let a = doors
+    let mut gateways = cluster.connections.iter().map(|it| it.node);
+    let a = gateways
         .find(|it| *it != b)
         .ok_or("one node has all clients")?;
     let relay = (0..3).find(|it| ![a, b].contains(it)).expect("3 stores");

@@ -52,7 +52,7 @@ impl Default for Setup {
 pub struct Scripted(Cluster);
 
 impl Scripted {
-    /// All doors know all leaders. Of six stores, the first three have the even ranges, and the others the odd ones.
+    /// All gateways know all leaders. Of six stores, the first three have the even ranges, and the others the odd ones.
     pub fn new(stores: usize) -> Scripted {
         Scripted::with(Setup {
             stores,
@@ -70,13 +70,13 @@ impl Scripted {
                 (it.tuning.chunk_records_max, it.tuning.evaluation_steps_max) = (1_000, 4_000);
                 (it.data_ranges, it.clients_stopped) = (RANGES, true);
                 it.tuning.waiting_max = setup.waiting_max;
-                it.door_config = Default::default();
+                it.frontend_config = Default::default();
             });
         let mut this = Scripted(cluster.unwrap());
         this.pass(4 * SEC);
-        for door in this.0.reached_from(0) {
+        for gateway in this.0.reached_from(0) {
             for other in this.0.reached_from(0) {
-                door.node.cache.apply_routes(other.shared().routes());
+                gateway.node.cache.apply_routes(other.shared().routes());
             }
         }
         this

@@ -5,8 +5,8 @@
 //! - At the end all keys are deleted, or `maxmemory` falls to one byte. Soon no record is left, of any key.
 
 use super::clients::Notes;
-use super::door::{words, Call, Door, Together};
-use crate::door::DoorRequest;
+use super::gateway::{words, Call, TaskGateway, Together};
+use crate::frontend::GatewayRequest;
 use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -34,7 +34,7 @@ struct Hash {
 }
 
 struct Clients<'a> {
-    door: &'a Door,
+    gateway: &'a TaskGateway,
     notes: &'a Notes,
     /// `maxmemory` is so low that keys are evicted.
     is_tight: bool,
@@ -43,48 +43,48 @@ struct Clients<'a> {
 }
 
 /// All tasks, up to their last checks.
-pub(super) async fn run(door: &Door, notes: &Notes) {
+pub(super) async fn run(gateway: &TaskGateway, notes: &Notes) {
     let clients = Clients {
-        door,
+        gateway,
         notes,
-        is_tight: door.draw(4) > 0,
+        is_tight: gateway.draw(4) > 0,
         keys: Cell::new(0),
     };
     let configure = async {
-        let policy = ["volatile-random", "volatile-ttl", "volatile-lru"][door.draw(3) as usize];
-        set(door, "maxmemory-policy", policy.into()).await;
-        set(door, "notify-keyspace-events", "Ex".into()).await;
+        let policy = ["volatile-random", "volatile-ttl", "volatile-lru"][gateway.draw(3) as usize];
+        set(gateway, "maxmemory-policy", policy.into()).await;
+        set(gateway, "notify-keyspace-events", "Ex".into()).await;
         let limit = if clients.is_tight {
-            1 + door.draw(80_000)
+            1 + gateway.draw(80_000)
         } else {
             1 << 24
         };
-        set(door, "maxmemory", limit.to_string()).await;
+        set(gateway, "maxmemory", limit.to_string()).await;
     };
     join!(configure, join_all((0..4).map(|_| clients.keep_using())));
-    door.wait_for_late_writes().await;
-    let evicts = door.draw(2) == 0;
-    set(door, "maxmemory", u8::from(evicts).to_string()).await;
+    gateway.wait_for_late_writes().await;
+    let evicts = gateway.draw(2) == 0;
+    set(gateway, "maxmemory", u8::from(evicts).to_string()).await;
     for key in 0..clients.keys.get() {
         let last = if evicts {
             format!("PEXPIRE h{key} {LONG_TTL}")
         } else {
             format!("DEL h{key}")
         };
-        while door.redis(&last).await.is_err() {}
+        while gateway.redis(&last).await.is_err() {}
     }
-    let deadline = door.world().now + 60 * SEC;
-    while let Some((key, _)) = door.redis_records().await.pop_first() {
+    let deadline = gateway.world().now + 60 * SEC;
+    while let Some((key, _)) = gateway.redis_records().await.pop_first() {
         assert!(
-            door.world().now < deadline,
+            gateway.world().now < deadline,
             "garbage stays: {key:?}; eviction is on: {evicts}"
         );
-        door.rest(2 * SEC).await;
+        gateway.rest(2 * SEC).await;
     }
 }
 
-async fn set(door: &Door, name: &'static str, value: String) {
-    door.insist(move |ranges| async move { Cluster::of(&ranges.node).set(name, &value).await })
+async fn set(gateway: &TaskGateway, name: &'static str, value: String) {
+    gateway.insist(move |ranges| async move { Cluster::of(&ranges.node).set(name, &value).await })
         .await;
 }
 
@@ -99,8 +99,8 @@ impl Clients<'_> {
     async fn keep_using(&self) {
         let mut own = [(); 3].map(|()| self.fresh());
         while !self.notes.stop.get() {
-            self.door.rest(60 * MS).await;
-            own.rotate_left(self.door.draw(3) as usize);
+            self.gateway.rest(60 * MS).await;
+            own.rotate_left(self.gateway.draw(3) as usize);
             let [hash, other, _] = &mut own;
             match self.step(hash, other).await {
                 Err(RequestError::OutcomeUnknown(_)) => {
@@ -113,21 +113,21 @@ impl Clients<'_> {
     }
 
     async fn step(&self, hash: &mut Hash, other: &mut Hash) -> Result<(), RequestError> {
-        let (door, name) = (self.door, hash.name.clone());
-        match door.draw(10) {
+        let (gateway, name) = (self.gateway, hash.name.clone());
+        match gateway.draw(10) {
             0 => {
-                hash.saw(door.redis(&format!("DEL {name}")).await? == ":1\r\n");
+                hash.saw(gateway.redis(&format!("DEL {name}")).await? == ":1\r\n");
                 hash.clear();
             }
             1 => {
                 // This blind write leaves the fields to the sweep, beside those of the next version.
-                door.redis(&format!("SET {name} replaced")).await?;
-                let deleted = door.redis(&format!("DEL {name}")).await;
+                gateway.redis(&format!("SET {name} replaced")).await?;
+                let deleted = gateway.redis(&format!("DEL {name}")).await;
                 deleted.map_err(|error| RequestError::OutcomeUnknown(error.to_string()))?;
                 hash.clear();
             }
             2..4 => {
-                let found = door.redis(&format!("HKEYS {name}")).await?;
+                let found = gateway.redis(&format!("HKEYS {name}")).await?;
                 let number = |it: &Bytes| str::from_utf8(&reply::bulk(it)??).ok()?.parse().ok();
                 let found: Option<BTreeSet<u64>> =
                     reply::array(&found).and_then(|all| all.iter().map(number).collect());
@@ -149,19 +149,19 @@ impl Clients<'_> {
                 }
             }
             4..8 if !hash.fields.is_empty() => {
-                let ttl = if door.draw(4) == 0 {
-                    1 + door.draw(300)
+                let ttl = if gateway.draw(4) == 0 {
+                    1 + gateway.draw(300)
                 } else {
                     LONG_TTL
                 };
-                hash.saw(door.redis(&format!("PEXPIRE {name} {ttl}")).await? == ":1\r\n");
+                hash.saw(gateway.redis(&format!("PEXPIRE {name} {ttl}")).await? == ":1\r\n");
                 (hash.has_ttl, hash.may_vanish) = (true, self.is_tight || ttl < LONG_TTL);
             }
             _ => {
                 // A hash of more than 4 KiB has a record for each field.
-                let fields = BTreeSet::from_iter((0..=door.draw(5)).map(|_| door.draw(12)));
+                let fields = BTreeSet::from_iter((0..=gateway.draw(5)).map(|_| gateway.draw(12)));
                 let pairs = String::from_iter(fields.iter().map(|n| format!(" {n} {n:01400}")));
-                let added = reply::int(&door.redis(&format!("HSET {name}{pairs}")).await?);
+                let added = reply::int(&gateway.redis(&format!("HSET {name}{pairs}")).await?);
                 assert_eq!(
                     added,
                     Some(fields.difference(&hash.fields).count() as i64),
@@ -183,8 +183,8 @@ impl Clients<'_> {
                 &words(&format!("PERSIST {name}")),
             ),
         });
-        self.door
-            .call(Call::Ask(DoorRequest::Transaction(Box::new(Together(
+        self.gateway
+            .call(Call::Ask(GatewayRequest::Transaction(Box::new(Together(
                 asks.into(),
             )))))
             .await

@@ -1,6 +1,6 @@
 //! The clients of the table, and what they check.
 //!
-//! Writers use every request that writes, half of them through a stale door. An owner adds and removes indexes. The nodes'
+//! Writers use every request that writes, half of them through a stale gateway. An owner adds and removes indexes. The nodes'
 //! background jobs do the table maintenance. Up to two keepers do it at the same time, and are cut off at random moments.
 //!
 //! Each write has a number, which it puts into the attribute `w`. One that gives its item a group `g` puts the number
@@ -10,7 +10,7 @@
 //! - At the end, each index holds exactly what the table implies.
 
 use super::consumer::Consumer;
-use super::door::Door;
+use super::gateway::TaskGateway;
 use crate::world::schedule::{MS, SEC};
 use futures::future::{join_all, select};
 use futures::join;
@@ -112,8 +112,8 @@ pub(super) fn definitions(names: &[&str]) -> Json {
         .collect()
 }
 
-fn index(door: &Door, name: &str) -> Json {
-    let projection = match door.draw(3) {
+fn index(gateway: &TaskGateway, name: &str) -> Json {
+    let projection = match gateway.draw(3) {
         0 => json!({ "ProjectionType": "ALL" }),
         1 => json!({ "ProjectionType": "KEYS_ONLY" }),
         _ => json!({ "ProjectionType": "INCLUDE", "NonKeyAttributes": ["over"] }),
@@ -122,39 +122,39 @@ fn index(door: &Door, name: &str) -> Json {
 }
 
 /// All tasks, from the table's creation to the last check.
-pub(super) async fn run(door: &Door, notes: &Notes) {
+pub(super) async fn run(gateway: &TaskGateway, notes: &Notes) {
     let mut create = json!({
         "TableName": TABLE, "BillingMode": "PAY_PER_REQUEST",
         "KeySchema": schema("pk", "sk"), "AttributeDefinitions": definitions(&["pk", "sk"]),
     });
-    if door.draw(2) == 0 {
+    if gateway.draw(2) == 0 {
         create["AttributeDefinitions"] = definitions(&["pk", "sk", "g", "n"]);
-        create["GlobalSecondaryIndexes"] = json!([index(door, "first")]);
+        create["GlobalSecondaryIndexes"] = json!([index(gateway, "first")]);
     }
-    door.skip_first_table_id().await;
-    change(door, "CreateTable", &create, |_| true).await;
-    set_ttl(door, true).await;
-    settle(door).await;
-    let doors = [door.clone(), door.stale(), door.of_nodes(), door.stale()];
-    let writers = doors.iter().map(|door| writer(door, notes));
-    let keepers = (0..door.draw(3)).map(|_| keeper(door, notes));
+    gateway.skip_first_table_id().await;
+    change(gateway, "CreateTable", &create, |_| true).await;
+    set_ttl(gateway, true).await;
+    settle(gateway).await;
+    let gateways = [gateway.clone(), gateway.stale(), gateway.of_nodes(), gateway.stale()];
+    let writers = gateways.iter().map(|gateway| writer(gateway, notes));
+    let keepers = (0..gateway.draw(3)).map(|_| keeper(gateway, notes));
     let mut consumer = Consumer::default();
     join!(
-        consumer.run(door, notes),
+        consumer.run(gateway, notes),
         join_all(writers),
-        reader(door, &doors[1], notes),
-        owner(door, notes),
+        reader(gateway, &gateways[1], notes),
+        owner(gateway, notes),
         join_all(keepers)
     );
     // No item may expire between the last scans.
-    set_ttl(door, false).await;
-    door.wait_for_late_writes().await;
-    settle(door).await;
-    let items = scan(door, None).await;
-    for index in door.record().indexes {
-        compare(&items, &index, &scan(door, Some(&index.name)).await, notes);
+    set_ttl(gateway, false).await;
+    gateway.wait_for_late_writes().await;
+    settle(gateway).await;
+    let items = scan(gateway, None).await;
+    for index in gateway.record().indexes {
+        compare(&items, &index, &scan(gateway, Some(&index.name)).await, notes);
     }
-    consumer.end(door, notes, &items).await;
+    consumer.end(gateway, notes, &items).await;
     let writes = notes.writes.borrow();
     let phantom = writes
         .iter()
@@ -162,28 +162,28 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
     assert_eq!(phantom, None, "a write was refused, and seen");
 }
 
-async fn writer(door: &Door, notes: &Notes) {
+async fn writer(gateway: &TaskGateway, notes: &Notes) {
     while !notes.stop.get() {
-        door.rest(80 * MS).await;
+        gateway.rest(80 * MS).await;
         // Some items are written all the time. Most are written rarely, so that a wrong entry stays.
-        let pk = number(door.draw([2, 60][door.draw(3).min(1) as usize]));
-        let key = json!({ "pk": pk, "sk": number(door.draw(2)) });
-        let other = json!({ "pk": number(door.draw(60)), "sk": number(2) });
+        let pk = number(gateway.draw([2, 60][gateway.draw(3).min(1) as usize]));
+        let key = json!({ "pk": pk, "sk": number(gateway.draw(2)) });
+        let other = json!({ "pk": number(gateway.draw(60)), "sk": number(2) });
         let (at, mut item) = notes.begin(&key);
-        if door.draw(10) == 0 {
-            item["over"] = number(door.now_ms() / 1000);
+        if gateway.draw(10) == 0 {
+            item["over"] = number(gateway.now_ms() / 1000);
         }
         let mut put = json!({ "TableName": TABLE, "Item": item });
         let mut update = json!({
             "TableName": TABLE, "Key": key, "ExpressionAttributeValues": { ":w": item["w"] },
-            "UpdateExpression": if door.draw(3) == 0 { "SET w = :w REMOVE g" } else { "SET w = :w" },
+            "UpdateExpression": if gateway.draw(3) == 0 { "SET w = :w REMOVE g" } else { "SET w = :w" },
         });
-        if door.draw(4) == 0 {
+        if gateway.draw(4) == 0 {
             put["ConditionExpression"] = json!("attribute_exists(g)");
             update["ConditionExpression"] = json!("attribute_exists(g)");
         }
         let mut numbers = vec![at];
-        let (operation, request) = match door.draw(8) {
+        let (operation, request) = match gateway.draw(8) {
             0..3 => ("PutItem", put),
             3..5 => ("UpdateItem", update),
             5 => {
@@ -201,11 +201,11 @@ async fn writer(door: &Door, notes: &Notes) {
                     json!([{ "Update": update }, { "Put": { "TableName": TABLE, "Item": item } }]);
                 (
                     "TransactWriteItems",
-                    json!({ "TransactItems": all, "ClientRequestToken": door.uuid() }),
+                    json!({ "TransactItems": all, "ClientRequestToken": gateway.uuid() }),
                 )
             }
         };
-        let outcome = outcome(door.ask(operation, &request).await);
+        let outcome = outcome(gateway.ask(operation, &request).await);
         numbers
             .into_iter()
             .for_each(|at| notes.writes.borrow_mut()[at].outcome = outcome);
@@ -225,11 +225,11 @@ fn outcome(answer: Result<Json, DynamoError>) -> Option<bool> {
     }
 }
 
-/// Writes a new item through the stale door, and looks for it in an index.
-async fn reader(door: &Door, stale: &Door, notes: &Notes) {
+/// Writes a new item through the stale gateway, and looks for it in an index.
+async fn reader(gateway: &TaskGateway, stale: &TaskGateway, notes: &Notes) {
     let is_active = |index: &IndexRecord| index.backfill.is_none() && !index.deleting;
     for pk in (1_000..).take_while(|_| !notes.stop.get()) {
-        door.rest(400 * MS).await;
+        gateway.rest(400 * MS).await;
         let (at, item) = notes.begin(&json!({ "pk": number(pk), "sk": number(0) }));
         let outcome = outcome(
             stale
@@ -237,19 +237,19 @@ async fn reader(door: &Door, stale: &Door, notes: &Notes) {
                 .await,
         );
         notes.writes.borrow_mut()[at].outcome = outcome;
-        let Some(index) = door.record().indexes.into_iter().rfind(is_active) else {
+        let Some(index) = gateway.record().indexes.into_iter().rfind(is_active) else {
             continue;
         };
         let query = json!({
             "TableName": TABLE, "IndexName": index.name, "ScanIndexForward": pk % 2 == 0,
             "KeyConditionExpression": "g = :g", "ExpressionAttributeValues": { ":g": item["g"] },
         });
-        let Ok(page) = door.ask("Query", &query).await else {
+        let Ok(page) = gateway.ask("Query", &query).await else {
             continue;
         };
         let entries = page["Items"].as_array().expect("a page");
         entries.iter().for_each(|entry| notes.saw(entry));
-        if outcome == Some(true) && door.record().indexes.contains(&index) {
+        if outcome == Some(true) && gateway.record().indexes.contains(&index) {
             assert!(
                 entries.iter().any(|entry| entry["n"] == item["n"]),
                 "index {} is behind: it lacks {item}",
@@ -259,39 +259,39 @@ async fn reader(door: &Door, stale: &Door, notes: &Notes) {
     }
 }
 
-async fn owner(door: &Door, notes: &Notes) {
+async fn owner(gateway: &TaskGateway, notes: &Notes) {
     for n in (0..).take_while(|_| !notes.stop.get()) {
-        door.rest(3 * SEC).await;
-        let indexes = door.record().indexes;
-        let change = match indexes.get(door.draw(8) as usize) {
+        gateway.rest(3 * SEC).await;
+        let indexes = gateway.record().indexes;
+        let change = match indexes.get(gateway.draw(8) as usize) {
             Some(index) => json!({ "Delete": { "IndexName": index.name } }),
-            None => json!({ "Create": index(door, &format!("late-{n}")) }),
+            None => json!({ "Create": index(gateway, &format!("late-{n}")) }),
         };
         let update = json!({
             "TableName": TABLE, "AttributeDefinitions": definitions(&["g", "n"]),
             "GlobalSecondaryIndexUpdates": [change],
         });
-        if let Err(error) = door.ask("UpdateTable", &update).await {
+        if let Err(error) = gateway.ask("UpdateTable", &update).await {
             // Another change is under way.
             assert_ne!(error.kind, Exception::Validation, "{error:?}");
         }
-        if let Some(index) = door.record().indexes.pop().filter(|_| door.draw(4) == 0) {
-            cancel_backfill(door, index.id).await;
+        if let Some(index) = gateway.record().indexes.pop().filter(|_| gateway.draw(4) == 0) {
+            cancel_backfill(gateway, index.id).await;
         }
     }
 }
 
 /// cancel-or-finish: a cancellation races with the backfill, and never takes an index that clients could use.
-async fn cancel_backfill(door: &Door, id: u32) {
-    door.rest(SEC).await;
+async fn cancel_backfill(gateway: &TaskGateway, id: u32) {
+    gateway.rest(SEC).await;
     let is_usable = || {
-        door.record()
+        gateway.record()
             .indexes
             .iter()
             .any(|it| it.id == id && it.backfill.is_none() && !it.deleting)
     };
     let (was_usable, job) = (is_usable(), format!("backfill-{id}"));
-    let cancel = door.on_node(None, |ranges| async move {
+    let cancel = gateway.on_node(None, |ranges| async move {
         jobs::cancel(&ranges.node, &job).await
     });
     if let Some(Ok(_)) = cancel.await {
@@ -302,29 +302,29 @@ async fn cancel_backfill(door: &Door, id: u32) {
     }
 }
 
-async fn keeper(door: &Door, notes: &Notes) {
+async fn keeper(gateway: &TaskGateway, notes: &Notes) {
     while !notes.stop.get() {
-        door.rest(600 * MS).await;
-        select(pin!(keep(door, notes)), pin!(door.rest(6 * SEC))).await;
+        gateway.rest(600 * MS).await;
+        select(pin!(keep(gateway, notes)), pin!(gateway.rest(6 * SEC))).await;
     }
 }
 
-async fn keep(door: &Door, notes: &Notes) -> Result<(), DynamoError> {
-    let record = door.record();
-    door.rest(200 * MS).await;
-    if streams::is_due(door, &record) {
-        streams::tend(door, &record).await?;
+async fn keep(gateway: &TaskGateway, notes: &Notes) -> Result<(), DynamoError> {
+    let record = gateway.record();
+    gateway.rest(200 * MS).await;
+    if streams::is_due(gateway, &record) {
+        streams::tend(gateway, &record).await?;
     }
-    let filled = table_maintenance::fill(door, &record, 2 + door.draw(20) as u32).await?;
+    let filled = table_maintenance::fill(gateway, &record, 2 + gateway.draw(20) as u32).await?;
     notes.backfilled.set(notes.backfilled.get() + filled);
     for index in record.indexes.iter().filter(|index| index.deleting) {
-        table_maintenance::drop_index(door, &record, index.id).await?;
+        table_maintenance::drop_index(gateway, &record, index.id).await?;
     }
-    table_maintenance::expire(door, &record, 50).await.map(drop)
+    table_maintenance::expire(gateway, &record, 50).await.map(drop)
 }
 
 /// Waits until the nodes' background jobs have done all table maintenance.
-async fn settle(door: &Door) {
+async fn settle(gateway: &TaskGateway) {
     let is_settled = |record: TableRecord| {
         table::is_published(&record)
             && record
@@ -332,15 +332,15 @@ async fn settle(door: &Door) {
                 .iter()
                 .all(|it| it.backfill.is_none() && !it.deleting)
     };
-    while !is_settled(door.record()) {
-        door.trace(format_args!("table maintenance is left: {:?}", door.record()));
-        door.rest(200 * MS).await;
+    while !is_settled(gateway.record()) {
+        gateway.trace(format_args!("table maintenance is left: {:?}", gateway.record()));
+        gateway.rest(200 * MS).await;
     }
 }
 
-async fn set_ttl(door: &Door, is_on: bool) {
+async fn set_ttl(gateway: &TaskGateway, is_on: bool) {
     let ttl = json!({ "TableName": TABLE, "TimeToLiveSpecification": { "Enabled": is_on, "AttributeName": "over" } });
-    change(door, "UpdateTimeToLive", &ttl, |it| {
+    change(gateway, "UpdateTimeToLive", &ttl, |it| {
         it.ttl_attribute.is_empty() != is_on
     })
     .await;
@@ -348,34 +348,34 @@ async fn set_ttl(door: &Door, is_on: bool) {
 
 /// Sends a change of the table until the catalog shows it.
 pub(super) async fn change(
-    door: &Door,
+    gateway: &TaskGateway,
     operation: &str,
     request: &Json,
     is_done: impl Fn(&TableRecord) -> bool,
 ) {
-    while !door.records().iter().any(&is_done) {
-        if door.ask(operation, request).await.is_err() {
-            door.rest(100 * MS).await;
+    while !gateway.records().iter().any(&is_done) {
+        if gateway.ask(operation, request).await.is_err() {
+            gateway.rest(100 * MS).await;
         }
     }
 }
 
 /// Sends a request that only reads, until it is answered.
-pub(super) async fn insist(door: &Door, operation: &str, request: &Json) -> Json {
+pub(super) async fn insist(gateway: &TaskGateway, operation: &str, request: &Json) -> Json {
     loop {
-        match door.ask(operation, request).await {
+        match gateway.ask(operation, request).await {
             Ok(answer) => return answer,
             Err(error) => assert!(error.kind.status() >= 500, "{operation}: {error:?}"),
         }
-        door.rest(100 * MS).await;
+        gateway.rest(100 * MS).await;
     }
 }
 
-async fn scan(door: &Door, index: Option<&str>) -> Vec<Json> {
+async fn scan(gateway: &TaskGateway, index: Option<&str>) -> Vec<Json> {
     let mut request = json!({ "TableName": TABLE, "IndexName": index, "Limit": 40 });
     let mut all = Vec::new();
     loop {
-        let mut page = insist(door, "Scan", &request).await;
+        let mut page = insist(gateway, "Scan", &request).await;
         all.append(page["Items"].as_array_mut().expect("a page"));
         match page["LastEvaluatedKey"].take() {
             Json::Null => return all,

@@ -4,7 +4,7 @@
 //! table has. Each write that was acknowledged is there once.
 
 use super::clients::{change, insist, integer, key_of, Notes, TABLE};
-use super::door::Door;
+use super::gateway::TaskGateway;
 use crate::world::schedule::{MS, SEC};
 use serde_json::{json, Value as Json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,25 +23,25 @@ pub(super) struct Consumer {
 
 impl Consumer {
     /// Runs until the clients stop.
-    pub async fn run(&mut self, door: &Door, notes: &Notes) {
-        door.rest([MS, 5 * SEC][door.draw(2) as usize]).await;
+    pub async fn run(&mut self, gateway: &TaskGateway, notes: &Notes) {
+        gateway.rest([MS, 5 * SEC][gateway.draw(2) as usize]).await;
         let enable = json!({
             "TableName": TABLE,
             "StreamSpecification": { "StreamEnabled": true, "StreamViewType": "NEW_AND_OLD_IMAGES" },
         });
-        change(door, "UpdateTable", &enable, |it| !it.streams.is_empty()).await;
-        let mut table = insist(door, "DescribeTable", &json!({ "TableName": TABLE })).await;
+        change(gateway, "UpdateTable", &enable, |it| !it.streams.is_empty()).await;
+        let mut table = insist(gateway, "DescribeTable", &json!({ "TableName": TABLE })).await;
         self.arn = table["Table"]["LatestStreamArn"].take();
         self.first = usize::MAX;
         while !notes.stop.get() {
-            self.poll(door, notes).await;
-            door.rest(100 * MS).await;
+            self.poll(gateway, notes).await;
+            gateway.rest(100 * MS).await;
         }
     }
 
     /// Reads the rest, and compares it with the table's `items`.
-    pub async fn end(mut self, door: &Door, notes: &Notes, items: &[Json]) {
-        while self.poll(door, notes).await {}
+    pub async fn end(mut self, gateway: &TaskGateway, notes: &Notes, items: &[Json]) {
+        while self.poll(gateway, notes).await {}
         let items: BTreeMap<_, _> = items
             .iter()
             .map(|item| (key_of(item).to_string(), item))
@@ -68,8 +68,8 @@ impl Consumer {
     }
 
     /// Asks each shard that may be read. Returns whether there were records, or a shard has ended.
-    async fn poll(&mut self, door: &Door, notes: &Notes) -> bool {
-        let stream = &insist(door, "DescribeStream", &json!({ "StreamArn": self.arn })).await
+    async fn poll(&mut self, gateway: &TaskGateway, notes: &Notes) -> bool {
+        let stream = &insist(gateway, "DescribeStream", &json!({ "StreamArn": self.arn })).await
             ["StreamDescription"];
         if stream["StreamStatus"] == "ENABLED" {
             self.first = self.first.min(notes.writes.borrow().len());
@@ -84,10 +84,10 @@ impl Consumer {
             let begin = json!({ "StreamArn": self.arn, "ShardId": id, "ShardIteratorType": "TRIM_HORIZON" });
             let mut request = match self.iterators.get(id) {
                 Some(iterator) => json!({ "ShardIterator": iterator }),
-                None => insist(door, "GetShardIterator", &begin).await,
+                None => insist(gateway, "GetShardIterator", &begin).await,
             };
-            request["Limit"] = json!([2, 1_000][door.draw(2) as usize]);
-            let mut page = insist(door, "GetRecords", &request).await;
+            request["Limit"] = json!([2, 1_000][gateway.draw(2) as usize]);
+            let mut page = insist(gateway, "GetRecords", &request).await;
             for record in page["Records"].as_array().expect("a list") {
                 self.take(&record["dynamodb"]);
                 has_updates = true;

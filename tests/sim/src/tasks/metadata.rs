@@ -6,7 +6,7 @@
 //!   another process still did. So no revoked user returns by a restart.
 
 use super::clients::Notes;
-use super::door::Door;
+use super::gateway::TaskGateway;
 use crate::cluster::Cluster;
 use crate::run::Clients;
 use crate::world::schedule::SEC;
@@ -28,11 +28,11 @@ fn served(node: &Node) -> Option<u64> {
 }
 
 /// Runs until the clients stop.
-pub(super) async fn keep_changing(door: &Door, notes: &Notes) {
+pub(super) async fn keep_changing(gateway: &TaskGateway, notes: &Notes) {
     while !notes.stop.get() {
-        door.rest(2 * SEC).await;
+        gateway.rest(2 * SEC).await;
         let before = notes.metadata_changes.get();
-        let changed = door.on_node(None, |ranges| async move {
+        let changed = gateway.on_node(None, |ranges| async move {
             let add = |records: &mut Records| {
                 let new = count(records) + 1;
                 records.insert(COUNTER.into(), new.to_be_bytes().to_vec().into());

@@ -1,13 +1,13 @@
 //! Clients that use the product's asynchronous code.
 //!
-//! Their tasks run here, in the simulation's thread, whenever one of their calls is answered. `door.rs` is the backend that makes these
+//! Their tasks run here, in the simulation's thread, whenever one of their calls is answered. `gateway.rs` is the backend that makes these
 //! calls. `clients.rs` and `consumer.rs` have the table's tasks and what they check, `search.rs` those of search. `cache.rs` checks the
 //! sweep and eviction, `restore.rs` restores and standbys, `table_jobs.rs` external jobs, and `metadata.rs` the nodes' copies of the metadata.
 
 mod cache;
 mod clients;
 mod consumer;
-mod door;
+mod gateway;
 mod metadata;
 mod restore;
 mod restore_keys;
@@ -19,7 +19,7 @@ use crate::run::Clients;
 use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
 use clients::Notes;
-use door::{Call, Door};
+use gateway::{Call, TaskGateway};
 use futures::channel::oneshot::Sender;
 use futures::executor::LocalPool;
 use futures::join;
@@ -47,7 +47,7 @@ pub(crate) struct Tasks {
     catalogs: BTreeSet<Bytes>,
     fence: restore::FenceCheck,
     pool: LocalPool,
-    door: Door,
+    gateway: TaskGateway,
     notes: Rc<Notes>,
     /// Calls without an answer, by token.
     open: BTreeMap<u64, Sender<Response>>,
@@ -56,18 +56,18 @@ pub(crate) struct Tasks {
 impl Tasks {
     /// The table's record, once clients can use the table.
     pub(crate) fn usable_record(&self) -> Option<TableRecord> {
-        self.door.records().pop().filter(|record| !record.creating)
+        self.gateway.records().pop().filter(|record| !record.creating)
     }
 }
 
-async fn run(clients: Clients, door: Door, notes: Rc<Notes>) {
-    let change = || metadata::keep_changing(&door, &notes);
+async fn run(clients: Clients, gateway: TaskGateway, notes: Rc<Notes>) {
+    let change = || metadata::keep_changing(&gateway, &notes);
     match clients {
-        Clients::Tables => clients::run(&door, &notes).await,
-        Clients::TableJobs => table_jobs::run(&door, &notes).await,
-        Clients::Search => search::run(door.clone(), notes.clone()).await,
-        Clients::Cache => join!(cache::run(&door, &notes), change(), change()).0,
-        Clients::Restore => join!(restore::run(&door, &notes), change()).0,
+        Clients::Tables => clients::run(&gateway, &notes).await,
+        Clients::TableJobs => table_jobs::run(&gateway, &notes).await,
+        Clients::Search => search::run(gateway.clone(), notes.clone()).await,
+        Clients::Cache => join!(cache::run(&gateway, &notes), change(), change()).0,
+        Clients::Restore => join!(restore::run(&gateway, &notes), change()).0,
         other => unreachable!("{other:?} has no tasks"),
     }
     notes.done.set(true);
@@ -91,8 +91,8 @@ impl Cluster {
             let reply = crate::placement::read(state, Kind::ReadTables(ReadTables {}));
             let tables = PlacementReply::decode(reply).expect("its own reply").tables;
             let revision = |tables: &[TableRecord]| tables.first().map(|it| it.revision);
-            if revision(&tables) > revision(&tasks.door.records()) {
-                tasks.door.world().tables = tables;
+            if revision(&tables) > revision(&tasks.gateway.records()) {
+                tasks.gateway.world().tables = tables;
             }
         }
     }
@@ -117,15 +117,15 @@ impl Cluster {
 
     /// Adds `clients` to the run. What they find wrong ends the run with a panic.
     pub(crate) fn begin_tasks(&mut self, clients: Clients) {
-        let (pool, door, notes) = (
+        let (pool, gateway, notes) = (
             LocalPool::new(),
-            Door::new(self.seed),
+            TaskGateway::new(self.seed),
             Rc::<Notes>::default(),
         );
-        let all = run(clients, door.clone(), notes.clone());
+        let all = run(clients, gateway.clone(), notes.clone());
         // The restore of a whole cluster would remove their items, and jobs need the run's time.
         self.clients_stopped = [Clients::Restore, Clients::TableJobs].contains(&clients);
-        let archives = door.world().archives.clone();
+        let archives = gateway.world().archives.clone();
         archives.lock().is_ended = clients == Clients::Restore;
         self.archives = self.clients_stopped.then_some(archives);
         (0..self.nodes.len()).for_each(|node| self.start_backup_task(node));
@@ -135,7 +135,7 @@ impl Cluster {
             catalogs: BTreeSet::new(),
             fence: Default::default(),
             pool,
-            door,
+            gateway,
             notes,
             open: BTreeMap::new(),
         });
@@ -159,7 +159,7 @@ impl Cluster {
         self.counts.loads = self
             .tasks
             .as_ref()
-            .map_or(0, |it| it.door.world().loads_under_faults);
+            .map_or(0, |it| it.gateway.world().loads_under_faults);
         self.counts.resumed = notes.resumed.get();
         self.counts.metadata_changes = notes.metadata_changes.get();
         self.counts.changes = notes.changes.get();
@@ -220,21 +220,21 @@ impl Cluster {
                 let indexes = &node.process.as_ref()?.indexes;
                 Some((node.store, std::sync::Arc::downgrade(indexes)))
             });
-            tasks.door.world().indexes = running.collect();
+            tasks.gateway.world().indexes = running.collect();
         }
-        tasks.door.world().now = self.schedule.now();
-        tasks.door.world().is_healed = self.healed;
-        tasks.door.world().trace = self.is_traced().then(Vec::new);
+        tasks.gateway.world().now = self.schedule.now();
+        tasks.gateway.world().is_healed = self.healed;
+        tasks.gateway.world().trace = self.is_traced().then(Vec::new);
         tasks.pool.run_until_stalled();
         tasks
-            .door
+            .gateway
             .world()
             .trace
             .take()
             .into_iter()
             .flatten()
             .for_each(|line| self.print(line));
-        let calls = std::mem::take(&mut tasks.door.world().calls);
+        let calls = std::mem::take(&mut tasks.gateway.world().calls);
         for (call, caller) in calls {
             let token = self.token();
             tasks.open.insert(token, caller);
@@ -242,8 +242,8 @@ impl Cluster {
             let (wait, response) = match call {
                 Call::Sleep(time) => (time, Ok(Bytes::new())),
                 Call::Ask(request) => {
-                    tasks.door.world().led = self.led();
-                    self.ask_door(Caller::Tasks, token, request);
+                    tasks.gateway.world().led = self.led();
+                    self.ask_gateway(Caller::Tasks, token, request);
                     (ANSWER_TIME_MAX, lost)
                 }
             };

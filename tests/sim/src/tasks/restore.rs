@@ -10,7 +10,7 @@
 //! - A point in the middle of an import is refused.
 
 use super::clients::Notes;
-use super::door::{Call, Door};
+use super::gateway::{Call, TaskGateway};
 use crate::backups::storage::SOURCE;
 use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
@@ -59,7 +59,7 @@ fn record(number: u64) -> Bytes {
 }
 
 struct Scenario<'a> {
-    door: &'a Door,
+    gateway: &'a TaskGateway,
     notes: &'a Notes,
     part: Part,
     is_standby: bool,
@@ -105,14 +105,14 @@ impl FenceCheck {
 }
 
 /// All tasks, up to their last checks.
-pub(super) async fn run(door: &Door, notes: &Notes) {
+pub(super) async fn run(gateway: &TaskGateway, notes: &Notes) {
     let (cluster, database) = (
         Part::Cluster { users: false },
         Part::Database { from: 0, to: 0 },
     );
-    let kind = door.draw(4);
+    let kind = gateway.draw(4);
     let it = Scenario {
-        door,
+        gateway,
         notes,
         part: if kind == 0 { database } else { cluster },
         is_standby: kind >= 2,
@@ -126,7 +126,7 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
         writer: it.writer().await,
         objects: Vec::new(),
     };
-    for _ in 0..2 + door.draw(20) {
+    for _ in 0..2 + gateway.draw(20) {
         it.add_point(&mut history).await;
     }
     it.least.set(it.stored.get());
@@ -137,10 +137,10 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
         it.promote(),
         it.use_data()
     );
-    door.wait_for_late_writes().await;
-    super::restore_keys::clean_up(door).await;
+    gateway.wait_for_late_writes().await;
+    super::restore_keys::clean_up(gateway).await;
 
-    let mut found = door.redis_records().await;
+    let mut found = gateway.redis_records().await;
     let points = it.points.take();
     let is_reached = |n: &usize| found.get(&record_key(0)) == Some(&record(*n as u64));
     let reached = (it.least.get()..points.len()).find(is_reached);
@@ -169,41 +169,41 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
     notes.entries.set(seen.len() as u64);
     // The last scan of the run expects none of these keys.
     for key in 0..KEYS {
-        while !door
+        while !gateway
             .redis(&format!("DEL k{key}"))
             .await
             .is_ok_and(|it| reply::int(&it).is_some())
         {
-            door.rest(100 * MS).await;
+            gateway.rest(100 * MS).await;
         }
     }
 }
 
 impl Scenario<'_> {
     fn archive(&self) -> Archive {
-        Archive::new(Rc::new(Bucket(self.door.clone())), Keys::default())
+        Archive::new(Rc::new(Bucket(self.gateway.clone())), Keys::default())
     }
 
     fn site(&self) -> Site<'_> {
         Site {
-            destination: self.door,
-            world: self.door,
+            destination: self.gateway,
+            world: self.gateway,
         }
     }
 
     async fn writer(&self) -> Writer {
-        let (archive, world) = (Rc::new(self.archive()), Rc::new(self.door.clone()));
+        let (archive, world) = (Rc::new(self.archive()), Rc::new(self.gateway.clone()));
         let open = Writer::open(archive, world, 1, "the source".into());
         open.await.expect("the bucket works").0
     }
 
     /// Adds points until the restore has ended, or the archive is lost.
     async fn keep_storing(&self, mut history: History) {
-        let (door, bucket) = (self.door, Bucket(self.door.clone()));
-        let loses = self.is_standby && door.draw(2) == 0;
+        let (gateway, bucket) = (self.gateway, Bucket(self.gateway.clone()));
+        let loses = self.is_standby && gateway.draw(2) == 0;
         while !self.is_restored.get() {
-            door.rest(SEC).await;
-            if door.draw(4) == 0 && history.objects.len() > 2 && !self.notes.stop.get() {
+            gateway.rest(SEC).await;
+            if gateway.draw(4) == 0 && history.objects.len() > 2 && !self.notes.stop.get() {
                 // Another object takes the number and the time of the newest one.
                 history.objects.pop();
                 let (before, _) = history.objects[history.objects.len() - 1];
@@ -217,7 +217,7 @@ impl Scenario<'_> {
             if loses && self.stop_job_between_points().await {
                 self.is_lost.set(true);
                 self.least.set(1);
-                return door.world().archives.lock().objects.clear();
+                return gateway.world().archives.lock().objects.clear();
             }
         }
     }
@@ -225,7 +225,7 @@ impl Scenario<'_> {
     /// Takes the record from the standby's job while that applies changes, as the crash of its node would. Returns whether it has.
     async fn stop_job_between_points(&self) -> bool {
         for _ in 0..30 {
-            self.door.rest(20 * MS).await;
+            self.gateway.rest(20 * MS).await;
             let record = self.site().record(CLUSTER).await.ok().flatten();
             if let Some(record) = record.filter(|it| it.is_staged) {
                 return Loader::take_over(self.site(), CLUSTER, record)
@@ -238,7 +238,7 @@ impl Scenario<'_> {
 
     /// Stores an object with some changes, or with a new full backup. The source imports at its first point.
     async fn add_point(&self, History { writer, objects }: &mut History) {
-        let (door, number) = (self.door, self.points.borrow().len() as u64);
+        let (gateway, number) = (self.gateway, self.points.borrow().len() as u64);
         let (before, mut full_backup) = objects.last().copied().unwrap_or_default();
         let mut contents = self
             .points
@@ -246,14 +246,14 @@ impl Scenario<'_> {
             .get(before)
             .cloned()
             .unwrap_or_default();
-        let mut changed = BTreeSet::from_iter((0..12).map(|_| door.draw(KEYS)).chain([0]));
+        let mut changed = BTreeSet::from_iter((0..12).map(|_| gateway.draw(KEYS)).chain([0]));
         for key in &changed {
-            match door.draw(4) {
+            match gateway.draw(4) {
                 0 if *key > 0 => contents.remove(key),
                 _ => contents.insert(*key, number),
             };
         }
-        if number == 0 || door.draw(10) == 0 {
+        if number == 0 || gateway.draw(10) == 0 {
             (full_backup, changed) = (writer.number(), contents.keys().copied().collect());
             writer.clear(everything());
         }
@@ -291,25 +291,25 @@ impl Scenario<'_> {
             other => panic!("the restore of half an import gives {other:?}"),
         }
         // Until a store does not answer.
-        for n in 0..self.door.draw(2) * 60 {
+        for n in 0..self.gateway.draw(2) * 60 {
             let (asked, late) = (
-                self.door.description(Some(StoreId(1 + n % 3))),
-                self.door.sleep(300_000),
+                self.gateway.description(Some(StoreId(1 + n % 3))),
+                self.gateway.sleep(300_000),
             );
             if !matches!(select(asked, late).await, Either::Left((Ok(_), _))) {
                 break;
             }
-            self.door.rest(100 * MS).await;
+            self.gateway.rest(100 * MS).await;
         }
         let rival = async {
-            while self.door.draw(3) == 0 && !self.notes.stop.get() {
-                self.door.rest(4 * SEC).await;
+            while self.gateway.draw(3) == 0 && !self.notes.stop.get() {
+                self.gateway.rest(4 * SEC).await;
                 self.try_restore().await;
             }
         };
         let own = || async {
             while !self.try_restore().await {
-                self.door.rest(500 * MS).await;
+                self.gateway.rest(500 * MS).await;
             }
         };
         join!(own(), rival);
@@ -329,7 +329,7 @@ impl Scenario<'_> {
             }
             // The job does the rest, so the command is run again only now and then.
             let is_begun = site.record(CLUSTER).await?.is_some_and(|it| it.is_checked);
-            if !self.is_lost.get() && (!is_begun || self.door.draw(4) == 0) {
+            if !self.is_lost.get() && (!is_begun || self.gateway.draw(4) == 0) {
                 let standby = Standby {
                     target: SOURCE.into(),
                     ..Standby::default()
@@ -337,13 +337,13 @@ impl Scenario<'_> {
                 standby::begin(site, &archive, standby, self).await?;
             }
             while site.record(CLUSTER).await?.is_some() {
-                self.door.rest(SEC).await;
+                self.gateway.rest(SEC).await;
             }
             Ok(())
         };
         let killed = async {
-            self.door
-                .rest([SEC, 5 * SEC, 30 * SEC][self.door.draw(3) as usize])
+            self.gateway
+                .rest([SEC, 5 * SEC, 30 * SEC][self.gateway.draw(3) as usize])
                 .await;
             if self.notes.stop.get() {
                 std::future::pending::<()>().await;
@@ -353,7 +353,7 @@ impl Scenario<'_> {
         let Either::Left((ended, _)) = select(restore, killed).await else {
             return false;
         };
-        self.door.trace(format_args!("the restore ends: {ended:?}"));
+        self.gateway.trace(format_args!("the restore ends: {ended:?}"));
         match ended {
             Ok(()) => true,
             // An earlier run has finished, and its operator has not heard so.
@@ -368,7 +368,7 @@ impl Scenario<'_> {
         if let Part::Database { .. } = self.part {
             // The second object is never replaced.
             let point = (2_000, self.points.borrow()[1].clone());
-            super::restore_keys::run(self.door, &self.archive(), &point).await;
+            super::restore_keys::run(self.gateway, &self.archive(), &point).await;
         }
     }
 
@@ -376,7 +376,7 @@ impl Scenario<'_> {
         if !self.is_standby {
             return;
         }
-        self.door.rest(20 * SEC).await;
+        self.gateway.rest(20 * SEC).await;
         if self.stored.get().is_multiple_of(3) {
             self.unmount_follower().await;
         }
@@ -384,38 +384,38 @@ impl Scenario<'_> {
             self.least.set(self.stored.get());
         }
         while !self.is_restored.get() {
-            self.door
+            self.gateway
                 .insist(|ranges| async move { Cluster::of(&ranges.node).promote().await })
                 .await;
-            self.door.rest(SEC).await;
+            self.gateway.rest(SEC).await;
         }
     }
 
     /// Takes the archive from the one node that runs the job. It waits for the end of the faults, which could keep the others from trying.
     async fn unmount_follower(&self) {
         while !self.notes.stop.get() {
-            self.door.rest(SEC).await;
+            self.gateway.rest(SEC).await;
         }
-        let archives = self.door.world().archives.clone();
+        let archives = self.gateway.world().archives.clone();
         let follower = archives.lock().follower.clone();
         archives.lock().unmounted.insert(follower);
-        self.door.rest(3 * SEC).await;
+        self.gateway.rest(3 * SEC).await;
     }
 
     /// Returns what reads have shown from the first value on, and the keys that were written, with whether that is certain.
     async fn use_data(&self) -> (BTreeSet<(u64, Option<u64>)>, BTreeMap<u64, bool>) {
         let (mut seen, mut written) = (BTreeSet::new(), BTreeMap::new());
         while !(self.notes.stop.get() && self.is_restored.get()) {
-            self.door.rest(40 * MS).await;
-            let key = self.door.draw(KEYS / 2) * 2;
+            self.gateway.rest(40 * MS).await;
+            let key = self.gateway.draw(KEYS / 2) * 2;
             if !seen.is_empty() && written.len() < 8 {
                 let reply = self
-                    .door
+                    .gateway
                     .redis(&format!("SET k{} {WRITTEN}", key + 1))
                     .await;
                 *written.entry(key + 1).or_default() |= reply.is_ok_and(|it| it == "+OK\r\n");
             }
-            let reply = self.door.redis(&format!("GET k{key}")).await;
+            let reply = self.gateway.redis(&format!("GET k{key}")).await;
             let Some(reply) = reply.ok().filter(|it| !it.starts_with(b"-LOADING")) else {
                 continue;
             };
@@ -439,14 +439,14 @@ impl Observer for Scenario<'_> {
     }
 }
 
-impl World for Door {
+impl World for TaskGateway {
     fn now_us(&self) -> u64 {
         self.world().now / 1_000
     }
 
     fn sleep(&self, us: u64) -> LocalBoxFuture<'static, ()> {
-        let door = self.clone();
-        Box::pin(async move { drop(door.call(Call::Sleep(us * 1_000)).await) })
+        let gateway = self.clone();
+        Box::pin(async move { drop(gateway.call(Call::Sleep(us * 1_000)).await) })
     }
 
     fn random(&self) -> u128 {
@@ -454,17 +454,17 @@ impl World for Door {
     }
 }
 
-impl Door {
+impl TaskGateway {
     fn description(&self, store: Option<StoreId>) -> outside::Call<Description> {
-        let door = self.clone();
+        let gateway = self.clone();
         Box::pin(async move {
-            let asked = door.on_node(store, |ranges| async move { describe(&ranges.node) });
+            let asked = gateway.on_node(store, |ranges| async move { describe(&ranges.node) });
             asked.await.ok_or_else(|| "no answer".into())
         })
     }
 }
 
-impl Source for Door {
+impl Source for TaskGateway {
     fn describe(&self) -> outside::Call<Description> {
         self.description(None)
     }
@@ -479,7 +479,7 @@ impl Source for Door {
     }
 }
 
-impl Destination for Door {
+impl Destination for TaskGateway {
     fn order(&self, order: order::Kind) -> outside::Call<Outcome> {
         let writes = matches!(&order, order::Kind::Load(it) if matches!(it.kind, Some(load::Kind::Put(_) | load::Kind::Clear(_))));
         let is_healed = self.world().is_healed;
@@ -511,13 +511,13 @@ impl Destination for Door {
             }
             answered.map_err(|failure| failure.to_string())
         };
-        let door = self.clone();
-        Box::pin(async move { door.on_node(None, serve).await.ok_or("no answer")? })
+        let gateway = self.clone();
+        Box::pin(async move { gateway.on_node(None, serve).await.ok_or("no answer")? })
     }
 }
 
 /// A slow bucket. Runs with a backup have one that fails.
-struct Bucket(Door);
+struct Bucket(TaskGateway);
 
 impl Bucket {
     fn later<T>(
@@ -525,10 +525,10 @@ impl Bucket {
         name: &str,
         work: impl FnOnce(&mut BTreeMap<String, Bytes>, String) -> T + 'static,
     ) -> outside::Call<T> {
-        let (door, name) = (self.0.clone(), name.to_owned());
+        let (gateway, name) = (self.0.clone(), name.to_owned());
         Box::pin(async move {
-            door.rest(10 * MS).await;
-            let archives = door.world().archives.clone();
+            gateway.rest(10 * MS).await;
+            let archives = gateway.world().archives.clone();
             let mut archives = archives.lock();
             Ok(work(
                 archives.objects.entry(SOURCE.into()).or_default(),

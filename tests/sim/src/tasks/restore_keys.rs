@@ -3,7 +3,7 @@
 //! Clients write before the comparison, and between it and the restore. Some answers are lost after a client has removed the restored
 //! key. The checks: no later write is undone, a key that is reported as restored has the point's value, and no other key changes.
 
-use super::door::Door;
+use super::gateway::TaskGateway;
 use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
 use rangekv_backup::archive::Archive;
@@ -26,32 +26,32 @@ const DATABASES: Range<u8> = 1..5;
 /// The time of a restore point, and its values.
 type Point = (u64, BTreeMap<u64, u64>);
 
-pub(super) async fn run(door: &Door, archive: &Archive, point: &Point) {
+pub(super) async fn run(gateway: &TaskGateway, archive: &Archive, point: &Point) {
     for db in DATABASES {
-        let (door, last) = (door.clone(), Rc::default());
-        Clients { door, db, last }.restore(archive, point).await;
+        let (gateway, last) = (gateway.clone(), Rc::default());
+        Clients { gateway, db, last }.restore(archive, point).await;
     }
 }
 
 /// The last scan of the run expects none of these keys.
-pub(super) async fn clean_up(door: &Door) {
+pub(super) async fn clean_up(gateway: &TaskGateway) {
     for (db, key) in DATABASES.flat_map(|db| KEYS.map(move |key| (db, key))) {
-        insist(door, db, &format!("DEL k{key}")).await;
+        insist(gateway, db, &format!("DEL k{key}")).await;
     }
 }
 
-async fn insist(door: &Door, db: u8, line: &str) -> Bytes {
+async fn insist(gateway: &TaskGateway, db: u8, line: &str) -> Bytes {
     loop {
-        match door.redis_in(db, line).await {
+        match gateway.redis_in(db, line).await {
             Ok(reply) if !reply::is_error(&reply) => return reply,
-            _ => door.rest(100 * MS).await,
+            _ => gateway.rest(100 * MS).await,
         }
     }
 }
 
 #[derive(Clone)]
 struct Clients {
-    door: Door,
+    gateway: TaskGateway,
     db: u8,
     /// The last write of each key. Empty = it was removed, `None` = some outcome is unknown.
     last: Rc<RefCell<BTreeMap<String, Option<&'static str>>>>,
@@ -63,25 +63,25 @@ impl Clients {
             "" => format!("DEL {name}"),
             _ => format!("SET {name} {value}"),
         };
-        let reply = self.door.redis_in(self.db, &line).await;
+        let reply = self.gateway.redis_in(self.db, &line).await;
         let mut last = self.last.borrow_mut();
         let is_sure = reply.is_ok_and(|it| !reply::is_error(&it)) && last.get(&name) != Some(&None);
         last.insert(name, is_sure.then_some(value));
     }
 
     async fn write_some(&self, value: &'static str) {
-        self.door.rest(2 * SEC).await;
-        for key in KEYS.filter(|_| self.door.draw(3) == 0) {
+        self.gateway.rest(2 * SEC).await;
+        for key in KEYS.filter(|_| self.gateway.draw(3) == 0) {
             self.write(format!("k{key}"), value).await;
         }
     }
 
     async fn restore(&self, archive: &Archive, (at_ms, values): &Point) {
-        let (states, overwrites) = (RefCell::new(BTreeMap::new()), self.door.draw(3) > 0);
+        let (states, overwrites) = (RefCell::new(BTreeMap::new()), self.gateway.draw(3) > 0);
         let keys = KeyRestore {
             site: Site {
                 destination: self,
-                world: &self.door,
+                world: &self.gateway,
             },
             scratch: &MemEngine::new(),
             patterns: &["k1?".into()],
@@ -102,7 +102,7 @@ impl Clients {
         }
         for key in KEYS {
             let name = format!("k{key}");
-            let found = insist(&self.door, self.db, &format!("GET {name}")).await;
+            let found = insist(&self.gateway, self.db, &format!("GET {name}")).await;
             let found = reply::bulk(&found).flatten().unwrap_or_default();
             let state = states.borrow_mut().remove(name.as_bytes());
             let stored = values.get(&key).filter(|_| key >= 10);
@@ -124,11 +124,11 @@ impl Observer for Clients {
 
 impl Source for Clients {
     fn describe(&self) -> Call<Description> {
-        Source::describe(&self.door)
+        Source::describe(&self.gateway)
     }
 
     fn ask(&self, store: StoreId, question: question::Kind) -> Call<answer::Kind> {
-        Source::ask(&self.door, store, question)
+        Source::ask(&self.gateway, store, question)
     }
 }
 
@@ -136,9 +136,9 @@ impl Destination for Clients {
     fn order(&self, order: order::Kind) -> Call<Outcome> {
         let this = self.clone();
         Box::pin(async move {
-            let outcome = this.door.order(order.clone()).await?;
+            let outcome = this.gateway.order(order.clone()).await?;
             let restored = outcome.replies.iter().position(|it| it == ":1\r\n");
-            if let (order::Kind::Keys(it), Some(at), 0) = (order, restored, this.door.draw(3)) {
+            if let (order::Kind::Keys(it), Some(at), 0) = (order, restored, this.gateway.draw(3)) {
                 this.write(it.keys[at].name.escape_ascii().to_string(), "")
                     .await;
                 return Err("the connection broke".into());

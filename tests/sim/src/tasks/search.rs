@@ -7,8 +7,8 @@
 //! - No hash is found twice, or half written, or without matching the query.
 
 use super::clients::Notes;
-use super::door::{words, Call, Door, Together};
-use crate::door::DoorRequest;
+use super::gateway::{words, Call, TaskGateway, Together};
+use crate::frontend::GatewayRequest;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -18,7 +18,7 @@ use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::Search;
-use rangekv_model_search::door;
+use rangekv_model_search::coordinator;
 use rangekv_node::search::{announce, indexed_databases};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{EvaluatorId, RangeId, RequestError, StoreId};
@@ -63,8 +63,8 @@ struct Write {
 }
 
 struct Clients {
-    door: Door,
-    search: door::Door,
+    gateway: TaskGateway,
+    search: coordinator::SearchCoordinator,
     notes: Rc<Notes>,
     /// All that may have taken effect, by their order of beginning.
     writes: RefCell<BTreeMap<u64, Write>>,
@@ -72,17 +72,17 @@ struct Clients {
 }
 
 /// All tasks, up to their last checks.
-pub(super) async fn run(door: Door, notes: Rc<Notes>) {
+pub(super) async fn run(gateway: TaskGateway, notes: Rc<Notes>) {
     let clients = Clients {
-        door,
-        search: door::Door::new(0),
+        gateway,
+        search: coordinator::SearchCoordinator::new(0),
         notes,
         writes: RefCell::default(),
         last_number: Cell::new(0),
     };
     clients.note_all_absent(0, 0);
     let searchers = async {
-        clients.door.rest(1_000 * MS).await;
+        clients.gateway.rest(1_000 * MS).await;
         clients.create().await;
         join!(clients.keep_searching(), clients.keep_searching());
     };
@@ -97,7 +97,7 @@ impl Clients {
     }
 
     fn now(&self) -> Time {
-        self.door.world().now
+        self.gateway.world().now
     }
 
     async fn ask(&self, name: Search, line: &str) -> Bytes {
@@ -108,12 +108,12 @@ impl Clients {
             protocol: Protocol::Resp2,
             rights: None,
         };
-        let reply = self.search.run(&self.door, &command).await;
+        let reply = self.search.run(&self.gateway, &command).await;
         reply.unwrap_or_else(|error| format!("-TRYAGAIN {error}\r\n").into())
     }
 
     async fn create(&self) {
-        let (began, skips) = (self.now(), self.door.draw(2) == 0);
+        let (began, skips) = (self.now(), self.gateway.draw(2) == 0);
         let option = if skips { " SKIPINITIALSCAN" } else { "" };
         let fields = "first NUMERIC parity TAG last NUMERIC";
         let line = format!("FT.CREATE i PREFIX 1 doc:{option} SCHEMA {fields}");
@@ -145,16 +145,16 @@ impl Clients {
     /// Stands for the task by which each store learns of the index, also one that only follows.
     async fn keep_following(&self) {
         while !self.notes.stop.get() {
-            self.door.rest(1_000 * MS).await;
-            let stores = self.door.world().indexes.clone();
+            self.gateway.rest(1_000 * MS).await;
+            let stores = self.gateway.world().indexes.clone();
             join_all(stores.into_iter().map(|(store, indexes)| async move {
-                let heard = self.door.on_node(Some(store), |ranges| async move {
+                let heard = self.gateway.on_node(Some(store), |ranges| async move {
                     // It fails under faults, and is called again.
                     announce(&ranges.node).await.ok()?;
                     Some(indexed_databases(&ranges.node))
                 });
                 if let Some((indexed, indexes)) = heard.await.flatten().zip(indexes.upgrade()) {
-                    indexes.follow_catalogs(&self.door, &indexed).await;
+                    indexes.follow_catalogs(&self.gateway, &indexed).await;
                 }
             }))
             .await;
@@ -163,9 +163,9 @@ impl Clients {
 
     async fn keep_writing(&self) {
         while !self.notes.stop.get() {
-            self.door.rest(150 * MS).await;
-            let hash = self.door.draw(HASHES as u64) as usize;
-            match self.door.draw(20) {
+            self.gateway.rest(150 * MS).await;
+            let hash = self.gateway.draw(HASHES as u64) as usize;
+            match self.gateway.draw(20) {
                 0 => self.clear(hash).await,
                 1..4 => {
                     let request = single(hash, words(&format!("DEL {}", name(hash))));
@@ -177,7 +177,7 @@ impl Clients {
                         units: vec![(record(hash), true)],
                         command: encode_command(Protocol::Resp2, DATABASE, &self.set(hash, number)),
                     });
-                    let request = DoorRequest::Transaction(Box::new(Together(asks.into())));
+                    let request = GatewayRequest::Transaction(Box::new(Together(asks.into())));
                     self.write(&both, Some(number), request, |_| true).await;
                 }
                 _ => {
@@ -191,7 +191,7 @@ impl Clients {
 
     fn set(&self, hash: usize, number: u64) -> Vec<Bytes> {
         // A hash of more than 4 KiB has a record for each field.
-        let others = if self.door.draw(4) == 0 { 12 } else { 0 };
+        let others = if self.gateway.draw(4) == 0 { 12 } else { 0 };
         let others = String::from_iter((0..others).map(|n| format!(" g{n} {number:0350}")));
         let (key, parity) = (name(hash), number % 2);
         words(&format!(
@@ -227,7 +227,7 @@ impl Clients {
         &self,
         hashes: &[usize],
         number: Option<u64>,
-        request: DoorRequest,
+        request: GatewayRequest,
         is_whole: impl Fn(&Bytes) -> bool,
     ) {
         let ids = Vec::from_iter(hashes.iter().map(|_| self.next()));
@@ -240,7 +240,7 @@ impl Clients {
             };
             self.writes.borrow_mut().insert(*id, write);
         }
-        let response = self.door.call(Call::Ask(request)).await;
+        let response = self.gateway.call(Call::Ask(request)).await;
         let mut writes = self.writes.borrow_mut();
         for id in ids {
             match &response {
@@ -266,15 +266,15 @@ impl Clients {
 
     async fn keep_searching(&self) {
         while !self.notes.stop.get() {
-            self.door.rest(100 * MS).await;
+            self.gateway.rest(100 * MS).await;
             self.search().await;
         }
     }
 
     /// Returns whether there was an answer.
     async fn search(&self) -> bool {
-        let (parity, least) = (self.door.draw(2), self.last_number.get().saturating_sub(40));
-        let (query, matches): (String, &dyn Fn(u64) -> bool) = match self.door.draw(3) {
+        let (parity, least) = (self.gateway.draw(2), self.last_number.get().saturating_sub(40));
+        let (query, matches): (String, &dyn Fn(u64) -> bool) = match self.gateway.draw(3) {
             0 => ("*".into(), &|_| true),
             1 => (format!("@parity:{{p{parity}}}"), &|n| n % 2 == parity),
             _ => (format!("@last>={least}"), &|n| n >= least),
@@ -332,8 +332,8 @@ fn numbers(answer: &Bytes) -> Option<BTreeMap<Bytes, u64>> {
         .then_some(found)
 }
 
-fn command(at: Bytes, evaluator: EvaluatorId, read_only: bool, command: Bytes) -> DoorRequest {
-    DoorRequest::Command(RangeCommand {
+fn command(at: Bytes, evaluator: EvaluatorId, read_only: bool, command: Bytes) -> GatewayRequest {
+    GatewayRequest::Command(RangeCommand {
         to: Destination::At(at),
         evaluator,
         read_only,
@@ -342,12 +342,12 @@ fn command(at: Bytes, evaluator: EvaluatorId, read_only: bool, command: Bytes) -
 }
 
 /// A write to one hash.
-fn single(hash: usize, args: Vec<Bytes>) -> DoorRequest {
+fn single(hash: usize, args: Vec<Bytes>) -> GatewayRequest {
     let encoded = encode_command(Protocol::Resp2, DATABASE, &args);
     command(record(hash), EvaluatorId::REDIS, false, encoded)
 }
 
-impl door::SearchNode for Door {
+impl coordinator::SearchNode for TaskGateway {
     fn client(&self) -> &impl ClusterClient {
         self
     }

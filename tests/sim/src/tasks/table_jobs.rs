@@ -8,7 +8,7 @@
 //! - The status of an import says whether its table exists. Deleted tables leave no records.
 
 use super::clients::{definitions, integer, schema, Notes};
-use super::door::Door;
+use super::gateway::TaskGateway;
 use crate::backups::storage::{item, BUCKET, DAMAGED, FILE_ITEMS};
 use crate::world::schedule::{MS, SEC};
 use futures::join;
@@ -39,7 +39,7 @@ struct Expected {
 }
 
 struct Scenario<'a> {
-    door: Door,
+    gateway: TaskGateway,
     notes: &'a Notes,
     /// Items of the source that are acknowledged.
     written: Cell<u64>,
@@ -60,25 +60,25 @@ fn is_usable(table: &TableRecord) -> bool {
 }
 
 /// All tasks, up to their last checks.
-pub(super) async fn run(door: &Door, notes: &Notes) {
+pub(super) async fn run(gateway: &TaskGateway, notes: &Notes) {
     let it = Scenario {
-        door: door.of_nodes(),
+        gateway: gateway.of_nodes(),
         notes,
         written: Cell::new(0),
         expected: RefCell::default(),
         ids: RefCell::default(),
     };
-    door.skip_first_table_id().await;
+    gateway.skip_first_table_id().await;
     let mut create = definition(SOURCE);
     create["AttributeDefinitions"] = definitions(&["pk", "g"]);
     create["GlobalSecondaryIndexes"] = json!([{ "IndexName": "by-g", "KeySchema": schema("g", "pk"), "Projection": { "ProjectionType": "ALL" } }]);
     while !it.tables().await.iter().any(is_usable) {
         it.ask("CreateTable", &create).await;
-        door.rest(300 * MS).await;
+        gateway.rest(300 * MS).await;
     }
     let user = async {
         while !notes.stop.get() {
-            door.rest(400 * MS).await;
+            gateway.rest(400 * MS).await;
             it.use_new_tables().await;
         }
     };
@@ -89,14 +89,14 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
         it.interfere(),
         user
     );
-    door.wait_for_late_writes().await;
+    gateway.wait_for_late_writes().await;
     it.check_end().await;
 }
 
 impl Scenario<'_> {
     async fn ask(&self, operation: &str, request: &Json) -> Option<Json> {
-        let answer = self.door.ask(operation, request).await;
-        self.door
+        let answer = self.gateway.ask(operation, request).await;
+        self.gateway
             .trace(format_args!("{operation} {request}: {answer:?}"));
         answer
             .inspect_err(|it| assert_ne!(it.kind, Exception::Validation, "{operation}: {it:?}"))
@@ -105,7 +105,7 @@ impl Scenario<'_> {
 
     async fn tables(&self) -> Vec<TableRecord> {
         let all = self
-            .door
+            .gateway
             .insist(|it| async move { it.tables().await })
             .await;
         self.ids.borrow_mut().extend(all.iter().map(|it| it.id));
@@ -113,7 +113,7 @@ impl Scenario<'_> {
     }
 
     async fn transfers(&self) -> Vec<TableTransfer> {
-        self.door
+        self.gateway
             .insist(|it| async move { it.transfers().await })
             .await
     }
@@ -126,7 +126,7 @@ impl Scenario<'_> {
 
     async fn write(&self) {
         while !self.notes.stop.get() {
-            self.door.rest(400 * MS).await;
+            self.gateway.rest(400 * MS).await;
             let put = json!({ "TableName": SOURCE, "Item": item(self.written.get()) });
             if self.ask("PutItem", &put).await.is_some() {
                 self.written.set(self.written.get() + 1);
@@ -138,12 +138,12 @@ impl Scenario<'_> {
         let recovery = json!({ "TableName": SOURCE, "PointInTimeRecoverySpecification": { "PointInTimeRecoveryEnabled": true } });
         let mut has_recovery = false;
         for n in (0..).take_while(|_| !self.notes.stop.get()) {
-            self.door.rest(3 * SEC).await;
+            self.gateway.rest(3 * SEC).await;
             let (name, least) = (format!("{client}-{n}"), self.written.get());
-            match self.door.draw(7) {
+            match self.gateway.draw(7) {
                 0..2 => self.back_up_and_restore(&name).await,
                 2..4 => {
-                    let prefix = if self.door.draw(5) == 0 { DAMAGED } else { "" };
+                    let prefix = if self.gateway.draw(5) == 0 { DAMAGED } else { "" };
                     let import = json!({
                         "S3BucketSource": { "S3Bucket": BUCKET, "S3KeyPrefix": prefix },
                         "InputFormat": "DYNAMODB_JSON", "TableCreationParameters": definition(&name),
@@ -190,8 +190,8 @@ impl Scenario<'_> {
         );
         let restore = json!({ "BackupArn": arn, "TargetTableName": name });
         let delete = async {
-            self.door
-                .rest([5 * MS, 3 * SEC][self.door.draw(2) as usize])
+            self.gateway
+                .rest([5 * MS, 3 * SEC][self.gateway.draw(2) as usize])
                 .await;
             self.ask("DeleteBackup", &json!({ "BackupArn": arn })).await
         };
@@ -217,14 +217,14 @@ impl Scenario<'_> {
     /// Cancels the job of a table that is being loaded, or deletes the table.
     async fn interfere(&self) {
         while !self.notes.stop.get() {
-            self.door.rest(8 * SEC).await;
+            self.gateway.rest(8 * SEC).await;
             let mut loading = self.tables().await.into_iter().filter(|it| it.creating);
             let Some((restore, table)) = loading.find_map(|it| Some((it.restore.clone()?, it)))
             else {
                 continue;
             };
             self.expected(&table.name).may_be_removed = true;
-            if self.door.draw(3) == 0 {
+            if self.gateway.draw(3) == 0 {
                 self.ask("DeleteTable", &json!({ "TableName": table.name }))
                     .await;
                 continue;
@@ -234,7 +234,7 @@ impl Scenario<'_> {
                 import => format!("import-{import}"),
             };
             let cancel = self
-                .door
+                .gateway
                 .on_node(None, |it| async move { jobs::cancel(&it.node, &job).await });
             let is_cancelled = matches!(cancel.await, Some(Ok(_)));
             self.expected(&table.name).is_cancelled |= is_cancelled;
@@ -256,7 +256,7 @@ impl Scenario<'_> {
             while self.ask("DeleteItem", &delete).await.is_none()
                 && !self.expected(&table.name).may_be_removed
             {
-                self.door.rest(100 * MS).await;
+                self.gateway.rest(100 * MS).await;
             }
             self.expected(&table.name).is_used = true;
         }
@@ -267,7 +267,7 @@ impl Scenario<'_> {
         let name = &table.name;
         for index in table.indexes.iter().map(|it| Some(&it.name)).chain([None]) {
             let scan = json!({ "TableName": name, "IndexName": index });
-            let Ok(page) = self.door.ask("Scan", &scan).await else {
+            let Ok(page) = self.gateway.ask("Scan", &scan).await else {
                 return false;
             };
             let mut found = page["Items"].as_array().expect("a page").clone();
@@ -287,11 +287,11 @@ impl Scenario<'_> {
 
     /// Waits until all jobs have ended.
     async fn settle(&self) -> (Vec<TableTransfer>, Vec<TableRecord>) {
-        let until = self.door.world().now + 90 * SEC;
+        let until = self.gateway.world().now + 90 * SEC;
         loop {
             let (transfers, tables) = (self.transfers().await, self.tables().await);
             let backups = self
-                .door
+                .gateway
                 .insist(|it| async move { it.table_backups().await })
                 .await;
             let left = (
@@ -302,16 +302,16 @@ impl Scenario<'_> {
             if left == (None, None, None) {
                 return (transfers, tables);
             }
-            if self.door.world().now > until {
+            if self.gateway.world().now > until {
                 let list = |it: rangekv_node::tables::Ranges| async move {
                     jobs::list(&it.node, rangekv_node::operator::Cluster::of(&it.node)).await
                 };
                 panic!(
                     "a job does not end: {:?}\n{left:?}",
-                    self.door.insist(list).await
+                    self.gateway.insist(list).await
                 );
             }
-            self.door.rest(2 * SEC).await;
+            self.gateway.rest(2 * SEC).await;
         }
     }
 
@@ -332,7 +332,7 @@ impl Scenario<'_> {
                 "table {name} exists, though its job was cancelled or has failed"
             );
             while !(it.is_used && it.may_be_removed || self.check_items(table).await) {
-                self.door.rest(200 * MS).await;
+                self.gateway.rest(200 * MS).await;
             }
             self.notes.entries.set(self.notes.entries.get() + 1);
         }
@@ -362,8 +362,8 @@ impl Scenario<'_> {
         }
         // The record of a load that was cut off stays for two minutes, and so may its items.
         let site = Site {
-            destination: &self.door,
-            world: &self.door,
+            destination: &self.gateway,
+            world: &self.gateway,
         };
         let records = site.records().await.expect("a healthy cluster");
         deleted.retain(|id| !records.contains_key(&table::record_name(*id)));

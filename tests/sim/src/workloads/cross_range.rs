@@ -3,7 +3,7 @@
 //! - **Lists** get unique numbers. Transactions of appends and reads, and single commands beside them, must have an order
 //!   ([`crate::checker::order`]).
 //! - **Accounts** change by transfers. Whoever reads all at once must find that nothing is missing.
-//! - **Wallets** are accounts that no script touches. The connections of a door change them at once, so their transfers share groups.
+//! - **Wallets** are accounts that no script touches. The connections of a gateway change them at once, so their transfers share groups.
 //! - **Equals** are set together. Whoever reads all at once must find one value.
 //! - **A ring** of keys holds one token, which `RENAME` moves. It must be in one place.
 //! - **A [lease]** expires unless a transaction keeps it. Once gone, it must stay so.
@@ -349,7 +349,7 @@ impl Cluster {
         let began = self.position;
         let connection = &mut self.connections[c];
         let of = connection.generation << 32 | u64::from(connection.number);
-        let of = (of, self.door_config.orders_pipelines);
+        let of = (of, self.frontend_config.orders_pipelines);
         let (rng, Some(cross_range)) = (&mut connection.rng, &mut self.workload.cross_range) else {
             return;
         };
@@ -427,7 +427,7 @@ impl Cluster {
         self.owe(c, Expected::CrossRange(what), &words("EXEC"));
     }
 
-    /// Connection `first` sends a transfer between wallets, and so do the idle connections of its door.
+    /// Connection `first` sends a transfer between wallets, and so do the idle connections of its gateway.
     fn send_transfers(&mut self, first: usize) {
         let (node, now) = (self.connections[first].node, self.schedule.now());
         for c in 0..self.connections.len() {

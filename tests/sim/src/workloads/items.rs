@@ -7,7 +7,7 @@
 //! - Counts only increase. So an increment that is lost or counted twice contradicts some reply.
 //!
 //! Ranges are split at items and merged again while transactions are repeated. The record of a token lies in a range of
-//! its own most of the time, so that the transaction goes across ranges ([`crate::door`]).
+//! its own most of the time, so that the transaction goes across ranges ([`crate::frontend`]).
 
 use crate::history::{Op, Reply};
 use bytes::Bytes;

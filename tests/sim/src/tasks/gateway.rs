@@ -1,10 +1,10 @@
-//! The way from tasks to the nodes. It is also a backend of DynamoDB's door that behaves worse than the product's.
+//! The way from tasks to the nodes. It is also a backend of DynamoDB's frontend that behaves worse than the product's.
 //!
-//! Each of its commands goes through another node. It may stand still for seconds before any call, and a stale door never reads the
+//! Each of its commands goes through another node. It may stand still for seconds before any call, and a stale gateway never reads the
 //! catalog again.
 
 use crate::admin::Led;
-use crate::door::DoorRequest;
+use crate::frontend::GatewayRequest;
 use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
@@ -26,7 +26,7 @@ use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId, RequestError, Response
 use rangekv_router::cache::Routes;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::work::{Ask, Next, Vote};
 use rangekv_router::txn::Failure;
@@ -41,10 +41,10 @@ use std::sync::Arc;
 /// What a task waits for.
 pub(super) enum Call {
     Sleep(Time),
-    Ask(DoorRequest),
+    Ask(GatewayRequest),
 }
 
-/// What all doors share with the cluster.
+/// What all gateways share with the cluster.
 pub(super) struct World {
     pub now: Time,
     pub calls: Vec<(Call, Sender<Response>)>,
@@ -62,17 +62,17 @@ pub(super) struct World {
 }
 
 #[derive(Clone)]
-pub(super) struct Door {
+pub(super) struct TaskGateway {
     world: Arc<Mutex<World>>,
-    /// The only record that a stale door knows.
+    /// The only record that a stale gateway knows.
     stale: Option<TableRecord>,
     /// A node answers each whole request, with the product's backend.
     is_of_node: bool,
     cross_range_items: Arc<CrossRangeItems>,
 }
 
-impl Door {
-    pub fn new(seed: u64) -> Door {
+impl TaskGateway {
+    pub fn new(seed: u64) -> TaskGateway {
         let world = World {
             now: 0,
             calls: Vec::new(),
@@ -85,7 +85,7 @@ impl Door {
             tables: Vec::new(),
             rng: stream(seed, "tables"),
         };
-        Door {
+        TaskGateway {
             world: Arc::new(Mutex::new(world)),
             stale: None,
             is_of_node: false,
@@ -97,17 +97,17 @@ impl Door {
         self.world.lock()
     }
 
-    /// A door that keeps the table's present record for ever.
-    pub fn stale(&self) -> Door {
-        Door {
+    /// A gateway that keeps the table's present record for ever.
+    pub fn stale(&self) -> TaskGateway {
+        TaskGateway {
             stale: Some(self.record()),
             ..self.clone()
         }
     }
 
-    /// A door that leaves whole requests to nodes.
-    pub fn of_nodes(&self) -> Door {
-        Door {
+    /// A gateway that leaves whole requests to nodes.
+    pub fn of_nodes(&self) -> TaskGateway {
+        TaskGateway {
             is_of_node: true,
             ..self.clone()
         }
@@ -158,7 +158,7 @@ impl Door {
         } else {
             answer(self, &caller, &target, request.as_bytes()).await?
         };
-        Ok(serde_json::from_str(&body).expect("the door answers JSON"))
+        Ok(serde_json::from_str(&body).expect("the frontend answers JSON"))
     }
 
     /// The result of `work` in the process of `store`, or in any. `None` = no answer has come, and the work may go on.
@@ -168,7 +168,7 @@ impl Door {
         work: impl FnOnce(Ranges) -> F + Send + 'static,
     ) -> Option<T> {
         let (sender, mut result) = channel();
-        let request = DoorRequest::Work(
+        let request = GatewayRequest::Work(
             store,
             Box::new(|ranges| {
                 Box::pin(async {
@@ -224,7 +224,7 @@ impl Door {
             read_only: args[0] == "GET" || args[0] == "HKEYS",
             command: encode_command(Protocol::Resp2, db, &args),
         };
-        self.call(Call::Ask(DoorRequest::Command(command))).await
+        self.call(Call::Ask(GatewayRequest::Command(command))).await
     }
 
     /// All records of database 0, garbage included.
@@ -264,22 +264,22 @@ impl Door {
 }
 
 fn no_answer() -> DynamoError {
-    DoorError::OutcomeUnknown("no answer".into()).into()
+    RouterError::OutcomeUnknown("no answer".into()).into()
 }
 
-fn door_error(error: RequestError) -> DoorError {
+fn router_error(error: RequestError) -> RouterError {
     match error {
         RequestError::Invalid(why) => panic!("a store calls a request invalid: {why}"),
-        RequestError::OutcomeUnknown(why) => DoorError::OutcomeUnknown(why),
-        other => DoorError::Unavailable(other.to_string()),
+        RequestError::OutcomeUnknown(why) => RouterError::OutcomeUnknown(why),
+        other => RouterError::Unavailable(other.to_string()),
     }
 }
 
-impl ClusterClient for Door {
-    async fn command(&self, sent: RangeCommand) -> Result<Bytes, DoorError> {
+impl ClusterClient for TaskGateway {
+    async fn command(&self, sent: RangeCommand) -> Result<Bytes, RouterError> {
         self.stumble().await;
-        let reply = self.call(Call::Ask(DoorRequest::Command(sent.clone())));
-        let reply = reply.await.map_err(door_error)?;
+        let reply = self.call(Call::Ask(GatewayRequest::Command(sent.clone())));
+        let reply = reply.await.map_err(router_error)?;
         if sent.evaluator == EvaluatorId::DYNAMO {
             if let Reply::Failed(why) = Reply::decode(&reply).expect("a reply of this version") {
                 panic!("{:?} has failed: {why}", Command::decode(&sent.command));
@@ -290,8 +290,8 @@ impl ClusterClient for Door {
 
     async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
         self.stumble().await;
-        let reply = self.call(Call::Ask(DoorRequest::Transaction(work))).await;
-        reply.map_err(|error| Failure::Door(door_error(error)))
+        let reply = self.call(Call::Ask(GatewayRequest::Transaction(work))).await;
+        reply.map_err(|error| Failure::Router(router_error(error)))
     }
 
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {
@@ -309,7 +309,7 @@ impl ClusterClient for Door {
     }
 }
 
-impl Backend for Door {
+impl Backend for TaskGateway {
     fn client(&self) -> &impl ClusterClient {
         self
     }

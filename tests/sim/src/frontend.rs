@@ -1,4 +1,4 @@
-//! The doors of a process: the product's own Redis sessions, and the requests that clients leave to its node.
+//! The frontends of a process: the product's own Redis sessions, and the requests that clients leave to its node.
 //!
 //! A session is driven as in `router/redis/src/server/`: inputs, one pump, then its replies are taken.
 
@@ -22,12 +22,12 @@ use rangekv_proto::{ClusterVersion, ReplySink, RequestError, Response, StoreId};
 use rangekv_router::ambiguous_result::WriteNames;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::Ended;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
-use rangekv_router_redis::session::{Config, Door, HangUp, Node, Session};
+use rangekv_router_redis::session::{Config, RedisFrontend, HangUp, Node, Session};
 use rangekv_store::event::Now;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
@@ -39,14 +39,14 @@ const LOOK: Time = 50 * MS;
 /// A session with a due timer has a turn every 10 µs. One that has done so many in a row is spinning.
 const BUSY_TURNS_MAX: u32 = 2_000;
 
-/// A door tries a client's command or transaction for so long.
+/// A gateway tries a client's command or transaction for so long.
 pub(crate) const TIME_BUDGET: Duration = Duration::from_millis(2_500);
 
 /// Async work for a node, which it reaches through its backend for DynamoDB.
 pub type NodeWork = Box<dyn FnOnce(Ranges) -> BoxFuture<'static, Response> + Send>;
 
-/// What a client asks of a door. If it hears nothing, it may ask another door while the first one is still at work.
-pub enum DoorRequest {
+/// What a client asks of a gateway. If it hears nothing, it may ask another gateway while the first one is still at work.
+pub enum GatewayRequest {
     /// A command of one range.
     Command(RangeCommand),
     /// A transaction across ranges.
@@ -55,7 +55,7 @@ pub enum DoorRequest {
     Work(Option<StoreId>, NodeWork),
 }
 
-/// What the front door knows of its process. The rest is left out, as no checked reply depends on it.
+/// What the frontend knows of its process. The rest is left out, as no checked reply depends on it.
 struct Process(Arc<rangekv_node::Node>);
 
 impl Node for Process {
@@ -107,9 +107,9 @@ impl ReplySink for SessionSink {
     }
 }
 
-/// The doors of one process.
+/// The frontends of one process.
 pub struct Frontends {
-    pub(crate) door: Arc<Door>,
+    pub(crate) redis: Arc<RedisFrontend>,
     ranges: Ranges,
     bell: Arc<Bell>,
     sessions: SessionMail,
@@ -126,22 +126,22 @@ impl Frontends {
         tuning: Tuning,
     ) -> Self {
         let process = Arc::new(Process(node.clone()));
-        let door = Arc::new(Door::new(
+        let redis = Arc::new(RedisFrontend::new(
             config,
             node.cache.clone(),
             node.transactions.clone(),
             process,
         ));
-        // The door holds the node, which must be freed when its process ends.
-        let follower = Arc::downgrade(&door);
+        // The frontend holds the node, which must be freed when its process ends.
+        let follower = Arc::downgrade(&redis);
         node.metadata.watch(Box::new(move |set, _| {
-            if let Some(door) = follower.upgrade() {
-                door.follow_databases(&set.records);
+            if let Some(redis) = follower.upgrade() {
+                redis.follow_databases(&set.records);
             }
         }));
-        world.spawn(sentinel::watch(node.clone(), door.clone()));
+        world.spawn(sentinel::watch(node.clone(), redis.clone()));
         Frontends {
-            door,
+            redis,
             ranges: Ranges::new(node.clone()),
             bell: Arc::default(),
             sessions: Arc::default(),
@@ -152,25 +152,25 @@ impl Frontends {
 
     /// Opens a session for a new connection.
     pub fn open(&self, now: Now, id: SessionId, seed: u64) -> Session {
-        let clients = &self.door.clients;
+        let clients = &self.redis.clients;
         let client = clients
             .open(
                 "client".into(),
-                "door".into(),
+                "frontend".into(),
                 self.bell.clone(),
                 now.mono_ns / MS,
                 usize::MAX,
             )
             .expect("without a limit");
         Session::new(
-            self.door.clone(),
+            self.redis.clone(),
             client,
             Arc::new(SessionSink(id, self.sessions.clone())),
             seed,
         )
     }
 
-    /// The number of [`DoorRequest`]s that have not ended.
+    /// The number of [`GatewayRequest`]s that have not ended.
     pub(crate) fn open_requests(&self) -> usize {
         Arc::strong_count(&self.busy) - 1
     }
@@ -239,7 +239,7 @@ impl Cluster {
                 c.timer_at = Some(at);
                 self.schedule.at(
                     at,
-                    Event::Doorbell {
+                    Event::SessionTimer {
                         node,
                         connection,
                         generation,
@@ -250,7 +250,7 @@ impl Cluster {
         self.hear(connection, &replies)
     }
 
-    /// Adds up what the doors of a process have found out about writes. Called once, at its end.
+    /// Adds up what the frontends of a process have found out about writes. Called once, at its end.
     pub(crate) fn count_outcomes(&mut self, node: usize) {
         let Some(process) = &self.nodes[node].process else {
             return;
@@ -280,7 +280,7 @@ impl Cluster {
     }
 
     /// Handles a session's timer.
-    pub(crate) fn doorbell(&mut self, connection: usize, generation: u64) -> Result<(), String> {
+    pub(crate) fn on_session_timer(&mut self, connection: usize, generation: u64) -> Result<(), String> {
         let now = self.schedule.now();
         let c = &mut self.connections[connection];
         if c.generation != generation || c.timer_at.is_none_or(|at| at > now) {
@@ -309,8 +309,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A client asks the door of a node that runs, as through a load balancer.
-    pub(crate) fn ask_door(&mut self, caller: Caller, token: u64, request: DoorRequest) {
+    /// A client asks a node that runs to be its gateway, as through a load balancer.
+    pub(crate) fn ask_gateway(&mut self, caller: Caller, token: u64, request: GatewayRequest) {
         let (now, starved) = (self.schedule.now(), self.starved_node());
         let is_asked = |node: &usize| {
             let machine = &self.nodes[*node];
@@ -318,8 +318,8 @@ impl Cluster {
                 .process
                 .as_ref()
                 .is_some_and(|process| match request {
-                    DoorRequest::Work(Some(store), _) => machine.store == store,
-                    DoorRequest::Work(None, _) if starved == Some(*node) => false,
+                    GatewayRequest::Work(Some(store), _) => machine.store == store,
+                    GatewayRequest::Work(None, _) if starved == Some(*node) => false,
                     _ => process.paused_until <= now,
                 })
         };
@@ -329,9 +329,9 @@ impl Cluster {
         if self.rng.random_bool(self.client_loss()) {
             return;
         }
-        trace!(self, "{caller:?} asks the door of n{node} ({token})");
-        self.counts.single_calls += u64::from(matches!(request, DoorRequest::Command(_)));
-        self.counts.cross_range += u64::from(matches!(request, DoorRequest::Transaction(_)));
+        trace!(self, "{caller:?} asks the gateway n{node} ({token})");
+        self.counts.single_calls += u64::from(matches!(request, GatewayRequest::Command(_)));
+        self.counts.cross_range += u64::from(matches!(request, GatewayRequest::Transaction(_)));
         let process = self.nodes[node].process();
         let (ranges, busy, world) = (
             process.frontends.ranges.clone(),
@@ -341,11 +341,11 @@ impl Cluster {
         process.machine.world.spawn(async move {
             let client = ranges.node.client.within(TIME_BUDGET);
             let response = match request {
-                DoorRequest::Command(it) => {
-                    response(client.command(it).await.map_err(Failure::Door))
+                GatewayRequest::Command(it) => {
+                    response(client.command(it).await.map_err(Failure::Router))
                 }
-                DoorRequest::Transaction(work) => response(client.transact(work).await),
-                DoorRequest::Work(_, work) => work(ranges).await,
+                GatewayRequest::Transaction(work) => response(client.transact(work).await),
+                GatewayRequest::Work(_, work) => work(ranges).await,
             };
             world.emit(Effect::Reply(caller, token, response));
             drop(busy);
@@ -395,11 +395,11 @@ pub(crate) fn response(ended: Ended) -> Response {
     let why = match ended {
         Ok(reply) => return Ok(reply),
         Err(Failure::Conflict(unit)) => format!("{unit:?} was held"),
-        Err(Failure::Door(DoorError::OutcomeUnknown(why) | DoorError::ReplyLost(why))) => {
+        Err(Failure::Router(RouterError::OutcomeUnknown(why) | RouterError::ReplyLost(why))) => {
             return Err(RequestError::OutcomeUnknown(why));
         }
-        Err(Failure::Door(DoorError::Invalid(why))) => return Err(RequestError::Invalid(why)),
-        Err(Failure::Door(error)) => error.to_string(),
+        Err(Failure::Router(RouterError::Invalid(why))) => return Err(RequestError::Invalid(why)),
+        Err(Failure::Router(error)) => error.to_string(),
     };
     Err(RequestError::Unavailable(why))
 }

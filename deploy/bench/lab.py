@@ -176,7 +176,7 @@ class Relay:
 
 
 class System:
-    """Servers with a `name`, the addresses for clients in `doors`, and their running `processes`."""
+    """Servers with a `name`, the addresses for clients in `addresses`, and their running `processes`."""
 
     protocol = "resp"
 
@@ -196,26 +196,26 @@ class System:
         """The processor time that the servers have used, without that of their wrappers."""
         return sum(_cpu_seconds(diagnostics.innermost(process.pid)) for process in self.processes)
 
-    def bench_command(self, *flags, doors=None):
-        endpoints = ",".join(doors or self.doors)
+    def bench_command(self, *flags, addresses=None):
+        endpoints = ",".join(addresses or self.addresses)
         return [RANGEKV, "bench", "--json", "--protocol", self.protocol, "--endpoints", endpoints, *map(str, flags)]
 
-    def bench(self, *flags, doors=None):
-        """Runs `rangekv bench` against all doors, or those given. Returns its report."""
-        done = subprocess.run(self.bench_command(*flags, doors=doors), capture_output=True, text=True)
+    def bench(self, *flags, addresses=None):
+        """Runs `rangekv bench` against all addresses, or those given. Returns its report."""
+        done = subprocess.run(self.bench_command(*flags, addresses=addresses), capture_output=True, text=True)
         if not done.stdout:
             raise Failure(f"{self.name}: rangekv bench: {done.stderr.strip()}")
         return json.loads(done.stdout)
 
-    def remote_door(self):
-        """The door for a single client."""
-        return self.doors[0]
+    def remote_address(self):
+        """The address for a single client."""
+        return self.addresses[0]
 
     def serves(self):
-        """Whether every door answers a read."""
+        """Whether every frontend answers a read."""
         try:
-            for door in self.doors:
-                with resp.Connection(door) as connection:
+            for address in self.addresses:
+                with resp.Connection(address) as connection:
                     connection.ask("EXISTS", "probe")
         except (OSError, resp.Error):
             return False
@@ -276,7 +276,7 @@ class Cluster(launcher.Cluster, System):
         self.wait("the cluster is healthy", lambda: self.is_healthy() and self.serves())
 
     @property
-    def doors(self):
+    def addresses(self):
         return [store.redis for store in self.running]
 
     @property
@@ -320,13 +320,13 @@ class Cluster(launcher.Cluster, System):
     def wait_until_idle(self, seconds=120):
         return self.wait("the stores are idle", lambda: self.busy_cores() < IDLE_CORES, seconds)
 
-    def leader_door(self):
-        """The door of the store that leads the first data range."""
+    def leader_address(self):
+        """The address of the store that leads the first data range."""
         leader = self.ranges()[0]["leader"]
         return next(store["redis_address"] for store in self.ctl("store", "list") if store["id"] == leader)
 
-    def remote_door(self):
-        """The door of a store that leads the fewest data ranges, so that no layout saves a single client a round trip."""
+    def remote_address(self):
+        """The address of a store that leads the fewest data ranges, so that no layout saves a single client a round trip."""
         led = collections.Counter(self.placement().values())
         return min(self.ctl("store", "list"), key=lambda store: led[store["id"]])["redis_address"]
 
@@ -354,12 +354,12 @@ class Cluster(launcher.Cluster, System):
 
     def fill(self, total_bytes, value_bytes=4096, prefix="other:"):
         """Writes random values by plain, pipelined SETs. Repeats those that fail, and returns their errors by kind."""
-        doors, keys, batch = self.doors, total_bytes // value_bytes, max((256 << 10) // value_bytes, 1)
+        addresses, keys, batch = self.addresses, total_bytes // value_bytes, max((256 << 10) // value_bytes, 1)
 
         def write(share):
             errors = collections.Counter()
-            with resp.Connection(doors[share]) as connection:
-                for first in range(share * batch, keys, len(doors) * batch):
+            with resp.Connection(addresses[share]) as connection:
+                for first in range(share * batch, keys, len(addresses) * batch):
                     left, until = range(first, min(first + batch, keys)), time.monotonic() + resp.TIMEOUT
                     while left:
                         sets = (resp.encode("SET", f"{prefix}{n:012}", os.urandom(value_bytes)) for n in left)
@@ -372,16 +372,16 @@ class Cluster(launcher.Cluster, System):
                             time.sleep(0.1)
             return errors
 
-        with concurrent.futures.ThreadPoolExecutor(len(doors)) as pool:
-            return sum(pool.map(write, range(len(doors))), collections.Counter())
+        with concurrent.futures.ThreadPoolExecutor(len(addresses)) as pool:
+            return sum(pool.map(write, range(len(addresses))), collections.Counter())
 
 
 class Redis(System):
     """One Redis that syncs every write."""
 
     def __init__(self, lab, name):
-        self.name, self.doors = name, lab.addresses(1)
-        host, port = self.doors[0].split(":")
+        self.name, self.addresses = name, lab.addresses(1)
+        host, port = self.addresses[0].split(":")
         (lab.work / name).mkdir()
         self.processes = [lab.spawn(name, [
             *lab.wrapper, "redis-server", "--bind", host, "--port", port, "--dir", lab.work / name,
@@ -396,23 +396,23 @@ class Etcd(System):
     protocol = "etcd"
 
     def __init__(self, lab, name, members):
-        self.name, self.doors = name, lab.addresses(members)
+        self.name, self.addresses = name, lab.addresses(members)
         peers = lab.addresses(members)
         advertised = [lab.advertise(peer) for peer in peers]
         everyone = ",".join(f"e{n}=http://{address}" for n, address in enumerate(advertised))
         self.processes = [
             lab.spawn(f"{name}-e{n}", [
                 *lab.wrapper, "etcd", "--name", f"e{n}", "--data-dir", lab.work / f"{name}-e{n}", "--initial-cluster", everyone,
-                "--listen-client-urls", f"http://{door}", "--advertise-client-urls", f"http://{door}",
+                "--listen-client-urls", f"http://{address}", "--advertise-client-urls", f"http://{address}",
                 "--listen-peer-urls", f"http://{peers[n]}", "--initial-advertise-peer-urls", f"http://{advertised[n]}",
             ])
-            for n, door in enumerate(self.doors)
+            for n, address in enumerate(self.addresses)
         ]
-        self.wait("etcd has a leader", self.leader_door)
+        self.wait("etcd has a leader", self.leader_address)
 
-    def leader_door(self):
+    def leader_address(self):
         """The leader's address for clients; None if a member does not answer, or none leads."""
-        command = ["etcdctl", "--endpoints", ",".join(self.doors), "endpoint", "status", "--write-out", "json"]
+        command = ["etcdctl", "--endpoints", ",".join(self.addresses), "endpoint", "status", "--write-out", "json"]
         done = subprocess.run(command, capture_output=True, text=True, env={**os.environ, "ETCDCTL_API": "3"})
         for member in [] if done.returncode else json.loads(done.stdout):
             if member["Status"].get("leader") == member["Status"]["header"]["member_id"]:

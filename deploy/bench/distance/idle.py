@@ -26,8 +26,8 @@ def measure(system):
         base_cores = (cpu_seconds(*system.processes) - before) / BLOCK_SECONDS
         consumers = Consumers(stack.enter_context(select.epoll()))
         began = time.monotonic()
-        for number, door in zip(range(CONSUMERS), itertools.cycle(system.doors)):
-            consumers.add(stack.enter_context(resp.connect(door)))
+        for number, address in zip(range(CONSUMERS), itertools.cycle(system.addresses)):
+            consumers.add(stack.enter_context(resp.connect(address)))
             consumers.run(until=began + BLOCK_SECONDS * (number + 1) / CONSUMERS)
 
         before, began = cpu_seconds(*system.processes), time.monotonic()
@@ -35,11 +35,11 @@ def measure(system):
         idle_cores = (cpu_seconds(*system.processes) - before) / (time.monotonic() - began)
 
         began = time.monotonic()
-        pushes = pool.submit(push, system.doors[0], began + SERVE_MAX)
+        pushes = pool.submit(push, system.addresses[0], began + SERVE_MAX)
         consumers.run(until=began + SERVE_MAX)
         seconds = time.monotonic() - began
         errors = consumers.errors + pushes.result()
-    with resp.Connection(system.doors[0]) as connection:
+    with resp.Connection(system.addresses[0]) as connection:
         delete(connection, QUEUES)
     if len(set(consumers.jobs)) != len(consumers.jobs):
         raise Failure(f"{system.name}: a job was given to two consumers")
@@ -49,10 +49,10 @@ def measure(system):
     }
 
 
-def push(door, until):
+def push(address, until):
     """Pushes the jobs one by one, to all queues in turn. Returns the errors."""
     errors = collections.Counter()
-    with resp.Connection(door) as connection:
+    with resp.Connection(address) as connection:
         for job, queue in zip(range(JOBS), itertools.cycle(QUEUES)):
             if time.monotonic() < until:
                 try:

@@ -37,7 +37,7 @@ def split_by_load(cluster, ranges):
 
     Some versions sample only keys that a command reads, so SETs alone never split a range. Then GETs are added.
     """
-    ranges = min(ranges, 2 * len(cluster.doors))
+    ranges = min(ranges, 2 * len(cluster.addresses))
     began, command, qps = time.monotonic(), None, None
     for attempt in ("set", "mixed"):
         if len(cluster.ranges()) < ranges:
@@ -76,10 +76,10 @@ def settle(runner, cluster, workload, kind, stock, quiet_seconds):
     # A thread watches the placement, so that the load has no gaps.
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         watcher = pool.submit(watch, cluster, before, began, quiet_seconds)
-        tally = clients.run(workload, cluster.doors, START)
+        tally = clients.run(workload, cluster.addresses, START)
         first_rate = last_rate = tally.rate
         while not watcher.done() and not tally.ran_dry:
-            tally.extend(last := clients.run(workload, cluster.doors, 1))
+            tally.extend(last := clients.run(workload, cluster.addresses, 1))
             last_rate = last.rate
         outcome, after, seconds, changes = watcher.result()
     wrong = runner.finish(cluster, workload, kind, tally, stock)

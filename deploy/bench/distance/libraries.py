@@ -3,7 +3,7 @@
 The processes start once and keep their connections, so a run contains no imports and no handshakes. A process reads
 orders and writes results, as lines of JSON. sidekiq_client.rb does the same in Ruby.
 
-  order:   {"workload": NAME, "door": ADDRESS, "until": TIME, "jobs_max": COUNT or null}
+  order:   {"workload": NAME, "address": ADDRESS, "until": TIME, "jobs_max": COUNT or null}
   result:  {"jobs": COUNT, "ended": TIME, "errors": {KIND: COUNT}, "taken": [ID, …], "ran_dry": BOOL}
 
 Times are those of CLOCK_MONOTONIC, which all processes share.
@@ -42,24 +42,24 @@ class Empty(Exception):
     """A consumer has found no job."""
 
 
-def url(door):
-    return f"redis://{door}?socket_timeout={resp.TIMEOUT}"
+def url(address):
+    return f"redis://{address}?socket_timeout={resp.TIMEOUT}"
 
 
-# Each of the following functions connects to a door. It returns a function that does job number n. A consumer's
+# Each of the following functions connects to a frontend. It returns a function that does job number n. A consumer's
 # function returns the id of the job.
 
-def rq_enqueue(door):
-    queue = rq.Queue("default", connection=redis.Redis.from_url(url(door)))
+def rq_enqueue(address):
+    queue = rq.Queue("default", connection=redis.Redis.from_url(url(address)))
 
     def job(n):
         queue.enqueue("math.sqrt", n)
     return job
 
 
-def dramatiq_send(door):
+def dramatiq_send(address):
     # By default one call in a thousand also does maintenance. A recording must not catch that call.
-    broker = RedisBroker(url=url(door), maintenance_chance=0)
+    broker = RedisBroker(url=url(address), maintenance_chance=0)
     actor = dramatiq.actor(lambda n: n, actor_name="work", broker=broker)
 
     def job(n):
@@ -67,8 +67,8 @@ def dramatiq_send(door):
     return job
 
 
-def celery_round(door):
-    app = celery.Celery("bench", broker=f"redis://{door}", set_as_current=False)
+def celery_round(address):
+    app = celery.Celery("bench", broker=f"redis://{address}", set_as_current=False)
     connection = app.connection_for_write(transport_options={"socket_timeout": resp.TIMEOUT})
     queue = connection.SimpleQueue(app.amqp.queues["celery"])
 
@@ -83,15 +83,15 @@ def celery_round(door):
     return job
 
 
-def bullmq_add(door):
-    queue = bullmq.Queue("jobs", {"connection": url(door)})
+def bullmq_add(address):
+    queue = bullmq.Queue("jobs", {"connection": url(address)})
 
     def job(n):
         event_loop().run_until_complete(queue.add("work", {"n": n}))
     return job
 
 
-def bullmq_process(door):
+def bullmq_process(address):
     """Calls the two steps of the worker's own loop. That loop can't stop at a given time without leaving a job active."""
     async def work(job, token):
         return 1
@@ -105,7 +105,7 @@ def bullmq_process(door):
             raise errors[0]
         return job.id
 
-    worker, errors = bullmq.Worker("jobs", work, {"connection": url(door), "autorun": False}), []
+    worker, errors = bullmq.Worker("jobs", work, {"connection": url(address), "autorun": False}), []
     worker.on("failed", lambda job, error: errors.append(error))
     worker.on("error", lambda error, *_: errors.append(error))
     return lambda n: event_loop().run_until_complete(step(str(uuid.uuid4())))
@@ -128,12 +128,12 @@ def serve(channel):
     opened, numbers = {}, itertools.count()
     for line in channel.makefile():
         order = json.loads(line)
-        key = order["workload"], order["door"]
+        key = order["workload"], order["address"]
         jobs, errors, taken, ran_dry = 0, collections.Counter(), [], False
         while not ran_dry and time.monotonic() < order["until"] and jobs + errors.total() != order["jobs_max"]:
             try:
                 if key not in opened:
-                    opened[key] = OPENERS[order["workload"]](order["door"])
+                    opened[key] = OPENERS[order["workload"]](order["address"])
                 if job_id := opened[key](next(numbers)):
                     taken.append(job_id)
                 jobs += 1
@@ -172,11 +172,11 @@ class Libraries:
             ruby.kill()
             ruby.wait()
 
-    def run(self, workload, doors, seconds, jobs_max=None, clients=None):
-        """Lets the clients, spread over the doors, start jobs for `seconds`. Each does at most `jobs_max`."""
+    def run(self, workload, addresses, seconds, jobs_max=None, clients=None):
+        """Lets the clients, spread over the frontends, start jobs for `seconds`. Each does at most `jobs_max`."""
         channels, began, tally = self.channels[self._language(workload)][:clients], time.monotonic(), Tally()
-        for (channel, _), door in zip(channels, itertools.cycle(doors)):
-            order = {"workload": workload.name, "door": door, "until": began + seconds, "jobs_max": jobs_max}
+        for (channel, _), address in zip(channels, itertools.cycle(addresses)):
+            order = {"workload": workload.name, "address": address, "until": began + seconds, "jobs_max": jobs_max}
             channel.sendall(json.dumps(order).encode() + b"\n")
         for _, lines in channels:
             if not (line := lines.readline()):

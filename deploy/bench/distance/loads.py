@@ -37,7 +37,7 @@ def pipeline_of_one_client(script=None, keys=1):
     def run(system, seconds):
         start = ("EVALSHA", hashlib.sha1(script.encode()).hexdigest(), keys) if script else ("INCR",)
         request = b"".join(resp.encode(*start, *(f"counter:{n}:{k}" for k in range(keys))) for n in range(DEPTH))
-        with resp.Connection(system.remote_door()) as connection:
+        with resp.Connection(system.remote_address()) as connection:
             if script:
                 connection.ask("SCRIPT", "LOAD", script)
             tally, began = Tally(), time.monotonic()
@@ -62,7 +62,7 @@ def pipelines_of_bench(command):
 
 
 class Dynamo:
-    """A client of the DynamoDB door. `http.client` would take more processor time than the store."""
+    """A client of the DynamoDB frontend. `http.client` would take more processor time than the store."""
 
     def __init__(self, address):
         self.socket = resp.connect(address)
@@ -142,30 +142,30 @@ def hot_with_index(dynamo, name):
 
 
 def hot_item(table, request):
-    """Clients at all doors repeat `request`, each time with a new name. The hot item must have counted each success."""
+    """Clients at all frontends repeat `request`, each time with a new name. The hot item must have counted each success."""
     numbers = itertools.count()
 
-    def client(door, until):
+    def client(address, until):
         tally = Tally()
-        with Dynamo(door) as dynamo:
+        with Dynamo(address) as dynamo:
             while time.monotonic() < until:
                 error, _ = request(dynamo, f"cold{next(numbers)}")
                 tally.extend(Tally(jobs=1)) if error is None else tally.errors.update([error])
         return tally
 
-    def count(door):
-        with Dynamo(door) as dynamo:
+    def count(address):
+        with Dynamo(address) as dynamo:
             reply = dynamo.ask("GetItem", TableName=table, Key={"pk": {"S": "hot"}}, ConsistentRead=True)
         return int(reply["Item"]["n"]["N"]) if "Item" in reply else 0
 
     def run(cluster, seconds):
-        doors = list(itertools.islice(itertools.cycle(store.dynamo for store in cluster.running), DYNAMO_CLIENTS))
-        before, tally, began = count(doors[0]), Tally(), time.monotonic()
-        with concurrent.futures.ThreadPoolExecutor(len(doors)) as pool:
-            for one in pool.map(client, doors, itertools.repeat(began + seconds)):
+        addresses = list(itertools.islice(itertools.cycle(store.dynamo for store in cluster.running), DYNAMO_CLIENTS))
+        before, tally, began = count(addresses[0]), Tally(), time.monotonic()
+        with concurrent.futures.ThreadPoolExecutor(len(addresses)) as pool:
+            for one in pool.map(client, addresses, itertools.repeat(began + seconds)):
                 tally.extend(one)
         tally.seconds = time.monotonic() - began
-        if not tally.jobs <= (counted := count(doors[0]) - before) <= tally.jobs + tally.errors.total():
+        if not tally.jobs <= (counted := count(addresses[0]) - before) <= tally.jobs + tally.errors.total():
             raise Failure(f"{cluster.name}: {tally.jobs} updates of `{table}` succeeded, but the item has counted {counted}")
         return tally
     return run

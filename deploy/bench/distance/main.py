@@ -1,6 +1,6 @@
 """Measures job queues on five stores that are a network apart. `./x compare --rtt 1ms` runs this.
 
-A relay delays the traffic between the stores, and between the members of etcd. Clients reach the doors directly, and
+A relay delays the traffic between the stores, and between the members of etcd. Clients reach the frontends directly, and
 are spread over all five. All systems sync every write:
 
   redis      one Redis with `appendfsync always`
@@ -206,13 +206,13 @@ class Comparison:
                 say(load)
                 for number in range(self.flags.rounds):
                     for system in rotated(systems, number):
-                        leader = system.leader_door()
-                        followers = [door for door in system.doors if door != leader]
-                        doors = {"at the leader": [leader], "at a follower": followers[:1]}.get(where)
+                        leader = system.leader_address()
+                        followers = [address for address in system.addresses if address != leader]
+                        addresses = {"at the leader": [leader], "at a follower": followers[:1]}.get(where)
                         # As on loopback, three connections to the leader suit etcd best.
-                        shared = ["--connections", 3] if system.name == "etcd" and doors and clients > 1 else []
+                        shared = ["--connections", 3] if system.name == "etcd" and addresses and clients > 1 else []
                         found = system.bench(*keys, *shared, "--command", command, "--clients", clients,
-                                             "--warmup", "100ms", "--duration", f"{self.flags.seconds}s", doors=doors)
+                                             "--warmup", "100ms", "--duration", f"{self.flags.seconds}s", addresses=addresses)
                         self.results["single_keys"].append({
                             "round": number + 1, "system": system.name, "load": load, "rate": found["throughput"],
                             "latency_ms": found["latency_ms"],

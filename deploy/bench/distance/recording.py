@@ -45,11 +45,11 @@ class Recording:
     timestamps: set
 
 
-def record(workload, libraries, redis_door):
+def record(workload, libraries, redis_address):
     """Records three jobs of one client. The first shows the setup. The other two show which ids change."""
     steps, jobs = [], []
     with socket.create_server(("127.0.0.1", 0)) as server:
-        threading.Thread(target=accept, args=(server, redis_door, steps), daemon=True).start()
+        threading.Thread(target=accept, args=(server, redis_address, steps), daemon=True).start()
         for _ in range(3):
             tally = libraries.run(workload, [f"127.0.0.1:{server.getsockname()[1]}"], resp.TIMEOUT, 1, clients=1)
             if tally.jobs != 1:
@@ -77,18 +77,18 @@ def find(pattern, steps):
     return {found for step in steps for found in pattern.findall(step.request)}
 
 
-def accept(server, redis_door, steps):
+def accept(server, redis_address, steps):
     while True:
         try:
             client, _ = server.accept()
         except OSError:
             return  # The recording is over.
-        threading.Thread(target=forward, args=(client, redis_door, steps), daemon=True).start()
+        threading.Thread(target=forward, args=(client, redis_address, steps), daemon=True).start()
 
 
-def forward(client, redis_door, steps):
+def forward(client, redis_address, steps):
     """Passes one connection's requests on to Redis, and appends them to `steps`."""
-    with client, resp.Connection(redis_door) as redis:
+    with client, resp.Connection(redis_address) as redis:
         while request := receive(client):
             commands, at = [], 0
             while at < len(request):

@@ -37,9 +37,9 @@ def failure(replies):
 class Client:
     """One connection, and the job that it is doing."""
 
-    def __init__(self, workload, recording, door):
+    def __init__(self, workload, recording, address):
         self.workload, self.recording = workload, recording
-        connection = resp.Connection(door)
+        connection = resp.Connection(address)
         connection.pipeline(recording.setup)
         self.socket = connection.socket
         # With a timeout, Python would poll before each call. Replay.run has the timeout instead.
@@ -100,12 +100,12 @@ class Replay:
         self.recordings = {}
         self.clients = {}
 
-    def run(self, workload, doors, seconds, jobs_max=None):
-        """Lets the clients, spread over the doors, start jobs for `seconds`. Each does at most `jobs_max`."""
-        key = workload.name, *doors
+    def run(self, workload, addresses, seconds, jobs_max=None):
+        """Lets the clients, spread over the frontends, start jobs for `seconds`. Each does at most `jobs_max`."""
+        key = workload.name, *addresses
         if key not in self.clients:
-            spread = itertools.islice(itertools.cycle(doors), self.count)
-            self.clients[key] = [Client(workload, self.recordings[workload.name], door) for door in spread]
+            spread = itertools.islice(itertools.cycle(addresses), self.count)
+            self.clients[key] = [Client(workload, self.recordings[workload.name], address) for address in spread]
         busy = {client.socket.fileno(): client for client in self.clients[key]}
         tally, started, began = Tally(), dict.fromkeys(busy, 1), time.monotonic()
         with select.epoll() as poll:

@@ -18,23 +18,23 @@ class Runner:
         redis = lab.redis("recording")
         for workload in workloads:
             self.prepare(redis, workload, resp.TIMEOUT, jobs_max=3)
-            replay.recordings[workload.name] = recording.record(workload, libraries, redis.doors[0])
+            replay.recordings[workload.name] = recording.record(workload, libraries, redis.addresses[0])
             # The next workload may use the same keys. These jobs have no tally, so their check is ignored.
-            with resp.Connection(redis.doors[0]) as connection:
+            with resp.Connection(redis.addresses[0]) as connection:
                 workload.finish(connection, Tally())
 
     def prepare(self, system, workload, seconds, jobs_max=None):
         """Runs the workload's producer, if it has one, for `seconds`. Returns the producer's tally."""
-        with resp.Connection(system.doors[0]) as connection:
+        with resp.Connection(system.addresses[0]) as connection:
             workload.prepare(connection)
         if not workload.producer:
             return Tally()
-        return self.clients["fast"].run(WORKLOADS[workload.producer], system.doors, seconds, jobs_max)
+        return self.clients["fast"].run(WORKLOADS[workload.producer], system.addresses, seconds, jobs_max)
 
     def finish(self, system, workload, kind, tally, stock):
         """Checks a run and removes its keys. The producer's errors are added to the run's. Returns what is wrong."""
         tally.errors += stock.errors
-        with resp.Connection(system.doors[0]) as connection:
+        with resp.Connection(system.addresses[0]) as connection:
             wrong = workload.finish(connection, tally, stock.jobs)
         self.wrong += [f"{workload.name}, {kind} clients, on {system.name}: {one}" for one in wrong]
         return wrong
@@ -44,7 +44,7 @@ class Runner:
         clients = self.clients[kind]
         each = -(-2 * clients.count // self.clients["fast"].count)
         stock = self.prepare(system, workload, resp.TIMEOUT, jobs_max=each)
-        tally = clients.run(workload, system.doors, resp.TIMEOUT, jobs_max=2)
+        tally = clients.run(workload, system.addresses, resp.TIMEOUT, jobs_max=2)
         self.finish(system, workload, kind, tally, stock)
         if not tally.jobs:
             raise Failure(f"{workload.name}, {kind} clients, on {system.name}: no job succeeded: {dict(tally.errors)}")
@@ -56,7 +56,7 @@ class Runner:
         stock = self.prepare(system, workload, seconds * 0.75)
         relay = self.lab.relay.process
         servers_before, relay_before, began = cpu_seconds(*system.processes), cpu_seconds(relay), time.monotonic()
-        tally = self.clients[kind].run(workload, system.doors, seconds)
+        tally = self.clients[kind].run(workload, system.addresses, seconds)
         servers_cpu, relay_cpu = cpu_seconds(*system.processes) - servers_before, cpu_seconds(relay) - relay_before
         row = {
             "system": system.name, "workload": workload.name, "kind": kind,

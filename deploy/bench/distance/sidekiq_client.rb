@@ -12,9 +12,9 @@ def now
   Process.clock_gettime(Process::CLOCK_MONOTONIC)
 end
 
-def connect(workload, door)
+def connect(workload, address)
   # Without reconnects, a lost connection is counted as an error, and no job is sent twice.
-  pool = Sidekiq::RedisConnection.create(url: "redis://#{door}", size: 1, network_timeout: 60, reconnect_attempts: 0)
+  pool = Sidekiq::RedisConnection.create(url: "redis://#{address}", size: 1, network_timeout: 60, reconnect_attempts: 0)
   if workload == 'sidekiq-multi'
     pool.with { |redis| redis.define_singleton_method(:pipelined) { |&commands| multi(&commands) } }
   end
@@ -24,7 +24,7 @@ end
 clients = Hash.new { |known, key| known[key] = connect(*key) }
 $stdin.each_line do |line|
   order = JSON.parse(line)
-  client = clients[order.values_at('workload', 'door')]
+  client = clients[order.values_at('workload', 'address')]
   jobs = 0
   errors = Hash.new(0)
   while now < order['until'] && jobs + errors.values.sum != order['jobs_max']

@@ -35,8 +35,8 @@ def measure():
         cluster = lab.cluster("trips", flags=["--initial-ranges", 2])
         cluster.wait_until_at_rest(quiet_seconds=2)
         leading = set(cluster.placement().values())
-        door = next(store["redis_address"] for store in cluster.ctl("store", "list") if store["id"] not in leading)
-        with resp.Connection(door) as connection:
+        address = next(store["redis_address"] for store in cluster.ctl("store", "list") if store["id"] not in leading)
+        with resp.Connection(address) as connection:
             def trips(kind, tags):
                 times = []
                 # New keys, so that no request waits for the locks of the one before.

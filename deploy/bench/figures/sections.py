@@ -133,7 +133,7 @@ SECTIONS = {
     ),
     "dynamodb": Comparison(
         on_loopback("rangekv3,dynamo3", "set,get,incr"), 1.5, read_loopback,
-        systems={"rangekv3": ("Redis door", chart.BLUE), "dynamo3": ("DynamoDB door", chart.ORANGE)},
+        systems={"rangekv3": ("Redis frontend", chart.BLUE), "dynamo3": ("DynamoDB frontend", chart.ORANGE)},
         panels=COSTS, ratios=[("dynamo3", "rangekv3")],
         titles={"SET": "PutItem, SET", "GET": "GetItem, GET", "INCR of one key": "UpdateItem, INCR of one key"},
     ),

@@ -31,7 +31,7 @@ def field(n):
 def repeat(cluster, case, numbers):
     """Returns the store's processor time for each repetition, in µs."""
     before = cluster.cpu_seconds()
-    with resp.Connection(cluster.doors[0]) as client:
+    with resp.Connection(cluster.addresses[0]) as client:
         for first in range(0, len(numbers), PIPELINE):
             client.pipeline([command.split() for n in numbers[first:first + PIPELINE] for command in case(n)])
     return (cluster.cpu_seconds() - before) / max(len(numbers), 1) * 1e6

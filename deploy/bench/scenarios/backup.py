@@ -118,7 +118,7 @@ def processor_seconds(cluster):
 
 def large(megabytes):
     def load(megabyte):
-        with resp.Connection(source.doors[megabyte % 3]) as connection:
+        with resp.Connection(source.addresses[megabyte % 3]) as connection:
             request = b"".join(resp.encode("SET", f"key:{megabyte}:{n}", os.urandom(2000)) for n in range(500))
             for _ in range(30):
                 if not (errors := [it for it in connection.exchange(request, 500)[0] if isinstance(it, resp.Error)]):

@@ -18,10 +18,10 @@ from report import table
 VALUE, CLIENTS, PIPELINE = "x" * 1024, 4, 100
 
 
-def client(door, keys):
+def client(address, keys):
     """The hits, and the writes that were refused."""
     hits = refused = 0
-    with resp.Connection(door) as connection:
+    with resp.Connection(address) as connection:
         for first in range(0, len(keys), PIPELINE):
             batch = keys[first:first + PIPELINE]
             missed = [key for key, value in zip(batch, connection.ask("MGET", *batch)) if value is None]
@@ -31,12 +31,12 @@ def client(door, keys):
 
 
 def measure(name, system, limit, requests):
-    with resp.Connection(system.doors[0]) as admin, concurrent.futures.ThreadPoolExecutor(CLIENTS) as pool:
+    with resp.Connection(system.addresses[0]) as admin, concurrent.futures.ThreadPoolExecutor(CLIENTS) as pool:
         admin.ask("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-lru", *["appendonly", "no"] * (name == "Redis"))
         most = refused = 0
         for half in requests[:len(requests) // 2], requests[len(requests) // 2:]:
             began = time.monotonic()
-            clients = [pool.submit(client, system.doors[n % len(system.doors)], half[n::CLIENTS]) for n in range(CLIENTS)]
+            clients = [pool.submit(client, system.addresses[n % len(system.addresses)], half[n::CLIENTS]) for n in range(CLIENTS)]
             while concurrent.futures.wait(clients, timeout=0.25).not_done:
                 # Counted from outside: neither system's own figure is trusted.
                 most = max(most, admin.ask("DBSIZE") * (len(VALUE) + len("key:100000")))

@@ -39,9 +39,9 @@ def index(client):
     return client.ask("FT.SEARCH", "numbers", "*", "LIMIT", 0, 0)[0]
 
 
-def time_commands(door):
+def time_commands(address):
     """Yields names and milliseconds."""
-    with resp.Connection(f"{door}/2") as client:
+    with resp.Connection(f"{address}/2") as client:
         client.pipeline([("HSET", f"hash:{n}", "n", n) for n in range(KEYS)])
         for name, run, expected in [
             ("SCAN to the end", lambda: scan(client), KEYS),
@@ -60,17 +60,17 @@ def ranges_in(cluster, start, end):
     return [one for one in cluster.ranges() if one["start"] < end and (not one["end"] or start < one["end"])]
 
 
-def far_door(cluster):
-    """A door that leads no part of database 2, so that both clusters take the same round trips."""
+def far_address(cluster):
+    """A frontend that leads no part of database 2, so that both clusters take the same round trips."""
     leaders = {one["leader"] for one in ranges_in(cluster, *SPANS[2])}
     return next(store["redis_address"] for store in cluster.ctl("store", "list") if store["id"] not in leaders)
 
 
 def measure(runner, cluster):
     """Yields the names and values of one round. The queues come last: meanwhile the stores forget the flushed index."""
-    for name, ms in time_commands(far_door(cluster)):
+    for name, ms in time_commands(far_address(cluster)):
         yield f"{name}, ms", ms
-    queues = types.SimpleNamespace(name=cluster.name, processes=cluster.processes, doors=[f"{door}/1" for door in cluster.doors])
+    queues = types.SimpleNamespace(name=cluster.name, processes=cluster.processes, addresses=[f"{address}/1" for address in cluster.addresses])
     for workload in QUEUES:
         row = runner.measure(queues, workload, "fast", SECONDS)
         runner.wrong += [f"{workload.name} on {cluster.name}: {count} times {error}" for error, count in row["errors"].items()]

@@ -61,9 +61,9 @@ class Drill:
             return self.cluster.ctl(*words)
 
     def bench(self, *flags):
-        doors = [store.redis for store in self.cluster.nodes[:2] if store.is_started]
+        addresses = [store.redis for store in self.cluster.nodes[:2] if store.is_started]
         return self.cluster.bench("--keys", self.args.keys, "--value-size", self.args.value_size, "--warmup", "0s",
-                                  "--seed", time.time_ns(), *flags, doors=doors)
+                                  "--seed", time.time_ns(), *flags, addresses=addresses)
 
     def seen(self, store):
         """What the cluster says of a store."""

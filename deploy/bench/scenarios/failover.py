@@ -25,14 +25,14 @@ IDLE_SECONDS = 4
 
 
 def keys_of_all_ranges(cluster):
-    with resp.Connection(cluster.doors[0]) as client:
+    with resp.Connection(cluster.addresses[0]) as client:
         return {client.ask("CLUSTER", "KEYSLOT", f"key{n}") * RANGES // 16384: f"key{n}" for n in range(500)}.values()
 
 
-def write(door, key):
+def write(address, key):
     """Returns when a write has been answered with OK."""
     while True:
-        with contextlib.suppress(resp.Error, OSError), resp.Connection(door) as client:
+        with contextlib.suppress(resp.Error, OSError), resp.Connection(address) as client:
             client.ask("SET", key, 1)
             return time.monotonic()
 
@@ -41,14 +41,14 @@ def fail_over(cluster, keys, how, is_loaded):
     cluster.wait("all ranges are healthy", lambda: cluster.is_healthy() and cluster.serves())
     (leader, _), = collections.Counter(cluster.placement().values()).most_common(1)
     victim = cluster.nodes[leader - 1]
-    doors = [door for door in cluster.doors if door != victim.redis]
+    addresses = [address for address in cluster.addresses if address != victim.redis]
     flags = ["--command", "set", "--clients", 8, "--rate", 1000, "--duration", "1m"]
-    load = is_loaded and cluster.lab.spawn("load", cluster.bench_command(*flags, doors=doors))
+    load = is_loaded and cluster.lab.spawn("load", cluster.bench_command(*flags, addresses=addresses))
     time.sleep(2 if is_loaded else IDLE_SECONDS)
     with concurrent.futures.ThreadPoolExecutor(RANGES) as pool:
         began = time.monotonic()
         victim.process.send_signal(how)
-        ended = max(pool.map(lambda key: write(doors[0], key), keys))
+        ended = max(pool.map(lambda key: write(addresses[0], key), keys))
     if load:
         load.kill()
         load.wait()

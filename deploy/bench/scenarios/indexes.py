@@ -36,12 +36,12 @@ def started(*flags):
         yield cluster
 
 
-def ask(door, *words, seconds=300):
+def ask(address, *words, seconds=300):
     """Repeats a command until it succeeds."""
     deadline = time.monotonic() + seconds
     while True:
         try:
-            with resp.Connection(door) as client:
+            with resp.Connection(address) as client:
                 return client.ask(*words)
         except (resp.Error, TimeoutError) as error:
             if time.monotonic() > deadline:
@@ -49,22 +49,22 @@ def ask(door, *words, seconds=300):
             time.sleep(0.01)
 
 
-def expect(door, index, query, count):
-    if (found := ask(door, "FT.SEARCH", index, query, "NOCONTENT")[0]) != count:
+def expect(address, index, query, count):
+    if (found := ask(address, "FT.SEARCH", index, query, "NOCONTENT")[0]) != count:
         raise Failure(f"{query} has {found} matches in {index}, not {count}")
 
 
 def changes_of_leader(cluster):
-    """Yields the name of each change, a function that makes it, and a door that outlasts it."""
+    """Yields the name of each change, a function that makes it, and a frontend that outlasts it."""
     def transfer():
         for one, store in cluster.placement().items():
             cluster.ctl("range", "transfer-leader", one, store % 3 + 1)
 
     cluster.wait_until_idle(600)
-    yield "a planned transfer", transfer, cluster.doors[0]
+    yield "a planned transfer", transfer, cluster.addresses[0]
     cluster.wait_until_idle(600)
-    leader = cluster.running[cluster.doors.index(cluster.leader_door())]
-    yield "kill -9 of the leader", leader.kill, next(door for door in cluster.doors if door != leader.redis)
+    leader = cluster.running[cluster.addresses.index(cluster.leader_address())]
+    yield "kill -9 of the leader", leader.kill, next(address for address in cluster.addresses if address != leader.redis)
 
 
 def memory(megabytes=171):
@@ -75,15 +75,15 @@ def memory(megabytes=171):
         return max(now - then for now, then in zip(anonymous(), before))
 
     def build():
-        ask(cluster.doors[0], *"FT.CREATE texts PREFIX 1 text: SCHEMA body TEXT".split())
-        _, ms = timed(lambda: expect(cluster.doors[0], "texts", "*", len(documents)))
+        ask(cluster.addresses[0], *"FT.CREATE texts PREFIX 1 text: SCHEMA body TEXT".split())
+        _, ms = timed(lambda: expect(cluster.addresses[0], "texts", "*", len(documents)))
         return ms / 1000, ms / 1000 + cluster.wait_until_idle(600)
 
     documents = list(texts_of(megabytes * 10**6))
     with started("--memory", "1536MiB") as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
         load(cluster, (["HSET", f"text:{n}", "body", text] for n, text in enumerate(documents)))
-        ask(cluster.doors[0], "FT.CREATE", "reader", "FILTER", "@body == ''", "SCHEMA", "body", "TEXT")
-        expect(cluster.doors[0], "reader", "*", 0)
+        ask(cluster.addresses[0], "FT.CREATE", "reader", "FILTER", "@body == ''", "SCHEMA", "body", "TEXT")
+        expect(cluster.addresses[0], "reader", "*", 0)
         cluster.wait_until_idle()
         before, peak, building = anonymous(), 0, pool.submit(build)
         while not building.done():
@@ -116,31 +116,31 @@ def slowest_ms(change, *requests):
 
 
 def failover(documents=1_000_000):
-    def row(name, change, door):
+    def row(name, change, address):
         # The empty key has slot 0, so it lies in the range whose leader is killed.
-        search, get = slowest_ms(change, lambda: expect(door, "small", "@tag:{t0}", 10), lambda: ask(door, "GET", ""))
-        expect(door, "small", "*", documents)
+        search, get = slowest_ms(change, lambda: expect(address, "small", "@tag:{t0}", 10), lambda: ask(address, "GET", ""))
+        expect(address, "small", "*", documents)
         return [f"{documents:,} documents, {name}: slowest search; slowest GET", f"{search:.0f} ms; {get:.0f} ms"]
 
     with started() as cluster:
-        ask(cluster.doors[0], *"FT.CREATE small PREFIX 1 small: SCHEMA tag TAG n NUMERIC text TEXT".split())
+        ask(cluster.addresses[0], *"FT.CREATE small PREFIX 1 small: SCHEMA tag TAG n NUMERIC text TEXT".split())
         load(cluster, (hset("small", n) for n in range(documents)))
-        expect(cluster.doors[0], "small", "*", documents)
+        expect(cluster.addresses[0], "small", "*", documents)
         cluster.wait_until_idle(600)
-        yield row("no change", lambda: None, cluster.doors[0])
+        yield row("no change", lambda: None, cluster.addresses[0])
         yield from (row(*it) for it in changes_of_leader(cluster))
 
 
 def tiny(keys=200_000):
     def create():
         for index in indexes:
-            ask(cluster.doors[0], "FT.CREATE", index, "PREFIX", 1, f"{index}:", "SCHEMA", "tag", "TAG", "text", "TEXT")
+            ask(cluster.addresses[0], "FT.CREATE", index, "PREFIX", 1, f"{index}:", "SCHEMA", "tag", "TAG", "text", "TEXT")
 
-    def row(name, change, door):
+    def row(name, change, address):
         began = time.monotonic()
         change()
         for index in indexes:
-            expect(door, index, "@tag:{t0}", 10)
+            expect(address, index, "@tag:{t0}", 10)
         return [f"{TINY_INDEXES} indexes beside {others:,} keys: {name}, then a search in each", f"{time.monotonic() - began:.2f} s"]
 
     indexes = [f"tiny{n}" for n in range(TINY_INDEXES)]
@@ -149,7 +149,7 @@ def tiny(keys=200_000):
             load(cluster, [hset(index, n) for index in indexes for n in range(10)] + [hset("other", n) for n in range(others)])
             cluster.wait_until_idle()
             before = cluster.cpu_seconds()
-            yield row("FT.CREATE", create, cluster.doors[0])
+            yield row("FT.CREATE", create, cluster.addresses[0])
             cluster.wait_until_idle(600)
             yield ["the stores' processor time for that", f"{cluster.cpu_seconds() - before:.2f} s"]
             yield from (row(*it) for it in changes_of_leader(cluster))

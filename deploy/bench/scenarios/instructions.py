@@ -3,7 +3,7 @@
     ./x compare instructions BASELINE
 
 One store serves one client, which waits for the replies to each pipeline. So each pipeline is one round of the worker, however busy the
-machine is. The threads of the worker and of the Redis door count. The others work by the clock, as in flushes and sweeps, so their
+machine is. The threads of the worker and of the Redis frontend count. The others work by the clock, as in flushes and sweeps, so their
 share would depend on the machine's speed. What the idle store executes in the same time is subtracted, and the median of three runs is shown.
 It needs a recent Valgrind, such as 3.27 of conda-forge. Debian 12's lacks `epoll_pwait2`.
 """
@@ -61,7 +61,7 @@ def measure(name, binary):
         cluster = lab.cluster(name, stores=1, binary=for_valgrind(binary, lab.work / name), flags=["--workers", 1])
         [process], costs = cluster.processes, []
         control(process.pid, "--instr=on")
-        with resp.Connection(cluster.doors[0]) as connection:
+        with resp.Connection(cluster.addresses[0]) as connection:
             def send(command, length, requests):
                 value = ["x" * 64] * (command == "SET")
                 for first in range(0, requests, length):

@@ -23,11 +23,11 @@ WINDOW_SECONDS = 2
 WINDOWS_AT_REST = 4
 
 
-def window(cluster, doors, seconds=WINDOW_SECONDS):
+def window(cluster, addresses, seconds=WINDOW_SECONDS):
     """Runs both loads at once. Returns the report of each."""
     def load(command):
         flags = ["--command", command, "--rate", RATES[command], "--clients", 16, "--keys", 10_000]
-        return cluster.bench(*flags, "--warmup", "0s", "--duration", f"{seconds}s", doors=doors)
+        return cluster.bench(*flags, "--warmup", "0s", "--duration", f"{seconds}s", addresses=addresses)
 
     with concurrent.futures.ThreadPoolExecutor(len(RATES)) as pool:
         return dict(zip(RATES, pool.map(load, RATES)))
@@ -44,17 +44,17 @@ def measure(name, total_bytes):
         cluster = lab.cluster(name, stores=4)
         for setting, value in LAYOUTS[name].items():
             cluster.ctl("config", "set", setting, value)
-        doors = cluster.doors
+        addresses = cluster.addresses
         # Warms the stores up, and writes the keys that the GETs read.
-        window(cluster, doors, 6)
+        window(cluster, addresses, 6)
         cluster.fill(total_bytes)
         cluster.wait_until_at_rest(quiet_seconds=5)
         print(f"{name}: {len(cluster.ranges())} ranges at rest", file=sys.stderr)
-        at_rest = [window(cluster, doors) for _ in range(WINDOWS_AT_REST)]
+        at_rest = [window(cluster, addresses) for _ in range(WINDOWS_AT_REST)]
         new, began, joining = cluster.add_store(), time.monotonic(), []
 
         def has_its_share():
-            joining.append(window(cluster, doors))
+            joining.append(window(cluster, addresses))
             stores = cluster.ctl("store", "list")
             return len(stores) == 5 and len({store["replicas"] for store in stores}) == 1 and cluster.is_healthy()
 

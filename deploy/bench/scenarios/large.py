@@ -189,8 +189,8 @@ class Values:
         self.row("`DBSIZE` right after them", self.dbsize(self.cluster.nodes[0]))
 
     def crash(self):
-        door = self.cluster.leader_door()
-        store = next(store for store in self.cluster.nodes if store.redis == door)
+        address = self.cluster.leader_address()
+        store = next(store for store in self.cluster.nodes if store.redis == address)
         store.kill()
         self.cluster.start(store)
         self.row("`kill -9` of a leader: from its start until it is ready", f"{self.cluster.wait('it is ready', lambda: is_ready(store)):.1f} s")
@@ -236,9 +236,9 @@ class Load:
         # The start and the time of each batch's reply, the samples of `disk`, and the first error of each repeated batch.
         self.times, self.disks, self.errors = [time.monotonic()], [], []
         self.batch, self.until, self.stop = batch, self.times[0] + seconds, threading.Event()
-        firsts, doors, said = iter(range(0, count, batch)), cluster.doors, (self.times[0], 0)
+        firsts, addresses, said = iter(range(0, count, batch)), cluster.addresses, (self.times[0], 0)
         with concurrent.futures.ThreadPoolExecutor(CONNECTIONS) as pool:
-            writers = [pool.submit(self._write, doors[n % len(doors)], firsts, count, encode) for n in range(CONNECTIONS)]
+            writers = [pool.submit(self._write, addresses[n % len(addresses)], firsts, count, encode) for n in range(CONNECTIONS)]
             try:
                 while not concurrent.futures.wait(writers, 1, concurrent.futures.FIRST_COMPLETED).done:
                     self.disks.append(disk(cluster))
@@ -260,9 +260,9 @@ class Load:
         first, last = (round(share * (len(self.times) - 1)) for share in shares)
         return (last - first) * self.batch / (self.times[last] - self.times[first])
 
-    def _write(self, door, firsts, count, encode):
+    def _write(self, address, firsts, count, encode):
         done = 0
-        with resp.connect(door) as connection:
+        with resp.connect(address) as connection:
             while not self.stop.is_set() and time.monotonic() < self.until and (first := next(firsts, None)) is not None:
                 numbers = range(first, min(first + self.batch, count))
                 self._send(connection, *encode(numbers))
@@ -290,14 +290,14 @@ class Watch:
     """Waits for states of a cluster. With `flags` of `rangekv bench`, it measures a light load on the stores that run now."""
 
     def __init__(self, cluster, flags=None):
-        self.cluster, self.flags, self.doors, self.began, self.windows = cluster, flags, cluster.doors, time.monotonic(), []
+        self.cluster, self.flags, self.addresses, self.began, self.windows = cluster, flags, cluster.addresses, time.monotonic(), []
 
     def until(self, is_so, seconds, lasting=0):
         """Waits until `is_so()` has been true for `lasting` seconds, or until the watch is `seconds` old. Sets `outcome`."""
         since, said = None, 0
         while True:
             if self.flags:
-                self.windows.append(bench(self.cluster, 2, "--command", "mixed", "--rate", 1000, "--clients", 16, *self.flags, doors=self.doors))
+                self.windows.append(bench(self.cluster, 2, "--command", "mixed", "--rate", 1000, "--clients", 16, *self.flags, addresses=self.addresses))
             else:
                 time.sleep(1)
             now = time.monotonic() - self.began
@@ -336,9 +336,9 @@ def sets(value_bytes):
     return lambda numbers: (b"".join([template % it for it in with_values(numbers, value_bytes)]), len(numbers))
 
 
-def bench(cluster, seconds, *flags, doors=None):
+def bench(cluster, seconds, *flags, addresses=None):
     """Each run has a new seed, so that its keys are in no cache."""
-    return cluster.bench(*flags, "--seed", time.time_ns(), "--warmup", "0s", "--duration", f"{seconds}s", doors=doors)
+    return cluster.bench(*flags, "--seed", time.time_ns(), "--warmup", "0s", "--duration", f"{seconds}s", addresses=addresses)
 
 
 def ask(store, *words, expected=None):

@@ -8,7 +8,7 @@ All systems sync every write:
             client libraries for Redis Cluster do
   rangekv1  1 store
   sixteen3  as rangekv3, with 16 data ranges that may not merge. So most transactions cross ranges
-  dynamo3   as rangekv3, through the DynamoDB door: SET is PutItem, GET is GetItem, INCR is UpdateItem
+  dynamo3   as rangekv3, through the DynamoDB frontend: SET is PutItem, GET is GetItem, INCR is UpdateItem
   before3   as rangekv3, with the binary $RANGEKV_BEFORE of another version. It gets no transactions
   workers1, workers2, workers4
             as rangekv3, with 12 data ranges and exactly this many workers in each store
@@ -73,10 +73,10 @@ def main():
 
 def start(lab, name, flags):
     """Starts a system and writes its keys. Returns it, and a function that runs the load generator against it."""
-    common, doors = ["--clients", flags.clients, "--value-size", VALUE_BYTES, "--keys", flags.keys], None
+    common, addresses = ["--clients", flags.clients, "--value-size", VALUE_BYTES, "--keys", flags.keys], None
     if name == "etcd":
         system = lab.etcd(members=3)
-        common, doors = [*common, "--connections", 3], [system.leader_door()]
+        common, addresses = [*common, "--connections", 3], [system.leader_address()]
     elif name == "redis":
         system = lab.redis()
     else:
@@ -87,10 +87,10 @@ def start(lab, name, flags):
         if name == "sixteen3":
             system.ctl("config", "set", "range-merge", "off")
         if name == "dynamo3":
-            system.protocol, doors = "dynamodb", [store.dynamo for store in system.nodes]
+            system.protocol, addresses = "dynamodb", [store.dynamo for store in system.nodes]
 
     def bench(*more):
-        return system.bench(*common, *more, doors=doors)
+        return system.bench(*common, *more, addresses=addresses)
 
     bench("--command", "get", "--preload", "--warmup", "0s", "--requests", 1)
     return system, bench

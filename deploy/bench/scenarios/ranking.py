@@ -10,7 +10,7 @@ Tantivy runs in this process, with one segment, the same stop words and an Engli
 ten. It parses no query and fetches no text, and it gives all fuzzy matches one score. Both must count the same matches.
 It also runs with one index for each range, as it would if our shards were made of it.
 
-The queries repeat, so the door knows the statistics of their words. One kind adds a word that is new each time, and takes two rounds.
+The queries repeat, so the coordinator knows the statistics of their words. One kind adds a word that is new each time, and takes two rounds.
 """
 import itertools
 import statistics
@@ -129,7 +129,7 @@ def main():
         with Lab() as lab:
             cluster = lab.cluster("ranking", 3, ["--initial-ranges", ranges])
             cluster.keep_placement()
-            with resp.Connection(cluster.leader_door()) as client:
+            with resp.Connection(cluster.leader_address()) as client:
                 ours = measure(cluster, client, documents, counts)
             ranges = str(len(cluster.ranges()))
         shards = [Reference(list(enumerate(documents))[n::int(ranges)]) for n in range(int(ranges))]

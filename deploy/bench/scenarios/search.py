@@ -24,18 +24,18 @@ PIPELINE = 500
 
 
 def load(cluster, commands):
-    """Sends the commands through all doors. Returns the seconds."""
-    def send(door, batches):
-        with resp.Connection(door) as connection:
+    """Sends the commands through all frontends. Returns the seconds."""
+    def send(address, batches):
+        with resp.Connection(address) as connection:
             for batch in batches:
                 while batch:
                     replies, _ = connection.exchange(b"".join(batch), len(batch))
                     batch = [it for it, reply in zip(batch, replies) if isinstance(reply, resp.Error)]
 
     encoded = [resp.encode(*words) for words in commands]
-    batches, doors, began = [encoded[n:n + PIPELINE] for n in range(0, len(encoded), PIPELINE)], cluster.doors, time.monotonic()
-    with concurrent.futures.ThreadPoolExecutor(len(doors)) as pool:
-        list(pool.map(send, doors, [batches[n::len(doors)] for n in range(len(doors))]))
+    batches, addresses, began = [encoded[n:n + PIPELINE] for n in range(0, len(encoded), PIPELINE)], cluster.addresses, time.monotonic()
+    with concurrent.futures.ThreadPoolExecutor(len(addresses)) as pool:
+        list(pool.map(send, addresses, [batches[n::len(addresses)] for n in range(len(addresses))]))
     return time.monotonic() - began
 
 
@@ -136,6 +136,6 @@ if __name__ == "__main__":
     for name in sys.argv[1:] or parts:
         with Lab(rtt_ms=1) as lab:
             cluster = lab.cluster(name, flags=["--initial-ranges", os.environ.get("RANGES", 5)])
-            with resp.Connection(cluster.doors[0]) as client:
+            with resp.Connection(cluster.addresses[0]) as client:
                 rows += parts[name](cluster, client)
     print(table(["figure", "measured"], rows))

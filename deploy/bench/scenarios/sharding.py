@@ -117,10 +117,10 @@ def start(lab, setup, binary):
     return cluster
 
 
-def bench(*flags, keys=KEYS, doors=None):
+def bench(*flags, keys=KEYS, addresses=None):
     """A load of `rangekv bench`. It has no warm-up, whose slow requests would take measured time without being counted."""
     def load(cluster, clients, seconds):
-        report = cluster.bench("--keys", keys, "--clients", clients, "--warmup", 0, "--duration", seconds, "--timeout", TIMEOUT, *flags, doors=doors)
+        report = cluster.bench("--keys", keys, "--clients", clients, "--warmup", 0, "--duration", seconds, "--timeout", TIMEOUT, *flags, addresses=addresses)
         return Rate(report["throughput"], {kind: error["count"] for kind, error in report["errors"].items()})
     return load
 
@@ -131,10 +131,10 @@ def queues(name):
 
 def sentinel(cluster, clients, seconds):
     names = [f"app{n}" for n in range(48)]
-    with resp.Connection(cluster.doors[0]) as client:
+    with resp.Connection(cluster.addresses[0]) as client:
         client.ask("CONFIG", "SET", "sentinel-master-name", ",".join(names))
-        doors = [b":".join(client.ask("SENTINEL", "get-master-addr-by-name", name)).decode() for name in names]
-    return bench(doors=doors)(cluster, clients, seconds)._replace(note=f"masters: {len(set(doors))}")
+        addresses = [b":".join(client.ask("SENTINEL", "get-master-addr-by-name", name)).decode() for name in names]
+    return bench(addresses=addresses)(cluster, clients, seconds)._replace(note=f"masters: {len(set(addresses))}")
 
 
 def eval_ro(cluster, clients, seconds):
@@ -146,7 +146,7 @@ def eval_ro(cluster, clients, seconds):
 
 
 def search(cluster, clients, seconds):
-    with resp.Connection(cluster.doors[0]) as client:
+    with resp.Connection(cluster.addresses[0]) as client:
         for copy in range(10):
             client.pipeline([("HSET", f"doc:{n}:{copy}", "tag", f"t{n:012}") for n in range(1000)])
         client.ask("FT.CREATE", "docs", "PREFIX", 1, "doc:", "SCHEMA", "tag", "TAG")
@@ -163,7 +163,7 @@ def large_multi(command, pairs, tag=""):
         keys = [[f"{tag}{command}:{pairs}:{n % pairs}:{side}" for side in "ab"] for n in range(1000)]
         fill, *options = ("SET", "REPLACE") if command == "COPY" else ("RPUSH", "LEFT", "RIGHT")
         bodies = [b"".join(resp.encode(command, *pair[::step], *options) for pair in keys) for step in (1, -1)]
-        with resp.Connection(cluster.doors[0]) as client:
+        with resp.Connection(cluster.addresses[0]) as client:
             client.pipeline([(fill, source, "value") for source, _ in keys])
             done, errors, began = 0, collections.Counter(), time.monotonic()
             while time.monotonic() < began + seconds:
@@ -179,9 +179,9 @@ def brpop(cluster, *_):
     """Each worker waits on all queues, and takes at most one job. The time runs from the first push to the last pop."""
     names, jobs = [f"jobs:{n}" for n in range(100)], 200
     with contextlib.ExitStack() as owned, selectors.DefaultSelector() as workers:
-        clients = [owned.enter_context(resp.Connection(door)) for door in cluster.doors]
+        clients = [owned.enter_context(resp.Connection(address)) for address in cluster.addresses]
         for n in range(500):
-            worker = owned.enter_context(resp.Connection(cluster.doors[n % len(clients)]))
+            worker = owned.enter_context(resp.Connection(cluster.addresses[n % len(clients)]))
             worker.socket.sendall(resp.encode("BRPOP", *names, 0))
             workers.register(worker.socket, selectors.EVENT_READ, worker)
         cluster.wait("all workers are blocked", lambda: len(workers.get_map()) == sum(

@@ -19,11 +19,11 @@ from report import table
 SECONDS, WARMUP, CONNECTIONS, PIPELINE, VALUE = 8, 2, 50, 200, "x" * 100
 
 
-def flood(doors, answered, stop):
+def flood(addresses, answered, stop):
     """Keeps a pipeline under way on each connection. It has a process of its own, so that it does not hold up the measuring one."""
     selector, unanswered = selectors.DefaultSelector(), {}
     for n in range(CONNECTIONS):
-        client = resp.Connection(doors[n % len(doors)])
+        client = resp.Connection(addresses[n % len(addresses)])
         client.ask("AUTH", "flood", "word")
         selector.register(client.socket, selectors.EVENT_READ, b"".join(resp.encode("SET", f"flood:{n}:{key}", VALUE) for key in range(PIPELINE)))
         client.socket.sendall(resp.encode("SELECT", 1))
@@ -39,9 +39,9 @@ def flood(doors, answered, stop):
                 unanswered[key.fileobj] = PIPELINE
 
 
-def polite(doors, rate, answered, stop):
-    """Sends the flood's SETs at even intervals, `rate` a second to each door, whether or not the replies have come."""
-    clients, selector = [resp.Connection(doors[n % len(doors)]) for n in range(CONNECTIONS)], selectors.DefaultSelector()
+def polite(addresses, rate, answered, stop):
+    """Sends the flood's SETs at even intervals, `rate` a second to each frontend, whether or not the replies have come."""
+    clients, selector = [resp.Connection(addresses[n % len(addresses)]) for n in range(CONNECTIONS)], selectors.DefaultSelector()
     for client in clients:
         client.ask("AUTH", "flood", "word")
         client.ask("SELECT", 1)
@@ -55,13 +55,13 @@ def polite(doors, rate, answered, stop):
             replies = key.fileobj.recv(1 << 16)
             assert replies and b"-" not in replies, f"the polite user is refused: {replies[-200:]}"
             answered.value += replies.count(b"\n")
-        time.sleep(max(0, began + sent / (rate * len(doors)) - time.monotonic()))
+        time.sleep(max(0, began + sent / (rate * len(addresses)) - time.monotonic()))
 
 
-def latencies(door):
+def latencies(address):
     """In milliseconds."""
     found, end = [], time.monotonic() + SECONDS
-    with resp.Connection(door) as client:
+    with resp.Connection(address) as client:
         while (began := time.monotonic()) < end:
             key = f"key:{len(found) // 2}"
             client.ask(*(("GET", key) if len(found) % 2 else ("SET", key, VALUE)))
@@ -70,11 +70,11 @@ def latencies(door):
     return found
 
 
-def measure(name, doors, answered):
+def measure(name, addresses, answered):
     time.sleep(WARMUP)
     before, began = answered.value, time.monotonic()
-    with concurrent.futures.ThreadPoolExecutor(len(doors)) as pool:
-        found = sorted(sum(pool.map(latencies, doors), []))
+    with concurrent.futures.ThreadPoolExecutor(len(addresses)) as pool:
+        found = sorted(sum(pool.map(latencies, addresses), []))
     return name, found[len(found) // 2], found[len(found) * 99 // 100], (answered.value - before) / (time.monotonic() - began)
 
 
@@ -83,24 +83,24 @@ if __name__ == "__main__":
     answered, stop = processes.RawValue("q"), processes.Event()
     with Lab(rtt_ms=1) as lab:
         cluster = lab.cluster("tenants", flags=["--initial-ranges", 5])
-        with resp.Connection(cluster.doors[0]) as admin:
+        with resp.Connection(cluster.addresses[0]) as admin:
             admin.ask(*"ACL SETUSER flood on >word ~* +@all".split())
-        rows = [measure("alone", cluster.doors, answered)]
-        control = processes.Process(target=polite, args=(cluster.doors, limit, answered, stop), daemon=True)
+        rows = [measure("alone", cluster.addresses, answered)]
+        control = processes.Process(target=polite, args=(cluster.addresses, limit, answered, stop), daemon=True)
         control.start()
-        rows.append(measure("beside a polite user at the limit's rate", cluster.doors, answered))
+        rows.append(measure("beside a polite user at the limit's rate", cluster.addresses, answered))
         assert control.is_alive(), "the polite user has failed"
         stop.set()
         control.join()
         stop.clear()
         cluster.ctl("user", "set", "flood", f"requests={limit}")
-        flooder = processes.Process(target=flood, args=(cluster.doors, answered, stop), daemon=True)
+        flooder = processes.Process(target=flood, args=(cluster.addresses, answered, stop), daemon=True)
         flooder.start()
         try:
-            rows.append(measure("beside the limited flood", cluster.doors, answered))
+            rows.append(measure("beside the limited flood", cluster.addresses, answered))
             assert flooder.is_alive(), "the limited flood has failed"
             cluster.ctl("user", "set", "flood", "requests=0")
-            rows.append(measure("beside the unlimited flood", cluster.doors, answered))
+            rows.append(measure("beside the unlimited flood", cluster.addresses, answered))
         finally:
             stop.set()
             flooder.join()

@@ -47,9 +47,9 @@ def from_file(total_bytes, value_bytes):
 def follow(rate, keys):
     with Lab(rtt_ms=1) as lab, concurrent.futures.ThreadPoolExecutor(1) as pool:
         cluster, source = lab.cluster("destination"), lab.redis()
-        subprocess.run(["redis-cli", "-u", f"redis://{source.doors[0]}", "config", "set", "appendonly", "no"], check=True, capture_output=True)
+        subprocess.run(["redis-cli", "-u", f"redis://{source.addresses[0]}", "config", "set", "appendonly", "no"], check=True, capture_output=True)
         endpoints = ["--endpoints", ",".join(store.grpc for store in cluster.running)]
-        importer = subprocess.Popen([RANGEKV, "import", f"redis://{source.doors[0]}", "--follow", "--json", "--scratch", lab.work, *endpoints],
+        importer = subprocess.Popen([RANGEKV, "import", f"redis://{source.addresses[0]}", "--follow", "--json", "--scratch", lab.work, *endpoints],
                                     stdout=subprocess.PIPE)
         cluster.wait("the import is ready", lambda: [it["import"]["phase"] for it in cluster.ctl("status")["restores"]] == ["following"])
         load = pool.submit(source.bench, "--command", "set", "--keys", keys, "--value-size", 128, "--pipeline", 32, "--clients", 16, "--warmup", "0s",
@@ -70,7 +70,7 @@ def follow(rate, keys):
 def large(total_bytes):
     with Lab(rtt_ms=1) as lab:
         file, source = lab.work / "dump.rdb", lab.redis()
-        cli = ["redis-cli", "-u", f"redis://{source.doors[0]}"]
+        cli = ["redis-cli", "-u", f"redis://{source.addresses[0]}"]
         firsts = range(0, total_bytes // 90, 100_000)
         for words in [["config", "set", "appendonly", "no"], *(["eval", FILL, "0", str(first)] for first in firsts), ["--rdb", file]]:
             subprocess.run([*cli, *words], check=True, capture_output=True)

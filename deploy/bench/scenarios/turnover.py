@@ -25,18 +25,18 @@ def send(connection, commands):
     return connection.exchange(b"".join(resp.encode(*it) for it in commands), len(commands))[0]
 
 
-def fill(door, turn, limit):
-    with resp.Connection(door) as cache:
+def fill(address, turn, limit):
+    with resp.Connection(address) as cache:
         numbers, written = itertools.count(), 0
         while written < limit:
             sets = [("SET", f"cache:{turn}:{next(numbers)}", os.urandom(VALUE_BYTES)) for _ in range(PIPELINE)]
             written += VALUE_BYTES * send(cache, sets).count(b"OK")
 
 
-def work(door, ended):
+def work(address, ended):
     """The numbers of the acknowledged locks and jobs, and the errors."""
     acknowledged, errors = [], collections.Counter()
-    with resp.Connection(f"{door}/1") as queue:
+    with resp.Connection(f"{address}/1") as queue:
         for number in itertools.takewhile(lambda _: not ended.wait(0.005), itertools.count()):
             replies = send(queue, [("SET", f"lock:{number}", 1, "EX", 3600), ("RPUSH", "jobs", number)])
             errors.update(failed := [str(it) for it in replies if isinstance(it, resp.Error)])
@@ -50,7 +50,7 @@ def disturb(cluster, turn):
     names = {it["id"]: it["redis_address"] for it in cluster.ctl("store", "list")}
     # The last range has database 1.
     leaders = [names.get(it["leader"]) for it in cluster.ranges()][::-1 if turn % 4 else 1]
-    victims = [store for door in leaders for store in cluster.nodes[1:] if store.redis == door][:turn % 2]
+    victims = [store for address in leaders for store in cluster.nodes[1:] if store.redis == address][:turn % 2]
     for store in victims:
         store.kill()
         time.sleep(2)
@@ -62,17 +62,17 @@ def disturb(cluster, turn):
 def main(mib=16):
     with concurrent.futures.ThreadPoolExecutor(2) as pool, Lab(rtt_ms=1) as lab:
         cluster, ended, kills = lab.cluster("turnover"), threading.Event(), 0
-        door = cluster.doors[0]
+        address = cluster.addresses[0]
         cluster.ctl("database", "set", 0, f"maxmemory={mib}mb", "policy=allkeys-lru")
-        fill(door, "first", mib << 20)
-        worker = pool.submit(work, door, ended)
+        fill(address, "first", mib << 20)
+        worker = pool.submit(work, address, ended)
         for turn in range(TURNS):
-            filler = pool.submit(fill, door, turn, mib << 20)
+            filler = pool.submit(fill, address, turn, mib << 20)
             kills += disturb(cluster, turn)
             filler.result()
         ended.set()
         acknowledged, errors = worker.result()
-        with resp.Connection(door) as cache, resp.Connection(f"{door}/1") as queue:
+        with resp.Connection(address) as cache, resp.Connection(f"{address}/1") as queue:
             size = cache.ask("DBSIZE") * VALUE_BYTES / (mib << 20)
             jobs, locks = set(queue.ask("LRANGE", "jobs", 0, -1)), set(queue.ask("KEYS", "lock:*"))
     lost = sum(b"%d" % it not in jobs or b"lock:%d" % it not in locks for it in acknowledged)

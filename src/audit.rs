@@ -59,7 +59,9 @@ struct AuditLog {
 #[derive(Serialize)]
 struct Line<'a> {
     time: String,
-    door: &'a str,
+    /// Programs that read the log know this field by its name in release 0.2.0.
+    #[serde(rename = "door")]
+    frontend: &'a str,
     who: String,
     from: &'a str,
     action: String,
@@ -94,7 +96,7 @@ impl AuditLog {
         debug_assert!(written.is_ok(), "a String takes whatever is written to it");
         let line = Line {
             time,
-            door: entry.door,
+            frontend: entry.frontend,
             who: cut(entry.who),
             from: entry.from,
             action: cut(entry.action),
@@ -143,7 +145,7 @@ mod tests {
         };
         let who = "é\n\"".repeat(1000);
         let entry = |outcome| Entry {
-            door: "redis",
+            frontend: "redis",
             who: &who,
             from: "10.0.0.1:1",
             action: "auth",

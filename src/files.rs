@@ -3,7 +3,7 @@
 use rangekv_store::engine::rocks::open_files_max;
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 
-/// For segments of the log, links, and the other doors.
+/// For segments of the log, links, and the other frontends.
 const OTHERS: u64 = 512;
 
 /// Raises the limit as far as the system allows; how many Redis clients there can be then.

@@ -1,7 +1,7 @@
 //! The `rangekv` binary: reads the command line, and hands over to a command of [`rangekv_cli`] or starts a node.
 //!
 //! [`entry`] gives a node's process a runtime, a log and signals. [`process`] runs the node from its start to its end: first its
-//! [`ports`] are opened, last its [`doors`] for clients, as many as the limit of open [`files`] allows.
+//! [`ports`] are opened, last its [`frontends`] for clients, as many as the limit of open [`files`] allows.
 
 #![allow(
     clippy::disallowed_methods,
@@ -12,7 +12,7 @@ mod entry;
 mod process;
 
 mod audit;
-mod doors;
+mod frontends;
 mod files;
 mod password;
 mod ports;

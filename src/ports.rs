@@ -1,7 +1,7 @@
 //! The ports of a node, opened before anything else, and the addresses that others are told.
 
 use super::files;
-use rangekv_frontend::http::door::STATUS_UNAUTHENTICATED_MAX;
+use rangekv_frontend::http::server::STATUS_UNAUTHENTICATED_MAX;
 use rangekv_net::gate::{Gate, Rules};
 use rangekv_net::listen::{bind, Listen};
 use rangekv_net::tls::{Tls, HTTP1, HTTP2, LINK};
@@ -54,20 +54,20 @@ impl OpenPorts {
         let http = http.bind(&options.http).await?;
         let (mut dynamo, mut kv) = (None, None);
         if serves_clients {
-            let door = Optional {
+            let frontend = Optional {
                 what: "DynamoDB",
                 flag: "--dynamo-address",
-                without: "no DynamoDB door",
+                without: "no DynamoDB frontend",
                 asked_for: options.dynamo_asked_for,
             };
-            dynamo = door.bind(&options.dynamo).await?;
-            let door = Optional {
+            dynamo = frontend.bind(&options.dynamo).await?;
+            let frontend = Optional {
                 what: "KV",
                 flag: "--kv-http-address",
                 without: "no KV over HTTP",
                 asked_for: options.kv_http_asked_for,
             };
-            kv = door.bind(&options.kv_http).await?;
+            kv = frontend.bind(&options.kv_http).await?;
         }
         let told = |listener: &Option<TcpListener>, listen: &Listen| match listener {
             Some(listener) => advertised(listener, listen, remote),
@@ -104,8 +104,8 @@ fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [Rules; 5] {
     let unauthenticated_max =
         (files::clients_possible() / 16).clamp(1, Rules::default().unauthenticated_max);
     let needs_certificate = options.secure.iter().any(|s| s.client_certificates);
-    let usual = |door| Rules {
-        door,
+    let usual = |frontend| Rules {
+        frontend,
         tls: tls.clone(),
         protocols: &[HTTP1, HTTP2],
         unauthenticated_max,

@@ -6,7 +6,7 @@
 //! 4. When asked to stop: answer what clients have sent, hand leaderships over, flush, and exit. This takes
 //!    at most 8 s.
 
-use super::doors::Doors;
+use super::frontends::Frontends;
 use super::ports::OpenPorts;
 use super::security;
 use anyhow::Context;
@@ -105,13 +105,13 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     background.spawn(serving);
     let site = Site::new(&here, started);
     if let Some(listener) = ports.http.take() {
-        background.spawn(http::door::serve(listener, site.clone()));
+        background.spawn(http::server::serve(listener, site.clone()));
     }
     let verifier = dynamo::Verifier::new(options.dynamo_credentials_file.as_deref())?;
     let pages = options.dynamo_pages.clone();
     let dynamo = ports.dynamo.take().map(|gate| (gate, pages, verifier));
     let kv = ports.kv.take().map(|gate| (gate, password.is_some()));
-    let mut doors = Doors::over_http(dynamo, kv, &here, &site);
+    let mut frontends = Frontends::over_http(dynamo, kv, &here, &site);
 
     if membership.identity().is_none() {
         tokio::select! {
@@ -135,8 +135,8 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     let health_reports = background.spawn(report_health(health.clone(), node.clone()));
     if let Some(listener) = ports.redis.take() {
         let replies_bytes = usize::try_from(options.memory().replies)?;
-        let config = super::doors::redis_config(&options, replies_bytes);
-        doors.open_redis(listener, &node, &site, places, config, password)?;
+        let config = super::frontends::redis_config(&options, replies_bytes);
+        frontends.open_redis(listener, &node, &site, places, config, password)?;
     }
     start_background_work((&node, &site), backup, &mut background);
     announce(&node, &here.access, ports.kv_address.as_deref());
@@ -144,14 +144,14 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     let outcome = tokio::select! {
         () = &mut shutdown => Ok(()),
         ended = background.join_next() => Err(failed(ended)),
-        broken = doors.broken() => Err(broken),
+        broken = frontends.broken() => Err(broken),
     };
     if outcome.is_ok() {
         site.stop();
         health_reports.abort();
         port::report(&health, ServingStatus::NotServing).await;
         tokio::select! {
-            closed = doors.close(drain(&node)) => closed?,
+            closed = frontends.close(drain(&node)) => closed?,
             () = asked(&mut hurry, |stop| stop == Stop::AtOnce) => {}
         }
     }
@@ -168,12 +168,12 @@ fn start_background_work(
     spawn_all(vec![backup_task(node.clone(), backup)], background);
     spawn_all(node.data_tasks(), background);
     background.spawn(rangekv_runtime::search::run(node.clone()));
-    let doors = site.clone();
+    let counters = site.clone();
     background.spawn(forever(history::keep(node.node.clone(), move || {
-        doors.answered()
+        counters.answered()
     })));
-    let (running, doors) = (node.clone(), site.clone());
-    let read = move || http::readings::of(&running, &doors);
+    let (running, counters) = (node.clone(), site.clone());
+    let read = move || http::readings::of(&running, &counters);
     background.spawn(forever(monitor::watch(node.node.clone(), read)));
     node.metrics.get_or_init(|| site.gatherer());
 }

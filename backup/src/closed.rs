@@ -2,7 +2,7 @@
 //!
 //! Each restore has a record among the cluster metadata, of which every node keeps a copy on its disk. A store's leaders
 //! heed that copy: they refuse clients' commands inside a closed scope (closed-while-loading), and loads outside it
-//! (load-stays-inside). So a door that has not heard of a restore does no harm.
+//! (load-stays-inside). So a gateway that has not heard of a restore does no harm.
 //!
 //! Invariant (fenced-gets-no-data): before the first load, each store has the closing on its disk, or all other stores know it as
 //! *fenced*. Ranges of data send no Raft message to a fenced store, so it can neither hold loaded records nor lead. It ends its own

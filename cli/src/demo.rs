@@ -293,7 +293,7 @@ impl Probe {
         })
     }
 
-    /// Whether a read of the store's own door is answered, and not by an error.
+    /// Whether a read of the store's own frontend is answered, and not by an error.
     async fn serves(&self, port: u16) -> bool {
         matches!(
             tokio::time::timeout(PROBE_MAX, self.read(port)).await,

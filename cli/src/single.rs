@@ -27,7 +27,7 @@ pub struct SingleArgs {
 }
 
 impl SingleArgs {
-    /// What the Redis door shows of the cluster.
+    /// What the Redis frontend shows of the cluster.
     pub fn cluster_mode(self) -> ClusterMode {
         match (self.redis_cluster, self.redis_standalone) {
             (true, _) => ClusterMode::Announced,

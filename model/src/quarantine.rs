@@ -1,6 +1,6 @@
 //! Refuses commands that have crashed a store. Such a command is known as a query of death.
 //!
-//! Doors and client libraries repeat a command whose store has died. If the command was the cause, each further leader would
+//! Gateways and client libraries repeat a command whose store has died. If the command was the cause, each further leader would
 //! die too. So each thread notes the command that it [evaluates](evaluating). A process that crashes tells the others that
 //! command's [`Fingerprint`], and they [refuse](set) it for a while. `runtime/src/quarantine.rs` has that part.
 //!

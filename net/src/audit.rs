@@ -1,6 +1,6 @@
 //! Entries of the audit log: who has changed the cluster or was refused, and from where.
 //!
-//! Any door [`record`]s entries, as it writes to the ordinary log. The process decides where they go ([`keep_with`]).
+//! Any frontend [`record`]s entries, as it writes to the ordinary log. The process decides where they go ([`keep_with`]).
 
 use std::sync::OnceLock;
 
@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
     /// Where the request came in, such as `redis` or `grpc`.
-    pub door: &'a str,
+    pub frontend: &'a str,
     /// The user, key or certificate that the client has named; empty = none.
     pub who: &'a str,
     /// The client's address.

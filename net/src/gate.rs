@@ -1,8 +1,8 @@
 //! Accepts the connections of a port, and shakes hands with those that begin with TLS.
 //!
-//! A connection comes out unauthenticated, with the limits of `pre_auth`, unless its certificate has rights. Its door
+//! A connection comes out unauthenticated, with the limits of `pre_auth`, unless its certificate has rights. Its frontend
 //! must call [`Visitor::check`] before it serves anything. The gate does not hang up on a client without TLS itself,
-//! so that the door can say why in the client's own protocol.
+//! so that the frontend can say why in the client's own protocol.
 
 pub(crate) mod http2;
 pub(crate) mod pre_auth;
@@ -30,8 +30,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The requirements of a port for its connections.
 #[derive(Clone)]
 pub struct Rules {
-    /// The door's name in logs.
-    pub door: &'static str,
+    /// The frontend's name in logs.
+    pub frontend: &'static str,
     /// `None` = the port has no TLS.
     pub tls: Option<Arc<Tls>>,
     /// What the port speaks, the preferred protocol first.
@@ -47,7 +47,7 @@ pub struct Rules {
 impl Default for Rules {
     fn default() -> Self {
         Rules {
-            door: "",
+            frontend: "",
             tls: None,
             protocols: &[],
             needs_certificate: false,
@@ -159,7 +159,7 @@ async fn accept(
                 Err(error) => match error.kind() {
                     ConnectionAborted | ConnectionRefused | ConnectionReset => continue,
                     // Most likely the process is out of file descriptors. A connection that closes gives one back.
-                    _ => tracing::warn!(%error, door = rules.door, "can't accept connections"),
+                    _ => tracing::warn!(%error, frontend = rules.frontend, "can't accept connections"),
                 },
             }
         }
@@ -192,7 +192,7 @@ impl Visitor {
         }
     }
 
-    /// Lifts the pre-authentication limit of bytes alone, for a door that bounds them itself.
+    /// Lifts the pre-authentication limit of bytes alone, for a frontend that bounds them itself.
     pub fn read_on(&self) {
         if !self.is_trusted() {
             self.ticket.read_on();
@@ -208,7 +208,7 @@ impl Visitor {
     pub fn audit(&self, who: Option<&Principal>, action: &str, object: &str, outcome: Outcome<'_>) {
         let who = who.or(self.principal.as_ref()).map(Principal::to_string);
         audit::record(&Entry {
-            door: self.rules.door,
+            frontend: self.rules.frontend,
             who: &who.unwrap_or_default(),
             from: &self.address.to_string(),
             action,

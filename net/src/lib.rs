@@ -5,7 +5,7 @@
 //! frames ([`frame`], [`reader`]). [`send_queue`] sends requests on a link, and [`tokens`] finds their callers again; [`replies`]
 //! sends the responses. Both write through an [`outlet`]. [`dial`] opens gRPC connections, for rare calls.
 //! Either kind goes through a [`relay`] while the direct way fails.
-//! [`listen`] opens ports, and says who has one that is taken ([`occupied`]). Doors tell [`audit`] who did what.
+//! [`listen`] opens ports, and says who has one that is taken ([`occupied`]). Frontends tell [`audit`] who did what.
 //!
 //! A [`gate`] accepts a port's connections, with or without [`tls`]. Tasks use a connection as a [`stream`], and threads
 //! that poll use it as a [`socket`].

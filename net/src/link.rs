@@ -4,7 +4,7 @@
 //! Links replace gRPC streams. With gRPC, waking tasks, copying and flow control took half of all CPU of a
 //! replicated SET (docs/design/performance.md). On a link, a frame is one `writev`, by the thread that has
 //! something to send. The thread that needs the frame reads it itself ([`crate::poll::ports`]): the worker,
-//! or a thread of the Redis door. Tasks of the runtime only open and watch links.
+//! or a thread of the Redis frontend. Tasks of the runtime only open and watch links.
 //!
 //! Both ends send something twice a second, and give up an end that is silent. So a store that hangs is noticed
 //! within [`SILENCE_MAX`], and sooner if the caller doubts it already.

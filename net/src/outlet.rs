@@ -1,6 +1,6 @@
 //! The sending end of a link. The thread that has something to send writes it to the socket.
 //!
-//! So no other thread is woken at the end of a worker's round, or of a door thread's turn. What other threads
+//! So no other thread is woken at the end of a worker's round, or of a frontend thread's turn. What other threads
 //! add during the write leaves in the next frame, written by the same thread. If the socket is full, the
 //! thread that polls the socket goes on when there is room.
 //!

@@ -29,7 +29,7 @@ const REQUESTS_MAX: usize = 32_768;
 const IN_STREAMS_MAX: usize = REQUESTS_MAX / 2;
 /// Bytes of requests not yet sent.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// The same for commands in request streams. Here their deadlines run, and at their doors they can wait.
+/// The same for commands in request streams. Here their deadlines run, and at their gateways they can wait.
 const IN_STREAMS_BYTES_MAX: usize = FRAME_BYTES;
 /// Pub/Sub messages in flight to one store, sent or not,
 const PUBSUB_MESSAGES_MAX: usize = 65_536;

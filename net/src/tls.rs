@@ -1,6 +1,6 @@
 //! TLS 1.2 and 1.3: a process's certificates, and the rules by which it checks those of others.
 //!
-//! A server asks for a client's certificate, and verifies one that is shown. The door decides what a client without
+//! A server asks for a client's certificate, and verifies one that is shown. The frontend decides what a client without
 //! one may do. A caller knows a store by the [`Principal`] in its certificate, not by its host: stores change their
 //! addresses.
 //!

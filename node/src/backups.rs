@@ -28,7 +28,7 @@ use rangekv_backup::closed::Closed;
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_proto::internal::PlacementReply;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
@@ -137,19 +137,19 @@ pub async fn run(node: Arc<Node>) {
     }
 }
 
-fn decode<M: Message + Default>(record: Bytes) -> Result<M, DoorError> {
+fn decode<M: Message + Default>(record: Bytes) -> Result<M, RouterError> {
     M::decode(record)
-        .map_err(|error| DoorError::Invalid(format!("a record about backups: {error}")))
+        .map_err(|error| RouterError::Invalid(format!("a record about backups: {error}")))
 }
 
-fn records(reply: PlacementReply) -> Result<BTreeMap<String, Bytes>, DoorError> {
+fn records(reply: PlacementReply) -> Result<BTreeMap<String, Bytes>, RouterError> {
     if !reply.error.is_empty() {
-        return Err(DoorError::Invalid(reply.error));
+        return Err(RouterError::Invalid(reply.error));
     }
     Ok(reply.backup_records)
 }
 
-pub(crate) async fn read(node: &Node, prefix: &str) -> Result<BTreeMap<String, Bytes>, DoorError> {
+pub(crate) async fn read(node: &Node, prefix: &str) -> Result<BTreeMap<String, Bytes>, RouterError> {
     let prefix = prefix.to_owned();
     let read = Kind::ReadBackupRecords(ReadBackupRecords { prefix });
     records(node.client.read_placement(read, CALL_TIME_MAX).await?)
@@ -161,7 +161,7 @@ pub(crate) async fn replace<M: Message>(
     name: &str,
     old: Option<&M>,
     new: Option<&M>,
-) -> Result<bool, DoorError> {
+) -> Result<bool, RouterError> {
     let encode = |record: Option<&M>| Bytes::from(record.map(M::encode_to_vec).unwrap_or_default());
     let (expected, value) = (encode(old), encode(new));
     let write = Kind::WriteBackupRecord(WriteBackupRecord {
@@ -174,7 +174,7 @@ pub(crate) async fn replace<M: Message>(
 }
 
 /// The status as it is now.
-pub async fn read_status(node: &Node) -> Result<BackupStatus, DoorError> {
+pub async fn read_status(node: &Node) -> Result<BackupStatus, RouterError> {
     let mut records = read(node, STATUS).await?;
     let status = BackupStatus {
         continuous: records.remove(CONTINUOUS).map(decode).transpose()?,
@@ -189,7 +189,7 @@ pub async fn read_status(node: &Node) -> Result<BackupStatus, DoorError> {
 pub(crate) async fn change_continuous(
     node: &Node,
     change: impl Fn(ContinuousBackup) -> Option<ContinuousBackup>,
-) -> Result<Option<ContinuousBackup>, DoorError> {
+) -> Result<Option<ContinuousBackup>, RouterError> {
     loop {
         let old = read_status(node).await?.continuous;
         let new = old.clone().and_then(&change);
@@ -200,13 +200,13 @@ pub(crate) async fn change_continuous(
 }
 
 /// Notes the restore point of a single backup, unless a later one is noted.
-async fn note_single(node: &Node, points: &StoredPoints) -> Result<(), DoorError> {
+async fn note_single(node: &Node, points: &StoredPoints) -> Result<(), RouterError> {
     if points.newest_ms > node.time_ms() + AHEAD_MAX_MS || points.target.len() > TARGET_BYTES_MAX {
         let why = format!(
             "a backup at {} ms to {:.100} is not possible",
             points.newest_ms, points.target
         );
-        return Err(DoorError::Invalid(why));
+        return Err(RouterError::Invalid(why));
     }
     loop {
         let old = read_status(node).await?.single;
@@ -220,7 +220,7 @@ async fn note_single(node: &Node, points: &StoredPoints) -> Result<(), DoorError
 
 /// Has the continuous backup store a restore point that is taken after this call began. Returns its time, ms since the Unix
 /// epoch, once it is stored. `None` = no node has `--backup-to`.
-pub async fn restore_point(node: &Node) -> Result<Option<u64>, DoorError> {
+pub async fn restore_point(node: &Node) -> Result<Option<u64>, RouterError> {
     let (began, before) = (node.world.uptime(), read_status(node).await?);
     if before.continuous.is_none() {
         return Ok(None);
@@ -237,7 +237,7 @@ pub async fn restore_point(node: &Node) -> Result<Option<u64>, DoorError> {
             Some(it) if node.world.since(began) > POINT_TIME_MAX => {
                 let why = Some(it.failure).filter(|why| !why.is_empty());
                 let why = why.unwrap_or_else(|| "the backup is still reading the cluster".into());
-                return Err(DoorError::Unavailable(format!(
+                return Err(RouterError::Unavailable(format!(
                     "no restore point within {POINT_TIME_MAX:?}: {why}"
                 )));
             }
@@ -247,7 +247,7 @@ pub async fn restore_point(node: &Node) -> Result<Option<u64>, DoorError> {
 }
 
 /// The backups of all tables, oldest first.
-pub async fn table_backups(node: &Node) -> Result<Vec<TableBackup>, DoorError> {
+pub async fn table_backups(node: &Node) -> Result<Vec<TableBackup>, RouterError> {
     let records = read(node, TABLES).await?;
     records.into_values().map(decode).collect()
 }
@@ -257,13 +257,13 @@ pub async fn replace_table_backup(
     client: &Client,
     old: Option<&TableBackup>,
     new: Option<&TableBackup>,
-) -> Result<bool, DoorError> {
+) -> Result<bool, RouterError> {
     let id = old.or(new).map_or("", |backup| &backup.id);
     replace(client, &format!("{TABLES}{id}"), old, new).await
 }
 
 /// The imports and exports of all tables, oldest first.
-pub async fn transfers(node: &Node) -> Result<Vec<TableTransfer>, DoorError> {
+pub async fn transfers(node: &Node) -> Result<Vec<TableTransfer>, RouterError> {
     let records = read(node, TRANSFERS).await?;
     records.into_values().map(decode).collect()
 }
@@ -273,7 +273,7 @@ pub async fn replace_transfer(
     client: &Client,
     old: Option<&TableTransfer>,
     new: Option<&TableTransfer>,
-) -> Result<bool, DoorError> {
+) -> Result<bool, RouterError> {
     let id = old.or(new).map_or("", |transfer| &transfer.id);
     replace(client, &format!("{TRANSFERS}{id}"), old, new).await
 }

@@ -1,4 +1,4 @@
-//! The node's [`ClusterClient`]. All code but the Redis door reaches ranges through it.
+//! The node's [`ClusterClient`]. All code but the Redis frontend reaches ranges through it.
 //!
 //! This file only sends, waits and reads the clock. The router decides on retries: [`SingleCall`] for a client's command,
 //! which takes effect at most once, and [`ControlCall`] for heartbeats, placement commands and admin commands.
@@ -20,7 +20,7 @@ use rangekv_router::cache::{SentTo, SharedCache};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::control::ControlCall;
 use rangekv_router::dispatch::{RangeCommand, SingleCall};
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::work::Work;
@@ -67,7 +67,7 @@ pub enum Target<'a> {
 
 impl ClusterClient for Client {
     /// A read is answered here if this store leads the range under a lease.
-    async fn command(&self, command: RangeCommand) -> Result<Bytes, DoorError> {
+    async fn command(&self, command: RangeCommand) -> Result<Bytes, RouterError> {
         let responses = Arc::new(Responses::default());
         let names = self.transactions.names.clone();
         let call = SingleCall::new(self.cache.clone(), names, responses.clone());
@@ -148,7 +148,7 @@ impl Client {
         &self,
         kind: Kind,
         within: Duration,
-    ) -> Result<PlacementReply, DoorError> {
+    ) -> Result<PlacementReply, RouterError> {
         let body = placement_body(matches!(kind, Kind::ReadState(_)), encode(kind));
         placement_reply(self.call(PLACEMENT_RANGE, body, true, within).await?)
     }
@@ -159,7 +159,7 @@ impl Client {
         &self,
         kind: Kind,
         within: Duration,
-    ) -> Result<PlacementReply, DoorError> {
+    ) -> Result<PlacementReply, RouterError> {
         let body = placement_body(false, encode(kind));
         placement_reply(self.call(PLACEMENT_RANGE, body, false, within).await?)
     }
@@ -169,7 +169,7 @@ impl Client {
         &self,
         kind: Kind,
         within: Duration,
-    ) -> Result<PlacementReply, DoorError> {
+    ) -> Result<PlacementReply, RouterError> {
         let command = encode(kind);
         let (range, evaluator) = (PLACEMENT_RANGE, EvaluatorId::PLACEMENT);
         let local = self.route(Target::Placement).and_then(|route| {
@@ -189,7 +189,7 @@ impl Client {
         &self,
         call: &mut SingleCall,
         responses: &Responses,
-    ) -> Result<Bytes, DoorError> {
+    ) -> Result<Bytes, RouterError> {
         let under_way = AbandonOnDrop(call, &*self.stores);
         let call = &mut *under_way.0;
         loop {
@@ -207,7 +207,7 @@ impl Client {
     }
 
     /// A heartbeat to the placement driver's leader.
-    pub async fn heartbeat(&self, heartbeat: Bytes, within: Duration) -> Result<Bytes, DoorError> {
+    pub async fn heartbeat(&self, heartbeat: Bytes, within: Duration) -> Result<Bytes, RouterError> {
         let call = |_, _| PeerCall::Heartbeat(heartbeat.clone());
         self.repeat(PLACEMENT_RANGE, call, true, within).await
     }
@@ -219,7 +219,7 @@ impl Client {
         range: RangeId,
         kind: admin_command::Kind,
         within: Duration,
-    ) -> Result<Bytes, DoorError> {
+    ) -> Result<Bytes, RouterError> {
         let name = match &kind {
             admin_command::Kind::Split(_) => "split",
             admin_command::Kind::Merge(_) => "merge",
@@ -234,7 +234,7 @@ impl Client {
         };
         let current = Current::new(work.mark);
         let done = current.run(self.call(range, body, false, within)).await;
-        let error = done.as_ref().err().map(DoorError::to_string);
+        let error = done.as_ref().err().map(RouterError::to_string);
         (work.end)(error);
         done
     }
@@ -277,7 +277,7 @@ impl Client {
         body: Body,
         repeatable: bool,
         within: Duration,
-    ) -> Result<Bytes, DoorError> {
+    ) -> Result<Bytes, RouterError> {
         let call = |asked: SentTo, mark| {
             // In any term: nothing here depends on the order of calls.
             let request = request(asked.range, asked.version, 0, body.clone());
@@ -293,7 +293,7 @@ impl Client {
         call: impl Fn(SentTo, Mark) -> PeerCall,
         repeatable: bool,
         within: Duration,
-    ) -> Result<Bytes, DoorError> {
+    ) -> Result<Bytes, RouterError> {
         let deadline_ms = self.world.now_ms() + within.as_millis() as u64;
         let mut tries = ControlCall::new(range, repeatable, deadline_ms);
         loop {
@@ -337,7 +337,7 @@ pub(crate) fn placement_body(read_only: bool, command: Bytes) -> Body {
     }
 }
 
-fn placement_reply(reply: Bytes) -> Result<PlacementReply, DoorError> {
+fn placement_reply(reply: Bytes) -> Result<PlacementReply, RouterError> {
     PlacementReply::decode(reply)
-        .map_err(|e| DoorError::Invalid(format!("not a placement reply: {e}")))
+        .map_err(|e| RouterError::Invalid(format!("not a placement reply: {e}")))
 }

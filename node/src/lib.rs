@@ -6,7 +6,7 @@
 //! In reading order:
 //! - [`identity`] gets an empty store its membership, by [`rpc`]s. A member is a [`Node`].
 //! - [`client`] sends commands and [`transactions`] to ranges, and the [`sequencer`] batches hot ones. [`tables`] is DynamoDB's backend over it.
-//!   [`redis`] has `WAIT`, `CLUSTER METARAFT` and the strings of the HTTP door.
+//!   [`redis`] has `WAIT`, `CLUSTER METARAFT` and the strings of the HTTP frontend.
 //! - [`placement`] has both ends of heartbeats. [`sentinel_master`] and [`sentinel`] choose the store to which clients are sent.
 //! - [`metadata`] is the node's copy of users, settings and closed databases. [`backups`] has the node's part in backups.
 //!   [`search`] notes in the metadata which databases have indexes.

@@ -1,6 +1,6 @@
 //! This node's copy of the cluster metadata: Redis's users and settings, access keys, and what restores have closed.
 //!
-//! The metadata is one record of range 1. Doors check requests against the copy, so no request waits for range 1.
+//! The metadata is one record of range 1. Frontends check requests against the copy, so no request waits for range 1.
 //! The node that changes the record [spreads](Metadata::spread) it before it answers. Each node also reads the record
 //! once a second. While range 1 has no leader, nodes compare their copies instead.
 //!
@@ -28,7 +28,7 @@ use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::placement_command::{Kind, ReadMetadata, WriteMetadata};
 use rangekv_proto::internal::{MetadataCopy, MetadataSet, StoreRecord};
 use rangekv_proto::{PeerCall, RequestError, Response, StoreId};
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::Arc;
@@ -170,13 +170,13 @@ impl Metadata {
         self: &Arc<Self>,
         node: &Node,
         within: Duration,
-    ) -> Result<Arc<MetadataSet>, DoorError> {
+    ) -> Result<Arc<MetadataSet>, RouterError> {
         let mine = self.known().set;
         let known = mine.revision;
         let read = Kind::ReadMetadata(ReadMetadata { known });
         let reply = node.client.read_placement(read, within).await?;
         let Some(stored) = reply.metadata else {
-            return Err(DoorError::Invalid(reply.error));
+            return Err(RouterError::Invalid(reply.error));
         };
         if stored.revision < known {
             let set = MetadataSet::clone(&mine);
@@ -194,13 +194,13 @@ impl Metadata {
         expected: u64,
         set: MetadataSet,
         within: Duration,
-    ) -> Result<bool, DoorError> {
+    ) -> Result<bool, RouterError> {
         let write = Kind::WriteMetadata(WriteMetadata {
             expected,
             set: Some(set.clone()),
         });
         let reply = node.client.placement_once(write, within).await?;
-        let stored = reply.metadata.ok_or(DoorError::Invalid(reply.error))?;
+        let stored = reply.metadata.ok_or(RouterError::Invalid(reply.error))?;
         let is_written = stored == set;
         self.adopt_in_background(node, stored, true).await;
         Ok(is_written)
@@ -299,8 +299,8 @@ impl Metadata {
     }
 }
 
-/// Whether `holders` are sure to be a majority of the stores. Placement nodes, which have no Redis door, don't count: stores are to serve
-/// without them. A node whose doors are not known yet may be either, so it only raises the number that is needed.
+/// Whether `holders` are sure to be a majority of the stores. Placement nodes, which have no Redis frontend, don't count: stores are to serve
+/// without them. A node whose frontends are not known yet may be either, so it only raises the number that is needed.
 fn is_sure_majority(book: &BTreeMap<StoreId, StoreEntry>, holders: &[StoreId]) -> bool {
     let holders = holders.iter().filter_map(|it| book.get(it));
     let stores = book.values().filter(|it| it.is_counted());

@@ -1,4 +1,4 @@
-//! A store that is a member of a cluster: the state that its tasks and doors share.
+//! A store that is a member of a cluster: the state that its tasks and frontends share.
 
 use crate::activity::Activity;
 use crate::backups::continuous::{self, Continuous};
@@ -90,7 +90,7 @@ pub struct Node {
     pub cache: Arc<SharedCache>,
     /// Transactions across ranges. Their times are milliseconds of [`World::uptime`].
     pub transactions: Arc<Transactions>,
-    /// Takes in the transactions that their own doors may never end.
+    /// Takes in the transactions that their own gateways may never end.
     pub recovery: RecoveryQueue,
     /// Sends commands and transactions to ranges.
     pub client: Client,

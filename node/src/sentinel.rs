@@ -8,7 +8,7 @@
 //! their connections, and does so again for those that come back.
 
 use crate::Node;
-use rangekv_router_redis::session::{ClusterView, Door, SentinelView, StoreView};
+use rangekv_router_redis::session::{ClusterView, RedisFrontend, SentinelView, StoreView};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ fn view(node: &Node, names: &[String]) -> SentinelView {
 }
 
 /// Runs until the process ends.
-pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
+pub async fn watch(node: Arc<Node>, frontend: Arc<RedisFrontend>) {
     let me = node.identity.store_id();
     let mut announced = BTreeMap::<String, StoreView>::new();
     let (mut fit, mut has_closed) = (node.world.uptime(), false);
@@ -52,9 +52,9 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
     loop {
         let membership_state = &node.heartbeats.membership_state;
         let is_used = membership_state.has_sentinel_clients.load(Relaxed);
-        let names = door.master_names();
+        let names = frontend.master_names();
         let now = view(&node, &names);
-        let is_heard = is_used && door.pubsub.has_switch_master_subscribers();
+        let is_heard = is_used && frontend.pubsub.has_switch_master_subscribers();
         membership_state.has_subscribers.store(is_heard, Relaxed);
         announced.retain(|name, _| names.contains(name));
         for (index, name) in names.iter().enumerate() {
@@ -64,7 +64,7 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
                 let old = announced.insert(name.clone(), new.clone());
                 if let Some(old) = old.filter(|old| is_used && old.id != new.id) {
                     tracing::info!(%name, from = %old.id, to = %new.id, "sentinels send clients to another store");
-                    door.switch_master(name, &old, new);
+                    frontend.switch_master(name, &old, new);
                 }
             }
         }
@@ -75,16 +75,16 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
             (fit, has_closed) = (node.world.uptime(), false);
         } else if node.world.since(fit) >= unfit_max && !std::mem::replace(&mut has_closed, true) {
             tracing::info!(
-                clients = door.clients.count(),
+                clients = frontend.clients.count(),
                 "closing the connections of Redis clients, so that they ask the sentinels"
             );
-            door.clients.all().iter().for_each(|client| client.finish());
+            frontend.clients.all().iter().for_each(|client| client.finish());
         }
         if has_masters {
             waits_kept_since = node.world.uptime();
         } else if node.world.since(waits_kept_since) >= CUT_OFF_FOR {
             waits_kept_since = node.world.uptime();
-            door.clients.finish_waiting();
+            frontend.clients.finish_waiting();
         }
         node.world
             .sleep(if is_used {

@@ -42,7 +42,7 @@ impl Node {
             || self.machine.is_connected(store) && self.presence(store) != Some(Presence::Silent)
     }
 
-    /// The stores that have a Redis door, by id.
+    /// The stores that have a Redis frontend, by id.
     fn stores_for_clients(&self) -> Vec<StoreId> {
         let all = self.book.all().into_iter();
         all.filter(|(id, entry)| !entry.redis.is_empty() || *id == self.identity.store_id())
@@ -144,14 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_has_not_heard_of_the_doors_of_others_is_no_majority_by_itself() {
+    fn a_store_that_has_not_heard_of_the_frontends_of_others_is_no_majority_by_itself() {
         let founders = [(7, "a:6379"), (0, ""), (0, "")];
         assert!(!has_majority(&founders, 1));
         assert!(has_majority(&founders, 2));
     }
 
     #[test]
-    fn nodes_that_are_known_to_have_no_redis_door_do_not_count() {
+    fn nodes_that_are_known_to_have_no_redis_frontend_do_not_count() {
         assert!(has_majority(&[(7, "a:6379"), (8, ""), (9, "")], 1));
         assert!(!has_majority(&[(7, ""), (8, ""), (9, "c:6379")], 2));
     }

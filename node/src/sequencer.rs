@@ -17,9 +17,9 @@ const MAIL_MAX: usize = 1024;
 
 /// An input of the sequencer.
 pub enum SequencerMail {
-    /// A door's transaction, and who gets the response under which token.
+    /// A gateway's transaction, and who gets the response under which token.
     Request(Bytes, Arc<dyn ReplySink>, u64),
-    /// An independent transaction of this node's doors.
+    /// An independent transaction of this node's frontends.
     Member(Member),
     /// The response to a request of a batch or a group, by its token.
     Response(u64, Response),
@@ -119,7 +119,7 @@ impl SequencerDriver {
         self.groups.on_timer(now, mono_us, (self.clock)() / 1_000);
         // The scripts of the next batch may take a while.
         self.outgoing.flush();
-        self.groups.wake_doors();
+        self.groups.wake_gateways();
         sequencer.on_timer(io());
         self.outgoing.flush();
         let timers = [sequencer.next_timer(), self.groups.next_timer(now.now_ms)];

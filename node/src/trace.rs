@@ -1,5 +1,5 @@
 //! The trace of the request that a task works for, kept in a task-local variable.
-//! [`Client`](crate::client::Client) reads it there, so the code between a door and the calls
+//! [`Client`](crate::client::Client) reads it there, so the code between a frontend and the calls
 //! needs no parameter for traces.
 
 use parking_lot::Mutex;

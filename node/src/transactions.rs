@@ -1,4 +1,4 @@
-//! The task that ends the transactions that have an outcome, and those whose doors are gone.
+//! The task that ends the transactions that have an outcome, and those whose gateways are gone.
 
 use crate::responses::Responses;
 use crate::Node;

@@ -161,7 +161,7 @@ impl HeartbeatState {
         self.urgent = true;
     }
 
-    /// Call this when a door misses a route or a leader. Doors forget a leader that does not answer, and the placement
+    /// Call this when a gateway misses a route or a leader. Gateways forget a leader that does not answer, and the placement
     /// driver tells only of changes. So a heartbeat asks for all routes again, at most once in each interval.
     pub fn want_routes(&mut self) {
         self.urgent = true;

@@ -1,6 +1,6 @@
 //! What became of a write whose outcome is unknown: the names of writes, and the answers of replicas.
 //!
-//! A door names each write by a [`WriteId`], and sends it to one leader in one term. If it hears no outcome, it asks the
+//! A gateway names each write by a [`WriteId`], and sends it to one leader in one term. If it hears no outcome, it asks the
 //! range's replicas by [`Body::Outcome`](crate::Body::Outcome). They answer with a [`WriteOutcome`].
 
 use crate::varint;
@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// Names a write that was sent once, to one leader. No id is used twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct WriteId {
-    /// A random number that identifies the process of the door.
+    /// A random number that identifies the process of the gateway.
     pub boot: u64,
     /// Tells the writes of that process apart.
     pub number: u64,

@@ -1,7 +1,7 @@
 //! Keeps the order of a connection's requests when one of them has to be sent again (pipeline-in-order).
 //!
 //! A queue that turns a request away *rejects* its whole request stream. It then refuses the requests that were sent behind it as well, up to the next
-//! one that is the [first](RequestStreamTag::is_first) of its stream. The door sends them all again, as in go-back-N.
+//! one that is the [first](RequestStreamTag::is_first) of its stream. The gateway sends them all again, as in go-back-N.
 
 use crate::{RequestStreamTag, RequestError};
 use std::collections::BTreeSet;

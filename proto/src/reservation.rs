@@ -11,8 +11,8 @@ use std::sync::Arc;
 pub mod copies {
     /// The result of an evaluation, on its way to a client, or to the log and the state engine.
     pub const RESULT: usize = 3;
-    /// A value that a door's thread makes: the value, and the connection's buffer.
-    pub const MADE_AT_DOOR: usize = 2;
+    /// A value that a frontend's thread makes: the value, and the connection's buffer.
+    pub const MADE_AT_FRONTEND: usize = 2;
     /// A reply or a gRPC message from another node: as it arrives, and decoded.
     pub const MESSAGE: usize = 2;
     /// The replies of a transaction across ranges. They go into the client's reply, or into commands for other ranges.
@@ -21,7 +21,7 @@ pub mod copies {
     pub const REQUEST: usize = 4;
     /// The text of DynamoDB items, between a body and a range, in either direction.
     pub const ITEMS: usize = 4;
-    /// A value that the key-value door answers. JSON takes six bytes for a control character.
+    /// A value that the key-value frontend answers. JSON takes six bytes for a control character.
     pub const VALUE_AS_JSON: usize = 8;
 }
 
@@ -29,7 +29,7 @@ pub mod copies {
 pub mod overhead {
     /// An argument of a Redis command that is carried out.
     pub const ARGUMENT: usize = 100;
-    /// A key of a transaction across ranges, at the door and in the lock table of its range.
+    /// A key of a transaction across ranges, at the gateway and in the lock table of its range.
     pub const LOCKED_KEY: usize = 1_200;
     /// A parsed JSON object with few members.
     pub const JSON_OBJECT: usize = 700;

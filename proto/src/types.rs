@@ -245,9 +245,9 @@ impl UserTag {
 /// The id of one try at a transaction across ranges. None is used twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct AttemptId {
-    /// The store of the door that makes it.
+    /// The store id of the gateway that makes it.
     pub store: StoreId,
-    /// The boot id of the door's process.
+    /// The boot id of the gateway's process.
     pub boot: u64,
     /// Counts the attempts of that process, from 1. A group has its [timestamp](Self::timestamp) here, with the bit [`Self::GROUP`].
     pub number: u64,
@@ -287,7 +287,7 @@ impl Votes {
     }
 }
 
-/// An attempt that a leader wants to be ended, because it holds units for too long or its door is gone.
+/// An attempt that a leader wants to be ended, because it holds units for too long or its gateway is gone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Orphan {
     /// Which attempt of which transaction.
@@ -296,9 +296,9 @@ pub struct Orphan {
     pub anchor: Bytes,
     /// Locked units of the participant, if its anchor lies in another range.
     pub units: Vec<Bytes>,
-    /// The process of the attempt's door has ended, for certain, or has stopped to ask for the outcome. Silence is not
+    /// The process of the attempt's gateway has ended, for certain, or has stopped to ask for the outcome. Silence is not
     /// enough. So the attempt's marks may go.
-    pub is_door_gone: bool,
+    pub is_gateway_gone: bool,
 }
 
 /// A request to the leader of one range.
@@ -477,7 +477,7 @@ pub trait ReplySink: Send + Sync {
 pub enum BusyReason {
     /// The command has waited too long for a key that a transaction has locked.
     KeyLocked,
-    /// A queue is full, and drains by itself. So the door lets its client wait. The text is only for people.
+    /// A queue is full, and drains by itself. So the gateway lets its client wait. The text is only for people.
     Backpressure(String),
     /// Any other cause, such as a limit that was reached. The text is only for people.
     Other(String),
@@ -573,7 +573,7 @@ impl RequestError {
 
     /// The refusal of a request whose reply does not fit into memory. Nothing was proposed.
     pub fn no_memory(reason: String) -> Self {
-        // Doors don't wait so long, so they don't repeat the command.
+        // Gateways don't wait so long, so they don't repeat the command.
         RequestError::busy(reason, 1000)
     }
 }

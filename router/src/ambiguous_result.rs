@@ -1,7 +1,7 @@
 //! Finds out what became of a write whose outcome is unknown, because its leader has changed or the connection broke.
 //!
-//! The door names each write, and asks the replicas of the range to which it was sent. If the write took effect, the client
-//! gets its reply. If it has not, and never will, the door sends it again under a new id. The replicas' part is in
+//! The gateway names each write, and asks the replicas of the range to which it was sent. If the write took effect, the client
+//! gets its reply. If it has not, and never will, the gateway sends it again under a new id. The replicas' part is in
 //! `store/src/replica/outcomes.rs`.
 //!
 //! Invariants:
@@ -40,7 +40,7 @@ pub struct WriteNames {
 /// Counters of writes whose outcome was unknown. They only grow.
 #[derive(Debug, Default)]
 pub struct Metrics {
-    /// Writes for which a door has begun to ask.
+    /// Writes for which a gateway has begun to ask.
     pub asked: AtomicU64,
     /// They had taken effect, and the client got the reply.
     pub done: AtomicU64,
@@ -113,7 +113,7 @@ impl Names {
     }
 }
 
-/// What a door has found out.
+/// What a gateway has found out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// The write took effect; this was its reply.
@@ -128,7 +128,7 @@ pub enum Finding {
     AskAt(u64),
 }
 
-/// A write whose outcome a door is finding out.
+/// A write whose outcome a gateway is finding out.
 #[derive(Clone, Debug)]
 pub struct AmbiguousResult {
     id: WriteId,

@@ -24,7 +24,7 @@ rangekv_proto::declare_bugs! {
         GuessTrusted = "guess_trusted",
         /// A member of a batch that one range has refused keeps its writes in the others.
         RefusedMemberWrites = "refused_member_writes",
-        /// A door that has lost its sequencer runs the transaction itself, without a fence.
+        /// A gateway that has lost its sequencer runs the transaction itself, without a fence.
         ForwardedTwice = "forwarded_twice",
         /// A read of several stores accepts their first replies, whatever has been written meanwhile.
         StampsNotCompared = "stamps_not_compared",

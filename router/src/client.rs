@@ -1,7 +1,7 @@
 //! How async code reaches ranges, like CockroachDB's `kv.DB` and `RangeIterator`. The crate `node` has the implementation.
 
 use crate::dispatch::{Destination, RangeCommand};
-use crate::retry::DoorError;
+use crate::retry::RouterError;
 use crate::txn::run::Ended;
 use crate::txn::work::Work;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ pub trait ClusterClient: Sync {
     fn command(
         &self,
         command: RangeCommand,
-    ) -> impl Future<Output = Result<Bytes, DoorError>> + Send;
+    ) -> impl Future<Output = Result<Bytes, RouterError>> + Send;
 
     /// Runs a transaction across ranges. Returns the reply that `work` makes.
     fn transact(&self, work: Box<dyn Work>) -> impl Future<Output = Ended> + Send;

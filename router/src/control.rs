@@ -7,7 +7,7 @@
 //! Invariant: a call that is not repeatable is sent again only after an error that proves that nothing was proposed.
 
 use crate::cache::{Routes, SentTo, SharedCache};
-use crate::retry::{Action, Attempt, DoorError, Policy};
+use crate::retry::{Action, Attempt, RouterError, Policy};
 use rangekv_proto::{LeaderHint, RangeId, RequestError, StoreId, PLACEMENT_RANGE};
 
 /// The version of range 1, whose bounds never change.
@@ -69,7 +69,7 @@ impl ControlCall {
         error: &RequestError,
         cache: &SharedCache,
         now_ms: u64,
-    ) -> Result<u64, DoorError> {
+    ) -> Result<u64, RouterError> {
         self.told = match error {
             RequestError::NotLeader { leader, .. } => *leader,
             _ => None,

@@ -1,5 +1,5 @@
 //! Sends calls to the leaders of their ranges, retries them where that is safe, and keeps the order
-//! of one caller's calls. All doors share it: a Redis connection has a [`Dispatcher`], and each request of
+//! of one caller's calls. All frontends share it: a Redis connection has a [`Dispatcher`], and each request of
 //! DynamoDB or over HTTP has one inside a [`SingleCall`].
 //!
 //! A *call* is one request to one range. Calls of one caller travel in *request streams*. A stream belongs to a
@@ -35,7 +35,7 @@ pub use single::{Destination, RangeCommand, SingleCall};
 
 use crate::ambiguous_result::Names;
 use crate::cache::{Routes, SentTo, SharedCache, Snapshot, LOST_AFTER_MS, LOST_LOOK_MS};
-use crate::retry::{Action, Ask, Attempt, Backpressure, DoorError, Policy};
+use crate::retry::{Action, Ask, Attempt, Backpressure, RouterError, Policy};
 use crate::stores::Stores;
 use crate::trace::{self, Open};
 use bytes::Bytes;
@@ -507,8 +507,8 @@ impl Dispatcher {
             .extract_if(.., |call| call.attempts.token < request_stream.accepted)
         {
             let error = match &call.attempts.why {
-                Some(RequestError::Busy { reason, .. }) => DoorError::Busy(reason.clone()),
-                why => DoorError::Unavailable(format!(
+                Some(RequestError::Busy { reason, .. }) => RouterError::Busy(reason.clone()),
+                why => RouterError::Unavailable(format!(
                     "{}; a later request of this connection went through",
                     why.as_ref().map_or_else(String::new, |why| why.to_string())
                 )),
@@ -562,7 +562,7 @@ impl Dispatcher {
         stores: &dyn Stores,
     ) -> Option<Outcome> {
         let Some(asked) = call.attempts.last else {
-            let error = DoorError::Invalid("answered before it was sent".into());
+            let error = RouterError::Invalid("answered before it was sent".into());
             return Some(Outcome::failed(call.id, error));
         };
         let is_lost = matches!(
@@ -650,13 +650,13 @@ impl Dispatcher {
     }
 
     /// Ends a call that was in flight.
-    fn end(&mut self, call: Call, result: Result<Bytes, DoorError>) -> Outcome {
+    fn end(&mut self, call: Call, result: Result<Bytes, RouterError>) -> Outcome {
         let mut range_end = Bytes::new();
         if let Some(asked) = call.attempts.last {
             if let Some(request_stream) = self.request_streams.get_mut(&asked.range) {
                 range_end = request_stream.route.range.end.clone();
                 request_stream.in_flight -= 1;
-                if result.as_ref().err().is_none_or(DoorError::may_have_effect) {
+                if result.as_ref().err().is_none_or(RouterError::may_have_effect) {
                     request_stream.accepted = request_stream.accepted.max(call.attempts.token);
                 }
                 if request_stream.is_empty() {

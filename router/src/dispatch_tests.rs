@@ -115,7 +115,7 @@ fn a_call_under_which_two_stores_are_lost_goes_to_no_third() {
     }
     calls.on_response(3, Err(RequestError::AtWork), 3_000, &Silent);
     let outcome = calls.on_response(3, broken(), 3_000, &Silent).unwrap();
-    assert!(matches!(outcome.result, Err(DoorError::Unavailable(_))));
+    assert!(matches!(outcome.result, Err(RouterError::Unavailable(_))));
     assert!(calls.is_idle());
 }
 

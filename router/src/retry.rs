@@ -78,7 +78,7 @@ impl Backpressure {
         policy: &Policy,
         error: &RequestError,
         now_ms: u64,
-    ) -> Option<Result<u64, DoorError>> {
+    ) -> Option<Result<u64, RouterError>> {
         let limit_ms = policy.backpressure_ms.filter(|_| error.is_backpressure())?;
         let RequestError::Busy {
             reason,
@@ -90,7 +90,7 @@ impl Backpressure {
         if self.refusals == 0 {
             self.since_ms = now_ms;
         } else if now_ms >= self.since_ms + limit_ms {
-            return Some(Err(DoorError::Busy(reason.clone())));
+            return Some(Err(RouterError::Busy(reason.clone())));
         }
         self.refusals = Self::FACTOR_MAX.min(self.refusals + 1);
         let factor = u64::from(self.refusals);
@@ -126,7 +126,7 @@ pub enum Action {
         ask: Ask,
     },
     /// Answer the client.
-    GiveUp(DoorError),
+    GiveUp(RouterError),
 }
 
 /// The store that a retry goes to.
@@ -138,9 +138,9 @@ pub enum Ask {
     Another,
 }
 
-/// Why a client gets no result. Each door has its own error texts for these.
+/// Why a client gets no result. Each frontend has its own error texts for these.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DoorError {
+pub enum RouterError {
     /// Nothing was proposed, and no leader could be reached in time.
     Unavailable(String),
     /// The write may or may not take effect, even later.
@@ -153,14 +153,14 @@ pub enum DoorError {
     Invalid(String),
 }
 
-impl DoorError {
+impl RouterError {
     /// Whether the request may have taken effect, or may still do so.
     pub fn may_have_effect(&self) -> bool {
         matches!(self, Self::OutcomeUnknown(_) | Self::ReplyLost(_))
     }
 }
 
-impl fmt::Display for DoorError {
+impl fmt::Display for RouterError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unavailable(why) => write!(f, "unavailable: {why}"),
@@ -175,7 +175,7 @@ impl fmt::Display for DoorError {
     }
 }
 
-impl std::error::Error for DoorError {}
+impl std::error::Error for RouterError {}
 
 impl Policy {
     /// For a call that holds up no other calls. It waits for a busy range until its deadline. It stops waiting for a silent
@@ -229,7 +229,7 @@ impl Policy {
             | RequestError::Unavailable(_) => back_off(),
             RequestError::OutcomeUnknown(_) if attempt.read_only => back_off(),
             RequestError::OutcomeUnknown(why) => {
-                Action::GiveUp(DoorError::OutcomeUnknown(why.clone()))
+                Action::GiveUp(RouterError::OutcomeUnknown(why.clone()))
             }
             // The range is not overloaded. An earlier request of the connection has to go first.
             RequestError::Busy {
@@ -248,14 +248,14 @@ impl Policy {
             } => {
                 let wait = u64::from(*retry_after_ms);
                 if attempt.tries >= self.busy_tries_max || wait > self.busy_wait_max_ms {
-                    return Action::GiveUp(DoorError::Busy(reason.clone()));
+                    return Action::GiveUp(RouterError::Busy(reason.clone()));
                 }
                 match self.at(now + wait, Ask::Route, error, attempt) {
-                    Action::GiveUp(_) => Action::GiveUp(DoorError::Busy(reason.clone())),
+                    Action::GiveUp(_) => Action::GiveUp(RouterError::Busy(reason.clone())),
                     retry => retry,
                 }
             }
-            RequestError::Invalid(why) => Action::GiveUp(DoorError::Invalid(why.clone())),
+            RequestError::Invalid(why) => Action::GiveUp(RouterError::Invalid(why.clone())),
             RequestError::AtWork => unreachable!("it ends no try"),
         }
     }
@@ -270,7 +270,7 @@ impl Policy {
     fn at(&self, when_ms: u64, ask: Ask, error: &RequestError, attempt: &Attempt) -> Action {
         let is_risky = !attempt.read_only && when_ms > attempt.now_ms;
         if when_ms + if is_risky { self.last_try_ms } else { 0 } >= attempt.deadline_ms {
-            return Action::GiveUp(DoorError::Unavailable(error.to_string()));
+            return Action::GiveUp(RouterError::Unavailable(error.to_string()));
         }
         Action::RetryAt { when_ms, ask }
     }

@@ -17,7 +17,7 @@ pub trait Stores: Send + Sync {
     /// This process's own store.
     fn local(&self) -> StoreId;
 
-    /// All other known stores of the cluster. Their nodes have doors too.
+    /// All other known stores of the cluster. Their nodes have frontends too.
     fn others(&self) -> Vec<StoreId> {
         Vec::new()
     }

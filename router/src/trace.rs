@@ -1,7 +1,7 @@
-//! Chooses the requests of a door that are traced, and collects metrics about them for the
+//! Chooses the requests of a frontend that are traced, and collects metrics about them for the
 //! process's [`Tracer`].
 //!
-//! A request that is not traced costs its door one subtraction. The metrics of a traced request are
+//! A request that is not traced costs its frontend one subtraction. The metrics of a traced request are
 //! noted while it runs, by the [`Dispatcher`](crate::dispatch::Dispatcher) that sends its calls.
 
 use rangekv_proto::{Mark, RangeId, StoreId};
@@ -11,7 +11,7 @@ pub trait Tracer: Send + Sync {
     /// The share of requests to be traced, 0 to 1.
     fn share(&self) -> f64;
 
-    /// A random seed for one connection of a door.
+    /// A random seed for one connection of a frontend.
     fn seed(&self) -> u64;
 
     /// Nanoseconds since the Unix epoch.

@@ -28,7 +28,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const MIB: u64 = 1 << 20;
-/// The load generator and the servers' doors allocate many small buffers on several threads.
+/// The load generator and the servers' frontends allocate many small buffers on several threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -205,7 +205,7 @@ impl MemoryWatch {
         is_write: impl FnOnce() -> bool,
     ) -> Option<Reservation> {
         if bytes > FRAME_BYTES {
-            // The door needs memory for a second copy, in case the client's buffer grows.
+            // The frontend needs memory for a second copy, in case the client's buffer grows.
             return Reservation::of(self.clone(), copies::MESSAGE * bytes);
         }
         // One such reply does no harm, but thousands may be under way. Only the last line of defence refuses them.

@@ -31,7 +31,7 @@ pub struct NodeOptions {
     /// The operator's name for this store, such as `n1`. `None` = keep the one in the data
     /// directory, or make one up.
     pub name: Option<String>,
-    /// What this process is for. A placement node serves no clients: of the doors it opens
+    /// What this process is for. A placement node serves no clients: of the frontends it opens
     /// `grpc` and `http` alone.
     pub role: StoreRole,
     /// Its failure domain; empty = none.
@@ -77,7 +77,7 @@ pub struct NodeOptions {
     pub workers_max: Option<usize>,
     /// So many of them get work whatever the load is; at least 1.
     pub workers_min: usize,
-    /// What the Redis door shows of the cluster.
+    /// What the Redis frontend shows of the cluster.
     pub redis_cluster_mode: ClusterMode,
     /// Pipelined Redis commands take effect in their order, whatever their ranges.
     pub redis_ordered_pipelines: bool,
@@ -166,7 +166,7 @@ impl NodeOptions {
         self.redis_threads.unwrap_or_else(|| threads(1))
     }
 
-    /// How many threads may share the work on replicas. The doors and RocksDB need the other cores.
+    /// How many threads may share the work on replicas. The frontends and RocksDB need the other cores.
     pub fn workers(&self) -> RangeInclusive<usize> {
         let usual = threads(2).get().min(WORKERS_USUAL_MAX);
         self.workers_min..=self.workers_max.unwrap_or(usual).max(self.workers_min)

@@ -1,4 +1,4 @@
-//! Which web pages may use the DynamoDB door.
+//! Which web pages may use the DynamoDB frontend.
 //!
 //! SDKs in web pages use DynamoDB as other programs do. AWS lets them, because it verifies who signed a
 //! request. Without access keys this store does not, so any page that somebody on this network opens could read and
@@ -10,7 +10,7 @@
 use axum::http::Uri;
 use std::fmt;
 
-/// The sites whose pages may use the door.
+/// The sites whose pages may use the frontend.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Pages {
     /// Pages of the browser's own machine, such as `http://localhost:3000`, and of these sites, such as
@@ -63,7 +63,7 @@ impl Pages {
         Ok(Pages::Of(sites))
     }
 
-    /// Whether pages of `origin`, as a browser names it, may use the door.
+    /// Whether pages of `origin`, as a browser names it, may use the frontend.
     pub fn allow(&self, origin: &str) -> bool {
         match self {
             Pages::All => true,

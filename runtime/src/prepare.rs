@@ -12,7 +12,7 @@ use super::shares::{self, Owner};
 use super::snapshots::receive::SnapshotReceiver;
 use super::snapshots::SnapshotSender;
 use super::stores::NodeStores;
-use super::transport::{Transport, DOORS, MAIN, REPORTS};
+use super::transport::{Transport, FRONTENDS, MAIN, REPORTS};
 use super::worker_threads::ballast::Ballast;
 use super::worker_threads::catch_up::CatchUp;
 use super::worker_threads::disk::{self, DiskWatch};
@@ -65,16 +65,16 @@ const LOOK: Duration = Duration::from_millis(500);
 
 /// A store with everything but its worker's thread.
 pub struct Prepared {
-    /// What services and doors share.
+    /// What services and frontends share.
     pub running: Arc<Running>,
     worker: Worker,
     inbox: Inbox,
     watchdog: Watchdog,
-    /// The threads of the Redis door.
-    doors: Vec<Arc<Entrance>>,
+    /// The threads of the Redis frontend.
+    frontends: Vec<Arc<Entrance>>,
     syncers: Syncers,
     workers: RangeInclusive<usize>,
-    /// What each thread of the Redis door works with.
+    /// What each thread of the Redis frontend works with.
     pub places: Vec<Workplace>,
     post: StorePost,
     /// It has made its first ranges just now.
@@ -94,7 +94,7 @@ impl Prepared {
     fn spawn_worker(self) -> anyhow::Result<JoinHandle<Worker>> {
         let (pulse, ports) = (self.watchdog.pulse.clone(), self.watchdog.ports.clone());
         self.watchdog
-            .start(self.doors, self.running.process.runtime.clone())
+            .start(self.frontends, self.running.process.runtime.clone())
             .context("the watchdog's thread")?;
         let stores = self.running.stores.clone();
         let (mut worker, post, syncers) = (self.worker, self.post, self.syncers);
@@ -222,7 +222,7 @@ fn assemble(
             ports: Arc::new(ports.into()),
             data_dir: membership.path().into(),
         },
-        doors: places
+        frontends: places
             .iter()
             .map(|it| it.ports.entrance().clone())
             .collect(),
@@ -330,7 +330,7 @@ struct Transports {
     stores: Arc<NodeStores>,
     /// Of heartbeats.
     reports: Arc<NodeStores>,
-    /// One for each thread of the Redis door, which reads its answers itself.
+    /// One for each thread of the Redis frontend, which reads its answers itself.
     places: Vec<Workplace>,
 }
 
@@ -348,12 +348,12 @@ fn transports(
     let (me, shared) = (identity.store_id(), &opened.shared);
     let trace = options.trace.as_ref();
     let tracer = trace.map(|it| Tracer::start(it, &identity));
-    let doors = match options.role {
+    let frontends = match options.role {
         StoreRole::Store => options.redis_threads().get(),
         StoreRole::Placement => 0,
     };
-    let ports: Result<Vec<_>, _> = (0..doors).map(|_| Ports::new()).collect();
-    let ports = ports.context("the Redis door's epolls")?;
+    let ports: Result<Vec<_>, _> = (0..frontends).map(|_| Ports::new()).collect();
+    let ports = ports.context("the Redis frontend's epolls")?;
     let reports = Ports::new().context("the heartbeats' epoll")?;
     let readers = [worker, &reports].into_iter().chain(&ports);
     let readers = readers.map(|ports| ports.entrance().clone()).collect();
@@ -408,7 +408,7 @@ fn transports(
         Arc::new(NodeStores { way, ..stores })
     };
     let place = |(number, ports)| Workplace {
-        stores: by(DOORS + number),
+        stores: by(FRONTENDS + number),
         ports,
     };
     Ok(Transports {

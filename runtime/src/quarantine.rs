@@ -1,7 +1,7 @@
 //! Tells all nodes of a command that crashes this process, before the process ends. They refuse it from then on.
 //!
 //! A signal handler hands the running command's fingerprint to a thread of its own, and waits until the other nodes have
-//! answered. So they know before any door sees a broken connection and repeats the command. Nodes also repeat what they
+//! answered. So they know before any gateway sees a broken connection and repeats the command. Nodes also repeat what they
 //! know each second, for those that were down. [`rangekv_model::quarantine`] has the part in evaluations.
 //!
 //! Nobody can handle SIGKILL. `Policy::losses_max` bounds the damage of a slow command that brings it about.

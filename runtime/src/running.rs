@@ -1,4 +1,4 @@
-//! A [`Node`] in a real process: the node, and the threads and links that services and doors share.
+//! A [`Node`] in a real process: the node, and the threads and links that services and frontends share.
 
 use super::exports::Exports;
 use super::pubsub::Inbound;
@@ -45,7 +45,7 @@ pub struct Running {
     pub pubsub: Inbound,
     /// Its part in search.
     pub search: Search,
-    /// Set when the doors are open.
+    /// Set when the frontends are open.
     pub metrics: OnceLock<Metrics>,
     /// Makes spans; `None` = nothing is traced.
     pub tracer: Option<Arc<Tracer>>,

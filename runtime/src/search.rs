@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 use rangekv_backup::closed::Closed;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::search::Command;
-use rangekv_model_search::door::{Door, SearchNode};
+use rangekv_model_search::coordinator::{SearchCoordinator, SearchNode};
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_node::client::{Client, Target};
 use rangekv_node::search::{announce, indexed_databases};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{RangeId, StoreId, UserTag};
 use rangekv_router::client::ClusterClient;
-use rangekv_router_redis::session::door_error;
+use rangekv_router_redis::session::router_error;
 use rangekv_store::engine::rocks::threads::lower_priority;
 use rangekv_store::journal::StoreJournals;
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Searches of one user at this door at the same time. Each may take one of the 512 threads of tokio's blocking pool.
+/// Searches of one user at this node at the same time. Each may take one of the 512 threads of tokio's blocking pool.
 const SEARCHES_PER_USER: usize = 128;
 
 /// How often a search looks whether its client has left, ms. A shorter search always has its reply.
@@ -54,7 +54,7 @@ const KEEPERS: [Keeper; 3] = [
 pub struct Search {
     /// The shards of this store's replicas.
     pub indexes: Arc<Indexes>,
-    door: Door,
+    coordinator: SearchCoordinator,
     /// See [`SEARCHES_PER_USER`].
     permits: Mutex<BTreeMap<UserTag, Arc<Semaphore>>>,
 }
@@ -65,7 +65,7 @@ impl Search {
         let indexes = Indexes::new(Box::new(journals), Some(directory), memory_bytes);
         Search {
             indexes: Arc::new(indexes),
-            door: Door::new(rand::random()),
+            coordinator: SearchCoordinator::new(rand::random()),
             permits: Mutex::default(),
         }
     }
@@ -102,7 +102,7 @@ pub async fn answer(
         .clone();
     let answered = async {
         let _permit = permits.acquire().await.expect("it is never closed");
-        node.search.door.run(&searcher, command).await
+        node.search.coordinator.run(&searcher, command).await
     };
     let left = async {
         while is_waiting() {
@@ -116,7 +116,7 @@ pub async fn answer(
         () = left => None,
     };
     match ended {
-        Some(ended) => ended.unwrap_or_else(|error| door_error(&error)),
+        Some(ended) => ended.unwrap_or_else(|error| router_error(&error)),
         None => reply::error("ERR the client has closed its connection"),
     }
 }
@@ -140,7 +140,7 @@ pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
         if let Err(error) = announce(&node.node).await {
             tracing::warn!(%error, "the other stores can't be told yet which databases have indexes");
         }
-        node.search.door.expire(clock::now_ms());
+        node.search.coordinator.expire(clock::now_ms());
         tokio::time::sleep(FOLLOW_EVERY).await;
     }
 }

@@ -25,7 +25,7 @@ use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::{Presence, StoreShared};
 use std::sync::Arc;
 
-/// [`Stores`] of a running store, for one thread of the Redis door, for its heartbeats, or for everybody else.
+/// [`Stores`] of a running store, for one thread of the Redis frontend, for its heartbeats, or for everybody else.
 #[derive(Clone)]
 pub struct NodeStores {
     pub me: StoreId,
@@ -48,7 +48,7 @@ pub struct NodeStores {
     pub heartbeat_trigger: Arc<HeartbeatTrigger>,
     /// For what takes long.
     pub evaluations: Evaluations,
-    /// Takes in the transactions that doors forward to this node.
+    /// Takes in the transactions that gateways forward to this node.
     pub sequencer: SequencerMailbox,
 }
 

@@ -2,7 +2,7 @@
 //! other store's envelopes and requests come on the links that it opens itself.
 //!
 //! The first link to a store carries Raft, Pub/Sub, and the process's own requests; the worker reads it. Each
-//! thread of the Redis door has a link of its own, for the requests of its connections. It reads the
+//! thread of the Redis frontend has a link of its own, for the requests of its connections. It reads the
 //! responses itself, and the other store's worker answers it directly. Heartbeats have a link, too, whose reader does
 //! nothing else.
 //!
@@ -37,14 +37,14 @@ use tokio::sync::watch;
 /// The worker hears of a store's lost messages at most this often.
 const UNREACHABLE_EVERY_NS: u64 = 200_000_000;
 
-/// Whose link to use: the worker's, that of the heartbeats, or that of a thread of the Redis door.
+/// Whose link to use: the worker's, that of the heartbeats, or that of a thread of the Redis frontend.
 pub type Way = usize;
 /// The worker's.
 pub const MAIN: Way = 0;
 /// That of the heartbeats.
 pub const REPORTS: Way = 1;
-/// That of the Redis door's first thread.
-pub const DOORS: Way = 2;
+/// That of the Redis frontend's first thread.
+pub const FRONTENDS: Way = 2;
 
 /// Links to the other stores, opened when first needed.
 pub struct Transport {

@@ -92,7 +92,7 @@ rangekv_proto::declare_bugs! {
         GroupCommitsAll = "group_commits_all",
         /// Later commands of a connection pass one that waits at the leader.
         RequestStreamOvertaken = "request_stream_overtaken",
-        /// The commands behind a script take effect, although the script is handed back to its door.
+        /// The commands behind a script take effect, although the script is handed back to its gateway.
         RequestStreamNotRejected = "request_stream_not_rejected",
         /// What was written earlier in the same round survives when a span is cleared.
         ClearedTooEarly = "cleared_too_early",

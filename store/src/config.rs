@@ -37,7 +37,7 @@ pub struct Config {
     pub pending_writes_bytes_max: usize,
     /// Requests that may wait in one range, behind a split, a merge or a starting leader.
     pub waiting_max: usize,
-    /// How long reservations last without a sign of their transaction, ms. A door gives a transaction up sooner.
+    /// How long reservations last without a sign of their transaction, ms. A gateway gives a transaction up sooner.
     pub reserved_ms: u64,
     /// Steps after which another thread takes over an evaluation. One step takes about 0.5 µs; see
     /// [`Txn::with_steps`](rangekv_model::eval::Txn::with_steps).

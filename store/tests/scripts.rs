@@ -83,7 +83,7 @@ scripts!(
     transaction_in_parts,
     transaction_with_odd_messages,
     transaction_in_a_snapshot,
-    transaction_without_a_door,
+    transaction_without_a_gateway,
     groups_wait_for_older_ones,
     group_is_committed_in_part,
     idempotency_records,

@@ -6,7 +6,7 @@ use crate::support;
 
 use support::Cluster;
 
-/// Its door sends these messages, if all goes well. `a` and `x` are the anchors of its participants.
+/// Its gateway sends these messages, if all goes well. `a` and `x` are the anchors of its participants.
 const STEPS: usize = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -233,13 +233,13 @@ fn run(case: String, in_parts: bool, disturbances: &[(usize, Disturbance)]) {
     let first = yes(run.run(&format!("prepare T1 a: {writes}")));
     disturb(&mut run, 1);
     let second = yes(run.run("prepare T1 x: set x 2"));
-    // A door that lacks an answer asks.
+    // A gateway that lacks an answer asks.
     let commits = first && second || run.outcome() == "commit";
     run.is_told = commits;
     disturb(&mut run, 2);
     run.end(if commits { "commit" } else { "abort" }, "a");
     disturb(&mut run, 3);
-    // The door is gone. Others find out what has become of the transaction, and may repeat what was done.
+    // The gateway is gone. Others find out what has become of the transaction, and may repeat what was done.
     let verb = run.outcome();
     for anchor in ["a", "x"] {
         run.end(verb, anchor);

@@ -277,7 +277,7 @@ pub async fn abort(site: Site<'_>, chosen: &Chosen) -> Result<Vec<String>> {
     Ok(sources)
 }
 
-/// Waits until all doors serve the scope of the record `name`, which another process has ended.
+/// Waits until all frontends serve the scope of the record `name`, which another process has ended.
 pub async fn wait_until_served(site: Site<'_>, name: &str, record: &Restore) -> Result<()> {
     site.wait_for_stores(name).await?;
     super::catalog::published(site, &record.scope.clone().unwrap_or_default().tables).await

@@ -95,7 +95,7 @@ pub async fn restore(
     })
 }
 
-/// Loads a table that DynamoDB's door has made for a restore.
+/// Loads a table that DynamoDB's frontend has made for a restore.
 pub async fn restore_job(
     site: Site<'_>,
     archive: &Archive,

@@ -1,4 +1,4 @@
-//! The DynamoDB door's entries in the audit log: refusals, and changes of tables. Reads and writes of items are left out.
+//! The DynamoDB frontend's entries in the audit log: refusals, and changes of tables. Reads and writes of items are left out.
 
 use rangekv_net::audit::{self, Entry, Outcome};
 use rangekv_router_dynamo::access::{table_of, Access};
@@ -76,7 +76,7 @@ pub fn record(
         (_, None) => (table(), Outcome::Done),
     };
     audit::record(&Entry {
-        door: "dynamodb",
+        frontend: "dynamodb",
         who: access.map_or("", Access::name),
         from: &from.to_string(),
         action: operation,

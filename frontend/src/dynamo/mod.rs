@@ -1,4 +1,4 @@
-//! The DynamoDB door: takes HTTP requests and sends commands to ranges.
+//! The DynamoDB frontend: takes HTTP requests and sends commands to ranges.
 //!
 //! `server.rs` speaks HTTP, and `compression.rs` compresses its answers. [`rangekv_node::tables`] reaches the ranges.
 //!

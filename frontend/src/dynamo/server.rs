@@ -1,13 +1,13 @@
-//! HTTP of the DynamoDB door: headers, sizes, checksums. `router/dynamo/src/` understands the requests.
+//! HTTP of the DynamoDB frontend: headers, sizes, checksums. `router/dynamo/src/` understands the requests.
 //!
-//! SDKs in web pages may use this door if [`Pages`] allows their site. Browsers ask with a preflight request first,
+//! SDKs in web pages may use this frontend if [`Pages`] allows their site. Browsers ask with a preflight request first,
 //! since the header `X-Amz-Target` names the operation, and no HTML form can send it.
 
 use super::compression::{self, Coding};
 use super::memory_budget::ParseBudget;
 use super::verifier::Verifier;
 use super::{audit, deletions, signature};
-use crate::http::door::{Counted, DoorCounters};
+use crate::http::server::{Counted, FrontendCounters};
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use axum::http::{Method, Response, StatusCode};
 use rangekv_net::audit::Outcome;
@@ -18,7 +18,7 @@ use rangekv_node::tables::{memory_budget, uuid, with_used_tables, Ranges};
 use rangekv_proto::reservation::Reservation;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::{answer, Caller, OPERATIONS};
-use rangekv_router_redis::metrics::DoorMetrics;
+use rangekv_router_redis::metrics::FrontendMetrics;
 use rangekv_runtime::memory::Budget;
 use rangekv_runtime::pages::Pages;
 use rangekv_runtime::running::{why_waiting, Here, Running};
@@ -39,17 +39,17 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 const CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
 
 /// What requests need.
-struct Door {
+struct DynamoFrontend {
     membership: Arc<Membership>,
     node: Arc<OnceLock<Arc<Running>>>,
     ranges: OnceLock<Ranges>,
-    counters: Arc<DoorCounters>,
+    counters: Arc<FrontendCounters>,
     pages: Pages,
     verifier: Verifier,
     memory_budget: ParseBudget,
 }
 
-impl Door {
+impl DynamoFrontend {
     /// The cluster, once this store is a member of one.
     fn ranges(&self) -> Result<(&Running, &Ranges), DynamoError> {
         let why = match self.node.get() {
@@ -72,24 +72,24 @@ impl Door {
 /// Connections at the same time.
 const CONNECTIONS_MAX: u64 = 10_000;
 
-/// What this door counts: requests by operation, errors by exception.
-pub fn counters() -> Arc<DoorCounters> {
-    let metrics = DoorMetrics::new(OPERATIONS.to_vec(), Exception::SHORT_NAMES);
-    DoorCounters::new(metrics, CONNECTIONS_MAX)
+/// What this frontend counts: requests by operation, errors by exception.
+pub fn counters() -> Arc<FrontendCounters> {
+    let metrics = FrontendMetrics::new(OPERATIONS.to_vec(), Exception::SHORT_NAMES);
+    FrontendCounters::new(metrics, CONNECTIONS_MAX)
 }
 
 /// Serves until `closing` ends; requests that were read are answered.
 pub async fn run(
     gate: Gate,
     here: Here,
-    counters: Arc<DoorCounters>,
+    counters: Arc<FrontendCounters>,
     pages: Pages,
     verifier: Verifier,
     closing: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
     let memory_budget =
         u32::try_from(2 * Budget::of_this_process(None).replies).unwrap_or(u32::MAX);
-    let door = Door {
+    let frontend = DynamoFrontend {
         memory_budget: ParseBudget::new(memory_budget),
         membership: here.membership,
         node: here.running,
@@ -98,19 +98,19 @@ pub async fn run(
         pages,
         verifier,
     };
-    let door = Arc::new(door);
-    let handle = move |visitor, request| serve(door.clone(), visitor, request);
+    let frontend = Arc::new(frontend);
+    let handle = move |visitor, request| serve(frontend.clone(), visitor, request);
     Counted::new(gate, counters).serve_by(handle, closing).await;
     Ok(())
 }
 
 async fn serve(
-    door: Arc<Door>,
+    frontend: Arc<DynamoFrontend>,
     visitor: Arc<Visitor>,
     request: Request,
 ) -> Result<Response<Body>, Infallible> {
     let is_head = request.method() == Method::HEAD;
-    let mut response = respond(&door, &visitor, request).await;
+    let mut response = respond(&frontend, &visitor, request).await;
     if is_head {
         // hyper sends a body over HTTP/2 even then.
         *response.body_mut() = Body::default();
@@ -118,7 +118,7 @@ async fn serve(
     Ok(response)
 }
 
-async fn respond(door: &Arc<Door>, visitor: &Arc<Visitor>, request: Request) -> Response<Body> {
+async fn respond(frontend: &Arc<DynamoFrontend>, visitor: &Arc<Visitor>, request: Request) -> Response<Body> {
     if let Err(why) = visitor.check() {
         visitor.audit(None, "connect", "", Outcome::Refused(&why));
         return denied(&why);
@@ -126,7 +126,7 @@ async fn respond(door: &Arc<Door>, visitor: &Arc<Visitor>, request: Request) -> 
     let origin = request.headers().get(header::ORIGIN).cloned();
     if let Some(origin) = &origin {
         let site = origin.to_str().unwrap_or_default();
-        if !door.pages.allow(site) {
+        if !frontend.pages.allow(site) {
             return refused(site);
         }
     }
@@ -139,8 +139,8 @@ async fn respond(door: &Arc<Door>, visitor: &Arc<Visitor>, request: Request) -> 
                 .get(TARGET)
                 .is_some_and(|target| audit::is_change(target.as_bytes())) =>
         {
-            let (door, visitor) = (door.clone(), visitor.clone());
-            match tokio::spawn(async move { post(&door, &visitor, request).await }).await {
+            let (frontend, visitor) = (frontend.clone(), visitor.clone());
+            match tokio::spawn(async move { post(&frontend, &visitor, request).await }).await {
                 Ok(response) => response,
                 Err(ended) => {
                     let error = DynamoError::new(Exception::Internal, ended.to_string());
@@ -151,7 +151,7 @@ async fn respond(door: &Arc<Door>, visitor: &Arc<Visitor>, request: Request) -> 
                 }
             }
         }
-        Method::POST => post(door, visitor, request).await,
+        Method::POST => post(frontend, visitor, request).await,
         Method::OPTIONS if of_a_page => preflight(request.headers()),
         Method::OPTIONS => Response::new(Body::default()),
         Method::GET => {
@@ -217,7 +217,7 @@ fn preflight(asked: &HeaderMap) -> Response<Body> {
     response
 }
 
-async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body> {
+async fn post(frontend: &DynamoFrontend, visitor: &Visitor, request: Request) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let body = axum::body::Body::new(body);
     let mut caller = Caller {
@@ -231,27 +231,27 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
     let began = Instant::now();
     // Spreads connections over the stripes of the counters. Linux gives clients even ports.
     let connection = u64::from(visitor.address.port() / 2);
-    let stripe = door.counters.metrics.stripe(connection);
+    let stripe = frontend.counters.metrics.stripe(connection);
     let operation = target.rsplit('.').next().unwrap_or_default();
     let index = OPERATIONS.iter().position(|known| *known == operation);
     stripe.requests(index.unwrap_or(usize::MAX), 1);
     let mut json = Vec::new();
     let work = async {
-        let (node, ranges) = door.ranges()?;
+        let (node, ranges) = frontend.ranges()?;
         let work = async {
-            let admitted = door
+            let admitted = frontend
                 .verifier
                 .admit(node, visitor, &parts, body, &mut caller.access)
                 .await?;
             visitor.trust();
-            let _permit = door.memory_budget.take(&admitted).await?;
+            let _permit = frontend.memory_budget.take(&admitted).await?;
             json = admitted;
             memory_budget::answering(operation, pin!(answer(ranges, &caller, target, &json))).await
         };
         // Pinned here, so that the futures around it don't each hold a copy.
         request_memory::run(Reservation::new(node.stores.memory.clone()), pin!(work)).await
     };
-    let tracer = door.node.get().and_then(|node| node.tracer.as_ref());
+    let tracer = frontend.node.get().and_then(|node| node.tracer.as_ref());
     let name = index.map_or("unknown", |index| OPERATIONS[index]);
     let word = |error: &DynamoError| error.kind.short_name();
     let (answered, tables) =
@@ -267,7 +267,7 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
         .as_ref()
         .err()
         .is_none_or(|it| it.kind == Exception::Internal);
-    if let Some(node) = door.node.get().filter(|_| may_have_effect) {
+    if let Some(node) = frontend.node.get().filter(|_| may_have_effect) {
         deletions::each(name, &json, |kind, table| {
             let user = caller.access.as_ref().map_or("", |it| it.name());
             let series = (kind, table.into(), user.into());
@@ -276,7 +276,7 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
     }
     let took_us = began.elapsed().as_micros() as u64;
     stripe.answered(index.unwrap_or(usize::MAX), took_us, 1);
-    if let Some(node) = door.node.get() {
+    if let Some(node) = frontend.node.get() {
         let (loads, errors) = (&node.activity.tables, u64::from(answered.is_err()));
         for table in tables {
             loads.count(connection, table, 1, errors, Some(took_us));
@@ -284,7 +284,7 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
     }
     if let Err(error) = &answered {
         stripe.error(
-            door.counters
+            frontend.counters
                 .metrics
                 .kind(error.kind.short_name().as_bytes()),
         );

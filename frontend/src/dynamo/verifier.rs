@@ -1,7 +1,7 @@
 //! Finds out which access key has signed a request. The keys are those of the cluster, and those in this node's file.
 //!
 //! Invariants:
-//! - The door is open to everybody only while the node knows that there is no key. An unreadable key counts as a key.
+//! - The frontend is open to everybody only while the node knows that there is no key. An unreadable key counts as a key.
 //! - Nothing of a body is parsed or decompressed before its signature is verified.
 
 use super::body;
@@ -62,7 +62,7 @@ impl Verifier {
         })
     }
 
-    /// Returns the JSON of a request, if the door is open or the signature is right. `access` is set as soon as the
+    /// Returns the JSON of a request, if the frontend is open or the signature is right. `access` is set as soon as the
     /// request has named a key, so that the audit log can tell whose signature was wrong.
     pub async fn admit(
         &self,
@@ -91,7 +91,7 @@ impl Verifier {
         body::decode(head, sent, Some(claim.verify(&key.secret, &payload)?))
     }
 
-    /// The signature in `head`, and the key that it names; `None` if the door is open.
+    /// The signature in `head`, and the key that it names; `None` if the frontend is open.
     async fn claimed<'a>(
         &self,
         node: &Running,
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_keys_close_the_door_and_no_thread_gets_older_keys_than_it_knows() {
+    fn unreadable_keys_close_the_frontend_and_no_thread_gets_older_keys_than_it_knows() {
         let verifier = Verifier::new(None).unwrap();
         let follow = || {
             for revision in 0..50 {

@@ -1,7 +1,7 @@
 //! Checks the caller of every request to the status and key-value ports, before the body is read.
 
 use super::answer::Failure;
-use super::door::Guest;
+use super::server::Guest;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::http::Method;

@@ -1,6 +1,6 @@
 //! Status over HTTP, on every store, for people, scripts and Prometheus.
 //!
-//! In reading order: [`door`] counts and limits connections, and [`wrong_port`] answers HTTP
+//! In reading order: [`server`] counts and limits connections, and [`wrong_port`] answers HTTP
 //! clients at the gRPC port. [`site`] maps paths to handlers, [`answer`] defines what handlers
 //! return, and [`browsers`] decides which requests of web pages are accepted.
 //!
@@ -14,7 +14,7 @@
 //!
 //! [`guard`] checks the caller's role before any handler runs.
 
-pub mod door;
+pub mod server;
 pub mod guard;
 pub mod site;
 pub mod wrong_port;

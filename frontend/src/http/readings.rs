@@ -1,4 +1,4 @@
-//! What the [health monitor](rangekv_node::health::monitor) is told of this process: its gauges, and the counters of its doors.
+//! What the [health monitor](rangekv_node::health::monitor) is told of this process: its gauges, and the counters of its frontends.
 
 use super::site::Site;
 use rangekv_node::health::monitor::Readings;
@@ -12,7 +12,7 @@ pub fn of(node: &Running, site: &Site) -> Readings {
     };
     let relayed = node.stores.transport.relayed();
     let (answered, mut errors) = (site.answered(), site.dynamo.metrics.errors());
-    errors.extend(site.redis().iter().flat_map(|door| door.metrics.errors()));
+    errors.extend(site.redis().iter().flat_map(|frontend| frontend.metrics.errors()));
     Readings {
         is_disk_full: node.disk.is_full(),
         disk_free_bytes: node.disk.free_bytes(),
@@ -22,7 +22,7 @@ pub fn of(node: &Running, site: &Site) -> Readings {
         write_stop: node.disk.write_stop(),
         dead_links: relayed.into_iter().map(dead_link).collect(),
         certificate_ends_ms: site.certificate_ends_ms(),
-        refused_connections: site.redis().map_or(0, |door| door.clients.refused()),
+        refused_connections: site.redis().map_or(0, |frontend| frontend.clients.refused()),
         pauses_clients: node.hub.pauses_clients(node.time_ms()),
         requests: answered.requests,
         errors: errors.into_iter().collect(),

@@ -4,7 +4,7 @@
 //! not accept with 405, both in JSON.
 
 use super::answer::{bytes_response, Answer, Failure};
-use super::door::DoorCounters;
+use super::server::FrontendCounters;
 use super::placement::SetConfig;
 use super::query::Query;
 use super::snapshot::{Snapshot, Snapshots};
@@ -26,8 +26,8 @@ use rangekv_node::operator::failure::Failure as OperatorFailure;
 use rangekv_node::operator::tenants::Tenants;
 use rangekv_node::operator::{clients, hot_keys, Cluster};
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
-use rangekv_router_redis::metrics::DoorMetrics;
-use rangekv_router_redis::session::Door;
+use rangekv_router_redis::metrics::FrontendMetrics;
+use rangekv_router_redis::session::RedisFrontend;
 use rangekv_runtime::running::{Here, Metrics, Running};
 use rangekv_runtime::secure::access::{Access, Caller};
 use serde_json::json;
@@ -64,14 +64,14 @@ pub struct Site {
     membership: Arc<Membership>,
     running: Arc<OnceLock<Arc<Running>>>,
     access: Arc<Access>,
-    redis: OnceLock<Arc<Door>>,
+    redis: OnceLock<Arc<RedisFrontend>>,
     snapshots: Snapshots,
     stopping: AtomicBool,
     started: Instant,
     /// Counters of this port.
-    pub door: Arc<DoorCounters>,
+    pub http: Arc<FrontendCounters>,
     /// Counters of the DynamoDB port.
-    pub dynamo: Arc<DoorCounters>,
+    pub dynamo: Arc<FrontendCounters>,
     /// Number of connections that follow [`events`].
     pub viewers: AtomicUsize,
 }
@@ -91,16 +91,16 @@ impl Site {
             snapshots: Snapshots::default(),
             stopping: AtomicBool::new(false),
             started,
-            door: DoorCounters::status(paths.collect()),
+            http: FrontendCounters::status(paths.collect()),
             dynamo: crate::dynamo::counters(),
             viewers: AtomicUsize::new(0),
         })
     }
 
-    /// Tells the site that the Redis door is open.
-    pub fn set_redis(&self, door: Arc<Door>) {
-        if self.redis.set(door).is_err() {
-            unreachable!("a store opens its doors once");
+    /// Tells the site that the Redis frontend is open.
+    pub fn set_redis(&self, frontend: Arc<RedisFrontend>) {
+        if self.redis.set(frontend).is_err() {
+            unreachable!("a store opens its frontends once");
         }
     }
 
@@ -109,8 +109,8 @@ impl Site {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
-    /// The Redis door. `None` = it is not open yet.
-    pub fn redis(&self) -> Option<&Arc<Door>> {
+    /// The Redis frontend. `None` = it is not open yet.
+    pub fn redis(&self) -> Option<&Arc<RedisFrontend>> {
         self.redis.get()
     }
 
@@ -119,9 +119,9 @@ impl Site {
         self.running.get()
     }
 
-    /// What the Redis and DynamoDB doors have answered so far.
+    /// What the Redis and DynamoDB frontends have answered so far.
     pub fn answered(&self) -> Answered {
-        let of = |metrics: &DoorMetrics, is_timed: fn(&str) -> bool| {
+        let of = |metrics: &FrontendMetrics, is_timed: fn(&str) -> bool| {
             let snapshot = metrics.snapshot();
             Answered {
                 requests: snapshot.latency_buckets.iter().sum(),
@@ -130,9 +130,9 @@ impl Site {
             }
         };
         let mut sum = of(&self.dynamo.metrics, |_| true);
-        if let Some(door) = self.redis() {
+        if let Some(frontend) = self.redis() {
             // An idle worker's `BRPOP` takes seconds.
-            sum.add(&of(&door.metrics, |name| {
+            sum.add(&of(&frontend.metrics, |name| {
                 spec::lookup(name.as_bytes())
                     .is_none_or(|it| !it.flags.contains(spec::Flags::BLOCKING))
             }));
@@ -458,7 +458,7 @@ async fn not_found(uri: Uri) -> Response {
 /// Counts a request and its answer. Tells gRPC clients that this is the HTTP port.
 async fn count(State(site): Shared, request: Request, next: Next) -> Response {
     let began = Instant::now();
-    let stripe = site.door.metrics.stripe(0);
+    let stripe = site.http.metrics.stripe(0);
     let matched = request.extensions().get::<MatchedPath>();
     let known = matched.and_then(|path| {
         let mut paths = PATHS.iter().chain(placement::PATHS);
@@ -476,7 +476,7 @@ async fn count(State(site): Shared, request: Request, next: Next) -> Response {
     };
     let status = response.status();
     if status.is_client_error() || status.is_server_error() {
-        stripe.error(site.door.metrics.kind(status.as_str().as_bytes()));
+        stripe.error(site.http.metrics.kind(status.as_str().as_bytes()));
     }
     let took_us = began.elapsed().as_micros() as u64;
     stripe.answered(known.unwrap_or(usize::MAX), took_us, 1);

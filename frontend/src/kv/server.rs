@@ -1,9 +1,9 @@
-//! HTTP of the KV door: paths, methods, sizes.
+//! HTTP of the KV frontend: paths, methods, sizes.
 
 use super::request::{key, pair, put};
 use crate::http::answer::{Answer, Failure};
 use crate::http::body::next_bytes;
-use crate::http::door::{Counted, DoorCounters};
+use crate::http::server::{Counted, FrontendCounters};
 use crate::http::query::Query;
 use crate::http::{browsers, guard};
 use axum::body::Body;
@@ -19,7 +19,7 @@ use rangekv_node::request_memory::{self as memory, tree_bytes, FREE_BYTES, NO_ME
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::reservation::copies;
 use rangekv_proto::reservation::Reservation;
-use rangekv_router_redis::metrics::DoorMetrics;
+use rangekv_router_redis::metrics::FrontendMetrics;
 use rangekv_router_redis::users::default_is_unrestricted;
 use rangekv_runtime::running::{why_waiting, Here, Running};
 use rangekv_runtime::secure::access::Caller;
@@ -41,7 +41,7 @@ const KEYS_MAX: u64 = 10_000;
 
 /// What requests need.
 #[derive(Clone)]
-struct Door {
+struct KvFrontend {
     membership: Arc<Membership>,
     node: Arc<OnceLock<Arc<Running>>>,
     /// The node was started with a password for Redis.
@@ -58,26 +58,26 @@ pub async fn run(
     let app = axum::Router::new()
         .fallback(serve)
         .layer(from_fn_with_state(here.access, guard::kv))
-        .with_state(Door {
+        .with_state(KvFrontend {
             membership: here.membership,
             node: here.running,
             has_password,
         });
-    let counters = DoorCounters::new(DoorMetrics::new(Vec::new(), &[]), CONNECTIONS_MAX);
+    let counters = FrontendCounters::new(FrontendMetrics::new(Vec::new(), &[]), CONNECTIONS_MAX);
     Counted::new(gate, counters).serve(app, closing).await;
     Ok(())
 }
 
-async fn serve(State(door): State<Door>, request: Request) -> Response<Body> {
+async fn serve(State(frontend): State<KvFrontend>, request: Request) -> Response<Body> {
     let (method, headers) = (request.method().clone(), request.headers().clone());
-    match traced(&door, request).await {
+    match traced(&frontend, request).await {
         Ok(value) => Answer::json(&value).response(&method, &headers),
         Err(failure) => failure.response(),
     }
 }
 
 /// [`answer`], which may be traced.
-async fn traced(door: &Door, request: Request) -> Result<Value, Failure> {
+async fn traced(frontend: &KvFrontend, request: Request) -> Result<Value, Failure> {
     let name = match request.uri().path() {
         "/kv/set" => "set",
         "/kv/get" => "get",
@@ -85,21 +85,21 @@ async fn traced(door: &Door, request: Request) -> Result<Value, Failure> {
         "/kv/list" => "list",
         _ => "unknown",
     };
-    let tracer = door.node.get().and_then(|node| node.tracer.as_ref());
-    let work = Tracer::sampled(tracer, "kv", name, Failure::word, answer(door, request));
-    match door.node.get() {
+    let tracer = frontend.node.get().and_then(|node| node.tracer.as_ref());
+    let work = Tracer::sampled(tracer, "kv", name, Failure::word, answer(frontend, request));
+    match frontend.node.get() {
         Some(node) => memory::run(Reservation::new(node.stores.memory.clone()), work).await,
         None => work.await,
     }
 }
 
-async fn answer(door: &Door, request: Request) -> Result<Value, Failure> {
+async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, Failure> {
     let (parts, body) = request.into_parts();
     browsers::check(
         &parts.method,
         &parts.uri,
         &parts.headers,
-        door.membership.addresses(),
+        frontend.membership.addresses(),
     )?;
     let path = parts.uri.path();
     let (method, allowed) = match path {
@@ -119,19 +119,19 @@ async fn answer(door: &Door, request: Request) -> Result<Value, Failure> {
     }
     let caller = parts.extensions.get::<Caller>();
     if let Some(anybody) = caller.filter(|caller| caller.principal.is_none()) {
-        door.check_anybody(anybody, path).await?;
+        frontend.check_anybody(anybody, path).await?;
     }
     let query = Query::parse(parts.uri.query());
     match path {
         "/kv/set" => {
-            let node = door.node()?;
+            let node = frontend.node()?;
             let (key, value) = pair(&read(body).await?)?;
             strings::set(node, &key, &value).await?;
             Ok(success(&key, |_| ()))
         }
         "/kv/get" => {
             let key = key(&query)?;
-            match strings::get(door.node()?, &key).await? {
+            match strings::get(frontend.node()?, &key).await? {
                 Some(value) => Ok(success(&key, |answer| put(answer, "value", &value))),
                 None => Err(Failure::NotFound(format!(
                     "there is no key {:?}",
@@ -141,7 +141,7 @@ async fn answer(door: &Door, request: Request) -> Result<Value, Failure> {
         }
         "/kv/delete" => {
             let key = key(&query)?;
-            let node = door.node()?;
+            let node = frontend.node()?;
             let began = node.world.uptime();
             let deleted = strings::delete(node, &key).await?;
             let user = caller.and_then(|it| Some(it.principal.as_ref()?.name.to_string()));
@@ -163,7 +163,7 @@ async fn answer(door: &Door, request: Request) -> Result<Value, Failure> {
                 }
                 _ => None,
             };
-            let node = door.node()?;
+            let node = frontend.node()?;
             // At least one: a cursor that does not move would be asked for again and again.
             let page = strings::list(node, cursor, limit.max(1) as usize).await?;
             let (mut keys, mut binary) = (Vec::new(), Vec::new());
@@ -221,7 +221,7 @@ fn success(key: &[u8], more: impl FnOnce(&mut Map<String, Value>)) -> Value {
     Value::Object(answer)
 }
 
-impl Door {
+impl KvFrontend {
     /// Refuses a caller without credentials unless Redis would let it do everything: both ports have the same keys.
     async fn check_anybody(&self, caller: &Caller, path: &str) -> Result<(), Failure> {
         let node = self.node()?;

@@ -1,4 +1,4 @@
-//! Facts about the node for its Redis door: its part of `INFO`, the time for `TIME`, and the stores for `CLUSTER`.
+//! Facts about the node for its Redis frontend: its part of `INFO`, the time for `TIME`, and the stores for `CLUSTER`.
 
 use crate::redis::node_requests::{self, Responder};
 use bytes::Bytes;
@@ -180,7 +180,7 @@ impl Node for NodeInfo {
 }
 
 /// There is no allocator's count: what the system has given is what is used. Tools compare `used_memory` with `maxmemory`, though. So
-/// for a database with that bound, the door has given the size of the data instead.
+/// for a database with that bound, the frontend has given the size of the data instead.
 fn memory(lines: &mut Vec<(String, String)>) {
     let is_bounded = lines.iter().any(|(name, _)| name == "used_memory");
     let mut size = |name: &str, bytes: u64| {

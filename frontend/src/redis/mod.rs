@@ -1,4 +1,4 @@
-//! Connects the Redis door to the node. The door itself is `router/redis/src/server/`.
+//! Connects the Redis frontend to the node. The frontend itself is `router/redis/src/server/`.
 //!
 //! [`info`] answers `INFO` and `CLUSTER`, [`node_requests`] does what takes other stores, and [`waiting`]
 //! answers clients of a store that is not a member of a cluster yet.

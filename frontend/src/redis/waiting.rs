@@ -1,5 +1,5 @@
 //! The Redis port of a store that waits for its membership. Every command is answered at once, with an error that
-//! clients retry. Connections end when the store is a member, so that clients come again and find the real door.
+//! clients retry. Connections end when the store is a member, so that clients come again and find the real frontend.
 
 use bytes::BytesMut;
 use rangekv_model_redis::reply;

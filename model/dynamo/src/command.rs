@@ -1,7 +1,7 @@
-//! Commands from a front door to a range, and the replies: types and their encodings.
+//! Commands from a frontend to a range, and the replies: types and their encodings.
 //!
-//! Expressions travel as text with their placeholders, because all versions understand this text. The front door
-//! has already parsed them, so a parse error here means that the door and the leader are of different versions.
+//! Expressions travel as text with their placeholders, because all versions understand this text. The frontend
+//! has already parsed them, so a parse error here means that the frontend and the leader are of different versions.
 
 use super::codec::{put_bytes, put_length, put_map, Input};
 use super::effects::Effect;

@@ -1,7 +1,7 @@
 //! Effects: what the write of an item writes besides the item, by its table's [`Plan`].
 //!
 //! Effects in the item's own range are written at once. If some lie elsewhere, the command writes nothing and answers
-//! `Reply::NeedsOtherRanges`. The door then repeats it as the first step of a transaction (`Command::WithEffects`), and brings the
+//! `Reply::NeedsOtherRanges`. The gateway then repeats it as the first step of a transaction (`Command::WithEffects`), and brings the
 //! effects to their ranges (`Command::Apply`).
 //!
 //! Invariant (effects-with-the-item): an item and its effects are written by one evaluation, or by one transaction.

@@ -13,7 +13,7 @@
 //! - `restored.rs`: tables that come from backups
 //! - `expr/`: expressions
 //!
-//! The front door translates JSON and validates requests.
+//! The frontend translates JSON and validates requests.
 
 pub mod codec;
 pub mod command;

@@ -1,6 +1,6 @@
 //! The fast path for plain operations: a whole item is read, replaced or removed, without expressions.
 //!
-//! Most requests are plain. Their items stay [encoded](super::codec) from the door to the record and back, which saves an
+//! Most requests are plain. Their items stay [encoded](super::codec) from the frontend to the record and back, which saves an
 //! allocation for each name and value at each step.
 //!
 //! Invariant (plain-is-the-same): commands, writes and replies are byte for byte those of the general path. Whatever

@@ -1,7 +1,7 @@
 //! A table's plan: what else is written when one of its items is written.
 //!
 //! Each range that holds a part of the table keeps a copy of the plan, in a record where this part begins
-//! ([`keys::plan`]). Every write of an item reads that record. So the door that sends a write need not know the plan.
+//! ([`keys::plan`]). Every write of an item reads that record. So the gateway that sends a write need not know the plan.
 //! A table that has never had an index or a stream has no such records. `docs/design/indexes.md` has the reasons.
 //!
 //! Invariants:

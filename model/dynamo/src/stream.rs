@@ -233,7 +233,7 @@ pub(super) fn append(
     // nothing-below-the-seal
     let time_ms = sealed_ms(context, shard, txn)?.max(context.latest_ms);
     if time_ms >= CLOSED_MS {
-        // The door begins again, and the item's range has a later plan by now.
+        // The gateway begins again, and the item's range has a later plan by now.
         return Err(Stop::OutsideRange);
     }
     let mut position = position_at(time_ms) | u128::from(item) << 32;

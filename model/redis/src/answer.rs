@@ -38,7 +38,7 @@ pub enum Answer {
 pub(crate) const NEEDS_OTHER_RANGES: &str =
     "-ERR a key of this command lies outside the range it was sent to\r\n";
 
-/// The same for a `SORT`. Doors of release 0.2 expect these bytes.
+/// The same for a `SORT`. Gateways of release 0.2 expect these bytes.
 const SORT_NEEDS_OTHER_RANGES: &[u8] = b"-CROSSSLOT a pattern of SORT names keys in other ranges, which can't be stored, \
                                          nor be part of a transaction; use a {hash tag} in key and pattern\r\n";
 

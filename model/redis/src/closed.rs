@@ -89,9 +89,9 @@ mod tests {
     use super::*;
     use crate::harness::Keyspace;
 
-    /// Such a door runs release 0.2.0, and has slept through the end of the migration.
+    /// Such a gateway runs release 0.2.0, and has slept through the end of the migration.
     #[test]
-    fn a_door_with_the_interleaved_layout_changes_no_other_database() {
+    fn a_gateway_with_the_interleaved_layout_changes_no_other_database() {
         let mut keyspace = Keyspace::new();
         for db in [3, 0] {
             keyspace.db = db;

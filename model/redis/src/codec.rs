@@ -162,7 +162,7 @@ fn encode(protocol: Protocol, db: Database, args: &[impl AsRef<[u8]>]) -> Bytes 
 /// Added to the protocol's version in all headers but the short one.
 const LONG: u8 = 0x10;
 
-/// The layout of a command with the short header. It reaches no database but 0: a door of release 0.2.0 that has missed the end of
+/// The layout of a command with the short header. It reaches no database but 0: a gateway of release 0.2.0 that has missed the end of
 /// its migration sends that header for its clients, too, and looks for the other databases in the wrong ranges.
 pub(crate) const SHORT_HEADER_LAYOUT: Layout = Layout::up_to(0);
 

@@ -169,7 +169,7 @@ pub fn has(args: &[Bytes], kind: impl Fn(&'static Spec, &[u8]) -> bool) -> bool 
 }
 
 /// The record keys that a transaction reads or writes, watched ones included. Of several commands in a row that use the
-/// same key, one counts. A worker and a door go through 100,000 commands here while others wait, so commands with one
+/// same key, one counts. A worker and a frontend go through 100,000 commands here while others wait, so commands with one
 /// key, which most are, are not decoded.
 pub(crate) fn record_keys(_: Database, args: &[Bytes]) -> Vec<Bytes> {
     let Some((watched, commands)) = parts(args) else {

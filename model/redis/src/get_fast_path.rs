@@ -1,6 +1,6 @@
 //! The fast path for the most common command: `GET` of a plain string under a short key.
 //!
-//! The door sends an ordinary [`\0GET`](crate::internal::download). Here it is written and read in place, since allocations were a
+//! The frontend sends an ordinary [`\0GET`](crate::internal::download). Here it is written and read in place, since allocations were a
 //! fifth of its cost. Whatever is unusual takes the general path: a long key, an expired record, another type.
 //!
 //! Invariant: the bytes of the request, the reply, the steps and the lookups are those of the general path.

@@ -17,7 +17,7 @@ pub(crate) const TIME_MAX_MS: u64 = 60_000;
 const DOCUMENT_STEPS: u64 = 200_000;
 const STEPS_PER_STORED_BYTE: u64 = 32;
 
-/// The steps that the door may take on a thread that others wait for.
+/// The steps that the coordinator may take on a thread that others wait for.
 const BRIEF_STEPS: u64 = 4_000;
 
 /// The deadline of work that begins now.

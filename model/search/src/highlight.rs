@@ -1,6 +1,6 @@
 //! `HIGHLIGHT` and `SUMMARIZE`: marks the words of a query in the returned texts, and cuts these to fragments around them.
 //!
-//! The door does it, for the hits that it shows. It tokenizes their texts again, so an index needs no byte offsets.
+//! The coordinator does it, for the hits that it shows. It tokenizes their texts again, so an index needs no byte offsets.
 //!
 //! Invariant: a text is cut only beside ASCII separators, so valid UTF-8 stays valid.
 

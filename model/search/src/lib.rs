@@ -1,7 +1,7 @@
 //! Search over Redis's hashes and JSON documents: the commands `FT.*`. docs/design/search.md has the reasons.
 //!
 //! - The definitions of a database's indexes are one replicated record (`catalog.rs`).
-//! - The [`door`] reads a definition, sends it with the query to all ranges, and merges their answers.
+//! - The [`coordinator`] reads a definition, sends it with the query to all ranges, and merges their answers.
 //! - A range's leader answers (`range.rs`) from a *shard*: its part of the index, which it derives from its records and keeps in memory
 //!   (`index/`). Without a shard it reads all its keys.
 //!
@@ -14,7 +14,7 @@ mod aggregate;
 mod args;
 mod catalog;
 mod document;
-pub mod door;
+pub mod coordinator;
 mod guard;
 mod highlight;
 mod hits;

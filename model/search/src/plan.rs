@@ -1,4 +1,4 @@
-//! Reads `FT.SEARCH` and `FT.AGGREGATE`. The door and each range make the same plan from the same arguments.
+//! Reads `FT.SEARCH` and `FT.AGGREGATE`. The coordinator and each range make the same plan from the same arguments.
 
 use crate::aggregate::expression::KEY;
 use crate::aggregate::Step;

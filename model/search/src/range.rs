@@ -23,10 +23,10 @@ use std::sync::Arc;
 /// The memory of an argument, as a part of a plan.
 const ARGUMENT_BYTES: usize = 256;
 
-/// An evaluation begins no further range after this time. The door asks the rest, which then search in parallel.
+/// An evaluation begins no further range after this time. The coordinator asks the rest, which then search in parallel.
 const OTHER_RANGES_NS: u64 = 10_000_000;
 
-/// Evaluates the requests of the [door](crate::door).
+/// Evaluates the requests of the [coordinator](crate::coordinator).
 pub struct SearchModel {
     /// The store's shards.
     pub indexes: Arc<Indexes>,

@@ -16,7 +16,7 @@ use rangekv_model_redis::layout::value::{Value, ValueKind};
 /// Precedes the mark in a stored definition. Clients can't use it.
 pub(crate) const OPTION: &str = "SKIPMARK";
 
-/// A further reservation ends the oldest one, whose door has probably failed.
+/// A further reservation ends the oldest one, whose coordinator has probably failed.
 const RESERVED_MAX: usize = 64;
 
 impl Catalog {

@@ -1,4 +1,4 @@
-//! What a door and a range send each other, and the record of definitions. All of it is Protocol Buffers.
+//! What a coordinator and a range send each other, and the record of definitions. All of it is Protocol Buffers.
 
 use crate::value::{Row, Value};
 use bytes::Bytes;
@@ -140,7 +140,7 @@ pub(crate) struct Response {
     /// The answer to [`Task::Tags`], without repetitions.
     #[prost(bytes = "bytes", repeated, tag = "14")]
     pub tags: Vec<Bytes>,
-    /// The change is not made yet. The door must mark the keys, and ask again.
+    /// The change is not made yet. The coordinator must mark the keys, and ask again.
     #[prost(message, optional, tag = "24")]
     pub marking: Option<Marking>,
 }

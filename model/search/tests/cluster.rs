@@ -11,14 +11,14 @@ use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::{Action, NodeCommand};
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::RedisModel;
-use rangekv_model_search::door::{self, Door};
+use rangekv_model_search::coordinator::{self, SearchCoordinator};
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_proto::reservation::{Pool, Reservation};
 use rangekv_proto::{ClusterVersion, EvaluatorId};
 use rangekv_proto::{RangeId, StoreId};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::{Destination, RangeCommand};
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::txn::{run::Ended, work::Work};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -32,7 +32,7 @@ pub struct Written(Filter, Mutex<BTreeMap<Bytes, bool>>);
 pub struct StoreState {
     records: Arc<BTreeMap<Bytes, Bytes>>,
     pub journals: Vec<Weak<Written>>,
-    /// The slots at which ranges begin, and those that the door knows.
+    /// The slots at which ranges begin, and those that the coordinator knows.
     pub cuts: BTreeSet<u16>,
     pub known_cuts: BTreeSet<u16>,
     pub now_ms: u64,
@@ -157,12 +157,12 @@ impl Pool for Steps {
 pub struct Cluster {
     pub store: Store,
     pub model: SearchModel,
-    pub door: Door,
+    pub coordinator: SearchCoordinator,
     pub db: Database,
     pub protocol: Protocol,
     pub rights: Option<Rights>,
     pub reply_bytes_max: usize,
-    /// What one piece of the door's work may make.
+    /// What one piece of the coordinator's work may make.
     pub work_bytes_max: u64,
     /// How often requests were sent while no other was under way.
     pub round_trips: AtomicUsize,
@@ -229,7 +229,7 @@ impl Cluster {
         Cluster {
             store,
             model,
-            door: Door::new(0),
+            coordinator: SearchCoordinator::new(0),
             db: Database::new(0),
             protocol: Protocol::Resp2,
             rights: None,
@@ -254,7 +254,7 @@ impl Cluster {
                     protocol: self.protocol,
                     rights: self.rights.clone(),
                 };
-                futures::executor::block_on(self.door.run(self, &command)).unwrap()
+                futures::executor::block_on(self.coordinator.run(self, &command)).unwrap()
             }
             _ => self.evaluate_in(
                 &(keys::slot_start(0), Bytes::new()),
@@ -310,7 +310,7 @@ impl Cluster {
     }
 }
 
-/// Lets the door send its other requests first.
+/// Lets the coordinator send its other requests first.
 async fn take_turns() {
     let mut has_waited = false;
     std::future::poll_fn(|context| {
@@ -324,7 +324,7 @@ async fn take_turns() {
 }
 
 impl ClusterClient for Cluster {
-    async fn command(&self, sent: RangeCommand) -> Result<Bytes, DoorError> {
+    async fn command(&self, sent: RangeCommand) -> Result<Bytes, RouterError> {
         let (Destination::At(at), evaluator, command) = (sent.to, sent.evaluator, sent.command)
         else {
             panic!("search scans from right to left")
@@ -375,7 +375,7 @@ impl ClusterClient for Cluster {
     }
 }
 
-impl door::SearchNode for Cluster {
+impl coordinator::SearchNode for Cluster {
     fn client(&self) -> &impl ClusterClient {
         self
     }

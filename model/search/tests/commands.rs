@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_search::door::Door;
+use rangekv_model_search::coordinator::SearchCoordinator;
 use rangekv_proto::RangeId;
 use std::mem::take;
 use std::sync::atomic::Ordering::Relaxed;
@@ -186,13 +186,13 @@ fn a_search_takes_one_round_trip_and_never_answers_by_an_old_definition() {
         cluster.round_trips.load(Relaxed)
     };
     let elsewhere = |cluster: &mut Cluster, script: &str| {
-        let here = std::mem::replace(&mut cluster.door, Door::new(1));
+        let here = std::mem::replace(&mut cluster.coordinator, SearchCoordinator::new(1));
         check(cluster, script);
-        cluster.door = here;
+        cluster.coordinator = here;
     };
     let count = "FT.SEARCH shop * LIMIT 0 0 → [3]";
     assert_eq!([count; 2].map(|it| round_trips(&cluster, it)), [2, 1]);
-    cluster.door.expire(u64::MAX);
+    cluster.coordinator.expire(u64::MAX);
     assert_eq!(round_trips(&cluster, count), 2);
 
     // By the old definition, the query is an error.
@@ -219,15 +219,15 @@ fn known_words_are_ranked_in_one_round_trip_until_their_statistics_change() {
     let cuts = cluster.store.0.lock().cuts.clone();
     cluster.store.0.lock().known_cuts = cuts;
     check(&cluster, "FT.CREATE i PREFIX 1 t: SCHEMA t TEXT → OK");
-    // The round trips of a search after a write, and whether a door without a cache gives the same scores.
+    // The round trips of a search after a write, and whether a coordinator without a cache gives the same scores.
     let after = |cluster: &mut Cluster, write: &str| {
         let search = "FT.SEARCH i red|blue WITHSCORES NOCONTENT";
         cluster.run(write);
         cluster.round_trips.store(0, Relaxed);
         let (reply, round_trips) = (cluster.run(search), cluster.round_trips.load(Relaxed));
-        let here = std::mem::replace(&mut cluster.door, Door::new(1));
+        let here = std::mem::replace(&mut cluster.coordinator, SearchCoordinator::new(1));
         let is_exact = cluster.run(search) == reply;
-        cluster.door = here;
+        cluster.coordinator = here;
         (round_trips, is_exact)
     };
     assert_eq!(after(&mut cluster, "HSET t:a t red"), (3, true));

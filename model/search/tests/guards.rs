@@ -17,7 +17,7 @@ fn list(name: &str, parts: usize) -> String {
 }
 
 #[test]
-fn whatever_grows_at_the_door_draws_from_its_memory() {
+fn whatever_grows_at_the_coordinator_draws_from_its_memory() {
     let cluster = with_a_long_field();
     let lists = [list("a", 100), list("b", 100), list("c", 10_000)].join(" ");
     let copies = String::from_iter((0..300).map(|it| format!("APPLY @f AS a{it} ")));
@@ -96,7 +96,7 @@ fn the_ranges_apply_the_first_limit_of_an_aggregation() {
         "SORTBY 2 @n DESC",
         "SORTBY 1 @n MAX 10 FILTER @n>3 LIMIT 1 2",
     ] {
-        // A filter keeps the limit at the door.
+        // A filter keeps the limit at the coordinator.
         let expected = cluster.run(&format!("FT.AGGREGATE i * LOAD * FILTER 1 {steps}"));
         let counts = || {
             let it = &mut *state();

@@ -1,4 +1,4 @@
-//! Search through its door, over ranges in memory. The simulation has it over Raft.
+//! Search through its coordinator, over ranges in memory. The simulation has it over Raft.
 
 mod cluster;
 mod commands;

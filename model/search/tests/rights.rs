@@ -51,7 +51,7 @@ fn a_forbidden_index_costs_one_request_to_the_catalog() {
         "FT.DROPINDEX vault",
         "FT.DROPINDEX theirs DD",
     ] {
-        // The door now has a guess for both names.
+        // The coordinator now has a guess for both names.
         cluster.rights = None;
         check(&cluster, "FT.SEARCH vault * NOCONTENT → [1 vault:1]");
         check(&cluster, "FT.SEARCH theirs * NOCONTENT → [1 vault:1]");
@@ -144,7 +144,7 @@ fn dd_drops_only_the_index_that_it_has_read() {
                 protocol: cluster.protocol,
                 rights: None,
             };
-            let mut running = Box::pin(cluster.door.run(&cluster, &command));
+            let mut running = Box::pin(cluster.coordinator.run(&cluster, &command));
             if (0..polls).any(|_| running.as_mut().now_or_never().is_some()) {
                 assert!(polls > 3);
                 break;

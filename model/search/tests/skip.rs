@@ -135,7 +135,7 @@ fn a_slow_creation_changes_no_other_index() {
             protocol: cluster.protocol,
             rights: None,
         };
-        let mut running = Box::pin(cluster.door.run(&cluster, &command));
+        let mut running = Box::pin(cluster.coordinator.run(&cluster, &command));
         if (0..polls).any(|_| running.as_mut().now_or_never().is_some()) {
             assert!(polls > 3, "{polls}");
             break;

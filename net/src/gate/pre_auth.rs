@@ -1,4 +1,4 @@
-//! Admission control for unauthenticated connections: those that their door does not trust yet.
+//! Admission control for unauthenticated connections: those that their frontend does not trust yet.
 //!
 //! Such a connection has a deadline, and only its first bytes are read. These limits lie below TLS and HTTP, so they hold
 //! whatever those would buffer. A port admits only so many such connections. If it is full, the oldest connection of the

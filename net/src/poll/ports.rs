@@ -1,7 +1,7 @@
 //! Sockets that a thread polls besides its own.
 //!
 //! The thread that uses a socket's data also reads the socket, so no other thread is woken first.
-//! The worker reads the links that bring it requests and Raft messages. A thread of the Redis door
+//! The worker reads the links that bring it requests and Raft messages. A thread of the Redis frontend
 //! reads the links that bring its responses.
 //!
 //! Any thread can add a port through an [`Entrance`], even before the polling thread has started. A

@@ -14,7 +14,7 @@ use key_load::KeyLoad;
 use parking_lot::Mutex;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
 use rangekv_router::last_minute::LastMinute;
-use rangekv_router_redis::session::Door;
+use rangekv_router_redis::session::RedisFrontend;
 use rangekv_router_redis::tenant_load::TenantLoads;
 use rangekv_store::measure::activity::{Change, Note};
 use rangekv_store::metrics::Counter;
@@ -31,8 +31,8 @@ pub struct Activity {
     /// Of the whole cluster.
     pub history: Mutex<History>,
     /// It knows its clients and their slow commands. Set when it opens; a placement node has none.
-    pub redis_door: OnceLock<Weak<Door>>,
-    /// The requests of this node's DynamoDB door, by table.
+    pub redis_frontend: OnceLock<Weak<RedisFrontend>>,
+    /// The requests of this node's DynamoDB frontend, by table.
     pub tables: TenantLoads,
     largest: largest::Largest,
     deletions: Mutex<deletions::Recorder>,
@@ -43,7 +43,7 @@ pub struct Activity {
 #[derive(Default)]
 struct Recent {
     present: Column,
-    /// The doors' counters when it began.
+    /// The frontends' counters when it began.
     answered: Answered,
     /// Oldest first.
     columns: VecDeque<Column>,
@@ -143,8 +143,8 @@ impl Activity {
         }
         recent.keys.turn();
         self.tables.turn();
-        if let Some(door) = self.redis_door.get().and_then(Weak::upgrade) {
-            door.databases.turn();
+        if let Some(frontend) = self.redis_frontend.get().and_then(Weak::upgrade) {
+            frontend.databases.turn();
         }
         true
     }

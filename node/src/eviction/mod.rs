@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - **evicted-by-own-policy**: a key is evicted only if its database's policy allows that, and its database's bound is exceeded.
-//! - **refused-at-the-door**: no range answers `OOM`. So whether a command is refused does not depend on where its keys lie.
+//! - **refused-at-the-gateway**: no range answers `OOM`. So whether a command is refused does not depend on where its keys lie.
 
 mod access_statistics;
 mod counts;
@@ -50,7 +50,7 @@ const BEHIND_AFTER_MS: u64 = 300_000;
 /// A new process evicts after this time, even without the access statistics of the others.
 const COPY_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// What the store's workers, its doors and [`run`] share.
+/// What the store's workers, its frontends and [`run`] share.
 #[derive(Default)]
 pub struct Eviction {
     statistics: AccessStatistics,

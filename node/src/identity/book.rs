@@ -43,7 +43,7 @@ pub struct StoreEntry {
 }
 
 impl StoreEntry {
-    /// Whether majorities of stores count it: it has a Redis door, or its doors are not known yet. A new store knows only the
+    /// Whether majorities of stores count it: it has a Redis frontend, or its frontends are not known yet. A new store knows only the
     /// gRPC addresses of the others, and would else be a majority by itself.
     pub(crate) fn is_counted(&self) -> bool {
         !self.is_given_up && (self.incarnation == 0 || !self.redis.is_empty())

@@ -11,7 +11,7 @@ use rangekv_net::dial::Backoff;
 use rangekv_proto::internal::placement_command::{Kind, RegisterStore};
 use rangekv_proto::internal::{Initialise, JoinReply, JoinRequest, StoreAddress, StoreRecord};
 use rangekv_proto::{ClusterVersion, StoreId};
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -194,7 +194,7 @@ async fn register(node: &Node) -> Result<ClusterVersion, String> {
                 continue;
             }
             Ok(reply) => return Err(reply.error),
-            Err(DoorError::Invalid(why)) => return Err(why),
+            Err(RouterError::Invalid(why)) => return Err(why),
             Err(problem) => problem,
         };
         if last_problem.as_ref() != Some(&problem) {

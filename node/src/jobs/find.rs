@@ -14,7 +14,7 @@ use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::{Restore, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::TableRecord;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router_dynamo::transfers::CANCELLED;
 use rangekv_router_dynamo::{needs_backup, streams, table};
 use std::fmt::Display;
@@ -49,7 +49,7 @@ pub enum Work {
 }
 
 /// All jobs, as the records are now.
-pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, DoorError> {
+pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, RouterError> {
     let node = &ranges.node;
     // The tables are read last, so they are at least as new as the records that refer to them.
     let restores = node.backups.closed.restores();
@@ -58,7 +58,7 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, DoorError> {
     let read = Kind::ReadTables(ReadTables {});
     let reply = node.client.read_placement(read, CALL_TIME_MAX).await?;
     if !reply.error.is_empty() {
-        return Err(DoorError::Invalid(reply.error));
+        return Err(RouterError::Invalid(reply.error));
     }
 
     let mut jobs = JobList(Vec::new());

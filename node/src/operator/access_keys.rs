@@ -1,4 +1,4 @@
-//! The access keys of the DynamoDB door. Each is a record of the cluster metadata: `dynamo/ID` → [`SecretKey`] in JSON.
+//! The access keys of the DynamoDB frontend. Each is a record of the cluster metadata: `dynamo/ID` → [`SecretKey`] in JSON.
 //!
 //! A signature can be verified only with the secret itself, so the record holds the secret and no hash of it.
 //!
@@ -64,7 +64,7 @@ impl Cluster<'_> {
         .await
     }
 
-    /// Deletes the key with this name or id. That opens the door if it is the last one, which `may_open` must allow.
+    /// Deletes the key with this name or id. That opens the frontend if it is the last one, which `may_open` must allow.
     pub async fn delete_key(self, key: &str, may_open: bool) -> Result<AccessKey, Failure> {
         let may_be_last = may_open || self.node.has_own_keys;
         self.change_metadata(|records| {

@@ -1,4 +1,4 @@
-//! The slowest commands and the busiest clients of all nodes' Redis doors.
+//! The slowest commands and the busiest clients of all nodes' Redis frontends.
 //!
 //! Invariant: a caller that may not read keys gets the names of commands and nodes, and numbers. It gets nothing that a client has chosen.
 
@@ -109,7 +109,7 @@ pub fn of_node(node: &Node) -> ClientLoad {
         has_names: true,
         ..ClientLoad::default()
     };
-    let Some(door) = node.activity.redis_door.get().and_then(Weak::upgrade) else {
+    let Some(frontend) = node.activity.redis_frontend.get().and_then(Weak::upgrade) else {
         return load;
     };
     let slow = |entry: SlowEntry| {
@@ -133,8 +133,8 @@ pub fn of_node(node: &Node) -> ClientLoad {
         received_bytes: usage.received_bytes,
         sent_bytes: usage.sent_bytes,
     };
-    load.slowest = Vec::from_iter(door.slow_commands(SLOW_AGE_MAX_S).into_iter().map(slow));
-    load.most_commands = Vec::from_iter(door.clients.usage().into_iter().map(client));
+    load.slowest = Vec::from_iter(frontend.slow_commands(SLOW_AGE_MAX_S).into_iter().map(slow));
+    load.most_commands = Vec::from_iter(frontend.clients.usage().into_iter().map(client));
     load.most_bytes = load.most_commands.clone();
     load.ranked()
 }

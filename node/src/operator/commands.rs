@@ -15,7 +15,7 @@ use serde::Serialize;
 use std::future::Future;
 use std::sync::Arc;
 
-/// The answer to `command`, in JSON. The door has checked the caller's role. `report` runs only if this node's report is asked for.
+/// The answer to `command`, in JSON. The frontend has checked the caller's role. `report` runs only if this node's report is asked for.
 pub async fn carry_out(
     node: &Arc<Node>,
     passed_on: bool,

@@ -13,7 +13,7 @@ use crate::Node;
 use rangekv_proto::internal::admin_command::{self, Merge, TransferLeader};
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, ReplicaId, Route, StoreId};
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 
 /// Merges two neighbours, `left` and `right`; the range as it is then. The leader of the left range leads both
 /// before they merge.
@@ -39,7 +39,7 @@ pub(super) async fn merge(
     let merged = node.client.admin(left.id, merge, CALL_TIME_MAX).await;
     let unknown = match merged {
         Ok(_) => None,
-        Err(DoorError::OutcomeUnknown(why)) => Some(why),
+        Err(RouterError::OutcomeUnknown(why)) => Some(why),
         Err(error) => return Err(error.into()),
     };
     let (_, now) = leader_status(node, left.id, CALL_TIME_MAX).await?;
@@ -74,7 +74,7 @@ pub(super) async fn transfer_leader(
     let transfer = admin_command::Kind::TransferLeader(TransferLeader { store: store.0 });
     match node.client.admin(range, transfer, CALL_TIME_MAX).await {
         // A transfer may be asked for again: the look below says what came of it.
-        Ok(_) | Err(DoorError::OutcomeUnknown(_)) => {}
+        Ok(_) | Err(RouterError::OutcomeUnknown(_)) => {}
         Err(error) => return Err(error.into()),
     }
     let until = node.world.uptime() + CALL_TIME_MAX;

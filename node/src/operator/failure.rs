@@ -1,7 +1,7 @@
 //! Why a request of an operator was not carried out.
 
 use rangekv_proto::RequestError;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use std::fmt;
 
 /// See the module's documentation. Each says in words what would help.
@@ -41,11 +41,11 @@ impl fmt::Display for Failure {
     }
 }
 
-impl From<DoorError> for Failure {
-    fn from(error: DoorError) -> Self {
+impl From<RouterError> for Failure {
+    fn from(error: RouterError) -> Self {
         match error {
-            DoorError::Invalid(why) => Failure::Refused(why),
-            DoorError::OutcomeUnknown(why) | DoorError::ReplyLost(why) => Failure::Unknown(why),
+            RouterError::Invalid(why) => Failure::Refused(why),
+            RouterError::OutcomeUnknown(why) | RouterError::ReplyLost(why) => Failure::Unknown(why),
             error => Failure::Unavailable(error.to_string()),
         }
     }

@@ -37,7 +37,7 @@ pub struct Period {
     /// Since the Unix epoch.
     pub start_ms: u64,
     pub length_ms: u64,
-    /// Requests that the Redis and DynamoDB doors have answered.
+    /// Requests that the Redis and DynamoDB frontends have answered.
     pub requests: u64,
     /// Those that got an error.
     pub errors: u64,
@@ -106,7 +106,7 @@ impl Cluster<'_> {
     }
 }
 
-/// Records this store's work, and fetches that of the others, until the process ends. `answered` reads the doors' counters.
+/// Records this store's work, and fetches that of the others, until the process ends. `answered` reads the frontends' counters.
 pub async fn keep(node: Arc<Node>, answered: impl Fn() -> Answered) {
     let mut tries_left = TAKEOVER_TRIES;
     loop {

@@ -1,6 +1,6 @@
-//! Everything that people and programs can ask of a cluster, or order it to do, through any door.
+//! Everything that people and programs can ask of a cluster, or order it to do, through any frontend.
 //!
-//! A door makes a [`Cluster`] from its own store, and calls its methods. The answers are the types of [`wire`].
+//! A frontend makes a [`Cluster`] from its own store, and calls its methods. The answers are the types of [`wire`].
 //! Any store can be asked: [`forward`] passes a request on if only the placement driver's leader can answer it.
 //!
 //! - To ask: [`look`] shows the whole cluster, [`placement`] what the placement driver does and why,

@@ -1,6 +1,6 @@
 //! The size, load and settings of each tenant: of Redis's databases and users, and of DynamoDB's tables.
 //!
-//! Each store tells the statistics of the ranges that it leads, and the counters of its doors. No record is read.
+//! Each store tells the statistics of the ranges that it leads, and the counters of its frontends. No record is read.
 //!
 //! Invariant: a caller that may not read keys gets no name of a user.
 
@@ -123,14 +123,14 @@ impl Tenants {
             tables: read(&node.activity.tables),
             ..Tenants::default()
         };
-        if let Some(door) = node.activity.redis_door.get().and_then(Weak::upgrade) {
-            all.databases = read(&door.databases);
-            for (name, usage) in door.clients.usage_by_user(since_start) {
+        if let Some(frontend) = node.activity.redis_frontend.get().and_then(Weak::upgrade) {
+            all.databases = read(&frontend.databases);
+            for (name, usage) in frontend.clients.usage_by_user(since_start) {
                 let user = all.users.entry(shown(&name)).or_default();
                 user.requests += usage.commands;
                 user.bytes += usage.received_bytes + usage.sent_bytes;
             }
-            for (name, limit, waited_ms) in door.users().limits() {
+            for (name, limit, waited_ms) in frontend.users().limits() {
                 let user = all.users.entry(shown(&name)).or_default();
                 (user.requests_max, user.bytes_max) = (limit.requests, limit.bytes);
                 user.throttled_ms = waited_ms;

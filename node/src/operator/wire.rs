@@ -343,7 +343,7 @@ pub enum JobOrder {
     Stop,
 }
 
-/// An access key of the DynamoDB door, without its secret.
+/// An access key of the DynamoDB frontend, without its secret.
 #[derive(Serialize, Deserialize, Clone, Debug)]
 pub struct AccessKey {
     /// Signatures name the key by this id.

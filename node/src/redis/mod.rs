@@ -1,4 +1,4 @@
-//! Requests that a node carries out for its doors: [`wait`] and [`metaraft`] for Redis, and [`strings`] for keys and values over HTTP.
+//! Requests that a node carries out for its frontends: [`wait`] and [`metaraft`] for Redis, and [`strings`] for keys and values over HTTP.
 
 pub mod metaraft;
 pub mod strings;

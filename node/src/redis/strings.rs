@@ -14,7 +14,7 @@ use rangekv_proto::reservation::copies;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::client::{each_range, ClusterClient};
 use rangekv_router::dispatch::RangeCommand;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router_redis::reply;
 use serde_json::{json, Value};
 use std::sync::Arc;
@@ -158,13 +158,13 @@ async fn evaluate(
     let asked = node.client.within(within).command(command).await;
     let reply = asked.map_err(|error| {
         let why = match error {
-            DoorError::Invalid(why) => return Failure::Invalid(why),
-            DoorError::OutcomeUnknown(why) => {
+            RouterError::Invalid(why) => return Failure::Invalid(why),
+            RouterError::OutcomeUnknown(why) => {
                 format!("outcome unknown: {why}; the write may or may not take effect")
             }
-            DoorError::ReplyLost(_) => error.to_string(),
-            DoorError::Unavailable(why) => why,
-            DoorError::Busy(why) => why.to_string(),
+            RouterError::ReplyLost(_) => error.to_string(),
+            RouterError::Unavailable(why) => why,
+            RouterError::Busy(why) => why.to_string(),
         };
         Failure::Unavailable { why, leader }
     })?;

@@ -18,7 +18,7 @@ use rangekv_proto::internal::TableRecord;
 use rangekv_proto::settings::ENCRYPTED_VOLUMES;
 use rangekv_proto::ClusterVersion;
 use rangekv_router::client::ClusterClient;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
 use rangekv_router_dynamo::backend::{self, Backend, CrossRangeItems};
@@ -87,7 +87,7 @@ impl Backend for Ranges {
         let long = Some(&reply).filter(|reply| reply.len() >= request::FREE_BYTES);
         let decoded = long.and_then(|reply| Reply::decode(reply));
         match decoded.filter(|decoded| !memory_budget::reserve_for_items(decoded, reply.len())) {
-            Some(decoded) => Err(Failure::Door(no_memory_for(&decoded, read_only))),
+            Some(decoded) => Err(Failure::Router(no_memory_for(&decoded, read_only))),
             None => Ok(reply),
         }
     }
@@ -112,11 +112,11 @@ impl Backend for Ranges {
     }
 
     async fn change(&self, kind: Kind) -> Result<Result<TableRecord, String>, DynamoError> {
-        // closed-while-loading: a door that has missed the closing would give a new table the id of a half-loaded one.
+        // closed-while-loading: a gateway that has missed the closing would give a new table the id of a half-loaded one.
         if let (Kind::CreateTable(_), node) = (&kind, &self.node) {
             node.metadata.read(node, node.client.time_budget).await?;
             if node.backups.closed.has_cluster() {
-                return Err(DoorError::Unavailable("the cluster is being restored".into()).into());
+                return Err(RouterError::Unavailable("the cluster is being restored".into()).into());
             }
         }
         self.catalog.change(&self.node.client, kind).await
@@ -153,7 +153,7 @@ impl Backend for Ranges {
         let reply = client.placement(read, client.time_budget).await?;
         match reply.state {
             Some(state) => Ok(Config::of(&state).is_on(ENCRYPTED_VOLUMES.name)),
-            None => Err(DoorError::Unavailable(reply.error).into()),
+            None => Err(RouterError::Unavailable(reply.error).into()),
         }
     }
 
@@ -191,7 +191,7 @@ impl Backend for Ranges {
 }
 
 /// The error for a reply that has arrived, but whose items find no memory. The reply says whether anything was written.
-fn no_memory_for(reply: &Reply, read_only: bool) -> DoorError {
+fn no_memory_for(reply: &Reply, read_only: bool) -> RouterError {
     let has_written = match reply {
         _ if read_only => false,
         Reply::Ended(all) => all.iter().any(|one| matches!(one, Ended::Done(_))),
@@ -200,9 +200,9 @@ fn no_memory_for(reply: &Reply, read_only: bool) -> DoorError {
     };
     let why = request::NO_MEMORY.into();
     if has_written {
-        DoorError::ReplyLost(why)
+        RouterError::ReplyLost(why)
     } else {
-        DoorError::Busy(why.into())
+        RouterError::Busy(why.into())
     }
 }
 
@@ -223,8 +223,8 @@ mod tests {
             Ended::Done(Default::default()),
             Ended::ConditionFailed(None),
         );
-        let lost = DoorError::ReplyLost(request::NO_MEMORY.into());
-        let busy = DoorError::Busy(request::NO_MEMORY.into());
+        let lost = RouterError::ReplyLost(request::NO_MEMORY.into());
+        let busy = RouterError::Busy(request::NO_MEMORY.into());
         for (reply, read_only, expected) in [
             (Reply::Ended(vec![done.clone()]), false, &lost),
             (Reply::Ended(vec![done.clone()]), true, &busy),

@@ -1,4 +1,4 @@
-//! The record of the cluster metadata: Redis's users and settings, access keys. The doors know what its entries mean.
+//! The record of the cluster metadata: Redis's users and settings, access keys. The frontends know what its entries mean.
 //!
 //! Invariant: the revision only grows, and a write replaces the revision that its author has read.
 

@@ -1,4 +1,4 @@
-//! What the door needs from its node: the client of the cluster, the catalog, and memory.
+//! What the frontend needs from its node: the client of the cluster, the catalog, and memory.
 
 use super::error::{DynamoError, Exception};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{ClusterVersion, EvaluatorId};
 use rangekv_router::client::{ClusterClient, RangeIterator};
 use rangekv_router::dispatch::RangeCommand;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::txn::expiring_set::ExpiringSet;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
@@ -38,7 +38,7 @@ pub trait Backend: Send + Sync + 'static {
     /// The way to the ranges.
     fn client(&self) -> &impl ClusterClient;
 
-    /// Evaluates a command on the leader of a range, with the door's retry policy.
+    /// Evaluates a command on the leader of a range, with the frontend's retry policy.
     fn command(
         &self,
         place: Destination,
@@ -58,7 +58,7 @@ pub trait Backend: Send + Sync + 'static {
         to: Destination,
         read_only: bool,
         command: Bytes,
-    ) -> impl Future<Output = Result<Bytes, DoorError>> + Send {
+    ) -> impl Future<Output = Result<Bytes, RouterError>> + Send {
         let evaluator = EvaluatorId::DYNAMO;
         self.client().command(RangeCommand {
             to,
@@ -83,7 +83,7 @@ pub trait Backend: Send + Sync + 'static {
         self.client().transact(work)
     }
 
-    /// What the door remembers of recent writes.
+    /// What the frontend remembers of recent writes.
     fn cross_range_items(&self) -> &CrossRangeItems;
 
     /// The table of this name. Its record is at most a second old.

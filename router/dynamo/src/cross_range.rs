@@ -31,7 +31,7 @@ pub(super) async fn run<B: Backend>(backend: &B, items: Items) -> Result<Reply, 
     let keys = items.keys.clone();
     match backend.transact(Box::new(items)).await {
         Ok(reply) => Ok(Reply::decode(&reply).unwrap_or(Reply::OutsideRange)),
-        Err(Failure::Door(error)) => Err(error.into()),
+        Err(Failure::Router(error)) => Err(error.into()),
         // The client has asked for no transaction. SDKs try again after this error.
         Err(Failure::Conflict(_)) if independent => Err(DynamoError::new(
             Exception::Throttling,

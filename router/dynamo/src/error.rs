@@ -2,7 +2,7 @@
 
 use rangekv_model_dynamo::schema::Invalid;
 use rangekv_proto::BusyReason;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use serde_json::{json, Value as Json};
 
 pub(crate) type Result<T> = std::result::Result<T, DynamoError>;
@@ -286,16 +286,16 @@ impl From<Invalid> for DynamoError {
     }
 }
 
-impl From<DoorError> for DynamoError {
-    fn from(error: DoorError) -> Self {
+impl From<RouterError> for DynamoError {
+    fn from(error: RouterError) -> Self {
         let kind = match &error {
-            DoorError::Unavailable(_) => Exception::Unavailable,
-            DoorError::Busy(BusyReason::KeyLocked) => {
+            RouterError::Unavailable(_) => Exception::Unavailable,
+            RouterError::Busy(BusyReason::KeyLocked) => {
                 let why = "Transaction is ongoing for the item";
                 return DynamoError::new(Exception::TransactionConflict, why);
             }
-            DoorError::Busy(_) => Exception::Throttling,
-            DoorError::OutcomeUnknown(_) | DoorError::ReplyLost(_) | DoorError::Invalid(_) => {
+            RouterError::Busy(_) => Exception::Throttling,
+            RouterError::OutcomeUnknown(_) | RouterError::ReplyLost(_) | RouterError::Invalid(_) => {
                 Exception::Internal
             }
         };

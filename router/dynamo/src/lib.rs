@@ -1,6 +1,6 @@
 //! DynamoDB's API, version 2012-08-10: requests in JSON to commands of ranges, and back.
 //!
-//! In reading order: [`backend`] is how the door reaches the cluster, [`json`] and [`request`] read
+//! In reading order: [`backend`] is how the frontend reaches the cluster, [`json`] and [`request`] read
 //! parameters, `expressions` and `legacy` turn both dialects into one, `items`, `pages`, `batch`,
 //! `transact`, `tables`, `tags`, `backups` and [`transfers`] are the operations, and `partiql` translates statements into them. [`access`]
 //! checks permissions, and `refused` names what is missing. The crate `frontend` handles HTTP and signatures.

@@ -1,4 +1,4 @@
-//! The operations on backups, as far as the door carries them out. `tests/dynamo/backups.py` restores real tables.
+//! The operations on backups, as far as the frontend carries them out. `tests/dynamo/backups.py` restores real tables.
 
 use super::cluster::{create, Cluster};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables, UpdateTable};
@@ -217,7 +217,7 @@ fn a_restore_needs_its_action_on_both_tables() {
 }
 
 #[test]
-fn a_slow_door_takes_a_restore_back_only_while_its_table_is_loading() {
+fn a_slow_frontend_takes_a_restore_back_only_while_its_table_is_loading() {
     let c = cluster();
     let restore = |name| {
         c.ask(

@@ -13,7 +13,7 @@ use rangekv_proto::internal::{PlacementReply, TableRecord};
 use rangekv_proto::*;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
 use rangekv_router_dynamo::access::Access;
@@ -44,7 +44,7 @@ pub struct Cluster {
     pub access: Mutex<Option<Access>>,
     /// Milliseconds since the cluster began.
     pub elapsed_ms: Mutex<u64>,
-    /// The door's copy of a table's record, if it is out of date.
+    /// The frontend's copy of a table's record, if it is out of date.
     pub stale: Mutex<Option<TableRecord>>,
     /// How many transactions across ranges were begun.
     pub transactions: Mutex<u32>,
@@ -57,7 +57,7 @@ pub struct Cluster {
     pub points: Mutex<Option<StoredPoints>>,
     pub backups: Mutex<BTreeMap<String, TableBackup>>,
     pub transfers: Mutex<Vec<TableTransfer>>,
-    /// What happens while the door is paused after its next change of the catalog.
+    /// What happens while the frontend is paused after its next change of the catalog.
     pub after_change: Mutex<Option<fn(&Cluster)>>,
 }
 
@@ -117,7 +117,7 @@ impl Cluster {
         PlacementReply::decode(reply).unwrap()
     }
 
-    /// Lets the door's other futures run once, as a command's way to its leader does.
+    /// Lets the frontend's other futures run once, as a command's way to its leader does.
     async fn travel(&self) {
         let mut has_left = false;
         std::future::poll_fn(|context| {
@@ -271,7 +271,7 @@ pub fn create(name: &str, partition: &str, sort: Option<&str>) -> Json {
 }
 
 impl ClusterClient for Cluster {
-    async fn command(&self, sent: RangeCommand) -> Result<Bytes, DoorError> {
+    async fn command(&self, sent: RangeCommand) -> Result<Bytes, RouterError> {
         let (place, command) = (sent.to, sent.command);
         *self.commands.lock() += 1;
         self.travel().await;
@@ -292,10 +292,10 @@ impl ClusterClient for Cluster {
         };
         if *self.away.lock() == Some(range) {
             let why = "no leader".to_string();
-            return Err(DoorError::Unavailable(why));
+            return Err(RouterError::Unavailable(why));
         }
         if *self.full.lock() && DynamoModel.may_grow(&command) {
-            return Err(DoorError::Busy("full".into()));
+            return Err(RouterError::Busy("full".into()));
         }
         let records = &mut *self.records.lock();
         let reply = evaluate(&DynamoModel, records, &command, &start, &end, self.now_ms());

@@ -169,7 +169,7 @@ fn a_write_touches_only_the_indexes_that_it_changes() {
         ("SET x = :v", json!(1), 2.0, 1),
         ("ADD n :v", json!(1), 7.0, 1),
     ] {
-        // The door forgets the write before.
+        // The gateway forgets the write before.
         *cluster.elapsed_ms.lock() += 1_000;
         let answer = cluster.ok("UpdateItem", update(expression, value));
         assert_eq!(
@@ -370,7 +370,7 @@ fn an_index_is_added_and_removed() {
         )
     });
     put(&cluster, json!({ "pk": "misfit", "sk": 1, "g": 7 }));
-    // The plan reaches some ranges only, and a door never hears of it.
+    // The plan reaches some ranges only, and a gateway never hears of it.
     let old = cluster.record("tab");
     *cluster.away.lock() = cluster.range_of(&keys::hash_start(old.id, 0x8000));
     let add = |name| change(json!({ "Create": index(name, &["g"], &[], "ALL") }));

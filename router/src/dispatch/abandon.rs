@@ -4,7 +4,7 @@
 //! So a retry replaces the try before it, and an empty first request cancels it. Writes are never given up.
 
 use super::{Call, Dispatcher, Outcome};
-use crate::retry::DoorError;
+use crate::retry::RouterError;
 use crate::stores::Stores;
 use bytes::Bytes;
 use rangekv_proto::{Body, EvaluatorId, RequestStreamTag, Mark, Request};
@@ -54,7 +54,7 @@ impl Dispatcher {
         let ends = |call: &mut Call| range_of(call).is_some_and(|it| ranges.contains(&it));
         let calls = Vec::from_iter(self.in_flight.iter_mut().filter_map(|it| it.take_if(ends)));
         self.trim();
-        let error = DoorError::Invalid("the client has closed its connection".into());
+        let error = RouterError::Invalid("the client has closed its connection".into());
         Vec::from_iter(
             calls
                 .into_iter()

@@ -8,7 +8,7 @@ use super::request_stream::PROBE_TERM;
 use super::Dispatcher;
 use crate::ambiguous_result::{AmbiguousResult, Finding, Names, WriteNames};
 use crate::bugs::{self, Bug};
-use crate::retry::DoorError;
+use crate::retry::RouterError;
 use rangekv_proto::{RequestError, Response};
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ impl Dispatcher {
         }
         let ambiguous_result = call.attempts.ambiguous_result.as_ref();
         let why = ambiguous_result.expect("its outcome is unknown").end();
-        self.end_ambiguous_result(call, Err(DoorError::OutcomeUnknown(why)))
+        self.end_ambiguous_result(call, Err(RouterError::OutcomeUnknown(why)))
     }
 
     /// Takes in the answer of a replica.
@@ -109,10 +109,10 @@ impl Dispatcher {
         match ambiguous_result.hear(answer, routes_changed, &self.policy, now_ms) {
             Finding::Done(reply) => self.end_ambiguous_result(call, Ok(reply)),
             Finding::ReplyLost(why) => {
-                self.end_ambiguous_result(call, Err(DoorError::ReplyLost(why)))
+                self.end_ambiguous_result(call, Err(RouterError::ReplyLost(why)))
             }
             Finding::Unknown(why) => {
-                self.end_ambiguous_result(call, Err(DoorError::OutcomeUnknown(why)))
+                self.end_ambiguous_result(call, Err(RouterError::OutcomeUnknown(why)))
             }
             Finding::AskAt(at_ms) if at_ms <= now_ms => {
                 self.ask(call, now_ms);
@@ -148,7 +148,7 @@ impl Dispatcher {
     fn end_ambiguous_result(
         &mut self,
         mut call: Call,
-        result: Result<bytes::Bytes, DoorError>,
+        result: Result<bytes::Bytes, RouterError>,
     ) -> Option<Outcome> {
         self.forget_ambiguous_result(&mut call);
         Some(self.end(call, result))

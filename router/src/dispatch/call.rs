@@ -2,7 +2,7 @@
 
 use crate::ambiguous_result::AmbiguousResult;
 use crate::cache::{Routes, SentTo};
-use crate::retry::{Backpressure, DoorError};
+use crate::retry::{Backpressure, RouterError};
 use bytes::Bytes;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RequestError, Route, WriteId};
 use std::sync::Arc;
@@ -117,8 +117,8 @@ impl Call {
     }
 
     /// Why the call has no result at its deadline.
-    pub(super) fn gave_up(&self) -> DoorError {
-        DoorError::Unavailable(match &self.attempts.why {
+    pub(super) fn gave_up(&self) -> RouterError {
+        RouterError::Unavailable(match &self.attempts.why {
             Some(error) => error.to_string(),
             None => "the range that holds the key is not known".into(),
         })
@@ -131,14 +131,14 @@ pub struct Outcome {
     /// As in the [`Call`].
     pub id: CallId,
     /// The reply, or why there is none.
-    pub result: Result<Bytes, DoorError>,
+    pub result: Result<Bytes, RouterError>,
     /// End key of the range by which the call was routed; empty if the call has no result.
     pub range_end: Bytes,
 }
 
 impl Outcome {
     /// A call that ended without a result.
-    pub(super) fn failed(id: CallId, error: DoorError) -> Self {
+    pub(super) fn failed(id: CallId, error: RouterError) -> Self {
         Outcome {
             id,
             result: Err(error),

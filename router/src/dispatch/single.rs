@@ -7,7 +7,7 @@ use super::{Call, CallId, Dispatcher, Outcome};
 use crate::ambiguous_result::WriteNames;
 use crate::bugs::{self, Bug};
 use crate::cache::SharedCache;
-use crate::retry::{DoorError, Policy};
+use crate::retry::{RouterError, Policy};
 use crate::stores::Stores;
 use crate::trace::{Asked, Open};
 use bytes::Bytes;
@@ -101,7 +101,7 @@ impl SingleCall {
         deadline_ms: u64,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Option<Result<Bytes, DoorError>> {
+    ) -> Option<Result<Bytes, RouterError>> {
         let RangeCommand {
             to,
             evaluator,
@@ -122,7 +122,7 @@ impl SingleCall {
         mut response: Response,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Option<Result<Bytes, DoorError>> {
+    ) -> Option<Result<Bytes, RouterError>> {
         if bugs::active(Bug::SingleWriteRepeated) {
             if let Err(RequestError::OutcomeUnknown(why)) = response {
                 response = Err(RequestError::Unavailable(why));
@@ -145,7 +145,7 @@ impl SingleCall {
         &mut self,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Option<Result<Bytes, DoorError>> {
+    ) -> Option<Result<Bytes, RouterError>> {
         let mut outcomes: Vec<Outcome> = Vec::new();
         self.dispatcher.on_timer(now_ms, stores, &mut outcomes);
         while let Some(due) = self.dispatcher.take_due(now_ms, &mut outcomes) {
@@ -274,7 +274,7 @@ mod tests {
                 None => assert!(matches!(sent.only().1.body, Body::Outcome { .. })),
             }
         };
-        assert!(matches!(ended, Err(DoorError::OutcomeUnknown(_))));
+        assert!(matches!(ended, Err(RouterError::OutcomeUnknown(_))));
     }
 
     #[test]

@@ -17,8 +17,8 @@
 //!
 //! Invariants:
 //! - `Commit` is sent only if all participants are prepared, or one is committed. `Abort` is sent only if one has refused.
-//! - The marks of an attempt go when all its units are free, and only through its own door, unless that process has
-//!   ended. Otherwise a door that asks what has become of its attempt could find nothing, conclude that it was refused,
+//! - The marks of an attempt go when all its units are free, and only through its own gateway, unless that process has
+//!   ended. Otherwise a gateway that asks what has become of its attempt could find nothing, conclude that it was refused,
 //!   and do everything again.
 
 use super::run::{candidate, Io};
@@ -322,7 +322,7 @@ impl LockResolver {
             id,
             anchor,
             units,
-            is_door_gone,
+            is_gateway_gone,
         } = orphan;
         self.with(now_ms, stores, |to| {
             // The address of a participant is known to the head. The anchor's range has it, or the participant was ended there.
@@ -357,7 +357,7 @@ impl LockResolver {
             }
             let ending = Ending {
                 participants: vec![participant],
-                forgets: is_door_gone,
+                forgets: is_gateway_gone,
                 ..Ending::new(Vec::new(), false)
             };
             to.inner.endings.insert(id, ending);

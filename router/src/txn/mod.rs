@@ -1,10 +1,10 @@
 //! Transactions across ranges: the coordinator of a two-phase commit, as `docs/design/transactions.md` describes it.
 //!
 //! In reading order: [`work`] is what a transaction does, [`run`] tries it until it has an answer, [`lock_resolver`] makes its
-//! outcome known to all ranges afterwards, also when the connection is gone. Each door brings its own work.
-//! Both doors of a process share one [`Transactions`].
+//! outcome known to all ranges afterwards, also when the connection is gone. Each frontend brings its own work.
+//! Both frontends of a process share one [`Transactions`].
 //!
-//! For speed, a [`batch`] runs several transactions as one, and predicts replies instead of waiting for each. Doors forward
+//! For speed, a [`batch`] runs several transactions as one, and predicts replies instead of waiting for each. Gateways forward
 //! transactions that conflict to a [`sequencer`], which makes batches of them. [`sequencer_hints`] say to which one.
 //!
 //! Commands that need no replies of each other need no run. They join a [`group_commit`], or make a [`snapshot_read`].
@@ -111,7 +111,7 @@ pub struct Metrics {
     pub group_members: AtomicU64,
     /// Reads of several ranges that took one message for each store in each round.
     pub snapshot_reads: AtomicU64,
-    /// Rounds of speculative runs, at this process's doors and sequencer.
+    /// Rounds of speculative runs, at this process's frontends and sequencer.
     pub speculative_runs: AtomicU64,
 }
 

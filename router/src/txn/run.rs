@@ -39,7 +39,7 @@ use super::wire::{self, Answer, AttemptId};
 use super::work::{Next, Vote, Work};
 use super::{count, Transactions};
 use crate::cache::Snapshot;
-use crate::retry::DoorError;
+use crate::retry::RouterError;
 use crate::stores::{Reservation, Stores};
 use crate::trace;
 use bytes::Bytes;
@@ -74,7 +74,7 @@ pub enum Failure {
     /// Another transaction held this unit until the deadline; empty = one of them. Nothing was written.
     Conflict(Bytes),
     /// As for a command of one range.
-    Door(DoorError),
+    Router(RouterError),
 }
 
 impl Failure {
@@ -124,7 +124,7 @@ enum Role {
 
 /// What a sequencer knows of a batch of forwarded transactions.
 pub(super) struct BatchContext {
-    /// The unit at which their doors look for their idempotency records.
+    /// The unit at which their gateways look for their idempotency records.
     pub anchor: Bytes,
     /// The oldest hint of the members, and of the batches that they have met.
     pub hint: Option<SequencerHint>,
@@ -195,7 +195,7 @@ impl TxnRun {
         }
     }
 
-    /// Says that the run serves transactions which their doors have forwarded. The doors count them.
+    /// Says that the run serves transactions which their gateways have forwarded. The gateways count them.
     pub(super) fn for_others(mut self, batch: BatchContext) -> Self {
         self.units
             .extend(batch.waits_for.clone().map(|unit| (unit, true)));
@@ -369,7 +369,7 @@ impl TxnRun {
 
     /// Each round copies, hashes and compares its units dozens of times, also on the leaders' workers, and a lock puts them into the log. With
     /// keys of many megabytes that would cause elections. A wait has only one round.
-    fn refusal_of_long_unit(&self, next: &Next) -> Option<DoorError> {
+    fn refusal_of_long_unit(&self, next: &Next) -> Option<RouterError> {
         const UNIT_BYTES_MAX: usize = 1 << 20;
         let (Next::OptimisticRead(asks)
         | Next::Step(asks)
@@ -382,12 +382,12 @@ impl TxnRun {
         let why =
             "a key whose name has 1 MiB or more can't be used together with keys of other ranges";
         (units.any(|(unit, _)| unit.len() > UNIT_BYTES_MAX) && self.work.cancellation().is_none())
-            .then(|| DoorError::Invalid(why.into()))
+            .then(|| RouterError::Invalid(why.into()))
     }
 
     fn carry_out(&mut self, next: Next, io: Io<'_>) -> Flow {
         if let Some(error) = self.refusal_of_long_unit(&next) {
-            return Flow::End(Err(Failure::Door(error)));
+            return Flow::End(Err(Failure::Router(error)));
         }
         // A read that is disturbed would otherwise find its busy units one by one, each in a try of its own.
         if let Next::SpeculativeRun { asks, .. } | Next::OptimisticRead(asks) = &next {
@@ -614,7 +614,7 @@ impl TxnRun {
             Stage::Seeking { routes_changed } => {
                 if let Err(error) = response {
                     *routes_changed |= self.shared.cache.on_error(&asked, &error);
-                    self.retries.why = Failure::Door(DoorError::Unavailable(error.to_string()));
+                    self.retries.why = Failure::Router(RouterError::Unavailable(error.to_string()));
                 }
                 let routes_changed = *routes_changed;
                 match self.round.open {
@@ -683,7 +683,7 @@ impl TxnRun {
         }
         match self.round.take_replies() {
             Some(replies) => self.compute(replies, io),
-            None => Flow::End(Err(Failure::Door(DoorError::Invalid(
+            None => Flow::End(Err(Failure::Router(RouterError::Invalid(
                 "a range has answered some of its commands only".into(),
             )))),
         }

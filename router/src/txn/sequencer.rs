@@ -1,10 +1,10 @@
-//! The sequencer: runs transactions that use the same units in [batches](super::batch), for all doors of the cluster.
+//! The sequencer: runs transactions that use the same units in [batches](super::batch), for all gateways of the cluster.
 //!
-//! A transaction holds its units for several round trips. One after the other, a few hundred pass a hot key in a second. So doors
+//! A transaction holds its units for several round trips. One after the other, a few hundred pass a hot key in a second. So gateways
 //! forward the transactions that conflict to one store, as SLOG orders only conflicting work centrally. There they queue while a
 //! batch has their units, and then form the next one: group commit. Nobody waits for more members.
 //!
-//! Each process has a sequencer. A door chooses one by its [hints](sequencer_hints).
+//! Each process has a sequencer. A gateway chooses one by its [hints](sequencer_hints).
 //! Batches are ordinary transactions, so two sequencers are safe, only slower.
 //!
 //! Members that need a unit which somebody holds for long, or whose range has no leader, wait for it together in a *waiting batch*. The others
@@ -41,15 +41,15 @@ const QUEUE_MAX: usize = 4096;
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A member is returned if the batches before it have failed for so many milliseconds.
 const QUEUED_MS_MAX: u64 = 2_500;
-/// A batch tries for so many milliseconds. Then each member's door tries by itself, and needs only its own ranges.
+/// A batch tries for so many milliseconds. Then each member's gateway tries by itself, and needs only its own ranges.
 const BATCH_MS: u64 = 2_000;
 /// A waiting batch tries for so many, and for as long as a leader lets it wait.
 const WAITING_BATCH_MS: u64 = 3_000;
-/// So often the doors of all members hear that the sequencer is at work, in milliseconds.
+/// So often the gateways of all members hear that the sequencer is at work, in milliseconds.
 const AT_WORK_MS: u64 = 400;
 /// A unit is contended if members that have met here write it within so many milliseconds.
 const CONTENDED_MS: u64 = 100;
-/// A door hears of so many contended units of a member.
+/// A gateway hears of so many contended units of a member.
 const CONTENDED_MAX: usize = 8;
 
 /// Makes a member of what [`Work::for_sequencer`] has encoded; `None` if that is malformed. It gets the
@@ -363,7 +363,7 @@ impl Sequencer {
                     };
                     self.answer(waiter, Ok(reply.encode_to_vec().into()));
                 }
-                (MemberOutcome::Included, Err(Failure::Door(error)), _) if error.may_have_effect() => {
+                (MemberOutcome::Included, Err(Failure::Router(error)), _) if error.may_have_effect() => {
                     self.answer(waiter, Err(RequestError::OutcomeUnknown(error.to_string())));
                 }
                 (MemberOutcome::Fenced, ..) => {
@@ -375,7 +375,7 @@ impl Sequencer {
                     waiter.waits_for = Some(unit.clone());
                     again.push(waiter);
                 }
-                // At their doors they would wait for the same unit, one by one.
+                // At their gateways they would wait for the same unit, one by one.
                 (MemberOutcome::Postponed, ..) | (MemberOutcome::Included, Err(Failure::Conflict(_)), None)
                     if now_ms < waiter.moved_ms + QUEUED_MS_MAX =>
                 {
@@ -393,7 +393,7 @@ impl Sequencer {
         self.redirect();
     }
 
-    /// Gives back the members whose hint has changed, since different anchors share no batch. Their doors send them to where the others are.
+    /// Gives back the members whose hint has changed, since different anchors share no batch. Their gateways send them to where the others are.
     fn redirect(&mut self) {
         self.give_back(|waiter| {
             let hint = waiter
@@ -487,7 +487,7 @@ fn returned() -> Response {
     Ok(SequencerReply::default().encode_to_vec().into())
 }
 
-/// The unit at which a member's door looks for its idempotency record.
+/// The unit at which a member's gateway looks for its idempotency record.
 fn anchor(request: &SequencerRequest) -> Option<&Bytes> {
     Some(
         &request

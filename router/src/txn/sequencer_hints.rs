@@ -1,4 +1,4 @@
-//! Says to which [sequencer](super::sequencer) a door forwards a transaction.
+//! Says to which [sequencer](super::sequencer) a gateway forwards a transaction.
 //!
 //! Transactions that conflict must meet at one sequencer, and separate queues should use separate ones. So a hint names a contended
 //! unit, and that unit's leader is the sequencer. Where transactions with different hints meet, all take the oldest. This is label
@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 use rangekv_proto::internal::SequencerHint;
 use std::collections::BTreeMap;
 
-/// The most units and scripts for which a door has hints.
+/// The most units and scripts for which a gateway has hints.
 const HINTS_MAX: usize = 8192;
-/// A door keeps a hint for so many milliseconds. Under overload, the replies that renew it are seconds apart.
+/// A gateway keeps a hint for so many milliseconds. Under overload, the replies that renew it are seconds apart.
 const KEPT_MS: u64 = 10_000;
 /// A hint lasts so many microseconds. So two queues that one transaction has joined come apart again.
 const LIFETIME_US: u64 = 60_000_000;
@@ -41,7 +41,7 @@ pub(super) fn is_current(hint: &SequencerHint, now_us: u64) -> bool {
     now_us.saturating_sub(hint.since_us) < LIFETIME_US
 }
 
-/// A door's hints, by the hash of a unit or of a script's name, each with the time until which it counts.
+/// A gateway's hints, by the hash of a unit or of a script's name, each with the time until which it counts.
 #[derive(Default)]
 pub(super) struct SequencerHints(Mutex<BTreeMap<u64, (SequencerHint, u64)>>);
 

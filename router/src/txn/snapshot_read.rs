@@ -1,10 +1,10 @@
 //! Reads keys of several ranges as of one moment, with one message for each store, and most often in one round trip.
 //!
 //! Each store counts its changes, and a reading of that counter is a *stamp*. A store answers with its current stamp, and with the stamp
-//! since which its replies have been true. The door remembers the last stamp that it has heard from each store. If all replies have been
-//! true since stamps that the door knew before it asked, they were all true when it asked. No clocks are compared.
+//! since which its replies have been true. The gateway remembers the last stamp that it has heard from each store. If all replies have been
+//! true since stamps that the gateway knew before it asked, they were all true when it asked. No clocks are compared.
 //!
-//! Otherwise the door asks again, now with fresh stamps. After that it gives up, and its caller uses a [run](super::run).
+//! Otherwise the gateway asks again, now with fresh stamps. After that it gives up, and its caller uses a [run](super::run).
 //!
 //! Invariant (true-when-asked): the read takes effect when a round begins. Each accepted reply was true from before that moment until
 //! after it. A store that answers before any other is asked may use the stamp at which it began: then that is the moment.

@@ -151,7 +151,7 @@ pub trait Work: Any + Send {
         None
     }
 
-    /// What a [sequencer](super::sequencer) needs to run it; `None` if only this door can.
+    /// What a [sequencer](super::sequencer) needs to run it; `None` if only this gateway can.
     fn for_sequencer(&self) -> Option<Forwarded> {
         None
     }

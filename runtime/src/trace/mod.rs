@@ -1,11 +1,11 @@
 //! Traces: spans of sampled requests and of rare background work, sent to an OpenTelemetry
 //! collector by OTLP over gRPC. Off unless `--otlp-endpoint` is given.
 //!
-//! The core has neither a clock nor a tracer. It only returns data: a door's session reports the
+//! The core has neither a clock nor a tracer. It only returns data: a frontend's session reports the
 //! outcome of a sampled command ([`rangekv_router::trace`]), and the worker reports its work for a
 //! traced request ([`rangekv_store::trace`]). This module turns the data into spans. [`spans`]
 //! defines the spans and their names, [`export`] sends them, and [`rangekv_node::trace`] carries a trace
-//! through a door's own calls.
+//! through a frontend's own calls.
 //!
 //! Invariants:
 //! - All ids on which two stores must agree are computed from the trace's [`Mark`]. Only the mark
@@ -55,11 +55,11 @@ impl Tracer {
         }))
     }
 
-    /// Runs `work` for a new request, and traces it if the request is sampled. For doors with few
+    /// Runs `work` for a new request, and traces it if the request is sampled. For frontends with few
     /// requests. `word` names the kind of an error.
     pub async fn sampled<T, E>(
         tracer: Option<&Arc<Self>>,
-        door: &'static str,
+        frontend: &'static str,
         name: &'static str,
         word: impl Fn(&E) -> &'static str,
         work: impl Future<Output = Result<T, E>>,
@@ -78,13 +78,13 @@ impl Tracer {
             asked: current.asked(),
             error: done.as_ref().err().map(|error| word(error).to_owned()),
         };
-        tracer.request(door, answered);
+        tracer.request(frontend, answered);
         done
     }
 
-    /// Records a traced request that a door has answered.
-    pub fn request(&self, door: &'static str, answered: Answered) {
-        let name = match door {
+    /// Records a traced request that a frontend has answered.
+    pub fn request(&self, frontend: &'static str, answered: Answered) {
+        let name = match frontend {
             "redis" => answered.name.to_ascii_uppercase(),
             _ => answered.name.to_owned(),
         };
@@ -94,7 +94,7 @@ impl Tracer {
             questions,
         } = answered.asked;
         let mut attributes = vec![
-            KeyValue::new("rangekv.frontend", door),
+            KeyValue::new("rangekv.frontend", frontend),
             KeyValue::new("db.operation.name", name.clone()),
             KeyValue::new("rangekv.questions", questions as i64),
         ];
@@ -171,7 +171,7 @@ impl std::fmt::Debug for Tracer {
     }
 }
 
-/// Makes the Redis door's spans.
+/// Makes the Redis frontend's spans.
 pub struct RedisTracer(pub Arc<Tracer>);
 
 impl rangekv_router::trace::Tracer for RedisTracer {

@@ -1,7 +1,7 @@
 //! Defines the spans, their names and their parents.
 //!
 //! ```text
-//! SET                     at the door: from being read until its reply stands in the buffer
+//! SET                     at the frontend: from being read until its reply stands in the buffer
 //! └ write                 at the leader: from its mailbox until the write is visible ("request" if it has
 //!   ├ queue                 no log entry: a read that the worker answers, a refusal)
 //!   ├ evaluate

@@ -1,5 +1,5 @@
-//! Threads that do slow work, so that the worker and the doors go on: evaluations of slow commands, and what
-//! doors compute over the answers of several ranges.
+//! Threads that do slow work, so that the worker and the frontends go on: evaluations of slow commands, and what
+//! gateways compute over the answers of several ranges.
 //!
 //! They yield to all other threads: a slow command takes a little longer, and no other command does. A few threads are
 //! enough as long as jobs end. If none ends for a while, as beside scripts that run for seconds, another thread starts.

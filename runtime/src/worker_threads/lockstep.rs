@@ -2,7 +2,7 @@
 //!
 //! Frames, syncs and wake-ups cost the same for one request as for hundreds. If each worker went at its own pace, four
 //! workers would pay for them four times. So all workers that have work begin their rounds together, as one *lockstep round*. The
-//! last one to finish sends one frame to each store, wakes the doors, and has the log synced, for all of them.
+//! last one to finish sends one frame to each store, wakes the frontends, and has the log synced, for all of them.
 //!
 //! Invariants:
 //! - One lockstep round is under way at a time, and only the first worker begins one.

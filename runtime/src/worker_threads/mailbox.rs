@@ -47,7 +47,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         // A worker drains some 100,000 requests per second: a full queue is a tenth of a
-        // second of work, after which waiting at the door is better than waiting here.
+        // second of work, after which waiting at the gateway is better than waiting here.
         Limits {
             requests_max: 16_384,
             request_bytes_max: 64 << 20,
@@ -62,7 +62,7 @@ pub struct Mailbox {
     limits: Limits,
     /// Requests that wait for the consumer's secondary workers, and their bytes.
     passed_on: [AtomicUsize; 2],
-    /// See [`BEHIND_ROUNDS`]. Commands in request streams then wait at their doors: the limits would let in many seconds of costly ones.
+    /// See [`BEHIND_ROUNDS`]. Commands in request streams then wait at their gateways: the limits would let in many seconds of costly ones.
     is_behind: AtomicBool,
     metrics: Arc<Metrics>,
     /// How quick the consumer is, and its disk.
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_wait_at_their_doors_until_a_worker_has_caught_up() {
+    fn commands_wait_at_their_gateways_until_a_worker_has_caught_up() {
         let (mailbox, inbox) = mailbox(Limits::default());
         let sink = Arc::new(Answers::default());
         let request_stream = rangekv_proto::RequestStreamTag::new(std::num::NonZeroU64::MIN, true);

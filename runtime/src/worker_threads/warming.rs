@@ -1,4 +1,4 @@
-//! Keeps reads from disk off the worker and the doors' threads, while such reads take much of their time.
+//! Keeps reads from disk off the worker and the frontends' threads, while such reads take much of their time.
 //!
 //! Most reads that miss the caches find their block in the kernel's memory, and are quicker than a change of threads. So
 //! threads read by themselves, and note how long they wait for the disk ([`DiskWaits`]). Beyond a twentieth of the time,

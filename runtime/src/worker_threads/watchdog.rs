@@ -1,12 +1,12 @@
 //! Notices that the worker is stuck, and stands in for it until it goes on. [`rangekv_store::worker::stuck`] has the rules.
 //!
-//! The worker also reads the links to other stores. While it is stuck, the watchdog reads them. So the doors go on serving through
+//! The worker also reads the links to other stores. While it is stuck, the watchdog reads them. So the frontends go on serving through
 //! other stores, Pub/Sub works, and requests of other stores are refused at once.
 //!
 //! A worker that stays stuck although the disk works has met a bug. The watchdog then ends the process, so that a supervisor restarts
 //! it. It does not while the disk hangs: the process could neither end nor start again, and its clients would lose their node.
 //!
-//! Doors read records, too. Nobody can stand in for a door that hangs in such a read, so that ends the process.
+//! Frontends read records, too. Nobody can stand in for a frontend that hangs in such a read, so that ends the process.
 //!
 //! The watchdog counts its own looks, not the clock. If the whole machine was paused, one look passes, not a minute.
 
@@ -30,8 +30,8 @@ const READ_MAX: Duration = Duration::from_millis(20);
 /// The disk is tried when the worker has been stuck for so long. If the disk works, the worker has as long again to go on.
 const STUCK_MAX: Duration = Duration::from_secs(10);
 
-/// How often the doors are watched.
-const DOORS_LOOK: Duration = Duration::from_secs(2);
+/// How often the frontends are watched.
+const FRONTENDS_LOOK: Duration = Duration::from_secs(2);
 
 /// Counts the worker's steps. The count is odd while the worker is busy.
 #[derive(Default)]
@@ -81,10 +81,10 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts the thread, which runs until the process ends. `doors` are the threads of the Redis door, and `runtime` runs the others.
-    pub fn start(self, doors: Vec<Arc<Entrance>>, runtime: Handle) -> std::io::Result<()> {
+    /// Starts the thread, which runs until the process ends. `frontends` are the threads of the Redis frontend, and `runtime` runs the others.
+    pub fn start(self, frontends: Vec<Arc<Entrance>>, runtime: Handle) -> std::io::Result<()> {
         let mut watch = Watch::default();
-        crate::spawn_thread("watchdog-doors", move || watch_doors(&doors, &runtime))?;
+        crate::spawn_thread("watchdog-api", move || watch_frontends(&frontends, &runtime))?;
         crate::spawn_thread("watchdog", move || loop {
             std::thread::sleep(LOOK);
             if watch.look(self.pulse.step()) >= Duration::from_nanos(STUCK_NS) {
@@ -132,20 +132,20 @@ impl Watchdog {
     }
 }
 
-/// Ends the process if a door does nothing for twice [`STUCK_MAX`].
-fn watch_doors(doors: &[Arc<Entrance>], runtime: &Handle) {
+/// Ends the process if a frontend does nothing for twice [`STUCK_MAX`].
+fn watch_frontends(frontends: &[Arc<Entrance>], runtime: &Handle) {
     loop {
-        let before = Vec::from_iter(doors.iter().map(|door| (door, door.looks())));
+        let before = Vec::from_iter(frontends.iter().map(|frontend| (frontend, frontend.looks())));
         let task = runtime.spawn(async {});
         let hangs = |_| {
-            std::thread::sleep(DOORS_LOOK);
-            // A door looks at its ports even when idle, unless it has yet to begin or has ended.
-            let is_stuck = |(door, looks): &(&Arc<Entrance>, u64)| {
-                *looks > 0 && door.is_polled() && door.looks() == *looks
+            std::thread::sleep(FRONTENDS_LOOK);
+            // A frontend looks at its ports even when idle, unless it has yet to begin or has ended.
+            let is_stuck = |(frontend, looks): &(&Arc<Entrance>, u64)| {
+                *looks > 0 && frontend.is_polled() && frontend.looks() == *looks
             };
             !task.is_finished() || before.iter().any(is_stuck)
         };
-        if (0..2 * STUCK_MAX.as_secs() / DOORS_LOOK.as_secs()).all(hangs) {
+        if (0..2 * STUCK_MAX.as_secs() / FRONTENDS_LOOK.as_secs()).all(hangs) {
             eprintln!(
                 "a thread that serves clients hangs, most likely in a read from the disk; aborting"
             );

@@ -95,7 +95,7 @@ impl Replica {
     /// Hands over when all proposed entries are applied, or gives up when the time is over.
     /// Requests wait meanwhile. Otherwise the successor could be elected before this replica learns
     /// that their entries are committed, and their outcome would be unknown. Reads that are evaluated are answered first,
-    /// too: their doors could not repeat them, if later commands of their connections have taken effect.
+    /// too: their gateways could not repeat them, if later commands of their connections have taken effect.
     pub(crate) fn continue_handover(&mut self, now: Now) {
         let Some((target, until_ns)) = self.handover() else {
             return;

@@ -484,7 +484,7 @@ impl Metrics {
             ),
             Family::counter(
                 "rangekv_transactions_orphaned_total",
-                "Requests of leaders to end a transaction whose door is silent, or which holds keys for too long.",
+                "Requests of leaders to end a transaction whose gateway is silent, or which holds keys for too long.",
                 self.orphans.get(),
             ),
             Family::gauge(

@@ -36,7 +36,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-/// Further writes wait at their doors while a range has so many bytes to replicate. A link would drop much more, and a round that
+/// Further writes wait at their gateways while a range has so many bytes to replicate. A link would drop much more, and a round that
 /// logs it all might outlast the election timeout.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
 

@@ -669,7 +669,7 @@ impl<W> LockTable<W> {
         }
     }
 
-    /// All waiting requests. Their doors should wait for the answers: only this table knows whether a queue moves.
+    /// All waiting requests. Their gateways should wait for the answers: only this table knows whether a queue moves.
     pub fn requests(&self) -> impl Iterator<Item = &W> {
         self.waiting.values().filter_map(|it| it.request.as_ref())
     }

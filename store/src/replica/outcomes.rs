@@ -1,6 +1,6 @@
-//! Remembers the outcomes of recent writes, so that a door can ask what became of a write whose leader it has lost.
+//! Remembers the outcomes of recent writes, so that a gateway can ask what became of a write whose leader it has lost.
 //!
-//! A door names each write ([`WriteId`]) and sends it to one leader in one term. The log entry that carries the write also
+//! A gateway names each write ([`WriteId`]) and sends it to one leader in one term. The log entry that carries the write also
 //! carries the id and the reply, behind its records. Each replica remembers them as it applies the entry.
 //!
 //! Invariants:
@@ -9,11 +9,11 @@
 //! - absent-is-final: a replica says that a write is absent only if no replica will ever apply it. Either this replica has
 //!   applied an entry of a later term than the write was sent in. Or it leads in that term, has applied all that it
 //!   has proposed, and refuses the write from now on ([`Refused`]).
-//! - forgotten-is-told: with the answer that a write is absent, a replica says how far back it remembers. The door compares
+//! - forgotten-is-told: with the answer that a write is absent, a replica says how far back it remembers. The gateway compares
 //!   that with the age of the write, and repeats it only if it would be remembered.
 //!
 //! A snapshot and a restart leave out the outcomes of the entries that they cover. A range that was split off remembers
-//! nothing of the time before: doors ask the range to which they sent the write. That one answers whatever its bounds are
+//! nothing of the time before: gateways ask the range to which they sent the write. That one answers whatever its bounds are
 //! now.
 
 use super::{Ctx, Replica, Waiter};

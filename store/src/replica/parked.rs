@@ -10,10 +10,10 @@
 //! A command that [takes](UnitChange::Takes) without waiting, such as `LPOP`, is suspended until the promise ends. That happens once
 //! to a command, and its [request stream](super::request_streams) keeps later ones behind it. Commands that only add never wait.
 //!
-//! A client may wait in several ranges. When one of them has woken it, its door [leaves](Parked::leave) the others. If one of
+//! A client may wait in several ranges. When one of them has woken it, its gateway [leaves](Parked::leave) the others. If one of
 //! those has just woken it as well, it wakes the next client instead.
 //!
-//! A request waits for a second at most. Then its door asks again: the door may be gone, and the unit may have moved to
+//! A request waits for a second at most. Then its gateway asks again: the gateway may be gone, and the unit may have moved to
 //! another range.
 
 use super::{Lead, Waiter};

@@ -51,7 +51,7 @@ impl RequestStreams {
         }
     }
 
-    /// The request with this tag has had its turn, and its door will send it again.
+    /// The request with this tag has had its turn, and its gateway will send it again.
     pub fn reject(&mut self, tag: RequestStreamTag) {
         if !bugs::active(Bug::RequestStreamNotRejected) {
             self.rejected.reject(tag);
@@ -78,7 +78,7 @@ impl RequestStreams {
         queue
     }
 
-    /// Whether the door has given up the request that stalls this request stream: a first request is queued behind it.
+    /// Whether the gateway has given up the request that stalls this request stream: a first request is queued behind it.
     pub fn is_given_up(&self, tag: RequestStreamTag) -> bool {
         let stalled = tag.connection().and_then(|it| self.stalled.get(&it));
         stalled.is_some_and(|it| it.queue.iter().any(|next| next.request.request_stream.is_first()))

@@ -9,7 +9,7 @@
 //! that this replica led then. It delays no other request, unless it has no [request stream](super::request_streams). A read that
 //! finds expired records removes them, so its result is that of a command that writes.
 //!
-//! A read is cancelled when its door has given it up, which the next [first](RequestStreamTag::is_first) request of its request stream says.
+//! A read is cancelled when its gateway has given it up, which the next [first](RequestStreamTag::is_first) request of its request stream says.
 //! Any evaluation is cancelled when the leadership is lost.
 //!
 //! Commands that write *hold* the units that they name, from the moment at which the worker gives them up. Requests that
@@ -589,7 +589,7 @@ impl Replica {
                 self.admit(ctx, running.waiter, false);
             }
             Done::NoMemory(_) if running.wanted.is_none() => {
-                // This also refuses what was sent behind it. A door that does wait sends it all again.
+                // This also refuses what was sent behind it. A gateway that does wait sends it all again.
                 let error = RequestError::backpressure("the read was cancelled", 0);
                 self.refuse_in_turn(running.waiter, Refusal::Blocked, error);
             }
@@ -700,7 +700,7 @@ impl Replica {
         self.conclude(ctx, waiter, &*model, evaluation, false);
     }
 
-    /// Refuses a participant of a transaction that would be slow while the range is about to change. Its door tries again.
+    /// Refuses a participant of a transaction that would be slow while the range is about to change. Its gateway tries again.
     pub(super) fn turn_away(&mut self, waiter: Waiter, attempt: Attempt) {
         self.drop_steps(attempt);
         let why = format!("range {} is about to change", self.range);

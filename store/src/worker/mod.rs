@@ -730,11 +730,11 @@ impl Worker {
                 config.scaled((self.draw)(*range))
             });
             if r.has_transactions() {
-                let door = |attempt, since_ns| {
-                    quiesce::door(&self.neighbours, &self.config, attempt, since_ns)
+                let gateway = |attempt, since_ns| {
+                    quiesce::gateway(&self.neighbours, &self.config, attempt, since_ns)
                 };
                 self.orphans
-                    .extend(r.look_after_transactions(&mut ctx, &door));
+                    .extend(r.look_after_transactions(&mut ctx, &gateway));
             }
             let leaving = |store| quiesce::is_leaving(&self.neighbours, store);
             if r.is_leader() && (self.draining || r.must_hand_over()) {

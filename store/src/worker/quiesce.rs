@@ -22,7 +22,7 @@ use crate::event::{Now, Outbox};
 use crate::locks::Attempt;
 use crate::metrics::Wake;
 use crate::replica::quiesce::QuietAt;
-use crate::replica::txn::Door;
+use crate::replica::txn::GatewayState;
 use crate::replica::Replica;
 use crate::shared::Presence;
 use crate::wire::{Envelope, Payload};
@@ -88,34 +88,34 @@ const OVERTAKEN_NS: u64 = 5_000_000_000;
 const OVERTAKEN_OFTEN_NS: u64 = 500_000_000;
 
 /// What is known of the process that has begun an attempt, of which this store has known since `since_ns`.
-pub(super) fn door(
+pub(super) fn gateway(
     neighbours: &Neighbours,
     config: &Config,
     attempt: Attempt,
     since_ns: u64,
-) -> Door {
+) -> GatewayState {
     if attempt.store == config.store {
         return if attempt.boot == config.boot_id {
-            Door::Alive
+            GatewayState::Alive
         } else {
-            Door::Gone
+            GatewayState::Gone
         };
     }
     let Some(n) = neighbours.get(&attempt.store) else {
-        return Door::Alive;
+        return GatewayState::Alive;
     };
     let is_other = n.boot_id.is_some_and(|boot| boot != attempt.boot);
     if is_other && n.told_ns >= since_ns + OVERTAKEN_NS {
-        Door::Gone
+        GatewayState::Gone
     } else if !n.live
         && n.disconnected_ns
             .is_some_and(|at| at + OVERTAKEN_OFTEN_NS >= since_ns)
     {
-        Door::Disconnected
+        GatewayState::Disconnected
     } else if !n.live || is_other && n.told_ns >= since_ns + OVERTAKEN_OFTEN_NS {
-        Door::Silent
+        GatewayState::Silent
     } else {
-        Door::Alive
+        GatewayState::Alive
     }
 }
 

@@ -1,4 +1,4 @@
-//! Transactions across ranges in scripts. A script is the door: it sends each message itself.
+//! Transactions across ranges in scripts. A script is the gateway: it sends each message itself.
 //!
 //! ```text
 //! txn T1 a x                 fixes the leaders of the participants whose first units are a and x
@@ -13,7 +13,7 @@
 //! txn G1 a x                 a group with the timestamp 1
 //! prepare G1 a a ax: put a 1, put b 1   with the participants that each command needs
 //! commit G1 a a x            with the participants that are prepared, and those that have refused
-//! prepare T1 a T2: set a 1   with an idempotency record for T2, whose door asks for no earlier one any more
+//! prepare T1 a T2: set a 1   with an idempotency record for T2, whose gateway asks for no earlier one any more
 //! ```
 
 use super::Cluster;
@@ -28,8 +28,8 @@ use rangekv_proto::*;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// The doors of scripts belong to this store, which holds no range.
-const DOOR: u64 = 9;
+/// The gateway of scripts is this store, which holds no range.
+const GATEWAY: u64 = 9;
 
 /// A transaction of a script.
 #[derive(Clone, Default)]
@@ -50,7 +50,7 @@ fn list(all: &[Bytes]) -> String {
 fn attempt(name: &str) -> Attempt {
     let number: u64 = name[1..].parse().expect("the name of a transaction");
     Attempt {
-        store: DOOR,
+        store: GATEWAY,
         boot: 1,
         number: number + AttemptId::GROUP * u64::from(name.starts_with('G')),
     }
@@ -107,8 +107,8 @@ pub fn show_orphan(orphan: &Orphan) -> String {
     if !orphan.units.is_empty() {
         let _ = write!(shown, ", units {}", list(&orphan.units));
     }
-    if orphan.is_door_gone {
-        shown += ", its door is gone";
+    if orphan.is_gateway_gone {
+        shown += ", its gateway is gone";
     }
     shown
 }

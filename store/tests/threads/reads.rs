@@ -288,7 +288,7 @@ fn a_command_is_evaluated_within_the_bounds_it_was_sent_for() {
     });
 }
 
-/// stamped-when-visible. A door hears a stamp, and asks later. A reply that has been true since that stamp was true in between.
+/// stamped-when-visible. A gateway hears a stamp, and asks later. A reply that has been true since that stamp was true in between.
 #[test]
 fn a_reply_has_been_true_since_its_stamp() {
     let writes: [fn(&Store); 3] = [

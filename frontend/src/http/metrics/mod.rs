@@ -7,7 +7,7 @@
 
 mod backups;
 mod deprecated;
-mod doors;
+mod frontends;
 mod health;
 mod imports;
 mod json;
@@ -48,7 +48,7 @@ pub async fn gather(site: &Arc<Site>, with_names: bool) -> Result<Vec<Family>, J
     // The engine's metrics and those from /proc need blocking reads.
     let read = tokio::task::spawn_blocking(move || {
         let mut families = process::families(site.uptime());
-        families.extend(doors::families(&site));
+        families.extend(frontends::families(&site));
         if let Some(node) = site.running() {
             families.extend(store::families(node));
             let barriers = &node.backups.barriers.lengths;

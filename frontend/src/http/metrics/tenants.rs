@@ -1,6 +1,6 @@
 //! Metrics of Redis's databases and users, and of DynamoDB's tables.
 
-use super::doors::histogram;
+use super::frontends::histogram;
 use super::{counter, gauge, Family, MetricKind, Unit, Value};
 use rangekv_node::operator::tenants::Tenants;
 use std::borrow::Cow;

@@ -2,7 +2,7 @@
 
 use super::deprecated::LabelChange;
 use super::*;
-use rangekv_router_redis::metrics::{DoorMetrics, RESP_ERRORS};
+use rangekv_router_redis::metrics::{FrontendMetrics, RESP_ERRORS};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::statistics::Statistics;
@@ -65,14 +65,14 @@ fn all() -> Vec<Family> {
         streams: vec![stream],
         ..Default::default()
     };
-    let seen = doors::Seen {
-        door: "redis",
-        snapshot: DoorMetrics::new(vec!["get"], RESP_ERRORS).snapshot(),
+    let seen = frontends::Seen {
+        frontend: "redis",
+        snapshot: FrontendMetrics::new(vec!["get"], RESP_ERRORS).snapshot(),
         cut_off: Some(0),
         ..Default::default()
     };
     let mut families = process::families(Duration::from_secs(1));
-    families.extend(doors::of(&[seen]));
+    families.extend(frontends::of(&[seen]));
     families.extend(store::of(&facts));
     families.extend(backups::of(
         Some(&Default::default()),

@@ -1,11 +1,11 @@
-//! Metrics of the transactions across ranges that this node's doors run, and of writes whose outcome they had to ask for.
+//! Metrics of the transactions across ranges that this node runs as a gateway, and of writes whose outcome it had to ask for.
 
 use super::{counter, Family, Value};
 use rangekv_router::ambiguous_result;
 use rangekv_router::txn::Metrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The metrics made from the doors' counters.
+/// The metrics made from the gateway's counters.
 pub(super) fn of(metrics: &Metrics) -> Vec<Family> {
     let mut ended = counter("rangekv_gateway_transactions_total",
         "Transactions of this node's clients that locked keys in several ranges, by outcome. refused: a condition did not hold, \
@@ -96,12 +96,12 @@ pub(super) fn of_ambiguous_results(metrics: &ambiguous_result::Metrics) -> Vec<F
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let asked = Family::counter(
         "rangekv_gateway_outcomes_asked_total",
-        "Writes of this node's clients whose leader was lost before it answered, so that the door began to ask what \
+        "Writes of this node's clients whose leader was lost before it answered, so that the gateway began to ask what \
          became of them.",
         count(&metrics.asked),
     );
     let mut found = counter("rangekv_gateway_outcomes_found_total",
-        "What doors found out about such writes. done: the write had taken effect, and the client got its reply; \
+        "What gateways found out about such writes. done: the write had taken effect, and the client got its reply; \
          absent: it had not, and was sent again; unknown: the client got an error, because nobody knew in time.",
     );
     for (label, counter) in [

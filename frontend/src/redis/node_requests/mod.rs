@@ -13,7 +13,7 @@ use rangekv_node::operator::stores::store_name;
 use rangekv_node::operator::Cluster;
 use rangekv_node::redis::{metaraft, wait};
 use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router_redis::session::NodeRequest;
 use rangekv_runtime::running::Running;
 use rustix::process::Signal;
@@ -134,7 +134,7 @@ fn end(now: bool) -> Bytes {
 /// Waits for a new restore point. Without a backup there is nothing to do, since all answered writes are on disk.
 async fn save(node: &Running) -> Result<Bytes, Failure> {
     let error = match rangekv_node::backups::restore_point(node).await {
-        Ok(None) if node.has_backup_target => DoorError::Unavailable(
+        Ok(None) if node.has_backup_target => RouterError::Unavailable(
             "no restore point: the backup has not begun. It begins within seconds".into(),
         ),
         Ok(_) => return Ok(reply::ok()),

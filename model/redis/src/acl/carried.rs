@@ -8,7 +8,7 @@
 //! each a zero byte and the bits of 32 databases, the lowest last.
 //!
 //! A script without such an argument may do everything. Invariant: a client can't forge the argument. Only the last
-//! argument counts, and the door appends one whenever the user is restricted or the client's last argument looks like one.
+//! argument counts, and the frontend appends one whenever the user is restricted or the client's last argument looks like one.
 
 use super::Rights;
 use crate::codec::{decode_command, encode_command, Protocol};

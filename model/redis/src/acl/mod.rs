@@ -1,7 +1,7 @@
 //! The permissions of a Redis user: commands, keys and channels, by the rules of Redis 7.4. Databases follow Valkey 9.1.
 //!
-//! The door checks each command. A script runs elsewhere, so its user's rights [travel with it](carried). Names and
-//! passwords are the door's affair.
+//! The frontend checks each command. A script runs elsewhere, so its user's rights [travel with it](carried). Names and
+//! passwords are the frontend's affair.
 
 pub mod carried;
 mod databases;

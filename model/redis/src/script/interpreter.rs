@@ -169,7 +169,7 @@ pub fn limit_memory(bytes: usize) {
     MEMORY_MAX.store(bytes, Ordering::Relaxed);
 }
 
-/// The most bytes of an interpreter. A door keeps no more of scripts' texts, or of tracked keys.
+/// The most bytes of an interpreter. A frontend keeps no more of scripts' texts, or of tracked keys.
 pub fn memory_max() -> usize {
     MEMORY_MAX.load(Ordering::Relaxed)
 }

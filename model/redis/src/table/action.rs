@@ -28,7 +28,7 @@ pub enum Action {
     Keyspace(KeyspaceCommand),
 }
 
-/// Commands about the connection or its door.
+/// Commands about the connection or its frontend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // A variant has the name of its command.
 pub enum Local {

@@ -17,7 +17,7 @@ use rangekv_proto::backup::deletion;
 /// The part of the cluster that a command concerns, which decides who answers it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
-    /// The router itself, at once: the command concerns the connection or the front door, not the data.
+    /// The router itself, at once: the command concerns the connection or the frontend, not the data.
     Connection,
     /// The router itself, in its turn: the answer may need other stores, or a keyspace scan.
     Node,

@@ -1,4 +1,4 @@
-//! The steps of `FT.AGGREGATE`. They run at the door, over the rows that the ranges answer (`pipeline.rs`).
+//! The steps of `FT.AGGREGATE`. They run at the coordinator, over the rows that the ranges answer (`pipeline.rs`).
 
 pub(crate) mod expression;
 mod functions;

@@ -132,7 +132,7 @@ impl<'a> Corpus<'a> {
         Document::new(&self.index.schema, &self.source(key)?)
     }
 
-    /// The range's metrics about memory. A door with old routes asks a range several times, and gets them once.
+    /// The range's metrics about memory. A coordinator with old routes asks a range several times, and gets them once.
     pub fn usage(&self) -> Statistics {
         if !self.is_first {
             return Statistics::default();

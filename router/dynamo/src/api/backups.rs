@@ -1,6 +1,6 @@
 //! Backups of tables, point-in-time recovery, and restores into new tables.
 //!
-//! The door only checks requests and writes records. The node that runs the cluster's continuous backup finds the records, and does
+//! The frontend only checks requests and writes records. The node that runs the cluster's continuous backup finds the records, and does
 //! the work (`node/src/jobs/execute.rs`).
 
 use super::tables::{self, latest, read_billing};

@@ -1,6 +1,6 @@
 //! Imports and exports of tables: ImportTable, ExportTableToPointInTime, and their Describe and List operations.
 //!
-//! The door only checks requests and writes records. Nodes find the records, and do the work (`node/src/jobs/`). They use their
+//! The frontend only checks requests and writes records. Nodes find the records, and do the work (`node/src/jobs/`). They use their
 //! own credentials for S3, so a request can name only a bucket that the operator has listed.
 
 use super::backups::{members, read_time, recoverable_time, usable};

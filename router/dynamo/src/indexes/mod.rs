@@ -1,4 +1,4 @@
-//! Secondary indexes at the door. `docs/design/indexes.md` says how they are kept.
+//! Secondary indexes at the gateway. `docs/design/indexes.md` says how they are kept.
 //!
 //! This file has an index's catalog record, as evaluation sees it and as clients see it. [`define`] reads the
 //! definitions of CreateTable and UpdateTable, and [`read`] has what Query and Scan need.

@@ -1,6 +1,6 @@
 //! Reads a secondary index for Query and Scan.
 //!
-//! A filter sees the projected attributes alone. If a request for a local index wants others as well, the door fetches
+//! A filter sees the projected attributes alone. If a request for a local index wants others as well, the gateway fetches
 //! the items of the entries that pass.
 
 use crate::api::items;
@@ -23,7 +23,7 @@ const FETCHED_MAX: u32 = 25;
 /// How often entries are read while their items change before they are fetched.
 const FETCH_TRIES_MAX: u32 = 8;
 
-/// The index of this name, if it can be read. If this door's `record` says no, it is replaced by the catalog's.
+/// The index of this name, if it can be read. If this gateway's `record` says no, it is replaced by the catalog's.
 pub async fn find<B: Backend>(
     backend: &B,
     record: &mut Arc<TableRecord>,

@@ -1,6 +1,6 @@
 //! One page of a `SELECT`: a `Query` for each of its spans, or else a `Scan`.
 //!
-//! The ranges evaluate the `WHERE` as a filter. But the filter of a `Query` may not name keys, so the door evaluates
+//! The ranges evaluate the `WHERE` as a filter. But the filter of a `Query` may not name keys, so the gateway evaluates
 //! the clauses that do.
 //!
 //! A `NextToken` holds the number of a span, the last key read in it, and a digest of the statement. No node remembers
@@ -34,7 +34,7 @@ struct Plan<'a> {
     /// In the order of the answer. A scan is the only read of its plan, and has no span.
     reads: Vec<Option<Span>>,
     descending: bool,
-    at_door: Vec<&'a Clause>,
+    at_gateway: Vec<&'a Clause>,
     in_ranges: Vec<&'a Clause>,
 }
 
@@ -122,7 +122,7 @@ async fn schema<B: Backend>(
     let ([partition], [] | [_]) = (&index.partition[..], &index.sort[..]) else {
         return invalid(format!("PartiQL does not support indexes with multi-attribute keys. Read {name} with Query or Scan"));
     };
-    // A clause that the door evaluates would not be checked by the Query.
+    // A clause that the gateway evaluates would not be checked by the Query.
     if spans::is_keyed(&statement.clauses, &partition.name) {
         for clause in &statement.clauses {
             indexes::read::check_filter(&index, &table.schema, &clause.condition)?;
@@ -152,7 +152,7 @@ impl<'a> Plan<'a> {
                 .iter()
                 .any(|name| schema.find(name).is_some())
         };
-        let (at_door, in_ranges) = statement
+        let (at_gateway, in_ranges) = statement
             .clauses
             .iter()
             .partition(|clause| spans.is_some() && names_key(clause));
@@ -163,7 +163,7 @@ impl<'a> Plan<'a> {
             schema,
             reads,
             descending,
-            at_door,
+            at_gateway,
             in_ranges,
         })
     }
@@ -185,7 +185,7 @@ impl<'a> Plan<'a> {
         let mut needed: BTreeSet<&str> =
             self.columns.paths().map(|path| &*path.attribute).collect();
         if !needed.is_empty() {
-            needed.extend(self.at_door.iter().flat_map(|clause| clause.attributes()));
+            needed.extend(self.at_gateway.iter().flat_map(|clause| clause.attributes()));
             let names: Vec<String> = needed.iter().map(|name| writer.name(name)).collect();
             request["ProjectionExpression"] = names.join(",").into();
         }
@@ -204,7 +204,7 @@ impl<'a> Plan<'a> {
                     continue;
                 }
                 if !self
-                    .at_door
+                    .at_gateway
                     .iter()
                     .all(|clause| holds(&clause.condition, &item))
                 {

@@ -7,7 +7,7 @@
 //! 3. It runs the members again, with the real replies. If they make the same commands, they have *settled*, and the batch commits.
 //!    Otherwise it goes back to 2.
 //!
-//! A script that runs at its own door is a batch of one member. If it only reads, step 2 is an optimistic read, and nothing is
+//! A script that runs at its own gateway is a batch of one member. If it only reads, step 2 is an optimistic read, and nothing is
 //! committed. It holds its units only after others have disturbed it.
 //!
 //! Invariants:
@@ -61,7 +61,7 @@ pub(super) enum MemberOutcome {
 
 struct Entry {
     run: Speculation,
-    /// Of a member that a door has forwarded.
+    /// Of a member that a gateway has forwarded.
     idempotency_record: Option<IdempotencyRecord>,
     member_outcome: MemberOutcome,
 }
@@ -82,12 +82,12 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// A transaction at its own door. The batch's reply is the member's.
+    /// A transaction at its own gateway. The batch's reply is the member's.
     pub fn of_one(shared: Arc<Transactions>, member: Box<dyn Member>) -> Self {
         Batch::new(shared, vec![(member, None)])
     }
 
-    /// At least one member, all of one model, each with the idempotency record that its door has sent.
+    /// At least one member, all of one model, each with the idempotency record that its gateway has sent.
     pub(super) fn new(
         shared: Arc<Transactions>,
         members: Vec<(Box<dyn Member>, Option<IdempotencyRecord>)>,
@@ -134,7 +134,7 @@ impl Batch {
             .filter(|it| it.member_outcome == MemberOutcome::Included)
     }
 
-    /// The member of a batch at its own door.
+    /// The member of a batch at its own gateway.
     fn own(&self) -> Option<&Speculation> {
         let entry = self
             .entries

@@ -9,7 +9,7 @@
 use super::{Coordinator, Member, UNITS_MAX};
 use crate::cache::Routes;
 use crate::dispatch::IdHasher;
-use crate::retry::DoorError;
+use crate::retry::RouterError;
 use crate::stores::Stores;
 use crate::txn::expiring_set::hash;
 use crate::txn::lock_resolver::{MARKS_KEPT_MS, POLL_MS};
@@ -30,7 +30,7 @@ use std::sync::atomic::Ordering::Relaxed;
 const PARTICIPANTS_MAX: usize = u64::BITS as usize;
 /// No further member joins a group that has so many bytes of commands.
 const BYTES_MAX: usize = 1 << 20;
-/// A member is given back to its door after so many groups.
+/// A member is given back to its gateway after so many groups.
 const TRIES_MAX: u32 = 8;
 /// A leader is asked for its vote if it has said nothing for so many milliseconds.
 const SILENCE_MS: u64 = 1_000;
@@ -323,7 +323,7 @@ impl Group {
         self.votes.refused |= 1 << at;
     }
 
-    /// The groups of all doors take a contended unit in turn. A sequencer takes all their members at once, so later ones go there.
+    /// The groups of all gateways take a contended unit in turn. A sequencer takes all their members at once, so later ones go there.
     fn note_wait(&self, unit: &Bytes, coordinator: &Coordinator, now_ms: u64) {
         let wants = |it: &Entry| {
             it.member.transaction.may_be_forwarded && it.member.units().any(|own| own == unit)
@@ -439,7 +439,7 @@ impl Entry {
             None => {
                 count(&coordinator.shared.metrics.unknown);
                 let why = "a range that has a part in the transaction does not answer";
-                Err(Failure::Door(DoorError::OutcomeUnknown(why.into())))
+                Err(Failure::Router(RouterError::OutcomeUnknown(why.into())))
             }
             Some(false) => {
                 member.tries += 1;

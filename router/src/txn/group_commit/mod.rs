@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Each member is answered once.
-//! - A member joins another group, or is given back to its door, only after a participant that it needs has refused for good.
+//! - A member joins another group, or is given back to its gateway, only after a participant that it needs has refused for good.
 //! - A member has one deadline for all its groups. Only a leader that says that it is at work puts it off.
 
 mod group;
@@ -59,7 +59,7 @@ pub struct Member {
     ticket: Ticket,
 }
 
-/// Lets a door fetch the answer to its [`Member`].
+/// Lets a gateway fetch the answer to its [`Member`].
 #[derive(Clone)]
 pub struct Ticket {
     token: u64,
@@ -121,7 +121,7 @@ pub struct GroupCommit {
 struct Coordinator {
     shared: Arc<Transactions>,
     queue: VecDeque<Member>,
-    /// Their doors are woken at the end of the turn.
+    /// Their gateways are woken at the end of the turn.
     answered: Vec<Member>,
     /// How many more members were answered than have come, since the last group began.
     expected: usize,
@@ -236,8 +236,8 @@ impl GroupCommit {
         }
     }
 
-    /// Wakes the doors of the members that were answered. The driver calls this after it has sent the turn's requests.
-    pub fn wake_doors(&mut self) {
+    /// Wakes the gateways of the members that were answered. The driver calls this after it has sent the turn's requests.
+    pub fn wake_gateways(&mut self) {
         self.coordinator
             .answered
             .iter()

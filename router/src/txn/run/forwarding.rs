@@ -1,7 +1,7 @@
 //! Forwards a transaction to a [sequencer](crate::txn::sequencer) when others want its units as well.
 //!
 //! The transaction gets an id and an address, as if it were an attempt with one participant. The batch that runs it leaves an
-//! idempotency record there. So a door that has lost its sequencer asks for the outcome like one that has lost a vote.
+//! idempotency record there. So a gateway that has lost its sequencer asks for the outcome like one that has lost a vote.
 //!
 //! Invariant (forwarded-once): each id is sent once. A run goes on only if the sequencer has given the transaction back, or
 //! the leader of the address has refused it for good.
@@ -9,7 +9,7 @@
 use super::{Failure, Flow, Io, Role, Stage, TxnRun};
 use crate::bugs::{self, Bug};
 use crate::cache::SentTo;
-use crate::retry::DoorError;
+use crate::retry::RouterError;
 use crate::txn::expiring_set::hash;
 use crate::txn::wire::{AttemptId, Place};
 use crate::txn::{count, sequencer_hints, Transactions};
@@ -217,7 +217,7 @@ impl TxnRun {
         match reply {
             Some(reply) => Flow::End(Ok(reply)),
             None => self.without_answer(
-                DoorError::ReplyLost,
+                RouterError::ReplyLost,
                 "the store that ran the transaction was lost",
             ),
         }

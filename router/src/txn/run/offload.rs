@@ -1,4 +1,4 @@
-//! Runs a transaction's slow computations on another thread, so that the door's other connections go on.
+//! Runs a transaction's slow computations on another thread, so that the frontend's other connections go on.
 //!
 //! The work is with that thread meanwhile. The run does nothing until it has it back.
 

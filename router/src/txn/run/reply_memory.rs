@@ -1,8 +1,8 @@
-//! Reserves memory for the keys of a transaction, and for what the door makes of the replies of a try.
+//! Reserves memory for the keys of a transaction, and for what the gateway makes of the replies of a try.
 //!
-//! Each range checks that its own reply fits into its store. Only the door sees the sum.
+//! Each range checks that its own reply fits into its store. Only the gateway sees the sum.
 
-use super::{DoorError, Failure, TxnRun};
+use super::{RouterError, Failure, TxnRun};
 use crate::stores::{Reservation, Stores};
 use rangekv_model::eval::REPLY_BYTES_MAX;
 use rangekv_model::memory::Guard;
@@ -18,7 +18,7 @@ impl TxnRun {
             let why = format!("this node has too little memory for a transaction of {keys} keys");
             let reservation = stores.reserve_memory(overhead::LOCKED_KEY * keys);
             self.keys_reservation =
-                Some(reservation.ok_or(Failure::Door(DoorError::Busy(why.into())))?);
+                Some(reservation.ok_or(Failure::Router(RouterError::Busy(why.into())))?);
         }
         Ok(())
     }
@@ -27,7 +27,7 @@ impl TxnRun {
 /// How a transaction ends that has no memory before its commit.
 pub(super) fn no_memory() -> Failure {
     let why = "this node has too little memory for the replies of the ranges";
-    Failure::Door(DoorError::Busy(why.into()))
+    Failure::Router(RouterError::Busy(why.into()))
 }
 
 /// Of one try.

@@ -5,7 +5,7 @@
 
 use super::{Failure, Flow};
 use crate::cache::SentTo;
-use crate::retry::{Action, Attempt, Backpressure, DoorError, Policy};
+use crate::retry::{Action, Attempt, Backpressure, RouterError, Policy};
 use bytes::Bytes;
 use rangekv_proto::RequestError;
 
@@ -45,7 +45,7 @@ pub(super) struct Retries {
 
 impl Retries {
     pub fn new(policy: Policy, deadline_ms: u64) -> Self {
-        let why = Failure::Door(DoorError::Unavailable(
+        let why = Failure::Router(RouterError::Unavailable(
             "the ranges that hold the keys are not known".into(),
         ));
         Retries {
@@ -103,7 +103,7 @@ impl Retries {
 
     /// Tries again after a leader or a sequencer was lost.
     pub fn after_loss(&mut self, why: &str) -> Flow {
-        self.why = Failure::Door(DoorError::Unavailable(why.into()));
+        self.why = Failure::Router(RouterError::Unavailable(why.into()));
         self.disturbed += 1;
         Flow::Again(self.pause(true))
     }
@@ -150,7 +150,7 @@ impl Retries {
                 self.extend(now_ms + self.policy.at_work_ms);
                 return Flow::Again(pause_ms);
             }
-            Some(Err(error)) => return Flow::End(Err(Failure::Door(error))),
+            Some(Err(error)) => return Flow::End(Err(Failure::Router(error))),
             None => {}
         }
         let is_busy = matches!(error, RequestError::Busy { .. });
@@ -166,9 +166,9 @@ impl Retries {
             routes_changed,
         };
         match self.policy.next(error, &attempt, &mut self.at_once) {
-            Action::GiveUp(error) => Flow::End(Err(Failure::Door(error))),
+            Action::GiveUp(error) => Flow::End(Err(Failure::Router(error))),
             Action::RetryAt { when_ms, .. } => {
-                self.why = Failure::Door(DoorError::Unavailable(error.to_string()));
+                self.why = Failure::Router(RouterError::Unavailable(error.to_string()));
                 Flow::Again(when_ms.saturating_sub(now_ms))
             }
         }

@@ -6,7 +6,7 @@ use super::round::Call;
 use super::{candidate, Ended, Failure, Flow, Io, Role, Stage, TxnRun, Unknown};
 use crate::cache::{SentTo, LOST_LOOK_MS};
 use crate::dispatch::PROBE_TERM;
-use crate::retry::DoorError;
+use crate::retry::RouterError;
 use crate::txn::expiring_set::hash;
 use crate::txn::wire::{Answer, Place};
 use crate::txn::{count, sequencer_hints};
@@ -81,7 +81,7 @@ impl TxnRun {
                 self.shared.cache.on_error(&asked, &error);
                 self.retries.after_loss(&why)
             }
-            Ok(_) => Flow::End(Err(Failure::Door(DoorError::Invalid(
+            Ok(_) => Flow::End(Err(Failure::Router(RouterError::Invalid(
                 "a leader has given the answer to another question".into(),
             )))),
             Err(error) => self.failed(asked, error, io),
@@ -134,9 +134,9 @@ impl TxnRun {
     /// Goes on in the work's [slower way](crate::txn::work::Work::fallback), if it has one and has failed without an effect.
     pub(super) fn fall_back(&mut self, ended: &Ended, io: Io<'_>) -> bool {
         let failure = match ended {
-            Err(Failure::Door(error)) if error.may_have_effect() => return false,
+            Err(Failure::Router(error)) if error.may_have_effect() => return false,
             // It would wait for the same range, or unit.
-            Err(Failure::Door(DoorError::Unavailable(_)))
+            Err(Failure::Router(RouterError::Unavailable(_)))
                 if io.now_ms >= self.retries.first_deadline_ms =>
             {
                 return false
@@ -182,9 +182,9 @@ impl TxnRun {
     }
 
     /// The attempt has committed, or may have, and its replies are missing. A write ends with `error`. A read is tried again.
-    pub(super) fn without_answer(&mut self, error: fn(String) -> DoorError, why: &str) -> Flow {
+    pub(super) fn without_answer(&mut self, error: fn(String) -> RouterError, why: &str) -> Flow {
         if !self.work.is_read_only() {
-            return Flow::End(Err(Failure::Door(error(why.into()))));
+            return Flow::End(Err(Failure::Router(error(why.into()))));
         }
         self.retries.after_loss(why)
     }

@@ -4,7 +4,7 @@
 //! [lock resolver](crate::txn::lock_resolver) asks for it.
 
 use super::{reply_memory, Failure, Flow, Forwarding, Io, ParticipantState, Stage, TxnRun};
-use crate::retry::DoorError;
+use crate::retry::RouterError;
 use crate::txn::count;
 use crate::txn::lock_resolver::{AttemptOutcome, MARKS_KEPT_MS, POLL_MS};
 use crate::txn::wire::{self, Answer, ParticipantAddress};
@@ -133,11 +133,11 @@ impl TxnRun {
             Some(next) => unreachable!("after its commit, a transaction goes on: {next:?}"),
             None => match self.work.without_replies() {
                 Some(reply) => Flow::End(Ok(reply)),
-                None if is_lost => self.without_answer(DoorError::ReplyLost, "a leader was lost"),
+                None if is_lost => self.without_answer(RouterError::ReplyLost, "a leader was lost"),
                 None if self.work.is_read_only() => Flow::End(Err(reply_memory::no_memory())),
                 None => {
                     let why = "this node has too little memory for it";
-                    Flow::End(Err(Failure::Door(DoorError::ReplyLost(why.into()))))
+                    Flow::End(Err(Failure::Router(RouterError::ReplyLost(why.into()))))
                 }
             },
         }
@@ -180,7 +180,7 @@ impl TxnRun {
                 self.count_unknown();
                 self.attempt.participants.clear();
                 let why = "this process has stood still";
-                self.without_answer(DoorError::OutcomeUnknown, why)
+                self.without_answer(RouterError::OutcomeUnknown, why)
             }
             Some(AttemptOutcome::Aborted) => {
                 self.attempt.participants.clear();
@@ -192,7 +192,7 @@ impl TxnRun {
                 self.shared.lock_resolver.lose_interest(id);
                 self.attempt.participants.clear();
                 let why = "a range that has a part in the transaction does not answer";
-                self.without_answer(DoorError::OutcomeUnknown, why)
+                self.without_answer(RouterError::OutcomeUnknown, why)
             }
             None => {
                 self.timer_ms = io.now_ms + POLL_MS;

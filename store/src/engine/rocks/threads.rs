@@ -1,6 +1,6 @@
 //! Threads have priorities by what waits for them.
 //!
-//! Clients wait for the worker and the doors. The worker waits for flushes, since
+//! Clients wait for the worker and the frontends. The worker waits for flushes, since
 //! writes stop while two memtables are full. So RocksDB's flushes run at normal priority. Nobody waits for a
 //! compaction, a snapshot that is sent, or one that is received. Their threads take a processor only when those
 //! threads leave one idle, and otherwise about a tenth of it.

@@ -1,11 +1,11 @@
-//! Idempotency records let a door find out what became of a transaction that it has forwarded to a sequencer.
+//! Idempotency records let a gateway find out what became of a transaction that it has forwarded to a sequencer.
 //!
-//! The door gives the transaction an id and an address, as if it were an attempt with one participant. The batch that runs it has
-//! its anchor at that address, and lists the id there. A door that has lost the sequencer sends an ordinary `Probe`.
+//! The gateway gives the transaction an id and an address, as if it were an attempt with one participant. The batch that runs it has
+//! its anchor at that address, and lists the id there. A gateway that has lost the sequencer sends an ordinary `Probe`.
 //!
 //! Invariants (forwarded-once):
 //! - Only the leader of the address accepts the record, and only before a `Probe` has fenced its id.
-//! - The batch's mark stays until the doors of all its members have their answers, or can no longer trust a refusal.
+//! - The batch's mark stays until the gateways of all its members have their answers, or can no longer trust a refusal.
 
 use super::super::{Ctx, Replica};
 use super::{Participant, Transactions};
@@ -27,7 +27,7 @@ fn member(record: &IdempotencyRecord) -> Option<Attempt> {
 }
 
 impl Transactions {
-    /// Whether a door may still ask for one of the participant's members.
+    /// Whether a gateway may still ask for one of the participant's members.
     pub(super) fn may_be_asked_for(&self, participant: &Participant) -> bool {
         participant.members.iter().any(|member| {
             let below = self.answered_below.get(&(member.store, member.boot));

@@ -38,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 use vote::Workspace;
 
-pub use orphans::Door;
+pub use orphans::GatewayState;
 pub use rangekv_proto::Orphan;
 pub(super) use resolve::Resolving;
 
@@ -90,11 +90,11 @@ struct Participant {
     since_ns: u64,
     /// When others are next asked to end the transaction, monotonic ns.
     ask_ns: u64,
-    /// They were told that the door is gone.
+    /// They were told that the gateway is gone.
     told_gone: bool,
     /// The forwarded transactions whose [idempotency records](idempotency_records) it has.
     members: Vec<Attempt>,
-    /// The door of one of them waits for the outcome.
+    /// The gateway of one of them waits for the outcome.
     is_asked_for: bool,
     /// Its mark stays only for them.
     is_forgotten: bool,
@@ -158,7 +158,7 @@ impl Fences {
         floor.is_some_and(|floor| attempt.number <= *floor) || self.attempts.contains(&attempt)
     }
 
-    /// To refuse more attempts than needed is safe: their doors try again.
+    /// To refuse more attempts than needed is safe: their gateways try again.
     fn add(&mut self, attempt: Attempt) {
         self.attempts.insert(attempt);
         if self.attempts.len() <= FENCES_MAX {

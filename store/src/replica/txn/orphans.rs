@@ -18,10 +18,10 @@ const AWAITED_NS: u64 = 500_000_000;
 const LOCKED_NS: u64 = 5_000_000_000;
 /// Its mark is so old, ns.
 const MARKED_NS: u64 = 10_000_000_000;
-/// After this time, ns, no door asks any more what has become of its transaction: see `MARKS_KEPT_MS` in
-/// `router/src/txn/lock_resolver.rs`. A mark so old has lost its `Forget` to a change of leaders, or its door for good.
+/// After this time, ns, no gateway asks any more what has become of its transaction: see `MARKS_KEPT_MS` in
+/// `router/src/txn/lock_resolver.rs`. A mark so old has lost its `Forget` to a change of leaders, or its gateway for good.
 const FORGOTTEN_NS: u64 = 30_000_000_000;
-/// A request waits so long for one transaction, ns. Its door then knows that nothing was written, before it has to give up
+/// A request waits so long for one transaction, ns. Its gateway then knows that nothing was written, before it has to give up
 /// the request.
 const WAITS_NS: u64 = 4_000_000_000;
 /// Others are asked again after this time at the earliest, ns, and then after the time that has passed since the lock
@@ -30,7 +30,7 @@ const ASKED_AGAIN_NS: u64 = 1_000_000_000;
 
 /// The process that has begun an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Door {
+pub enum GatewayState {
     /// It is heard, or nothing is known of it.
     Alive,
     /// Its store is silent, or seems to run another process.
@@ -102,29 +102,29 @@ impl Replica {
     pub(crate) fn look_after_transactions(
         &mut self,
         ctx: &mut Ctx<'_>,
-        door: &dyn Fn(Attempt, u64) -> Door,
+        gateway: &dyn Fn(Attempt, u64) -> GatewayState,
     ) -> Vec<Orphan> {
         let now_ns = ctx.now.mono_ns;
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
         // Other stores need not send keepalives to this one.
-        let door = |attempt: Attempt, since_ns| match door(attempt, since_ns) {
-            Door::Silent if descriptor.replica_on(attempt.store).is_none() => Door::Alive,
-            door => door,
+        let gateway = |attempt: Attempt, since_ns| match gateway(attempt, since_ns) {
+            GatewayState::Silent if descriptor.replica_on(attempt.store).is_none() => GatewayState::Alive,
+            gateway => gateway,
         };
         let lead = self.lead.as_mut().expect("only a leader has transactions");
         let reserved_ns = ctx.config.reserved_ms * 1_000_000;
         let is_over = |(attempt, workspace): (&Attempt, &super::Workspace)| {
             let is_old = now_ns >= workspace.active_ns + reserved_ns && !workspace.is_evaluated;
-            let is_absent = door(*attempt, workspace.active_ns) != Door::Alive;
+            let is_absent = gateway(*attempt, workspace.active_ns) != GatewayState::Alive;
             (is_old || is_absent).then_some(*attempt)
         };
         let over: Vec<Attempt> = lead.txns.workspaces.iter().filter_map(is_over).collect();
         lead.txns.remove_answered_marks(now_ns);
         let mut orphans = Vec::new();
         for ((attempt, anchor), participant) in &mut lead.txns.participants {
-            let door = door(*attempt, participant.since_ns);
-            let is_newly_gone = door == Door::Gone && !participant.told_gone;
+            let gateway = gateway(*attempt, participant.since_ns);
+            let is_newly_gone = gateway == GatewayState::Gone && !participant.told_gone;
             if now_ns < participant.ask_ns && !is_newly_gone || participant.is_forgotten {
                 continue;
             }
@@ -149,7 +149,7 @@ impl Replica {
             } else {
                 age_ns >= MARKED_NS
             };
-            if !is_old && door == Door::Alive || participant.is_busy {
+            if !is_old && gateway == GatewayState::Alive || participant.is_busy {
                 continue;
             }
             participant.ask_ns = now_ns + age_ns.max(ASKED_AGAIN_NS);
@@ -157,7 +157,7 @@ impl Replica {
                 // Only a recovery from then on removes the mark, so the growing pauses must not skip that time.
                 participant.ask_ns = participant.ask_ns.min(participant.since_ns + FORGOTTEN_NS);
             }
-            participant.told_gone = door == Door::Gone;
+            participant.told_gone = gateway == GatewayState::Gone;
             orphans.push(Orphan {
                 id: *attempt,
                 anchor: anchor.clone(),
@@ -165,7 +165,7 @@ impl Replica {
                     Some(_) => Vec::new(),
                     None => participant.locked.keys().cloned().collect(),
                 },
-                is_door_gone: participant.told_gone || is_mark && age_ns >= FORGOTTEN_NS,
+                is_gateway_gone: participant.told_gone || is_mark && age_ns >= FORGOTTEN_NS,
             });
         }
         ctx.metrics.orphans.add(orphans.len() as u64);
@@ -190,7 +190,7 @@ impl Replica {
             }
             let error = RequestError::Busy {
                 reason: BusyReason::KeyLocked,
-                // Doors don't wait so long. The client has waited for seconds, and hears now that nothing was written.
+                // Gateways don't wait so long. The client has waited for seconds, and hears now that nothing was written.
                 retry_after_ms: 1000,
             };
             // The commands behind it have waited as long.

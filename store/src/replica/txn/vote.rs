@@ -8,7 +8,7 @@
 //! - A participant is prepared by one entry, or one write in chunks, and says yes when that is applied in the same term
 //!   (yes-when-applied).
 //! - Only the first step of an attempt in this range may wait. Then the attempt holds nothing here. It may hold units of
-//!   ranges with lower keys, since doors reserve range after range in key order. So no cycle can form
+//!   ranges with lower keys, since gateways reserve range after range in key order. So no cycle can form
 //!   (ordered-waiting).
 //! - The `Prepare` of a [`group`] may wait for older groups.
 //! - All others are refused at once if they touch a unit that somebody holds or waits for.

@@ -1,4 +1,4 @@
-// The slowest commands and the busiest clients of all nodes' Redis doors.
+// The slowest commands and the busiest clients of all nodes' Redis frontends.
 //
 // Clients choose their names and arguments, so these are only ever set as text.
 

@@ -29,7 +29,7 @@ use rangekv_model_redis::{exec, reply};
 use rangekv_proto::EvaluatorId;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use rangekv_router_redis::reply as parse;
 use rangekv_router_redis::session::Migration;
 use rangekv_runtime::clock;
@@ -286,7 +286,7 @@ impl Moving<'_> {
         Err(Refusal::Key(match answer {
             Ok(answer) if !parse::is_error(&answer) => return Ok(answer),
             Ok(error) => error,
-            Err(DoorError::Busy(why)) => {
+            Err(RouterError::Busy(why)) => {
                 let key = String::from_utf8_lossy(key);
                 reply::error(&format!("TRYAGAIN '{key}' is busy, and stays here: {why}"))
             }

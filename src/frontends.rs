@@ -1,16 +1,16 @@
-//! The doors for clients: opened one by one, closed together.
+//! The frontends for clients: opened one by one, closed together.
 
 use super::files;
 use anyhow::Context;
 use futures::future::{maybe_done, try_join_all};
-use rangekv_frontend::http::door::CLOSE_DELAY;
+use rangekv_frontend::http::server::CLOSE_DELAY;
 use rangekv_frontend::http::site::Site;
 use rangekv_frontend::redis::info::NodeInfo;
 use rangekv_frontend::{dynamo, kv};
 use rangekv_net::gate::Gate;
 use rangekv_node::sentinel;
 use rangekv_router_redis::server::{self, Workplace};
-use rangekv_router_redis::session::{self, Door};
+use rangekv_router_redis::session::{self, RedisFrontend};
 use rangekv_router_redis::settings::Values;
 use rangekv_router_redis::users::{PasswordHash, Users};
 use rangekv_runtime::options::NodeOptions;
@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// An HTTP door waits no longer for its clients to take their last answers.
+/// An HTTP frontend waits no longer for its clients to take their last answers.
 const HTTP_CLOSE_MAX: Duration = CLOSE_DELAY.saturating_add(Duration::from_secs(3));
 
 /// The other stores hear of the stop after this time, even if a slow Redis command has no answer yet.
@@ -35,23 +35,23 @@ const REDIS_ANSWERS_MAX: Duration = Duration::from_millis(500);
 const SWITCH_TIME: Duration = Duration::from_millis(200);
 
 /// Those that this node has.
-pub struct Doors {
-    redis: Option<OpenDoor>,
-    /// Keeps the Redis port open after its door has closed.
+pub struct Frontends {
+    redis: Option<OpenFrontend>,
+    /// Keeps the Redis port open after its frontend has closed.
     redis_port: Option<OwnedFd>,
-    dynamo: Option<OpenDoor>,
-    kv: Option<OpenDoor>,
+    dynamo: Option<OpenFrontend>,
+    kv: Option<OpenFrontend>,
 }
 
-/// A door, until it is told to close.
-struct OpenDoor {
+/// A frontend, until it is told to close.
+struct OpenFrontend {
     which: &'static str,
     close: oneshot::Sender<()>,
     closed: JoinHandle<std::io::Result<()>>,
 }
 
-impl Doors {
-    /// Opens the doors that speak HTTP. Until the store is a member, they refuse every request with an error
+impl Frontends {
+    /// Opens the frontends that speak HTTP. Until the store is a member, they refuse every request with an error
     /// that clients retry. With `kv` comes whether the node was started with a password for Redis.
     pub fn over_http(
         dynamo: Option<(Gate, Pages, dynamo::Verifier)>,
@@ -61,16 +61,16 @@ impl Doors {
     ) -> Self {
         let dynamo = dynamo.map(|(listener, pages, verifier)| {
             let counters = site.dynamo.clone();
-            OpenDoor::open("the DynamoDB port", |closing| {
+            OpenFrontend::open("the DynamoDB port", |closing| {
                 dynamo::run(listener, here.clone(), counters, pages, verifier, closing)
             })
         });
         let kv = kv.map(|(listener, has_password)| {
-            OpenDoor::open("the KV port", |closing| {
+            OpenFrontend::open("the KV port", |closing| {
                 kv::run(listener, here.clone(), has_password, closing)
             })
         });
-        Doors {
+        Frontends {
             redis: None,
             redis_port: None,
             dynamo,
@@ -78,7 +78,7 @@ impl Doors {
         }
     }
 
-    /// Opens the Redis door with a thread for each of `places`.
+    /// Opens the Redis frontend with a thread for each of `places`.
     pub fn open_redis(
         &mut self,
         listener: Gate,
@@ -90,38 +90,38 @@ impl Doors {
     ) -> anyhow::Result<()> {
         self.redis_port = Some(listener.hold_open().context("the Redis port")?);
         let info = Arc::new(NodeInfo::new(node.clone()));
-        let mut door = Door::new(config, node.cache.clone(), node.transactions.clone(), info);
-        door.set_hub(node.hub.clone());
+        let mut frontend = RedisFrontend::new(config, node.cache.clone(), node.transactions.clone(), info);
+        frontend.set_hub(node.hub.clone());
         let store = node.identity.store_id();
-        door.clients.begin_ids(store, door.node.unix_micros());
+        frontend.clients.begin_ids(store, frontend.node.unix_micros());
         if let Some(tracer) = &node.tracer {
-            door.tracer = Some(Arc::new(RedisTracer(tracer.clone())));
+            frontend.tracer = Some(Arc::new(RedisTracer(tracer.clone())));
         }
-        let door = Arc::new(door);
-        let follower = door.clone();
+        let frontend = Arc::new(frontend);
+        let follower = frontend.clone();
         node.metadata.watch(Box::new(move |set, is_confirmed| {
             // Before the users, whose confirmation lets the first commands in.
             follower.follow_databases(&set.records);
             follower.set_settings(Values::new(&set.records));
             follower.set_users(Users::new(&set.records, password.clone(), is_confirmed));
         }));
-        site.set_redis(door.clone());
-        let shown = &node.activity.redis_door;
-        shown.get_or_init(|| Arc::downgrade(&door));
-        tokio::spawn(sentinel::watch(node.node.clone(), door.clone()));
+        site.set_redis(frontend.clone());
+        let shown = &node.activity.redis_frontend;
+        shown.get_or_init(|| Arc::downgrade(&frontend));
+        tokio::spawn(sentinel::watch(node.node.clone(), frontend.clone()));
         let epoch = node.process.started;
-        self.redis = Some(OpenDoor::open("the Redis port", |closing| {
-            server::run(listener, door, epoch, places, closing)
+        self.redis = Some(OpenFrontend::open("the Redis port", |closing| {
+            server::run(listener, frontend, epoch, places, closing)
         }));
         Ok(())
     }
 
-    /// Why a door has ended by itself; waits until one does.
+    /// Why a frontend has ended by itself; waits until one does.
     pub async fn broken(&mut self) -> anyhow::Error {
         tokio::select! {
-            broken = OpenDoor::broken(&mut self.redis) => broken,
-            broken = OpenDoor::broken(&mut self.dynamo) => broken,
-            broken = OpenDoor::broken(&mut self.kv) => broken,
+            broken = OpenFrontend::broken(&mut self.redis) => broken,
+            broken = OpenFrontend::broken(&mut self.dynamo) => broken,
+            broken = OpenFrontend::broken(&mut self.kv) => broken,
         }
     }
 
@@ -130,16 +130,16 @@ impl Doors {
     /// Redis clients get their replies before that. Sentinels then name another master, and some clients cut their connections at
     /// once, and send their unanswered commands again. A client that connects in between waits, and does not use up its retries.
     pub async fn close(self, hand_over: impl Future<Output = ()>) -> anyhow::Result<()> {
-        let close_http = |door: OpenDoor| async {
+        let close_http = |frontend: OpenFrontend| async {
             // A connection that is idle, yet kept open, is not waited for.
-            let closed = tokio::time::timeout(HTTP_CLOSE_MAX, door.close()).await;
+            let closed = tokio::time::timeout(HTTP_CLOSE_MAX, frontend.close()).await;
             closed.unwrap_or(Ok(()))
         };
         let http = try_join_all([self.dynamo, self.kv].into_iter().flatten().map(close_http));
-        let (door, port) = (self.redis, self.redis_port);
+        let (frontend, port) = (self.redis, self.redis_port);
         let redis = async {
-            let mut closed = pin!(maybe_done(try_join_all(door.map(OpenDoor::close))));
-            // The door is waited for below, too.
+            let mut closed = pin!(maybe_done(try_join_all(frontend.map(OpenFrontend::close))));
+            // The frontend is waited for below, too.
             _ = tokio::time::timeout(REDIS_ANSWERS_MAX, &mut closed).await;
             let close_port = async {
                 tokio::time::sleep(SWITCH_TIME).await;
@@ -153,7 +153,7 @@ impl Doors {
     }
 }
 
-/// The settings of the Redis door. Up to `replies_bytes` may wait for one client.
+/// The settings of the Redis frontend. Up to `replies_bytes` may wait for one client.
 pub fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Config {
     let usual = session::Config::default();
     let clients_possible = files::clients_possible();
@@ -180,35 +180,35 @@ pub fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Con
     }
 }
 
-/// Ends when a door is told to close.
+/// Ends when a frontend is told to close.
 type Closing = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
-impl OpenDoor {
+impl OpenFrontend {
     fn open<R>(which: &'static str, run: impl FnOnce(Closing) -> R) -> Self
     where
         R: Future<Output = std::io::Result<()>> + Send + 'static,
     {
         let (close, closing) = oneshot::channel();
-        // Dropping the sender closes the door as well.
+        // Dropping the sender closes the frontend as well.
         let closing: Closing = Box::pin(async { drop(closing.await) });
-        OpenDoor {
+        OpenFrontend {
             which,
             close,
             closed: tokio::spawn(run(closing)),
         }
     }
 
-    /// Why the door has ended by itself; waits for ever if there is none.
-    async fn broken(door: &mut Option<Self>) -> anyhow::Error {
-        let Some(door) = door else {
+    /// Why the frontend has ended by itself; waits for ever if there is none.
+    async fn broken(frontend: &mut Option<Self>) -> anyhow::Error {
+        let Some(frontend) = frontend else {
             return std::future::pending().await;
         };
-        let cause = match (&mut door.closed).await {
+        let cause = match (&mut frontend.closed).await {
             Ok(Ok(())) => anyhow::anyhow!("closed by itself"),
             Ok(Err(error)) => error.into(),
             Err(panicked) => panicked.into(),
         };
-        cause.context(door.which)
+        cause.context(frontend.which)
     }
 
     async fn close(self) -> anyhow::Result<()> {

@@ -1,38 +1,38 @@
-//! Metrics of this store's doors: requests by name, errors by kind, latencies, bytes.
+//! Metrics of this store's frontends: requests by name, errors by kind, latencies, bytes.
 
 use super::{counter, gauge, Family, MetricKind, Unit, Value};
-use crate::http::door::DoorCounters;
+use crate::http::server::FrontendCounters;
 use crate::http::site::Site;
-use rangekv_router_redis::metrics::{DoorMetricsSnapshot, LATENCY_BOUNDS_US};
+use rangekv_router_redis::metrics::{FrontendMetricsSnapshot, LATENCY_BOUNDS_US};
 use std::borrow::Cow;
 
-/// The counters of one door at one moment.
+/// The counters of one frontend at one moment.
 #[derive(Default)]
 pub(super) struct Seen {
-    pub(super) door: &'static str,
-    pub(super) snapshot: DoorMetricsSnapshot,
+    pub(super) frontend: &'static str,
+    pub(super) snapshot: FrontendMetricsSnapshot,
     pub(super) connections: u64,
     pub(super) accepted: u64,
     pub(super) refused: u64,
-    /// Number of connections closed because their clients did not read replies. `None` = this door
+    /// Number of connections closed because their clients did not read replies. `None` = this frontend
     /// never closes them.
     pub(super) cut_off: Option<u64>,
 }
 
-/// The metrics of all open doors.
+/// The metrics of all open frontends.
 pub fn families(site: &Site) -> Vec<Family> {
-    let seen = |door, counters: &DoorCounters| Seen {
-        door,
+    let seen = |frontend, counters: &FrontendCounters| Seen {
+        frontend,
         snapshot: counters.metrics.snapshot(),
         connections: counters.connections(),
         accepted: counters.accepted(),
         refused: counters.refused(),
         cut_off: None,
     };
-    let mut doors = vec![seen("http", &site.door), seen("dynamodb", &site.dynamo)];
+    let mut frontends = vec![seen("http", &site.http), seen("dynamodb", &site.dynamo)];
     if let Some(redis) = site.redis() {
-        doors.push(Seen {
-            door: "redis",
+        frontends.push(Seen {
+            frontend: "redis",
             snapshot: redis.metrics.snapshot(),
             connections: redis.clients.count() as u64,
             accepted: redis.clients.accepted(),
@@ -40,58 +40,58 @@ pub fn families(site: &Site) -> Vec<Family> {
             cut_off: Some(redis.clients.were_cut_off()),
         });
     }
-    of(&doors)
+    of(&frontends)
 }
 
-/// The metrics made from `doors`.
-pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
+/// The metrics made from `frontends`.
+pub(super) fn of(frontends: &[Seen]) -> Vec<Family> {
     let mut requests = counter(
         "rangekv_frontend_requests_total",
-        "Requests received, by door and command. other: commands that the door does not have.",
+        "Requests received, by frontend and command. other: commands that the frontend does not have.",
     );
     let mut errors = counter(
         "rangekv_frontend_errors_total",
-        "Requests answered with an error, by door and kind of error.",
+        "Requests answered with an error, by frontend and kind of error.",
     );
     let mut latency = Family::new(
         "rangekv_frontend_request_seconds",
         MetricKind::Histogram,
         Unit::Seconds,
-        "Time from reading a request to queueing its answer for sending, by door.",
+        "Time from reading a request to queueing its answer for sending, by frontend.",
     );
-    let mut connections = gauge("rangekv_frontend_connections", "Open connections, by door.");
+    let mut connections = gauge("rangekv_frontend_connections", "Open connections, by frontend.");
     let mut accepted = counter(
         "rangekv_frontend_connections_accepted_total",
-        "Connections accepted, by door.",
+        "Connections accepted, by frontend.",
     );
     let mut refused = counter(
         "rangekv_frontend_connections_refused_total",
-        "Connections refused because there were too many, by door.",
+        "Connections refused because there were too many, by frontend.",
     );
     let mut cut_off = counter(
         "rangekv_frontend_connections_cut_off_total",
         "Connections closed because their clients sent requests and did not read the answers, by \
-         door.",
+         frontend.",
     );
     let mut received = counter(
         "rangekv_frontend_received_bytes_total",
-        "Bytes received, by door.",
+        "Bytes received, by frontend.",
     );
-    let mut sent = counter("rangekv_frontend_sent_bytes_total", "Bytes sent, by door.");
-    for seen in doors {
-        let door = || ("frontend", Cow::Borrowed(seen.door));
+    let mut sent = counter("rangekv_frontend_sent_bytes_total", "Bytes sent, by frontend.");
+    for seen in frontends {
+        let frontend = || ("frontend", Cow::Borrowed(seen.frontend));
         for (command, count) in &seen.snapshot.requests {
-            let labels = [door(), ("command", Cow::Borrowed(*command))];
+            let labels = [frontend(), ("command", Cow::Borrowed(*command))];
             requests.add(labels, Value::Whole(*count));
         }
         for (kind, count) in &seen.snapshot.errors {
-            let labels = [door(), ("kind", Cow::Borrowed(*kind))];
+            let labels = [frontend(), ("kind", Cow::Borrowed(*kind))];
             errors.add(labels, Value::Whole(*count));
         }
         let times = histogram(&seen.snapshot.latency_buckets, seen.snapshot.latency_sum_us);
-        latency.add([door()], times);
+        latency.add([frontend()], times);
         if let Some(count) = seen.cut_off {
-            cut_off.add([door()], Value::Whole(count));
+            cut_off.add([frontend()], Value::Whole(count));
         }
         for (family, count) in [
             (&mut connections, seen.connections),
@@ -100,7 +100,7 @@ pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
             (&mut received, seen.snapshot.bytes_in),
             (&mut sent, seen.snapshot.bytes_out),
         ] {
-            family.add([door()], Value::Whole(count));
+            family.add([frontend()], Value::Whole(count));
         }
     }
     vec![

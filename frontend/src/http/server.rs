@@ -17,7 +17,7 @@ use hyper_util::server::conn::auto::Builder;
 use rangekv_model::memory::is_safe;
 use rangekv_net::gate::{Gate, Visitor};
 use rangekv_net::stream::Stream;
-use rangekv_router_redis::metrics::DoorMetrics;
+use rangekv_router_redis::metrics::FrontendMetrics;
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
@@ -35,7 +35,7 @@ const STATUS_CONNECTIONS_MAX: u64 = 512;
 /// Unauthenticated connections get half of them, so that they can't keep readers out.
 pub const STATUS_UNAUTHENTICATED_MAX: usize = STATUS_CONNECTIONS_MAX as usize / 2;
 
-/// A door that has been used goes on serving for so long after it was told to close. Load balancers see meanwhile that the node is not
+/// A frontend that has been used goes on serving for so long after it was told to close. Load balancers see meanwhile that the node is not
 /// ready: deploy/haproxy takes one second.
 pub const CLOSE_DELAY: Duration = Duration::from_secs(2);
 
@@ -44,20 +44,20 @@ const CONNECTIONS_MIN: u64 = 64;
 /// A request of so many bytes is read whatever memory is left. Nothing else counts the head of a request.
 const REQUEST_BYTES_MIN: usize = 4 << 10;
 
-/// Connections and requests of a door since the process started.
-pub struct DoorCounters {
+/// Connections and requests of a frontend since the process started.
+pub struct FrontendCounters {
     /// Requests by path or operation, and errors by status or kind.
-    pub metrics: DoorMetrics,
+    pub metrics: FrontendMetrics,
     connections_max: u64,
     accepted: AtomicU64,
     closed: AtomicU64,
     refused: AtomicU64,
 }
 
-impl DoorCounters {
+impl FrontendCounters {
     /// Counters of the status port, with one request counter for each of `paths`.
     pub fn status(paths: Vec<&'static str>) -> Arc<Self> {
-        let metrics = DoorMetrics::new(
+        let metrics = FrontendMetrics::new(
             paths,
             &["400", "401", "403", "404", "405", "415", "421", "503"],
         );
@@ -65,8 +65,8 @@ impl DoorCounters {
     }
 
     /// New counters. Connections beyond `connections_max` at the same time are refused.
-    pub fn new(metrics: DoorMetrics, connections_max: u64) -> Arc<Self> {
-        Arc::new(DoorCounters {
+    pub fn new(metrics: FrontendMetrics, connections_max: u64) -> Arc<Self> {
+        Arc::new(FrontendCounters {
             metrics,
             connections_max,
             accepted: AtomicU64::new(0),
@@ -94,7 +94,7 @@ impl DoorCounters {
 
 /// Serves the site until the future is dropped.
 pub async fn serve(gate: Gate, site: Arc<Site>) -> anyhow::Result<()> {
-    let counted = Counted::new(gate, site.door.clone());
+    let counted = Counted::new(gate, site.http.clone());
     counted
         .serve(site::routes(site), std::future::pending())
         .await;
@@ -108,13 +108,13 @@ pub struct Guest(pub Arc<Visitor>);
 /// A port whose connections are counted.
 pub struct Counted {
     gate: Gate,
-    door: Arc<DoorCounters>,
+    counters: Arc<FrontendCounters>,
 }
 
 impl Counted {
-    /// Counts the connections of `gate` in `door`.
-    pub fn new(gate: Gate, door: Arc<DoorCounters>) -> Self {
-        Counted { gate, door }
+    /// Counts the connections of `gate` in `counters`.
+    pub fn new(gate: Gate, counters: Arc<FrontendCounters>) -> Self {
+        Counted { gate, counters }
     }
 
     /// Serves `app` until [`CLOSE_DELAY`] after `closing` ends; requests that were read are answered. The app must check each [`Guest`].
@@ -126,7 +126,7 @@ impl Counted {
         self.serve_by(handle, closing).await;
     }
 
-    /// As [`serve`](Self::serve), for a door with one handler. Axum's router, layers and extractors would add to the time
+    /// As [`serve`](Self::serve), for a frontend with one handler. Axum's router, layers and extractors would add to the time
     /// of each request. The handler must check each visitor.
     pub async fn serve_by<H, F, B>(mut self, handle: H, closing: impl Future<Output = ()>)
     where
@@ -135,11 +135,11 @@ impl Counted {
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: std::error::Error + Send + Sync,
     {
-        let (door, is_closing) = (self.door.clone(), Arc::<AtomicBool>::default());
+        let (counters, is_closing) = (self.counters.clone(), Arc::<AtomicBool>::default());
         let closing = async {
             closing.await;
             is_closing.store(true, Ordering::Relaxed);
-            if door.accepted() > 0 {
+            if counters.accepted() > 0 {
                 tokio::time::sleep(CLOSE_DELAY).await;
             }
         };
@@ -180,22 +180,22 @@ impl Counted {
 
     /// The next connection that there is room for.
     async fn accept(&mut self) -> (CountedStream, Arc<Visitor>) {
-        let door = &self.door;
+        let counters = &self.counters;
         loop {
             let (stream, visitor) = self.gate.next().await;
-            let connections = door.connections();
-            if connections >= door.connections_max || connections >= CONNECTIONS_MIN && !is_safe(0)
+            let connections = counters.connections();
+            if connections >= counters.connections_max || connections >= CONNECTIONS_MIN && !is_safe(0)
             {
-                door.refused.fetch_add(1, Ordering::Relaxed);
+                counters.refused.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
             if visitor.is_at_open_port() {
                 visitor.trust();
             }
-            let number = door.accepted.fetch_add(1, Ordering::Relaxed);
+            let number = counters.accepted.fetch_add(1, Ordering::Relaxed);
             let counted = CountedStream {
                 stream,
-                door: door.clone(),
+                counters: counters.clone(),
                 number,
                 unanswered_bytes: 0,
             };
@@ -221,7 +221,7 @@ fn see_off<B>(
 /// A connection whose bytes are counted.
 struct CountedStream {
     stream: Stream,
-    door: Arc<DoorCounters>,
+    counters: Arc<FrontendCounters>,
     number: u64,
     /// Received since something was last sent.
     unanswered_bytes: usize,
@@ -229,7 +229,7 @@ struct CountedStream {
 
 impl Drop for CountedStream {
     fn drop(&mut self) {
-        self.door.closed.fetch_add(1, Ordering::Relaxed);
+        self.counters.closed.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -241,7 +241,7 @@ impl AsyncRead for CountedStream {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        let stripe = self.door.metrics.stripe(self.number);
+        let stripe = self.counters.metrics.stripe(self.number);
         let bytes = buffer.filled().len() - before;
         stripe.received(bytes);
         self.unanswered_bytes += bytes;
@@ -259,7 +259,7 @@ impl AsyncWrite for CountedStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(context, bytes))?;
-        self.door.metrics.stripe(self.number).sent(written);
+        self.counters.metrics.stripe(self.number).sent(written);
         self.unanswered_bytes = 0;
         Poll::Ready(Ok(written))
     }

@@ -55,7 +55,7 @@ impl<C: SearchNode> Running<'_, C> {
 
     /// The cursors of this node and of an index. Whether another index has a cursor left depends on its keys, so not every user is told.
     pub(super) fn cursor_counts(&self, index: &Bytes) -> (usize, usize) {
-        let (all, own) = self.door.cursors.counts(self.command.db.number, index);
+        let (all, own) = self.coordinator.cursors.counts(self.command.db.number, index);
         let rights = self.command.rights.as_ref();
         let sees_all = rights.is_none_or(|it| it.read_all() && !it.are_confined());
         (if sees_all { all } else { own }, own)

@@ -43,7 +43,7 @@ impl<C: SearchNode> Running<'_, C> {
             request.marking = Some(marking);
             changed = ask(self.cluster, &request).await?;
         }
-        self.door.definitions.clear();
+        self.coordinator.definitions.clear();
         for entry in changed.entries {
             // The index exists whether this works or not. A range that has not heard of it builds its shard at the first search.
             let request = self.request(Task::Prepare, &entry.definition, &[]);

@@ -1,4 +1,4 @@
-//! Runs the door's own work under the [`guard`], and ends a command at its deadline.
+//! Runs the coordinator's own work under the [`guard`], and ends a command at its deadline.
 //!
 //! Each piece of work has its own memory guard. What a command keeps between two pieces is in its reservation. So an
 //! aggregation over many pages pays for what it keeps, not for what has passed through it.
@@ -20,7 +20,7 @@ impl<C: SearchNode> Running<'_, C> {
         }
     }
 
-    /// Runs `work` with the door's thread left to others.
+    /// Runs `work` with the coordinator's thread left to others.
     pub(super) fn compute<T>(&self, work: impl FnOnce() -> args::Result<T>) -> Result<T> {
         let work = || guard::query(self.deadline_ns(), work);
         let result = self

@@ -39,7 +39,7 @@ use rangekv_model_redis::table::action::Search;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{RangeId, StoreId};
 use rangekv_router::client::ClusterClient;
-use rangekv_router::retry::DoorError;
+use rangekv_router::retry::RouterError;
 use ranges::{ask, ask_all, ask_stores};
 use statistics::{is_close, CacheKeys, StatisticsCache};
 use std::future::Future;
@@ -50,7 +50,7 @@ const NO_MEMORY: &str = "OOM this node has too little memory for the search";
 /// The rows of an aggregation wait until they have so many bytes. So a small one needs no other thread.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// What the door needs from its node.
+/// What the coordinator needs from its node.
 pub trait SearchNode {
     /// The way to the ranges.
     fn client(&self) -> &impl ClusterClient;
@@ -81,7 +81,7 @@ pub trait SearchNode {
 enum Failure {
     /// The client's reply.
     Reply(Bytes),
-    Cluster(DoorError),
+    Cluster(RouterError),
 }
 
 impl From<String> for Failure {
@@ -93,16 +93,16 @@ impl From<String> for Failure {
 type Result<T, E = Failure> = std::result::Result<T, E>;
 
 /// What a node keeps from one command to the next.
-pub struct Door {
+pub struct SearchCoordinator {
     cursors: Cursors,
     definitions: Definitions,
     statistics: StatisticsCache,
 }
 
-impl Door {
-    /// `seed` is random, so that a cursor of another node or process is not mistaken for one of this door.
-    pub fn new(seed: u32) -> Door {
-        Door {
+impl SearchCoordinator {
+    /// `seed` is random, so that a cursor of another node or process is not mistaken for one of this coordinator.
+    pub fn new(seed: u32) -> SearchCoordinator {
+        SearchCoordinator {
             cursors: Cursors::new(seed),
             definitions: Definitions::default(),
             statistics: StatisticsCache::default(),
@@ -114,10 +114,10 @@ impl Door {
         &self,
         cluster: &impl SearchNode,
         command: &Command,
-    ) -> Result<Bytes, DoorError> {
+    ) -> Result<Bytes, RouterError> {
         let running = Running {
             cluster,
-            door: self,
+            coordinator: self,
             command,
             began_ns: time_budget::now_ns(),
             time_max_ms: AtomicU64::new(TIME_MAX_MS),
@@ -158,7 +158,7 @@ enum Found {
 
 struct Running<'a, C> {
     cluster: &'a C,
-    door: &'a Door,
+    coordinator: &'a SearchCoordinator,
     command: &'a Command,
     began_ns: u64,
     /// `TIMEOUT`, once it is parsed.
@@ -224,12 +224,12 @@ impl<C: SearchNode> Running<'_, C> {
         let Command { args, db, .. } = self.command;
         // A copy, since the argument shares the memory of its connection.
         let name = (db.number, Bytes::copy_from_slice(&args[1]));
-        let guess = self.door.definitions.get(&name);
+        let guess = self.coordinator.definitions.get(&name);
         let guess = guess.filter(|it| self.authorize(it, Access::Read).is_ok());
         let early = OptionFuture::from(guess.as_deref().map(|it| self.find(it)));
         let confirmed = self.entry().map(|entry| {
             let current = entry.as_ref().ok().map(|it| &it.definition[..]);
-            self.door
+            self.coordinator
                 .definitions
                 .set(name, current, self.cluster.now_ms());
             match entry {
@@ -249,7 +249,7 @@ impl<C: SearchNode> Running<'_, C> {
         match found {
             Found::Reply(reply) => Ok(reply),
             Found::Rows(paging, rows) => self.compute(|| {
-                self.door.cursors.open(
+                self.coordinator.cursors.open(
                     self.command,
                     (&entry.name, paging),
                     rows,
@@ -282,7 +282,7 @@ impl<C: SearchNode> Running<'_, C> {
     ) -> Result<Found> {
         let (args, cache, memory) = (
             &self.command.args,
-            &self.door.statistics,
+            &self.coordinator.statistics,
             self.cluster.reservation(),
         );
         let mut request = self.request(Task::Search, definition, args);
@@ -462,8 +462,8 @@ impl<C: SearchNode> Running<'_, C> {
                 .transpose()?;
             rest.end()?;
             match &upper(&args[1])[..] {
-                "READ" => self.door.cursors.read(self.command, id, count, now_ms),
-                "DEL" => self.door.cursors.delete(self.command, id, now_ms),
+                "READ" => self.coordinator.cursors.read(self.command, id, count, now_ms),
+                "DEL" => self.coordinator.cursors.delete(self.command, id, now_ms),
                 _ => Err(format!(
                     "ERR Unknown subcommand {} of FT.CURSOR: it is READ or DEL",
                     quoted(&args[1])

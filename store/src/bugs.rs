@@ -63,9 +63,9 @@ rangekv_proto::declare_bugs! {
         LocksNotSent = "locks_not_sent",
         /// The locks of transactions stay when a replica is destroyed.
         LocksNotDeleted = "locks_not_deleted",
-        /// An expired record is removed although a transaction has locked its unit.
+        /// An expired record is removed although a transaction has locked its lock key.
         ExpiryOverLocks = "expiry_over_locks",
-        /// Readers on other threads see the old value of a unit that a committed transaction has
+        /// Readers on other threads see the old value of a lock key that a committed transaction has
         /// locked.
         HeldAfterYes = "held_after_yes",
         /// A participant of a transaction is said to be prepared before its locks have committed.

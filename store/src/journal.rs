@@ -1,4 +1,4 @@
-//! Keeps [journals](rangekv_model::journal) of the units that this store writes. Without a journal, a batch costs one lock.
+//! Keeps [journals](rangekv_model::journal) of the lock keys that this store writes. Without a journal, a batch costs one lock.
 //!
 //! A batch is noted and written under the same lock. So whoever takes that lock finds in the engine all that is noted, and the reverse.
 
@@ -7,7 +7,7 @@ use crate::meta;
 use crate::shared::StoreShared;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model::journal::{unit_bytes, Bounds, Changes, Filter, Journal, Journals};
+use rangekv_model::journal::{lock_key_bytes, Bounds, Changes, Filter, Journal, Journals};
 use rangekv_proto::{RangeDescriptor, RangeId};
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -32,8 +32,8 @@ struct Entry {
     span: Bounds,
     filter: Filter,
     /// Each with the number of its last batch.
-    units: BTreeMap<Bytes, u64>,
-    /// The sum of their [`unit_bytes`].
+    lock_keys: BTreeMap<Bytes, u64>,
+    /// The sum of their [`lock_key_bytes`].
     bytes: usize,
 }
 
@@ -48,7 +48,7 @@ impl std::fmt::Debug for OpenJournals {
 }
 
 impl OpenJournals {
-    /// Calls `write`, which writes `batch` to the engine, and notes its units.
+    /// Calls `write`, which writes `batch` to the engine, and notes its lock keys.
     pub(crate) fn during(&self, batch: &WriteBatch, write: impl FnOnce()) {
         let mut open = self.0.lock();
         if !open.journals.is_empty() {
@@ -76,9 +76,9 @@ impl Open {
             bytes -= journal.bytes;
             let mut last = None;
             for key in &own[..count] {
-                if let Some(unit) = (journal.filter)(key).filter(|it| Some(*it) != last) {
-                    last = Some(unit);
-                    journal.note(unit, self.number);
+                if let Some(lock_key) = (journal.filter)(key).filter(|it| Some(*it) != last) {
+                    last = Some(lock_key);
+                    journal.note(lock_key, self.number);
                 }
             }
             // Each of many journals may copy the batch's keys, so the bound can't wait for the last one.
@@ -108,12 +108,12 @@ impl Open {
 }
 
 impl Entry {
-    fn note(&mut self, unit: &[u8], number: u64) {
-        if let Some(last) = self.units.get_mut(unit) {
+    fn note(&mut self, lock_key: &[u8], number: u64) {
+        if let Some(last) = self.lock_keys.get_mut(lock_key) {
             *last = number;
         } else {
-            self.units.insert(Bytes::copy_from_slice(unit), number);
-            self.bytes += unit_bytes(unit);
+            self.lock_keys.insert(Bytes::copy_from_slice(lock_key), number);
+            self.bytes += lock_key_bytes(lock_key);
         }
     }
 }
@@ -169,7 +169,7 @@ impl Journals for StoreJournals {
         let entry = Entry {
             span: meta::spans(&range).data,
             filter,
-            units: BTreeMap::new(),
+            lock_keys: BTreeMap::new(),
             bytes: 0,
         };
         let mut open = self.shared.journals.0.lock();
@@ -205,33 +205,33 @@ impl Journal for Handle {
         self.with(|journal, _| journal.bytes)
     }
 
-    fn units(&self) -> Option<Vec<Bytes>> {
-        self.with(|journal, _| journal.units.keys().cloned().collect())
+    fn lock_keys(&self) -> Option<Vec<Bytes>> {
+        self.with(|journal, _| journal.lock_keys.keys().cloned().collect())
     }
 
     fn changes(&self, settled_max: usize) -> Option<Changes> {
-        let is_held = |unit: &Bytes| self.store.shared.marks.is_held(unit);
+        let is_held = |lock_key: &Bytes| self.store.shared.marks.is_held(lock_key);
         let (earlier, end, number) = self.with(|journal, number| {
-            // Held units don't count, or they could keep all others waiting.
-            let mut free = journal.units.keys().filter(|unit| !is_held(unit));
+            // Held lock keys don't count, or they could keep all others waiting.
+            let mut free = journal.lock_keys.keys().filter(|lock_key| !is_held(lock_key));
             let end = free.nth(settled_max).cloned();
             let end = end.map_or(Bound::Unbounded, Bound::Excluded);
             let first = journal
-                .units
+                .lock_keys
                 .range::<Bytes, _>((Bound::Unbounded, end.as_ref()));
             (Vec::from_iter(first.map(|it| it.0.clone())), end, *number)
         })?;
         let state = self.store.engine.snapshot();
-        // A write in chunks holds its units until its last chunk is written. If that was after the snapshot, it has a later number.
+        // A write in chunks holds its lock keys until its last chunk is written. If that was after the snapshot, it has a later number.
         let (mut unsettled, mut settled): (Vec<_>, Vec<_>) = earlier.into_iter().partition(is_held);
         self.with(|journal, _| {
             let first = journal
-                .units
+                .lock_keys
                 .range::<Bytes, _>((Bound::Unbounded, end.as_ref()));
             unsettled.extend(first.filter(|it| *it.1 > number).map(|it| it.0.clone()));
         })?;
         unsettled.sort_unstable();
-        settled.retain(|unit| unsettled.binary_search(unit).is_err());
+        settled.retain(|lock_key| unsettled.binary_search(lock_key).is_err());
         // After a split, a part of the records may have left this store.
         let has_bounds = |range: RangeId| {
             let record = state.get(&meta::descriptor_key(range));
@@ -252,22 +252,22 @@ impl Journal for Handle {
 
     fn forget(&self, changes: &Changes) {
         self.with(|journal, _| {
-            for unit in &changes.settled {
-                let last = journal.units.get(unit);
+            for lock_key in &changes.settled {
+                let last = journal.lock_keys.get(lock_key);
                 if last.is_some_and(|last| *last <= changes.number) {
-                    journal.units.remove(unit);
-                    journal.bytes -= unit_bytes(unit);
+                    journal.lock_keys.remove(lock_key);
+                    journal.bytes -= lock_key_bytes(lock_key);
                 }
             }
         });
     }
 
-    fn add(&self, units: Vec<Bytes>) {
+    fn add(&self, lock_keys: Vec<Bytes>) {
         // The worker waits for the lock, so it is released in between.
-        for some in units.chunks(1_000) {
+        for some in lock_keys.chunks(1_000) {
             self.with(|journal, number| {
                 *number += 1;
-                some.iter().for_each(|unit| journal.note(unit, *number));
+                some.iter().for_each(|lock_key| journal.note(lock_key, *number));
             });
             self.store.shared.journals.0.lock().shrink();
         }
@@ -276,7 +276,7 @@ impl Journal for Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        // Its units are freed outside of the lock.
+        // Its lock keys are freed outside of the lock.
         let entry = self
             .store
             .shared
@@ -300,7 +300,7 @@ mod tests {
             let entry = Entry {
                 span: (start.into(), end.into()),
                 filter: Box::new(|record| Some(record)),
-                units: BTreeMap::new(),
+                lock_keys: BTreeMap::new(),
                 bytes: 0,
             };
             open.journals.insert(id, entry);
@@ -309,7 +309,7 @@ mod tests {
             let mut batch = WriteBatch::default();
             batch.puts.push((key.into(), None));
             open.note(&batch);
-            Vec::from_iter(open.journals.iter().map(|(id, it)| (*id, it.units.len())))
+            Vec::from_iter(open.journals.iter().map(|(id, it)| (*id, it.lock_keys.len())))
         };
         assert_eq!(write(vec![b'c']), [(1, 1), (2, 1), (3, 0)]);
         assert_eq!(write(vec![b'm'; BYTES_MAX]), [(2, 1), (3, 0)]);

@@ -1,12 +1,12 @@
 //! Records of transactions across ranges (`docs/design/transactions.md`). They lie in a span of their own, in the order
-//! of the units that they lock, so each range has those of its own units ([`crate::meta::spans`]).
+//! of the lock keys that they lock, so each range has those of its own lock keys ([`crate::meta::spans`]).
 //!
 //! ```text
-//! 00 FF | unit | store, boot id, number | 0     a lock, with the unit's new values, or a committed participant's mark
-//! 00 FF | unit | store, boot id, number | n     more new values of the unit, n = 1, 2, …
+//! 00 FF | lock key | store, boot id, number | 0     a lock, with the lock key's new values, or a committed participant's mark
+//! 00 FF | lock key | store, boot id, number | n     more new values of the lock key, n = 1, 2, …
 //! ```
 //!
-//! A small participant has only the record at its anchor. The locks of its other units are *packed* into that, until a split
+//! A small participant has only the record at its anchor. The locks of its other lock keys are *packed* into that, until a split
 //! [unpacks](unpack) them.
 //!
 //! The attempt's id has 3 × 8 bytes, the last number 4 bytes, all big-endian. Values are `LockRecord` in protobuf. New
@@ -28,14 +28,14 @@ use std::collections::BTreeMap;
 
 pub use rangekv_proto::AttemptId as Attempt;
 
-/// Bytes after the unit in a record's key.
+/// Bytes after the lock key in a record's key.
 const SUFFIX: usize = 3 * 8 + 4;
 
-/// The key of record `n` of an attempt at a unit.
-pub fn key(unit: &[u8], attempt: Attempt, n: u32) -> Bytes {
-    let mut key = Vec::with_capacity(LOCKS_START.len() + unit.len() + SUFFIX);
+/// The key of record `n` of an attempt at a lock key.
+pub fn key(lock_key: &[u8], attempt: Attempt, n: u32) -> Bytes {
+    let mut key = Vec::with_capacity(LOCKS_START.len() + lock_key.len() + SUFFIX);
     key.extend_from_slice(LOCKS_START);
-    key.extend_from_slice(unit);
+    key.extend_from_slice(lock_key);
     key.put_u64(attempt.store.0);
     key.put_u64(attempt.boot);
     key.put_u64(attempt.number);
@@ -43,10 +43,10 @@ pub fn key(unit: &[u8], attempt: Attempt, n: u32) -> Bytes {
     key.into()
 }
 
-/// The unit, the attempt and the number in a record's key; `None` if it is none.
+/// The lock key, the attempt and the number in a record's key; `None` if it is none.
 pub fn parse(key: &[u8]) -> Option<(&[u8], Attempt, u32)> {
     let key = key.strip_prefix(LOCKS_START)?;
-    let (unit, suffix) = key.split_at_checked(key.len().checked_sub(SUFFIX)?)?;
+    let (lock_key, suffix) = key.split_at_checked(key.len().checked_sub(SUFFIX)?)?;
     let number = |at: usize| {
         let bytes = suffix[at..at + 8].try_into().expect("8 bytes");
         u64::from_be_bytes(bytes)
@@ -57,7 +57,7 @@ pub fn parse(key: &[u8]) -> Option<(&[u8], Attempt, u32)> {
         number: number(16),
     };
     let n = suffix[24..].try_into().expect("4 bytes");
-    Some((unit, attempt, u32::from_be_bytes(n)))
+    Some((lock_key, attempt, u32::from_be_bytes(n)))
 }
 
 /// Decodes a record's value.
@@ -72,7 +72,7 @@ pub fn encode(record: &LockRecord) -> Bytes {
 
 /// The records of one lock, without the fields that only an anchor has. A lock without `writes` lets others read.
 pub fn lock(
-    unit: &Bytes,
+    lock_key: &Bytes,
     (attempt, needs): (Attempt, u64),
     writes: &[(&Bytes, &Option<Bytes>)],
     limits: Limits,
@@ -95,20 +95,20 @@ pub fn lock(
             needs,
             ..LockRecord::default()
         };
-        (key(unit, attempt, n), Some(encode(&record)))
+        (key(lock_key, attempt, n), Some(encode(&record)))
     });
     (record, more.collect())
 }
 
-/// Takes the packed locks out of the record at `anchor`. Returns their units, each with a record of its own.
+/// Takes the packed locks out of the record at `anchor`. Returns their lock keys, each with a record of its own.
 pub fn unpack(anchor: &Bytes, record: &mut LockRecord) -> Vec<(Bytes, LockRecord)> {
     let mut unpacked = Vec::with_capacity(record.packed.len());
     for packed in record.packed.drain(..) {
         record
             .participant
             .get_or_insert_default()
-            .units
-            .push(packed.unit.clone());
+            .lock_keys
+            .push(packed.lock_key.clone());
         let lock = LockRecord {
             is_locked: true,
             is_written: !packed.writes.is_empty(),
@@ -117,7 +117,7 @@ pub fn unpack(anchor: &Bytes, record: &mut LockRecord) -> Vec<(Bytes, LockRecord
             needs: packed.needs,
             ..LockRecord::default()
         };
-        unpacked.push((packed.unit, lock));
+        unpacked.push((packed.lock_key, lock));
     }
     unpacked
 }
@@ -147,17 +147,17 @@ pub fn writes(encoded: &Bytes) -> Vec<(Bytes, Option<Bytes>)> {
     writes.unwrap_or_else(|e| panic!("new values in a lock: {e}: the state engine is damaged"))
 }
 
-/// Groups writes by the unit that they belong to.
-pub fn by_unit(
+/// Groups writes by the lock key that they belong to.
+pub fn by_lock_key(
     writes: &Writes,
-    unit: impl Fn(&[u8]) -> usize,
+    lock_key: impl Fn(&[u8]) -> usize,
 ) -> BTreeMap<Bytes, Vec<(&Bytes, &Option<Bytes>)>> {
-    let mut units: BTreeMap<Bytes, Vec<_>> = BTreeMap::new();
+    let mut lock_keys: BTreeMap<Bytes, Vec<_>> = BTreeMap::new();
     for (key, value) in writes {
-        let of = key.slice(..unit(key));
-        units.entry(of).or_default().push((key, value));
+        let of = key.slice(..lock_key(key));
+        lock_keys.entry(of).or_default().push((key, value));
     }
-    units
+    lock_keys
 }
 
 #[cfg(test)]
@@ -179,16 +179,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_come_back(unit in bytes(40), attempt in attempt(), n: u32) {
-            let key = key(&unit, attempt, n);
-            prop_assert_eq!(parse(&key), Some((&unit[..], attempt, n)));
+        fn keys_come_back(lock_key in bytes(40), attempt in attempt(), n: u32) {
+            let key = key(&lock_key, attempt, n);
+            prop_assert_eq!(parse(&key), Some((&lock_key[..], attempt, n)));
             prop_assert!(LOCKS_START < &key[..] && &key[..] < crate::meta::USER_START);
         }
 
         #[test]
         fn any_key_is_parsed_or_refused(key in bytes(60)) {
             let key = [LOCKS_START, &key].concat();
-            let parsed = parse(&key).map(|(unit, attempt, n)| super::key(unit, attempt, n));
+            let parsed = parse(&key).map(|(lock_key, attempt, n)| super::key(lock_key, attempt, n));
             prop_assert!(parsed.is_none_or(|again| again == key));
             prop_assert_eq!(parse(&key[1..]), None);
         }
@@ -202,16 +202,16 @@ mod tests {
             records_max in 1usize..6,
             bytes_max in 1usize..80,
         ) {
-            let unit = Bytes::from_static(b"unit");
+            let lock_key = Bytes::from_static(b"lock key");
             let all: Vec<_> = values.iter().collect();
             let limits = Limits { records_max, bytes_max };
-            let (record, more) = lock(&unit, (attempt, 0), &all, limits);
+            let (record, more) = lock(&lock_key, (attempt, 0), &all, limits);
             let record = decode(encode(&record)).unwrap();
             prop_assert_eq!(more.len(), record.more as usize);
             prop_assert_eq!(record.is_written, !values.is_empty());
             let mut found = writes(&record.writes);
             for n in 1..=record.more {
-                let piece = more[&key(&unit, attempt, n)].clone().unwrap();
+                let piece = more[&key(&lock_key, attempt, n)].clone().unwrap();
                 let piece = writes(&decode(piece).unwrap().writes);
                 prop_assert!(!piece.is_empty() && piece.len() <= records_max);
                 found.extend(piece);
@@ -221,20 +221,20 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_has_its_records() {
+    fn a_lock_key_has_its_records() {
         let writes: Writes = ["a/1", "a/2", "b", "c/1"]
             .into_iter()
             .map(|key| (Bytes::from(key), None))
             .collect();
-        let unit = |key: &[u8]| {
+        let lock_key = |key: &[u8]| {
             key.iter()
                 .position(|byte| *byte == b'/')
                 .unwrap_or(key.len())
         };
-        let units = by_unit(&writes, unit);
-        let sizes: Vec<_> = units
+        let lock_keys = by_lock_key(&writes, lock_key);
+        let sizes: Vec<_> = lock_keys
             .iter()
-            .map(|(unit, all)| (&unit[..], all.len()))
+            .map(|(lock_key, all)| (&lock_key[..], all.len()))
             .collect();
         assert_eq!(sizes, [(&b"a"[..], 2), (b"b", 1), (b"c", 1)]);
     }

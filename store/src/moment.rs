@@ -1,9 +1,9 @@
 //! Lets readers on other threads read several records of one moment.
 //!
 //! The worker makes a batch visible at once. But a command reads one record after the other, and a batch may come in
-//! between. So each unit of a model (a Redis key with its elements, a DynamoDB item) has a *mark*, which it shares with
-//! the other units of the same hash. The worker changes the marks of a batch's units before it writes the batch, and
-//! again when the batch is visible. A reader notes the mark of each unit before it reads a record of it, and checks all
+//! between. So each lock key of a model (a Redis key with its elements, a DynamoDB item) has a *mark*, which it shares with
+//! the other lock keys of the same hash. The worker changes the marks of a batch's lock keys before it writes the batch, and
+//! again when the batch is visible. A reader notes the mark of each lock key before it reads a record of it, and checks all
 //! noted marks after each further record.
 //!
 //! The worker keeps marks only for ranges that this store leads. So a reader also checks that its range's generation is
@@ -15,11 +15,11 @@
 //!   scan shows one moment by itself.)
 //! - Marks and generations change before [`Marks::changes`] does, and that changes before anything is written. So a
 //!   reader that finds `changes` as it was when all was right need not check the rest again.
-//! - A unit that is *held* shows only a part of what one command wrote, or is locked by a transaction across ranges that
+//! - A lock key that is *held* shows only a part of what one command wrote, or is locked by a transaction across ranges that
 //!   may have been committed (held-before-yes). Only the worker answers for it.
-//! - A write gets its stamp after it has become visible, and before its mark is free again (stamped-when-visible). So a unit whose
+//! - A write gets its stamp after it has become visible, and before its mark is free again (stamped-when-visible). So a lock key whose
 //!   mark is free, with a stamp up to *s*, has not changed since *s* was read.
-//! - A scan over several units (a page of a keyspace scan) reads a snapshot, too.
+//! - A scan over several lock keys (a page of a keyspace scan) reads a snapshot, too.
 //!
 //! Memory orderings: a thread that sees a record also sees everything that the worker did before it wrote the record
 //! ([`StateEngine`] promises this). So a reader that has read a record of a batch finds the marks changed. In the other
@@ -38,15 +38,15 @@ use std::hash::BuildHasher;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-/// In a mark: a batch with writes to its units is being written.
+/// In a mark: a batch with writes to its lock keys is being written.
 const WRITING: u64 = 1;
-/// In a mark, and in [`Marks::holds`]: how many times its units are held now.
+/// In a mark, and in [`Marks::holds`]: how many times its lock keys are held now.
 const HELD: u64 = 1 << 1;
 const HELD_BITS: u64 = BEGUN - HELD;
 /// In a mark, and in [`Marks::holds`]: counts all batches and holds that have begun.
 const BEGUN: u64 = 1 << 32;
 
-/// The marks of all units of a store.
+/// The marks of all lock keys of a store.
 #[derive(Debug)]
 pub struct Marks {
     marks: Box<[Mark]>,
@@ -59,7 +59,7 @@ pub struct Marks {
 #[derive(Debug, Default)]
 struct Mark {
     state: AtomicU64,
-    /// A stamp that was first reached after the last write to its units had become visible (stamped-when-visible).
+    /// A stamp that was first reached after the last write to its lock keys had become visible (stamped-when-visible).
     written: AtomicU64,
 }
 
@@ -74,17 +74,17 @@ impl Default for Marks {
 }
 
 impl Marks {
-    /// The number of a unit's mark.
-    pub fn of(unit: &[u8]) -> u16 {
-        (FixedState::with_seed(0).hash_one(unit) as usize % MARKS) as u16
+    /// The number of a lock key's mark.
+    pub fn of(lock_key: &[u8]) -> u16 {
+        (FixedState::with_seed(0).hash_one(lock_key) as usize % MARKS) as u16
     }
 
-    /// The numbers of all marks, for a batch that may write to any unit.
+    /// The numbers of all marks, for a batch that may write to any lock key.
     pub fn all() -> std::ops::Range<u16> {
         0..MARKS as u16
     }
 
-    /// Calls `write`, which makes a batch visible that writes to the units of these marks. Empties `marks`.
+    /// Calls `write`, which makes a batch visible that writes to the lock keys of these marks. Empties `marks`.
     pub fn during(&self, marks: &mut Vec<u16>, write: impl FnOnce()) {
         marks.sort_unstable();
         marks.dedup();
@@ -114,9 +114,9 @@ impl Marks {
         }
     }
 
-    /// Whether a unit, or another one with its mark, is held.
-    pub(crate) fn is_held(&self, unit: &[u8]) -> bool {
-        self.look(Marks::of(unit)) & HELD_BITS != 0
+    /// Whether a lock key, or another one with its mark, is held.
+    pub(crate) fn is_held(&self, lock_key: &[u8]) -> bool {
+        self.look(Marks::of(lock_key)) & HELD_BITS != 0
     }
 
     pub(crate) fn is_any_held(&self) -> bool {
@@ -128,14 +128,14 @@ impl Marks {
     }
 }
 
-/// While this exists, only the worker answers for the units of its marks.
+/// While this exists, only the worker answers for the lock keys of its marks.
 pub struct Hold {
     marks: Arc<Marks>,
     of: Vec<u16>,
 }
 
 impl Hold {
-    /// Holds the units of these marks. Each mark must occur once.
+    /// Holds the lock keys of these marks. Each mark must occur once.
     pub fn new(marks: &Arc<Marks>, of: Vec<u16>) -> Self {
         let marks = marks.clone();
         marks.holds.fetch_add(BEGUN | HELD, Ordering::Relaxed);
@@ -156,10 +156,10 @@ impl Drop for Hold {
     }
 }
 
-/// The marks of the units read so far, and their values then.
+/// The marks of the lock keys read so far, and their values then.
 #[derive(Default)]
 struct Noted {
-    /// Saves an allocation for commands that read one unit.
+    /// Saves an allocation for commands that read one lock key.
     first: Option<(u16, u64)>,
     others: Vec<(u16, u64)>,
 }
@@ -206,13 +206,13 @@ impl<'a> Moment<'a> {
         }
     }
 
-    /// Whether the evaluation was given up because a write came in between, or because it scans several units after it
+    /// Whether the evaluation was given up because a write came in between, or because it scans several lock keys after it
     /// has read other records. Over a [snapshot](Self::of_snapshot) it can finish.
     pub fn needs_snapshot(&self) -> bool {
         self.needs_snapshot.get()
     }
 
-    /// The same view over a snapshot. `None` if any unit is held, or the range's generation has changed.
+    /// The same view over a snapshot. `None` if any lock key is held, or the range's generation has changed.
     pub fn of_snapshot(self) -> Option<Self> {
         let snapshot = self.take_snapshot()?;
         let _ = self.snapshot.set(snapshot);
@@ -267,9 +267,9 @@ impl<'a> Moment<'a> {
         cell.generation() == generation
     }
 
-    /// Notes the mark of `unit`, before a record of it is read. Returns whether marks were noted before.
-    fn note(&self, unit: &[u8]) -> bool {
-        let mark = Marks::of(unit);
+    /// Notes the mark of `lock_key`, before a record of it is read. Returns whether marks were noted before.
+    fn note(&self, lock_key: &[u8]) -> bool {
+        let mark = Marks::of(lock_key);
         let mut noted = self.noted.borrow_mut();
         if noted.all().any(|(known, _)| *known == mark) {
             return true;
@@ -306,7 +306,7 @@ impl<'a> Moment<'a> {
         self.changes.set(Some(changes));
     }
 
-    /// Scans the engine if `[start, end)` lies within a unit, otherwise a snapshot.
+    /// Scans the engine if `[start, end)` lies within a lock key, otherwise a snapshot.
     fn visit(
         &self,
         start: &[u8],
@@ -317,13 +317,13 @@ impl<'a> Moment<'a> {
         if let Some(snapshot) = self.snapshot.get() {
             return scan(&**snapshot, visit);
         }
-        let unit = self.model.unit(start);
-        if self.model.unit(end) != unit {
+        let lock_key = self.model.lock_key(start);
+        if self.model.lock_key(end) != lock_key {
             return scan(&**self.snapshot(), visit);
         }
         // All records of a scan belong to the moment at which it began: one check is enough. The first scan needs it,
-        // too: the unit may have been held since its mark was noted.
-        self.note(unit);
+        // too: the lock key may have been held since its mark was noted.
+        self.note(lock_key);
         let mut to_check = true;
         scan(self.engine, &mut |key, value| {
             if std::mem::take(&mut to_check) {
@@ -342,7 +342,7 @@ impl View for Moment<'_> {
         self.snapshot().statistics()
     }
 
-    /// Only the worker knows which units are held.
+    /// Only the worker knows which lock keys are held.
     fn bypass(&self, _: &[u8], _: &[u8], _: WriteVisitor<'_>) {
         if self.marks.is_any_held() {
             give_up();
@@ -353,7 +353,7 @@ impl View for Moment<'_> {
         if let Some(snapshot) = self.snapshot.get() {
             return snapshot.get(key);
         }
-        let again = self.note(self.model.unit(key));
+        let again = self.note(self.model.lock_key(key));
         let value = self.engine.get(key);
         if again {
             self.check();
@@ -366,7 +366,7 @@ impl View for Moment<'_> {
         if self.snapshot.get().is_some() || self.noted.borrow().first.is_some() {
             return self.get(key).iter().for_each(|value| look(value));
         }
-        self.note(self.model.unit(key));
+        self.note(self.model.lock_key(key));
         self.engine.peek(key, look);
     }
 

@@ -4,12 +4,12 @@
 //! it notices as responses without a request, each with one of the tokens below. A notice comes after its cause is visible
 //! to readers. Those of one range come in the order of its log.
 //!
-//! Invariant invalidated-or-taken-over: if a unit is written while [`UNITS`] are wanted, a notice names it, or a later one
+//! Invariant invalidated-or-taken-over: if a lock key is written while [`LOCK_KEYS`] are wanted, a notice names it, or a later one
 //! names bounds that it lies in. A leader that fails may take its notices with it, and the next one does not know which. So
 //! each leader begins with a notice of its bounds.
 
 use bytes::Bytes;
-use rangekv_model::eval::UNITS;
+use rangekv_model::eval::LOCK_KEYS;
 use rangekv_proto::{varint, ReplySink};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// Token of what evaluations have noted, in the model's encoding.
 pub const NOTES: u64 = 0;
-/// Token of units that were written. For each: a length as a varint, the unit, and as a varint its
+/// Token of lock keys that were written. For each: a length as a varint, the lock key, and as a varint its
 /// [author](rangekv_model::eval::Txn::set_author) if nobody else has written it; otherwise 0.
 pub const WRITTEN: u64 = 1;
 /// Token of the bounds of a range: a length as a varint and the key, for both. Anything may have been written there.
@@ -44,9 +44,9 @@ impl Notices {
         self.subscriptions.load(Ordering::Relaxed)
     }
 
-    /// Whether written units are wanted.
-    pub fn wants_units(&self) -> bool {
-        self.subscriptions() & UNITS != 0
+    /// Whether written lock keys are wanted.
+    pub fn wants_lock_keys(&self) -> bool {
+        self.subscriptions() & LOCK_KEYS != 0
     }
 
     /// Who gets them.
@@ -71,7 +71,7 @@ pub fn bounds(start: &[u8], end: &[u8]) -> Bytes {
     encoded.into()
 }
 
-/// Written units, as [`WRITTEN`] has them. None follows itself.
+/// Written lock keys, as [`WRITTEN`] has them. None follows itself.
 #[derive(Default)]
 pub struct Named {
     encoded: Vec<u8>,
@@ -80,11 +80,11 @@ pub struct Named {
 }
 
 impl Named {
-    /// Adds a unit with its author.
-    pub fn add(&mut self, unit: &[u8], author: u64) {
+    /// Adds a lock key with its author.
+    pub fn add(&mut self, lock_key: &[u8], author: u64) {
         let begin = self.encoded.len();
-        varint::put(&mut self.encoded, unit.len() as u64);
-        self.encoded.extend_from_slice(unit);
+        varint::put(&mut self.encoded, lock_key.len() as u64);
+        self.encoded.extend_from_slice(lock_key);
         varint::put(&mut self.encoded, author);
         if begin > 0 && self.encoded[self.last..begin] == self.encoded[begin..] {
             self.encoded.truncate(begin);
@@ -104,21 +104,21 @@ impl Named {
     }
 }
 
-/// Who has written the units of entries that are not applied. Only what is known for sure has an effect.
+/// Who has written the lock keys of entries that are not applied. Only what is known for sure has an effect.
 #[derive(Default)]
 pub struct Authors(BTreeMap<(u64, Bytes), u64>);
 
 impl Authors {
-    /// The entry at `index` will have a write of this author to a unit.
-    pub fn note(&mut self, index: u64, unit: Bytes, author: u64) {
-        let known = self.0.entry((index, unit)).or_insert(author);
+    /// The entry at `index` will have a write of this author to a lock key.
+    pub fn note(&mut self, index: u64, lock_key: Bytes, author: u64) {
+        let known = self.0.entry((index, lock_key)).or_insert(author);
         if *known != author {
             *known = 0;
         }
     }
 
-    /// The only author of a unit in the entry at `index`, or 0. Forgets earlier entries.
-    pub fn of(&mut self, index: u64, unit: &[u8]) -> u64 {
+    /// The only author of a lock key in the entry at `index`, or 0. Forgets earlier entries.
+    pub fn of(&mut self, index: u64, lock_key: &[u8]) -> u64 {
         if self
             .0
             .first_key_value()
@@ -129,7 +129,7 @@ impl Authors {
         if self.0.is_empty() {
             return 0;
         }
-        let key = (index, Bytes::copy_from_slice(unit));
+        let key = (index, Bytes::copy_from_slice(lock_key));
         self.0.get(&key).copied().unwrap_or(0)
     }
 }
@@ -139,23 +139,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_is_named_once_however_many_records_it_has() {
+    fn a_lock_key_is_named_once_however_many_records_it_has() {
         let mut named = Named::default();
-        for (unit, author) in [(&b"a"[..], 0), (b"a", 0), (b"a", 7), (b"bc", 0), (b"a", 0)] {
-            named.add(unit, author);
+        for (lock_key, author) in [(&b"a"[..], 0), (b"a", 0), (b"a", 7), (b"bc", 0), (b"a", 0)] {
+            named.add(lock_key, author);
         }
         assert_eq!(&named.finish()[..], b"\x01a\0\x01a\x07\x02bc\0\x01a\0");
     }
 
     #[test]
-    fn a_unit_that_several_have_written_has_no_author() {
+    fn a_lock_key_that_several_have_written_has_no_author() {
         let mut authors = Authors::default();
-        let unit = Bytes::from_static;
-        authors.note(5, unit(b"a"), 7);
-        authors.note(5, unit(b"a"), 7);
-        authors.note(5, unit(b"b"), 7);
-        authors.note(5, unit(b"b"), 0);
-        authors.note(6, unit(b"b"), 8);
+        let lock_key = Bytes::from_static;
+        authors.note(5, lock_key(b"a"), 7);
+        authors.note(5, lock_key(b"a"), 7);
+        authors.note(5, lock_key(b"b"), 7);
+        authors.note(5, lock_key(b"b"), 0);
+        authors.note(6, lock_key(b"b"), 8);
         assert_eq!([b"a", b"b", b"c"].map(|u| authors.of(5, u)), [7, 0, 0]);
         assert_eq!(authors.of(6, b"b"), 8);
         assert_eq!(authors.of(5, b"a"), 0, "forgotten");

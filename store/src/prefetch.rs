@@ -1,6 +1,6 @@
 //! Prefetch: brings the records of a command into memory, before the worker evaluates it.
 //!
-//! A command names its units, but only its evaluation finds the elements that it needs. So it gets a dry run: it is evaluated as
+//! A command names its lock keys, but only its evaluation finds the elements that it needs. So it gets a dry run: it is evaluated as
 //! a local read is, and the result is dropped. An evaluation is a pure function, so that changes no data. A script's
 //! `redis.log` may repeat its line.
 
@@ -15,8 +15,8 @@ use std::cell::Cell;
 
 /// Larger commands are not looked at twice, bytes.
 const COMMAND_BYTES_MAX: usize = 1 << 20;
-/// So many of the units that a command names are looked at.
-const UNITS_MAX: usize = 100;
+/// So many of the lock keys that a command names are looked at.
+const LOCK_KEYS_MAX: usize = 100;
 /// Steps of a dry run on a thread that others wait for, see [`Txn::with_steps`].
 const PROBE_STEPS: u64 = 100;
 /// Steps of a dry run that may wait for the disk.
@@ -36,12 +36,12 @@ pub struct Ask {
 
 impl LocalReader {
     /// Whether the evaluation of `ask` would soon read a file. Of a scan only the first record counts, and only its further
-    /// ones may be read from a file here. Without a lease, only the named units count.
+    /// ones may be read from a file here. Without a lease, only the named lock keys count.
     pub fn may_need_disk(&self, ask: &Ask, now: Now) -> bool {
-        let Some(units) = self.named(ask) else {
+        let Some(lock_keys) = self.named(ask) else {
             return false;
         };
-        let needs_disk = Cell::new(units.iter().any(|unit| !self.engine.is_in_memory(unit)));
+        let needs_disk = Cell::new(lock_keys.iter().any(|lock_key| !self.engine.is_in_memory(lock_key)));
         if !needs_disk.get() {
             self.dry_run(ask, now, Some(&needs_disk));
         }
@@ -50,8 +50,8 @@ impl LocalReader {
 
     /// Brings the records of `ask` into the caches, or the first of them if they are many. Waits for the disk.
     pub fn prefetch(&self, ask: &Ask, now: Now) {
-        for unit in self.named(ask).unwrap_or_default() {
-            self.engine.get(&unit);
+        for lock_key in self.named(ask).unwrap_or_default() {
+            self.engine.get(&lock_key);
         }
         self.dry_run(ask, now, None);
     }
@@ -61,9 +61,9 @@ impl LocalReader {
         if ask.command.len() > COMMAND_BYTES_MAX || ask.evaluator == EvaluatorId::PLACEMENT {
             return None;
         }
-        let mut units = self.evaluators.get(ask.evaluator)?.named(&ask.command);
-        units.truncate(UNITS_MAX);
-        Some(units)
+        let mut lock_keys = self.evaluators.get(ask.evaluator)?.named(&ask.command);
+        lock_keys.truncate(LOCK_KEYS_MAX);
+        Some(lock_keys)
     }
 
     /// With `needs_disk`, the dry run ends where it would read a file, and sets that flag.

@@ -66,7 +66,7 @@ impl LocalReader {
 
     /// Evaluates a read-only command. `None`: only the worker can answer, for one of these reasons: there is no lease,
     /// the bounds have changed, the command found an expired record, which the worker must remove, or has something to
-    /// [note](Txn::note), the command is slow, or it reads a unit of which only a part is written.
+    /// [note](Txn::note), the command is slow, or it reads a lock key of which only a part is written.
     pub fn begin(
         &self,
         range: RangeId,

@@ -246,7 +246,7 @@ pub struct StoreShared {
     pub observer: ObserverSlot,
     /// The states of replicas that are being compared.
     pub checksums: crate::checksum::Checksums,
-    /// The spans whose written units somebody follows.
+    /// The spans whose written lock keys somebody follows.
     pub journals: OpenJournals,
     /// Show readers that the worker has written in between.
     pub marks: Arc<Marks>,

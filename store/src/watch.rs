@@ -1,13 +1,13 @@
 //! A leader's record of writes, for optimistic locks (`WATCH`): which evaluation last wrote
-//! each watched unit.
+//! each watched lock key.
 //!
 //! None of this is replicated. A [`Memory`] lives as long as its replica leads in one term. A stamp
 //! names its range, bounds version and term, and all other stamps are refused. That is enough: a
 //! term has one leader, which has evaluated all writes of the term, and each split or merge raises
-//! the bounds version, so no unit can have been written elsewhere meanwhile.
+//! the bounds version, so no lock key can have been written elsewhere meanwhile.
 //!
-//! Units are remembered by a hash. Two units of the same hash count as one, which can only cause false
-//! conflicts. Forgetting a unit has the same effect, since a unit that is not found counts as written.
+//! Lock keys are remembered by a hash. Two lock keys of the same hash count as one, which can only cause false
+//! conflicts. Forgetting a lock key has the same effect, since a lock key that is not found counts as written.
 
 use crate::bugs::{self, Bug};
 use bytes::Bytes;
@@ -15,8 +15,8 @@ use rangekv_model::eval::Watches;
 use rangekv_proto::RangeId;
 use std::collections::BTreeMap;
 
-/// Units that are certainly remembered. Up to twice as many may be, about 2 MiB.
-const UNITS: usize = 1 << 15;
+/// Lock keys that are certainly remembered. Up to twice as many may be, about 2 MiB.
+const LOCK_KEYS: usize = 1 << 15;
 
 /// A leader's record of the last write to each watched key.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +25,7 @@ pub struct Memory {
     evaluation: u64,
     /// A time in milliseconds, and the number of the first evaluation that had it.
     first_at: (u64, u64),
-    /// Hashes of watched units, and the number of the evaluation that last wrote each, or began to watch it.
+    /// Hashes of watched lock keys, and the number of the evaluation that last wrote each, or began to watch it.
     young: BTreeMap<u64, u64>,
     /// The previous `young`, from when it was full.
     old: BTreeMap<u64, u64>,
@@ -53,40 +53,40 @@ impl Memory {
         }
     }
 
-    /// Whether no unit is remembered. Then [`end`](Self::end) need not know the written units.
+    /// Whether no lock key is remembered. Then [`end`](Self::end) need not know the written lock keys.
     pub fn is_empty(&self) -> bool {
         self.young.is_empty() && self.old.is_empty()
     }
 
-    /// The evaluation may have written any unit: all count as written.
+    /// The evaluation may have written any lock key: all count as written.
     pub fn forget(&mut self) {
         self.young.clear();
         self.old.clear();
     }
 
-    /// Notes the hashes of the units that the evaluation wrote, and the units that it began to watch.
+    /// Notes the hashes of the lock keys that the evaluation wrote, and the lock keys that it began to watch.
     pub fn end(&mut self, written: impl Iterator<Item = u64>, watched: Vec<Bytes>) {
         if !self.is_empty() {
-            for unit in written {
+            for lock_key in written {
                 for known in [&mut self.young, &mut self.old] {
-                    if let Some(last) = known.get_mut(&unit) {
+                    if let Some(last) = known.get_mut(&lock_key) {
                         *last = self.evaluation;
                     }
                 }
             }
         }
-        for unit in watched {
-            let unit = hash(&unit);
-            let last = self.last(unit).unwrap_or(self.evaluation);
-            if self.young.len() >= UNITS && !self.young.contains_key(&unit) {
+        for lock_key in watched {
+            let lock_key = hash(&lock_key);
+            let last = self.last(lock_key).unwrap_or(self.evaluation);
+            if self.young.len() >= LOCK_KEYS && !self.young.contains_key(&lock_key) {
                 self.old = std::mem::take(&mut self.young);
             }
-            self.young.insert(unit, last);
+            self.young.insert(lock_key, last);
         }
     }
 
-    fn last(&self, unit: u64) -> Option<u64> {
-        self.young.get(&unit).or(self.old.get(&unit)).copied()
+    fn last(&self, lock_key: u64) -> Option<u64> {
+        self.young.get(&lock_key).or(self.old.get(&lock_key)).copied()
     }
 }
 
@@ -115,7 +115,7 @@ impl Watches for Remembered<'_> {
         Bytes::copy_from_slice(&self.stamp_of(self.memory.evaluation))
     }
 
-    fn unchanged(&self, unit: &[u8], stamp: &[u8]) -> bool {
+    fn unchanged(&self, lock_key: &[u8], stamp: &[u8]) -> bool {
         if bugs::active(Bug::WatchNotCompared) {
             return true;
         }
@@ -126,14 +126,14 @@ impl Watches for Remembered<'_> {
             return false;
         };
         let same = of == &self.stamp_of(0)[..24];
-        let last = self.memory.last(hash(unit));
+        let last = self.memory.last(hash(lock_key));
         same && last.is_some_and(|last| last <= u64::from_be_bytes(number))
     }
 }
 
-/// The hash of a unit: FNV-1a (Fowler, Noll, Vo).
-pub(crate) fn hash(unit: &[u8]) -> u64 {
-    unit.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+/// The hash of a lock key: FNV-1a (Fowler, Noll, Vo).
+pub(crate) fn hash(lock_key: &[u8]) -> u64 {
+    lock_key.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
 }
@@ -153,9 +153,9 @@ mod tests {
             self.memory.begin();
             let stamp = self.remembered().stamp();
             let bytes = |text: &&str| Bytes::copy_from_slice(text.as_bytes());
-            // The unit of a key is its first byte.
-            let units = written.iter().map(|key| hash(&key.as_bytes()[..1]));
-            self.memory.end(units, watched.iter().map(bytes).collect());
+            // The lock key of a key is its first byte.
+            let lock_keys = written.iter().map(|key| hash(&key.as_bytes()[..1]));
+            self.memory.end(lock_keys, watched.iter().map(bytes).collect());
             stamp
         }
 
@@ -163,8 +163,8 @@ mod tests {
             self.memory.over(RangeId(7), self.version, self.term)
         }
 
-        fn unchanged(&self, unit: &str, stamp: &[u8]) -> bool {
-            self.remembered().unchanged(unit.as_bytes(), stamp)
+        fn unchanged(&self, lock_key: &str, stamp: &[u8]) -> bool {
+            self.remembered().unchanged(lock_key.as_bytes(), stamp)
         }
     }
 
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_is_unchanged_until_something_of_it_is_written() {
+    fn a_lock_key_is_unchanged_until_something_of_it_is_written() {
         let mut leader = leader();
         leader.evaluate(&["a", "b"], &[]);
         // A write of the watching evaluation itself comes before the stamp.
@@ -208,7 +208,7 @@ mod tests {
         let mut leader = leader();
         let first = leader.evaluate(&[], &["a"]);
         let watch_many = |leader: &mut Leader| {
-            for n in 0..UNITS {
+            for n in 0..LOCK_KEYS {
                 leader.evaluate(&[], &[&format!("{n}/")]);
             }
         };
@@ -223,6 +223,6 @@ mod tests {
         assert!(!leader.unchanged("a", &second));
         leader.evaluate(&[], &["a"]);
         assert!(!leader.unchanged("a", &second), "watched anew");
-        assert!(leader.memory.young.len() <= UNITS && leader.memory.old.len() <= UNITS);
+        assert!(leader.memory.young.len() <= LOCK_KEYS && leader.memory.old.len() <= LOCK_KEYS);
     }
 }

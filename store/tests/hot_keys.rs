@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 fn add_up(activity: &Activity, sums: &mut BTreeMap<String, [u64; 3]>) {
     for note in activity.take() {
         if let Note::Access {
-            unit, weight, cost, ..
+            lock_key, weight, cost, ..
         } = note
         {
-            let key = String::from_utf8(decode(&unit).unwrap().2.to_vec()).unwrap();
+            let key = String::from_utf8(decode(&lock_key).unwrap().2.to_vec()).unwrap();
             let sums = sums.entry(key).or_default().iter_mut();
             sums.zip([1, cost.bytes, cost.ns])
                 .for_each(|(sum, more)| *sum += more * weight);

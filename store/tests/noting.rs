@@ -6,7 +6,7 @@ use alone::RANGE;
 use bytes::Bytes;
 use prost::Message as _;
 use rangekv_model::database::Database;
-use rangekv_model::eval::{Evaluator, UNITS};
+use rangekv_model::eval::{Evaluator, LOCK_KEYS};
 use rangekv_model_redis::codec::{encode_command, with_author, Protocol};
 use rangekv_model_redis::events::{self, Classes};
 use rangekv_model_redis::layout::keys;
@@ -174,7 +174,7 @@ fn names(notes: &Bytes) -> Vec<Bytes> {
 #[test]
 fn written_keys_and_events_are_told_when_they_can_be_read() {
     let classes = Classes::parse(b"KAm").expect("classes").subscriptions();
-    let mut store = Store::new(classes | UNITS);
+    let mut store = Store::new(classes | LOCK_KEYS);
     let first = std::mem::take(&mut *store.heard.all.lock().unwrap());
     // A leader does not know what the one before it has told.
     let bounds = first.iter().map(|(token, ..)| *token);
@@ -186,11 +186,11 @@ fn written_keys_and_events_are_told_when_they_can_be_read() {
     let notes: Vec<Bytes> = notes.flat_map(|(_, notes, _)| names(notes)).collect();
     assert_eq!(notes, ["set", "set", "keymiss"]);
     let written = heard.iter().filter(|(t, ..)| *t == notices::WRITTEN);
-    let written: Vec<&Bytes> = written.map(|(_, units, _)| units).collect();
+    let written: Vec<&Bytes> = written.map(|(_, lock_keys, _)| lock_keys).collect();
     let mut named = notices::Named::default();
-    let mut units = [b"k", b"l"].map(|key| keys::record_key(Database::new(0), key));
-    units.sort();
-    units.iter().for_each(|unit| named.add(unit, 0));
+    let mut lock_keys = [b"k", b"l"].map(|key| keys::record_key(Database::new(0), key));
+    lock_keys.sort();
+    lock_keys.iter().for_each(|lock_key| named.add(lock_key, 0));
     assert_eq!(written, [&named.finish()]);
 
     store.subscriptions.store(0, Ordering::Relaxed);
@@ -200,7 +200,7 @@ fn written_keys_and_events_are_told_when_they_can_be_read() {
 /// So a client that does not want to hear of its own writes hears of none, whatever ranges they lie in.
 #[test]
 fn writes_of_a_transaction_have_their_author() {
-    let mut store = Store::new(UNITS);
+    let mut store = Store::new(LOCK_KEYS);
     let leader = store.shared.routes().pop().and_then(|route| route.leader);
     let term = leader.expect("a leader").term;
     let anchor = keys::record_key(Database::new(0), b"k");
@@ -227,15 +227,15 @@ fn writes_of_a_transaction_have_their_author() {
     let named = named.finish();
     let names = |heard: Vec<(u64, Bytes, bool)>| {
         let mut written = heard.into_iter().filter(|(t, ..)| *t == notices::WRITTEN);
-        written.any(|(_, units, _)| units.windows(named.len()).any(|part| part == &named[..]))
+        written.any(|(_, lock_keys, _)| lock_keys.windows(named.len()).any(|part| part == &named[..]))
     };
     assert!(!names(store.heard()), "nothing is committed yet");
-    let units = Vec::new();
+    let lock_keys = Vec::new();
     store.tell(
         term,
         Kind::Commit(Commit {
             anchor,
-            units,
+            lock_keys,
             ..Default::default()
         }),
     );
@@ -245,7 +245,7 @@ fn writes_of_a_transaction_have_their_author() {
 /// Nobody knows which keys were there.
 #[test]
 fn after_a_clear_anything_may_have_been_written() {
-    let mut store = Store::new(UNITS);
+    let mut store = Store::new(LOCK_KEYS);
     store.run(&["SET k 1", "SET l 2", "SET m 3"]);
     let heard = store.run(&["\0FLUSH  100 ALL"]);
     let first = [b"k", b"l", b"m"].map(|key| keys::record_key(Database::new(0), key));

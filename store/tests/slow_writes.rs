@@ -328,10 +328,10 @@ fn prepared_after(store: &mut Store, steps: u32, line: &str) -> txn::Kind {
         anchor: anchor.clone(),
         ..txn::Prepare::default()
     }));
-    let units = Vec::new();
+    let lock_keys = Vec::new();
     txn::Kind::Commit(txn::Commit {
         anchor,
-        units,
+        lock_keys,
         ..Default::default()
     })
 }

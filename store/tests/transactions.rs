@@ -14,7 +14,7 @@ enum Disturbance {
     LeaderCrashes,
     AllRestart,
     Transfer,
-    SplitUnitsFromAnchor,
+    SplitLockKeysFromAnchor,
     MergeParts,
     LeaderBySnapshot,
     /// It lasts until the next disturbance.
@@ -27,7 +27,7 @@ const ALL: [Disturbance; 7] = [
     LeaderCrashes,
     AllRestart,
     Transfer,
-    SplitUnitsFromAnchor,
+    SplitLockKeysFromAnchor,
     MergeParts,
     LeaderBySnapshot,
     LeaderCutOff,
@@ -125,17 +125,17 @@ impl Run {
         }
     }
 
-    /// Ends a participant, and its units that lie in another range than their anchor.
+    /// Ends a participant, and its lock keys that lie in another range than their anchor.
     fn end(&mut self, verb: &str, anchor: &str) {
-        let mut remote_units = vec![String::new()];
-        while let Some(units) = remote_units.pop() {
-            let said = match &units[..] {
+        let mut remote_lock_keys = vec![String::new()];
+        while let Some(lock_keys) = remote_lock_keys.pop() {
+            let said = match &lock_keys[..] {
                 "" => self.tell(&format!("{verb} T1 {anchor}")),
-                units => self.tell(&format!("{verb} T1 {anchor}: {units}")),
+                lock_keys => self.tell(&format!("{verb} T1 {anchor}: {lock_keys}")),
             };
-            if let Some(units) = said.strip_prefix("done, apart: [") {
-                let units = units.trim_end_matches(']').split(", ");
-                remote_units.extend(units.map(str::to_owned));
+            if let Some(lock_keys) = said.strip_prefix("done, apart: [") {
+                let lock_keys = lock_keys.trim_end_matches(']').split(", ");
+                remote_lock_keys.extend(lock_keys.map(str::to_owned));
             }
         }
     }
@@ -153,9 +153,9 @@ impl Run {
         for anchor in ["a", "x"] {
             self.end(verb, anchor);
         }
-        if let Some((_, units)) = said.split_once(", units [") {
-            let units = units.split(']').next().expect("a list has an end");
-            self.tell(&format!("{verb} T1 a: {units}"));
+        if let Some((_, lock_keys)) = said.split_once(", lock keys [") {
+            let lock_keys = lock_keys.split(']').next().expect("a list has an end");
+            self.tell(&format!("{verb} T1 a: {lock_keys}"));
         }
         for anchor in ["a", "x"] {
             self.tell(&format!("forget T1 {anchor}"));
@@ -179,7 +179,7 @@ impl Run {
                 (1..=3).for_each(|s| drop(self.run(&format!("restart s{s}"))));
             }
             Transfer => drop(self.run(&format!("transfer s{store} r{range} s{other}"))),
-            SplitUnitsFromAnchor => {
+            SplitLockKeysFromAnchor => {
                 let new = self.next_range;
                 self.next_range += 1;
                 let key = if new.is_multiple_of(2) { "d" } else { "b" };

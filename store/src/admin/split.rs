@@ -1,7 +1,7 @@
 //! Splits a range in two at a key.
 //!
 //! Propose: the leader checks the epoch (as for any request), that the key lies strictly
-//!   inside and divides no unit (a Redis key from its elements, or a lock from its records), that
+//!   inside and separates no records of one lock key (a Redis key from its elements, or a lock from its records), that
 //!   each replica gets a new id, and that no membership change is under way.
 //!   What the data models need in both halves is proposed first.
 //!   Nothing else is proposed in this range until the entry is applied (nothing-behind-a-split, E3).
@@ -45,14 +45,14 @@ impl Replica {
                 ),
             );
         }
-        let unit = ctx.evaluators.unit(&split.key);
-        if unit.len() < split.key.len() {
+        let lock_key = ctx.evaluators.lock_key(&split.key);
+        if lock_key.len() < split.key.len() {
             return invalid(
                 waiter,
                 format!(
                     "a split at {:?} would part the records of {:?}, which belong together",
                     split.key,
-                    Bytes::copy_from_slice(unit)
+                    Bytes::copy_from_slice(lock_key)
                 ),
             );
         }

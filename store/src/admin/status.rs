@@ -58,7 +58,7 @@ impl Replica {
                 .as_ref()
                 .map(|d| crate::meta::spans(d).data)
                 .map_or(0, |(start, end)| ctx.engine.approximate_size(&start, &end)),
-            locked_units: locked,
+            locked_keys: locked,
             oldest_lock_ms: oldest_ns / 1_000_000,
             merging: self.merging().map_or(String::new(), |m| format!("{m:?}")),
         }

@@ -31,8 +31,8 @@ const COMMAND_BYTES: u64 = 128;
 /// So many notes wait at most. Later ones are dropped.
 const NOTES_MAX: usize = 1 << 15;
 
-/// Longer units are cut off after so many bytes.
-const UNIT_BYTES_MAX: usize = 512;
+/// Longer lock keys are cut off after so many bytes.
+const LOCK_KEY_BYTES_MAX: usize = 512;
 
 /// The kind of a change of a range's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,10 +98,10 @@ impl<'a> Served<'a> {
 /// One thing that has happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// A sampled use of a unit.
+    /// A sampled use of a lock key.
     Access {
         /// As [`Evaluator::accesses`].
-        unit: Bytes,
+        lock_key: Bytes,
         /// The use has written.
         writes: bool,
         /// For how many accesses it stands, from 1 to 256.
@@ -109,7 +109,7 @@ pub enum Note {
         /// Of this one use.
         cost: Cost,
     },
-    /// A request has waited for a unit, for so many ns.
+    /// A request has waited for a lock key, for so many ns.
     Wait(Bytes, u64),
     /// This store has become the leader.
     Led(RangeId, Change),
@@ -154,8 +154,8 @@ fn size(command: &Bytes, reply: &Bytes) -> u64 {
 }
 
 /// A copy, so that no request's buffer is kept.
-fn copy_of(unit: &[u8]) -> Bytes {
-    Bytes::copy_from_slice(&unit[..unit.len().min(UNIT_BYTES_MAX)])
+fn copy_of(lock_key: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&lock_key[..lock_key.len().min(LOCK_KEY_BYTES_MAX)])
 }
 
 impl Activity {
@@ -220,10 +220,10 @@ impl Activity {
             ns: of_all.ns / count,
         };
         let weight = (1.0 / probability(cost).min(draw.probability)).ceil();
-        for (index, (unit, writes)) in accesses.into_iter().enumerate() {
+        for (index, (lock_key, writes)) in accesses.into_iter().enumerate() {
             if draw.of_part(index, 1.0 / weight).is_some() {
                 self.add(Note::Access {
-                    unit: copy_of(&unit),
+                    lock_key: copy_of(&lock_key),
                     writes,
                     weight: weight as u64,
                     cost,
@@ -232,10 +232,10 @@ impl Activity {
         }
     }
 
-    /// Notes that a request has waited for `unit`.
-    pub fn waited(&self, unit: &[u8], ns: u64) {
+    /// Notes that a request has waited for `lock_key`.
+    pub fn waited(&self, lock_key: &[u8], ns: u64) {
         if ns > 0 {
-            self.add(Note::Wait(copy_of(unit), ns));
+            self.add(Note::Wait(copy_of(lock_key), ns));
         }
     }
 

@@ -163,15 +163,15 @@ impl Replica {
                     } => {
                         self.raise_clock(clock_ms);
                         self.remember(ctx, entry.term, &outcomes);
-                        let names = ctx.wants_units();
+                        let names = ctx.wants_lock_keys();
                         for (key, value) in writes {
                             if let Some(lead) = &mut self.lead {
                                 self.pending_writes.applied(&key, entry.index);
-                                let unit = ctx.evaluators.unit(&key);
-                                round.marks.push(crate::moment::Marks::of(unit));
+                                let lock_key = ctx.evaluators.lock_key(&key);
+                                round.marks.push(crate::moment::Marks::of(lock_key));
                                 if names {
-                                    let author = lead.authors.of(entry.index, unit);
-                                    round.written.add(unit, author);
+                                    let author = lead.authors.of(entry.index, lock_key);
+                                    round.written.add(lock_key, author);
                                 }
                             }
                             round.batch.puts.push((key, value));

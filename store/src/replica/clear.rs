@@ -1,6 +1,6 @@
 //! Clears spans: one log entry removes all records of a span, whatever lies there.
 //!
-//! Evaluate: the model names the spans instead of writes ([`Txn::clear_span`]). No unit in them is held, nobody waits for
+//! Evaluate: the model names the spans instead of writes ([`Txn::clear_span`]). No lock key in them is held, nobody waits for
 //!   one, and no transaction has scanned there. So only-the-holder-writes and no-overtaking hold without a look at
 //!   what the spans contain.
 //! Propose: after this round's batch. Nothing else is proposed or evaluated until the entry is applied
@@ -9,7 +9,7 @@
 //! Apply: the spans become range deletions in the round's batch, together with the applied index (one-batch). They
 //!   are blind writes and may be replayed.
 //!
-//! Invariant cleared-for-all: nobody knows which units were removed, so everybody who asks hears that all were written:
+//! Invariant cleared-for-all: nobody knows which lock keys were removed, so everybody who asks hears that all were written:
 //! `WATCH`, slow evaluations, blocked commands, readers on other threads, and those who keep copies.
 //!
 //! [`Txn::clear_span`]: rangekv_model::eval::Txn::clear_span
@@ -100,7 +100,7 @@ impl Replica {
         if self.lead.is_some() {
             round.marks.extend(Marks::all());
             // invalidated-or-taken-over
-            let wanted = ctx.notices.filter(|wanted| wanted.wants_units());
+            let wanted = ctx.notices.filter(|wanted| wanted.wants_lock_keys());
             if let Some((wanted, (start, _))) = wanted.zip(spans.first()) {
                 let (_, end) = spans.last().expect("there is a first one");
                 let told = Ok(notices::bounds(start, end));

@@ -44,14 +44,14 @@ const BACKLOG_BYTES_MAX: usize = 16 << 20;
 pub(super) struct Evaluation {
     pub reply: Bytes,
     pub written: Written,
-    /// Units whose later writes must be remembered, for `WATCH`.
+    /// Lock keys whose later writes must be remembered, for `WATCH`.
     pub watched: Vec<Bytes>,
     /// The evaluation's [`Context::latest_ms`]. Its writes raise the range's clock to that (clock-covers-writes).
     pub latest_ms: u64,
     pub lookups: Lookups,
     /// For others, see [`crate::notices`].
     pub notes: Vec<u8>,
-    /// Who must not hear of the written units.
+    /// Who must not hear of the written lock keys.
     pub author: u64,
 }
 
@@ -440,15 +440,15 @@ impl Replica {
         self.conclude(ctx, waiter, &**model, evaluation, confirmed);
     }
 
-    /// Lets a request that has found nothing wait for a write to one of `units`.
-    fn park(&mut self, ctx: &Ctx<'_>, waiter: Waiter, wait: Wait, units: &[Bytes]) {
+    /// Lets a request that has found nothing wait for a write to one of `lock_keys`.
+    fn park(&mut self, ctx: &Ctx<'_>, waiter: Waiter, wait: Wait, lock_keys: &[Bytes]) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         if lead.parked.len() >= PARKED_MAX {
             let why = format!("{PARKED_MAX} clients are blocked in range {}", self.range);
             return self.refuse(waiter, Refusal::Blocked, RequestError::busy(why, 50));
         }
-        let units = units.iter().map(|unit| watch::hash(unit));
-        lead.parked.wait(waiter, wait, units, ctx.now.mono_ns);
+        let lock_keys = lock_keys.iter().map(|lock_key| watch::hash(lock_key));
+        lead.parked.wait(waiter, wait, lock_keys, ctx.now.mono_ns);
     }
 
     /// Refuses a request whose evaluation `does` something to `what`, outside this range. Nothing of it takes effect.
@@ -494,10 +494,10 @@ impl Replica {
             return self.refuse_outside(waiter, "writes", &key);
         }
         let lead = self.lead.as_mut().expect("only a leader evaluates");
-        lead.memory.end(written.units(model), watched);
+        lead.memory.end(written.lock_keys(model), watched);
         if !written.is_empty() {
             lead.wake(written.metadata_records(model));
-            lead.slow.wrote(written.units(model));
+            lead.slow.wrote(written.lock_keys(model));
         }
         let writes = match written {
             Written::Whole(writes) => writes,
@@ -519,9 +519,9 @@ impl Replica {
         self.cell.writes.fetch_add(1, Ordering::Relaxed);
         // The clock never runs back, so no version number is used twice (versions-never-repeat).
         self.clock_ms = self.clock_ms.max(latest_ms);
-        if ctx.wants_units() {
-            let units = writes.keys().map(|key| key.slice(..model.unit(key).len()));
-            self.note_author(units, author);
+        if ctx.wants_lock_keys() {
+            let lock_keys = writes.keys().map(|key| key.slice(..model.lock_key(key).len()));
+            self.note_author(lock_keys, author);
         }
         self.pending_writes.add(writes);
         self.tell(ctx, notes);
@@ -531,11 +531,11 @@ impl Replica {
         self.reply_with_batch(ctx, waiter, reply, true);
     }
 
-    /// This round's batch has writes of `author` to these units.
-    pub(super) fn note_author(&mut self, units: impl Iterator<Item = Bytes>, author: u64) {
+    /// This round's batch has writes of `author` to these lock keys.
+    pub(super) fn note_author(&mut self, lock_keys: impl Iterator<Item = Bytes>, author: u64) {
         let index = self.raw.raft.raft_log.last_index() + 1;
         let lead = self.lead.as_mut().expect("only a leader writes");
-        units.for_each(|unit| lead.authors.note(index, unit, author));
+        lock_keys.for_each(|lock_key| lead.authors.note(index, lock_key, author));
     }
 
     /// Lets others know what an evaluation has noted, when all that it has seen and written is applied.

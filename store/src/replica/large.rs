@@ -11,9 +11,9 @@
 //!   and everything after them. Blind writes can be repeated in their order. Admin entries can't, so none is proposed
 //!   or applied meanwhile. A snapshot for another replica carries the same index. It can't wait: it may be what a new
 //!   leader needs to commit an entry, which ends an incomplete write.
-//! - A follower applies nothing else meanwhile. The leader does, since it holds the units that the chunks touch: no
-//!   other entry writes to them. [`Marks`] tell readers on other threads which units are held.
-//!   Evaluations that read other units as well, such as a keyspace scan over many keys, read through the chunks that the engine
+//! - A follower applies nothing else meanwhile. The leader does, since it holds the lock keys that the chunks touch: no
+//!   other entry writes to them. [`Marks`] tell readers on other threads which lock keys are held.
+//!   Evaluations that read other lock keys as well, such as a keyspace scan over many keys, read through the chunks that the engine
 //!   does not show yet ([`super::unwritten`]).
 
 use super::lock_table::{Access, Hold as How, Holder, Touched};
@@ -56,10 +56,10 @@ pub(super) struct Chunks {
     bodies: VecDeque<Vec<u8>>,
     /// Keys of lock records whose new values come after `bodies`. They are read when their turn comes.
     locks: VecDeque<Bytes>,
-    units: Vec<Bytes>,
-    /// Units that others may only read meanwhile, see [`Evaluator::guard`].
+    lock_keys: Vec<Bytes>,
+    /// Lock keys that others may only read meanwhile, see [`Evaluator::guard`].
     guards: BTreeSet<Bytes>,
-    /// The marks of the written units.
+    /// The marks of the written lock keys.
     marks: Vec<u16>,
     /// The first and the last key.
     span: (Bytes, Bytes),
@@ -75,7 +75,7 @@ impl Written {
         Self::cut(writes, Some(model), limits)
     }
 
-    /// The same for records of the store itself, which belong to no unit.
+    /// The same for records of the store itself, which belong to no lock key.
     pub fn of_store(writes: Writes, limits: Limits) -> Written {
         Self::cut(writes, None, limits)
     }
@@ -95,10 +95,10 @@ impl Written {
             ..Chunks::default()
         };
         for key in writes.keys() {
-            let unit = model.map(|model| model.unit(key));
-            if let Some(unit) = unit.filter(|unit| chunks.units.last().is_none_or(|l| l != unit)) {
-                chunks.units.push(key.slice(..unit.len()));
-                chunks.marks.push(Marks::of(unit));
+            let lock_key = model.map(|model| model.lock_key(key));
+            if let Some(lock_key) = lock_key.filter(|lock_key| chunks.lock_keys.last().is_none_or(|l| l != lock_key)) {
+                chunks.lock_keys.push(key.slice(..lock_key.len()));
+                chunks.marks.push(Marks::of(lock_key));
             }
         }
         chunks.marks.sort_unstable();
@@ -122,17 +122,17 @@ impl Written {
         }
     }
 
-    /// Hashes of the written units, perhaps with repetitions.
-    pub fn units<'a>(&'a self, model: &'a dyn Evaluator) -> Box<dyn Iterator<Item = u64> + 'a> {
+    /// Hashes of the written lock keys, perhaps with repetitions.
+    pub fn lock_keys<'a>(&'a self, model: &'a dyn Evaluator) -> Box<dyn Iterator<Item = u64> + 'a> {
         match self {
-            Written::Whole(writes) => Box::new(super::slow::units_of(model, writes)),
+            Written::Whole(writes) => Box::new(super::slow::lock_keys_of(model, writes)),
             Written::InChunks(chunks) => {
-                Box::new(chunks.units.iter().map(|unit| watch::hash(unit)))
+                Box::new(chunks.lock_keys.iter().map(|lock_key| watch::hash(lock_key)))
             }
         }
     }
 
-    /// As [`units`](Self::units), but only units whose metadata record may be written, not just others that belong to them.
+    /// As [`lock_keys`](Self::lock_keys), but only lock keys whose metadata record may be written, not just others that belong to them.
     pub fn metadata_records<'a>(
         &'a self,
         model: &'a dyn Evaluator,
@@ -141,10 +141,10 @@ impl Written {
             Written::Whole(writes) => {
                 let own = writes
                     .keys()
-                    .filter(|key| model.unit(key).len() == key.len());
+                    .filter(|key| model.lock_key(key).len() == key.len());
                 Box::new(own.map(|key| watch::hash(key)))
             }
-            Written::InChunks(_) => self.units(model),
+            Written::InChunks(_) => self.lock_keys(model),
         }
     }
 }
@@ -166,24 +166,24 @@ impl Chunks {
         self.bytes = self.bodies.iter().map(Vec::len).sum();
     }
 
-    /// Notes the guards of the written units, in the range that begins at `start`.
+    /// Notes the guards of the written lock keys, in the range that begins at `start`.
     pub fn guard(&mut self, model: &dyn Evaluator, start: &[u8]) {
         let guards = self
-            .units
+            .lock_keys
             .iter()
-            .filter_map(|unit| model.guard(start, unit));
+            .filter_map(|lock_key| model.guard(start, lock_key));
         self.guards = guards.collect();
     }
 
     fn held(&self) -> impl Iterator<Item = &Bytes> {
-        self.units.iter().chain(&self.guards)
+        self.lock_keys.iter().chain(&self.guards)
     }
 
-    /// The units that are written.
+    /// The lock keys that are written.
     pub fn touched(&self) -> Touched {
-        let units = self.units.iter().cloned();
+        let lock_keys = self.lock_keys.iter().cloned();
         Touched {
-            units: units.map(|unit| (unit, Access::Write)).collect(),
+            lock_keys: lock_keys.map(|lock_key| (lock_key, Access::Write)).collect(),
             spans: Vec::new(),
         }
     }
@@ -219,7 +219,7 @@ impl Chunks {
 pub(super) enum Purpose {
     /// A command of this range alone. The number is that of its [`Holder`].
     Command(u64),
-    /// A transaction locks its units.
+    /// A transaction locks its lock keys.
     Prepare(ParticipantId),
     /// The locks of a transaction end.
     Resolve(Resolving),
@@ -233,7 +233,7 @@ pub(super) struct LargeWrite {
     purpose: Purpose,
     /// How many chunks are proposed.
     proposed: u64,
-    /// Held while the chunks are written: keeps readers on other threads away from the units.
+    /// Held while the chunks are written: keeps readers on other threads away from the lock keys.
     hold: Option<Hold>,
 }
 
@@ -290,7 +290,7 @@ impl Replica {
         })
     }
 
-    /// Queues the writes of a command that travel in chunks, and holds their units until they are written.
+    /// Queues the writes of a command that travel in chunks, and holds their lock keys until they are written.
     pub(super) fn write_command_in_chunks(&mut self, waiter: Waiter, reply: Bytes, chunks: Chunks) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         let number = lead.table.next_place();
@@ -299,8 +299,8 @@ impl Replica {
         for guard in &chunks.guards {
             lead.table.hold(guard.clone(), holder, How::Shared);
         }
-        for unit in &chunks.units {
-            lead.table.hold(unit.clone(), holder, How::Exclusive);
+        for lock_key in &chunks.lock_keys {
+            lead.table.hold(lock_key.clone(), holder, How::Exclusive);
         }
         self.write_in_chunks(waiter, reply, chunks, Purpose::Command(number));
     }
@@ -468,9 +468,9 @@ impl Replica {
             .chunks
             .pop()
             .expect("complete parts have a last one");
-        if self.lead.is_some() && ctx.wants_units() {
-            let units = chunk.iter().map(|(key, _)| ctx.evaluators.unit(key));
-            units.for_each(|unit| round.written.add(unit, 0));
+        if self.lead.is_some() && ctx.wants_lock_keys() {
+            let lock_keys = chunk.iter().map(|(key, _)| ctx.evaluators.lock_key(key));
+            lock_keys.for_each(|lock_key| round.written.add(lock_key, 0));
         }
         round.batch.puts.extend(chunk);
         if !self.collected.chunks.is_empty() {
@@ -491,7 +491,7 @@ impl Replica {
         true
     }
 
-    /// The last chunk is visible: other requests may read and write its units again.
+    /// The last chunk is visible: other requests may read and write its lock keys again.
     pub(super) fn end_chunks(&mut self, ctx: &mut Ctx<'_>) {
         if !self.collected.complete || !self.collected.chunks.is_empty() {
             return;
@@ -508,7 +508,7 @@ impl Replica {
         match purpose {
             Purpose::Command(number) => {
                 // Evaluations that have begun before this moment may not have seen the write.
-                let written = chunks.units.iter().map(|unit| watch::hash(unit));
+                let written = chunks.lock_keys.iter().map(|lock_key| watch::hash(lock_key));
                 lead.slow.wrote(written);
                 lead.table.release(Holder::Chunks(number), chunks.held());
             }

@@ -1,15 +1,15 @@
-//! Which units of a range are held, who holds them, and who waits for them.
+//! Which lock keys of a range are held, who holds them, and who waits for them.
 //!
-//! A *unit* is what one lock covers, see [`Evaluator::unit`](rangekv_model::eval::Evaluator::unit). Three kinds of
-//! [`Holder`] keep units to themselves: a slow command while another thread evaluates it, a write that travels in chunks
+//! A *lock key* names the records that one lock covers, see [`Evaluator::lock_key`](rangekv_model::eval::Evaluator::lock_key). Three kinds of
+//! [`Holder`] keep lock keys to themselves: a slow command while another thread evaluates it, a write that travels in chunks
 //! until it is written, and a transaction across ranges. Whatever meets them waits in the same queues.
 //!
 //! Invariants:
-//! - Requests that wait for one unit get their turns in the order of their arrival, and no later request gets in
+//! - Requests that wait for one lock key get their turns in the order of their arrival, and no later request gets in
 //!   between (no-overtaking).
 //! - A request that waits holds nothing here. So no two requests of a range wait for each other (ordered-waiting).
-//! - When a unit becomes free, only the first request in its queue is looked at, however many wait.
-//! - Where a transaction has scanned a span, nobody else writes before it is over, even to units that do not
+//! - When a lock key becomes free, only the first request in its queue is looked at, however many wait.
+//! - Where a transaction has scanned a span, nobody else writes before it is over, even to lock keys that do not
 //!   exist (gaps-held).
 
 use crate::locks::Attempt;
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The place of a request that has not waited yet: behind all others.
 pub const NEW: u64 = u64::MAX;
 
-/// The holder of a lock on a unit.
+/// The holder of a lock on a lock key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Holder {
     /// A command that another thread evaluates, by its number.
@@ -62,28 +62,28 @@ pub enum Who {
 /// The keys and spans that a request has accessed, or will access.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Touched {
-    /// Single units.
-    pub units: BTreeMap<Bytes, Access>,
-    /// Spans `[start, end)` over many units that were scanned (an empty end = the end of the keyspace). A keyspace scan
+    /// Single lock keys.
+    pub lock_keys: BTreeMap<Bytes, Access>,
+    /// Spans `[start, end)` over many lock keys that were scanned (an empty end = the end of the keyspace). A keyspace scan
     /// waits only for the locks that were there when it came.
     pub spans: Vec<(Bytes, Bytes)>,
 }
 
 impl Touched {
-    /// Adds a unit.
-    pub fn add(&mut self, unit: Bytes, access: Access) {
-        let known = self.units.entry(unit).or_insert(access);
+    /// Adds a lock key.
+    pub fn add(&mut self, lock_key: Bytes, access: Access) {
+        let known = self.lock_keys.entry(lock_key).or_insert(access);
         *known = access.max(*known);
     }
 
     /// Whether one of these [locks](LockTable::locks) lies on what was touched by the request at `place`.
     pub fn meets(&self, locks: &[(Bytes, u64)], place: u64) -> bool {
         let mut locks = locks.iter();
-        locks.any(|(unit, since)| {
+        locks.any(|(lock_key, since)| {
             let within = |(start, end): &(Bytes, Bytes)| {
-                unit >= start && (end.is_empty() || unit < end) && *since < place
+                lock_key >= start && (end.is_empty() || lock_key < end) && *since < place
             };
-            self.units.contains_key(unit) || self.spans.iter().any(within)
+            self.lock_keys.contains_key(lock_key) || self.spans.iter().any(within)
         })
     }
 }
@@ -119,15 +119,15 @@ impl Held {
 }
 
 #[derive(Debug, Default)]
-struct Unit {
+struct LockKeyState {
     holders: Vec<Held>,
-    /// Places of the requests that touch this unit and wait, for it or for others.
+    /// Places of the requests that touch this lock key and wait, for it or for others.
     queue: BTreeSet<u64>,
     /// Places of keyspace scans that wait for the present locks.
     scans: Vec<u64>,
 }
 
-impl Unit {
+impl LockKeyState {
     fn is_idle(&self) -> bool {
         self.holders.is_empty() && self.queue.is_empty() && self.scans.is_empty()
     }
@@ -148,7 +148,7 @@ struct Waiting<W> {
     holder: Option<Attempt>,
     /// When that had last made way for another one, monotonic ns.
     moved_ns: Option<u64>,
-    /// The unit that was last in its way; empty = none.
+    /// The lock key that was last in its way; empty = none.
     behind: Bytes,
 }
 
@@ -162,14 +162,14 @@ struct Closed {
 }
 
 impl Closed {
-    fn has(&self, unit: &Bytes) -> bool {
-        *unit >= self.start && (self.end.is_empty() || *unit < self.end)
+    fn has(&self, lock_key: &Bytes) -> bool {
+        *lock_key >= self.start && (self.end.is_empty() || *lock_key < self.end)
     }
 }
 
 /// Why a request can't go on.
 enum Obstacle<'a> {
-    /// A unit is held, or an earlier request waits for it.
+    /// A lock key is held, or an earlier request waits for it.
     At(&'a Bytes),
     /// A lock in a span.
     Within(&'a Bytes),
@@ -178,9 +178,9 @@ enum Obstacle<'a> {
 }
 
 impl<'a> Obstacle<'a> {
-    fn unit(&self) -> &'a Bytes {
+    fn lock_key(&self) -> &'a Bytes {
         match self {
-            Obstacle::At(unit) | Obstacle::Within(unit) | Obstacle::Closed(unit) => unit,
+            Obstacle::At(lock_key) | Obstacle::Within(lock_key) | Obstacle::Closed(lock_key) => lock_key,
         }
     }
 }
@@ -195,7 +195,7 @@ pub struct Turn<W> {
 /// The locks of a range, with their holders and waiters. `W` is a request.
 #[derive(Debug)]
 pub struct LockTable<W> {
-    units: BTreeMap<Bytes, Unit>,
+    lock_keys: BTreeMap<Bytes, LockKeyState>,
     /// By place, which is the order of arrival.
     waiting: BTreeMap<u64, Waiting<W>>,
     /// Places of requests that may go on.
@@ -210,7 +210,7 @@ pub struct LockTable<W> {
 impl<W> Default for LockTable<W> {
     fn default() -> Self {
         LockTable {
-            units: BTreeMap::new(),
+            lock_keys: BTreeMap::new(),
             waiting: BTreeMap::new(),
             ready: BTreeSet::new(),
             closed: Vec::new(),
@@ -223,7 +223,7 @@ impl<W> Default for LockTable<W> {
 impl<W> LockTable<W> {
     /// Whether nothing is held and nobody waits. Then nothing needs to be asked or noted (free-without-locks).
     pub fn is_empty(&self) -> bool {
-        self.units.is_empty() && self.waiting.is_empty() && self.closed.is_empty()
+        self.lock_keys.is_empty() && self.waiting.is_empty() && self.closed.is_empty()
     }
 
     /// The next place, behind all requests that have arrived so far.
@@ -237,24 +237,24 @@ impl<W> LockTable<W> {
         self.waiting.len()
     }
 
-    /// The first unit at or after `from` that is held, or that somebody waits for.
+    /// The first lock key at or after `from` that is held, or that somebody waits for.
     pub fn first_from(&self, from: &[u8]) -> Option<&Bytes> {
         let behind = (std::ops::Bound::Included(from), std::ops::Bound::Unbounded);
-        self.units
+        self.lock_keys
             .range::<[u8], _>(behind)
             .next()
-            .map(|(unit, _)| unit)
+            .map(|(lock_key, _)| lock_key)
     }
 
-    /// The unit that keeps a request at `place` from going on, if any.
+    /// The lock key that keeps a request at `place` from going on, if any.
     pub fn obstacle(&self, who: Who, touched: &Touched, place: u64) -> Option<&Bytes> {
         self.find_obstacle(who, touched, place)
-            .map(|obstacle| obstacle.unit())
+            .map(|obstacle| obstacle.lock_key())
     }
 
-    /// Whether a transaction has reserved this unit, to write it.
-    pub fn is_reserved(&self, unit: &[u8]) -> bool {
-        let holders = self.units.get(unit).map(|state| &state.holders);
+    /// Whether a transaction has reserved this lock key, to write it.
+    pub fn is_reserved(&self, lock_key: &[u8]) -> bool {
+        let holders = self.lock_keys.get(lock_key).map(|state| &state.holders);
         holders.is_some_and(|all| all.iter().any(|held| held.how == Hold::Reserved))
     }
 
@@ -262,18 +262,18 @@ impl<W> LockTable<W> {
         if let Some(closed) = self.closed_to(who, touched) {
             return Some(Obstacle::Closed(&closed.start));
         }
-        if self.units.is_empty() {
+        if self.lock_keys.is_empty() {
             return None;
         }
-        for (unit, access) in &touched.units {
-            let Some((unit, state)) = self.units.get_key_value(unit) else {
+        for (lock_key, access) in &touched.lock_keys {
+            let Some((lock_key, state)) = self.lock_keys.get_key_value(lock_key) else {
                 continue;
             };
             // Those in the queue wait for this holder as well.
             let is_behind = state.queue.first().is_some_and(|first| *first < place)
                 && !state.holders.iter().any(|held| held.is_of(who));
             if is_behind || state.holders.iter().any(|held| !held.lets(who, *access)) {
-                return Some(Obstacle::At(unit));
+                return Some(Obstacle::At(lock_key));
             }
         }
         let bars = |held: &Held| match who {
@@ -284,14 +284,14 @@ impl<W> LockTable<W> {
         let mut spans = touched.spans.iter();
         spans.find_map(|(start, end)| {
             let mut inside = self.within(start, end);
-            let (unit, _) = inside.find(|(_, unit)| unit.holders.iter().any(bars))?;
-            Some(Obstacle::Within(unit))
+            let (lock_key, _) = inside.find(|(_, state)| state.holders.iter().any(bars))?;
+            Some(Obstacle::Within(lock_key))
         })
     }
 
-    /// The transactions that hold a unit.
-    pub fn attempts_at(&self, unit: &[u8]) -> impl Iterator<Item = Attempt> + '_ {
-        let holders = self.units.get(unit).into_iter().flat_map(|it| &it.holders);
+    /// The transactions that hold a lock key.
+    pub fn attempts_at(&self, lock_key: &[u8]) -> impl Iterator<Item = Attempt> + '_ {
+        let holders = self.lock_keys.get(lock_key).into_iter().flat_map(|it| &it.holders);
         holders.filter_map(|held| match held.by {
             Holder::Attempt(attempt) => Some(attempt),
             Holder::Evaluation(_) | Holder::Chunks(_) => None,
@@ -299,7 +299,7 @@ impl<W> LockTable<W> {
     }
 
     /// The first holder or waiting transaction that a request at `place` would wait for, and that `is_wanted`; with the request's
-    /// unit that leads there. The search goes on through waiting commands, to what they wait for.
+    /// lock key that leads there. The search goes on through waiting commands, to what they wait for.
     pub fn find_ahead(
         &self,
         touched: &Touched,
@@ -307,14 +307,14 @@ impl<W> LockTable<W> {
         is_wanted: impl Fn(Holder) -> bool,
     ) -> Option<(Bytes, Holder)> {
         let (mut seen, mut open) = (BTreeSet::new(), Vec::new());
-        for own in touched.units.keys() {
+        for own in touched.lock_keys.keys() {
             open.push((own, place));
-            while let Some((unit, place)) = open.pop() {
-                let state = self.units.get(unit);
+            while let Some((lock_key, place)) = open.pop() {
+                let state = self.lock_keys.get(lock_key);
                 let closed = self
                     .closed
                     .iter()
-                    .filter(|it| it.has(unit))
+                    .filter(|it| it.has(lock_key))
                     .map(|it| Holder::Attempt(it.by));
                 let mut holders = state
                     .iter()
@@ -331,7 +331,7 @@ impl<W> LockTable<W> {
                             return Some((own.clone(), Holder::Attempt(attempt)))
                         }
                         Who::Command if seen.insert(earlier) => {
-                            open.extend(waiting.touched.units.keys().map(|unit| (unit, *earlier)))
+                            open.extend(waiting.touched.lock_keys.keys().map(|lock_key| (lock_key, *earlier)))
                         }
                         Who::Attempt(_) | Who::Command => {}
                     }
@@ -351,7 +351,7 @@ impl<W> LockTable<W> {
             })
     }
 
-    /// The unit that was last in the way of the request at `place`; empty = none.
+    /// The lock key that was last in the way of the request at `place`; empty = none.
     pub fn waited_for(&self, place: u64) -> Bytes {
         self.waiting
             .get(&place)
@@ -365,9 +365,9 @@ impl<W> LockTable<W> {
             return None;
         }
         let writes = |closed: &&Closed| {
-            let mut units = touched.units.iter();
+            let mut lock_keys = touched.lock_keys.iter();
             who != Who::Attempt(closed.by)
-                && units.any(|(unit, access)| *access == Access::Write && closed.has(unit))
+                && lock_keys.any(|(lock_key, access)| *access == Access::Write && closed.has(lock_key))
         };
         self.closed.iter().find(writes)
     }
@@ -376,12 +376,12 @@ impl<W> LockTable<W> {
         &'a self,
         start: &'k Bytes,
         end: &'k Bytes,
-    ) -> impl Iterator<Item = (&'a Bytes, &'a Unit)> + 'k {
-        let inside = self.units.range::<Bytes, _>(start..);
-        inside.take_while(move |(unit, _)| end.is_empty() || *unit < end)
+    ) -> impl Iterator<Item = (&'a Bytes, &'a LockKeyState)> + 'k {
+        let inside = self.lock_keys.range::<Bytes, _>(start..);
+        inside.take_while(move |(lock_key, _)| end.is_empty() || *lock_key < end)
     }
 
-    /// Lets a request wait until nothing that it touches is held, and all earlier requests for the same units have had
+    /// Lets a request wait until nothing that it touches is held, and all earlier requests for the same lock keys have had
     /// their turns. A request that has its turn keeps its place. `is_slow`: it will be slow, and write.
     pub fn wait(
         &mut self,
@@ -396,8 +396,8 @@ impl<W> LockTable<W> {
             NEW => self.next_place(),
             place => place,
         };
-        for unit in touched.units.keys() {
-            let state = self.units.entry(unit.clone()).or_default();
+        for lock_key in touched.lock_keys.keys() {
+            let state = self.lock_keys.entry(lock_key.clone()).or_default();
             state.queue.insert(place);
         }
         let waiting = self.waiting.entry(place).or_insert_with(|| Waiting {
@@ -413,16 +413,16 @@ impl<W> LockTable<W> {
         });
         waiting.request = Some(request);
         waiting.is_slow |= is_slow;
-        for (unit, access) in touched.units {
-            waiting.touched.add(unit, access);
+        for (lock_key, access) in touched.lock_keys {
+            waiting.touched.add(lock_key, access);
         }
         waiting.touched.spans = touched.spans;
         self.look_at(place);
     }
 
-    /// Lets a command wait until it is [resumed](Self::resume), because of `unit`. It stands in no unit's queue, so others pass it.
+    /// Lets a command wait until it is [resumed](Self::resume), because of `lock_key`. It stands in no lock key's queue, so others pass it.
     /// Returns its place.
-    pub fn suspend(&mut self, request: W, place: u64, unit: Bytes, now_ns: u64) -> u64 {
+    pub fn suspend(&mut self, request: W, place: u64, lock_key: Bytes, now_ns: u64) -> u64 {
         let place = match place {
             NEW => self.next_place(),
             place => place,
@@ -437,7 +437,7 @@ impl<W> LockTable<W> {
             since_ns: now_ns,
             holder: None,
             moved_ns: None,
-            behind: unit,
+            behind: lock_key,
         };
         self.waiting.insert(place, waiting);
         place
@@ -460,29 +460,29 @@ impl<W> LockTable<W> {
         };
         match self.find_obstacle(waiting.who, &waiting.touched, place) {
             None => drop(self.ready.insert(place)),
-            // Found again when the unit changes.
-            Some(Obstacle::At(unit)) => {
-                let unit = unit.clone();
-                self.waiting.get_mut(&place).expect("just seen").behind = unit;
+            // Found again when the lock key changes.
+            Some(Obstacle::At(lock_key)) => {
+                let lock_key = lock_key.clone();
+                self.waiting.get_mut(&place).expect("just seen").behind = lock_key;
             }
             Some(Obstacle::Closed(_)) => drop(self.shut_out.insert(place)),
-            Some(Obstacle::Within(unit)) => {
-                let unit = unit.clone();
-                let state = self.units.get_mut(&unit).expect("just seen");
+            Some(Obstacle::Within(lock_key)) => {
+                let lock_key = lock_key.clone();
+                let state = self.lock_keys.get_mut(&lock_key).expect("just seen");
                 state.scans.push(place);
             }
         }
     }
 
-    /// A holder or the first request of a unit has gone.
-    fn changed(&mut self, unit: &Bytes) {
-        let Some(state) = self.units.get_mut(unit) else {
+    /// A holder or the first request of a lock key has gone.
+    fn changed(&mut self, lock_key: &Bytes) {
+        let Some(state) = self.lock_keys.get_mut(lock_key) else {
             return;
         };
         let scans = std::mem::take(&mut state.scans);
         let first = state.queue.first().copied();
         if state.is_idle() {
-            self.units.remove(unit);
+            self.lock_keys.remove(lock_key);
         }
         scans
             .into_iter()
@@ -505,7 +505,7 @@ impl<W> LockTable<W> {
     pub fn next_turn(&mut self, may_be_slow: bool) -> Option<Turn<W>> {
         while let Some(place) = self.first_ready(may_be_slow) {
             self.ready.remove(&place);
-            // Since it was found ready, an earlier request may have come to wait for one of its units as well.
+            // Since it was found ready, an earlier request may have come to wait for one of its lock keys as well.
             let waiting = &self.waiting[&place];
             if self
                 .obstacle(waiting.who, &waiting.touched, place)
@@ -532,7 +532,7 @@ impl<W> LockTable<W> {
     }
 
     /// The request at `place` has had its turn. Unless it waits again, it gives up its place. Then the result says when
-    /// it began to wait, monotonic ns, and for which unit.
+    /// it began to wait, monotonic ns, and for which lock key.
     pub fn end_turn(&mut self, place: u64) -> Option<(u64, Bytes)> {
         let over = self
             .waiting
@@ -547,19 +547,19 @@ impl<W> LockTable<W> {
     fn leave(&mut self, place: u64) -> Option<W> {
         let waiting = self.waiting.remove(&place)?;
         self.ready.remove(&place);
-        for unit in waiting.touched.units.keys() {
-            if let Some(state) = self.units.get_mut(unit) {
+        for lock_key in waiting.touched.lock_keys.keys() {
+            if let Some(state) = self.lock_keys.get_mut(lock_key) {
                 state.queue.remove(&place);
-                self.changed(unit);
+                self.changed(lock_key);
             }
         }
         waiting.request
     }
 
-    /// `by` holds a unit from now on, in this way.
-    pub fn hold(&mut self, unit: Bytes, by: Holder, how: Hold) {
+    /// `by` holds a lock key from now on, in this way.
+    pub fn hold(&mut self, lock_key: Bytes, by: Holder, how: Hold) {
         let since = self.next_place();
-        let state = self.units.entry(unit).or_default();
+        let state = self.lock_keys.entry(lock_key).or_default();
         match state.holders.iter_mut().find(|held| held.by == by) {
             Some(held) => {
                 held.how = how;
@@ -607,12 +607,12 @@ impl<W> LockTable<W> {
         waiting.map(|waiting| waiting.since_ns).min()
     }
 
-    /// `by` holds these units no longer.
-    pub fn release<'u>(&mut self, by: Holder, units: impl IntoIterator<Item = &'u Bytes>) {
-        for unit in units {
-            if let Some(state) = self.units.get_mut(unit) {
+    /// `by` holds these lock keys no longer.
+    pub fn release<'u>(&mut self, by: Holder, lock_keys: impl IntoIterator<Item = &'u Bytes>) {
+        for lock_key in lock_keys {
+            if let Some(state) = self.lock_keys.get_mut(lock_key) {
                 state.holders.retain(|held| held.by != by);
-                self.changed(unit);
+                self.changed(lock_key);
             }
         }
     }
@@ -620,12 +620,12 @@ impl<W> LockTable<W> {
     /// All transactions lose their holds, and all waiting requests their places. Returns the requests in the order of
     /// their arrival.
     pub fn forget_transactions(&mut self) -> Vec<W> {
-        self.units.retain(|_, unit| {
-            unit.queue.clear();
-            unit.scans.clear();
-            unit.holders
+        self.lock_keys.retain(|_, state| {
+            state.queue.clear();
+            state.scans.clear();
+            state.holders
                 .retain(|held| !matches!(held.by, Holder::Attempt(_)));
-            !unit.holders.is_empty()
+            !state.holders.is_empty()
         });
         self.ready.clear();
         self.closed.clear();
@@ -636,34 +636,34 @@ impl<W> LockTable<W> {
 
     /// All locks of transactions on new values, with the numbers by which keyspace scans compare them.
     pub fn locks(&self) -> Vec<(Bytes, u64)> {
-        let lock = |(unit, state): (&Bytes, &Unit)| {
+        let lock = |(lock_key, state): (&Bytes, &LockKeyState)| {
             let held = state.holders.iter().find(|held| held.is_lock())?;
-            Some((unit.clone(), held.since))
+            Some((lock_key.clone(), held.since))
         };
-        self.units.iter().filter_map(lock).collect()
+        self.lock_keys.iter().filter_map(lock).collect()
     }
 
-    /// Since when somebody has waited for a unit, monotonic ns.
-    pub fn awaited_since(&self, unit: &Bytes) -> Option<u64> {
-        let state = self.units.get(unit)?;
+    /// Since when somebody has waited for a lock key, monotonic ns.
+    pub fn awaited_since(&self, lock_key: &Bytes) -> Option<u64> {
+        let state = self.lock_keys.get(lock_key)?;
         let first = state.queue.first().into_iter().chain(state.scans.first());
         let since = first.filter_map(|place| Some(self.waiting.get(place)?.since_ns));
         since.min()
     }
 
-    /// The unit of a transaction that the request at `place` waits for, perhaps behind other requests.
+    /// The lock key of a transaction that the request at `place` waits for, perhaps behind other requests.
     fn waits_for_transaction(&self, mut place: u64) -> Option<&Bytes> {
         loop {
             let waiting = self.waiting.get(&place)?;
             let obstacle = self.find_obstacle(waiting.who, &waiting.touched, place);
-            let unit = match obstacle? {
+            let lock_key = match obstacle? {
                 Obstacle::Closed(start) => return Some(start),
-                obstacle => obstacle.unit(),
+                obstacle => obstacle.lock_key(),
             };
-            let state = &self.units[unit];
+            let state = &self.lock_keys[lock_key];
             if !state.holders.is_empty() {
                 let is_attempt = |held: &Held| matches!(held.by, Holder::Attempt(_));
-                return state.holders.iter().any(is_attempt).then_some(unit);
+                return state.holders.iter().any(is_attempt).then_some(lock_key);
             }
             place = *state.queue.first().filter(|first| **first < place)?;
         }
@@ -684,7 +684,7 @@ impl<W> LockTable<W> {
     }
 
     /// Removes the requests that have waited for one and the same transaction for `limit_ns`. So a queue that moves may be of any
-    /// length. Returns them in the order of their arrival, each with a unit that it has waited for.
+    /// length. Returns them in the order of their arrival, each with a lock key that it has waited for.
     pub fn take_impatient(
         &mut self,
         now_ns: u64,
@@ -692,39 +692,39 @@ impl<W> LockTable<W> {
     ) -> Vec<(W, Bytes)> {
         let mut old = Vec::new();
         for place in Vec::from_iter(self.waiting.keys().copied()) {
-            let Some(unit) = self.waits_for_transaction(place).cloned() else {
+            let Some(lock_key) = self.waits_for_transaction(place).cloned() else {
                 continue;
             };
-            let holder = self.attempts_at(&unit).next();
+            let holder = self.attempts_at(&lock_key).next();
             let waiting = self.waiting.get_mut(&place).expect("just seen");
             if std::mem::replace(&mut waiting.holder, holder).is_some_and(|it| Some(it) != holder) {
                 waiting.moved_ns = Some(now_ns);
             }
             if waiting.moved_ns.unwrap_or(waiting.since_ns) + limit_ns(waiting.who) <= now_ns {
-                old.push((place, unit));
+                old.push((place, lock_key));
             }
         }
         let taken = old.into_iter();
         taken
-            .filter_map(|(place, unit)| Some((self.leave(place)?, unit)))
+            .filter_map(|(place, lock_key)| Some((self.leave(place)?, lock_key)))
             .collect()
     }
 
-    /// Removes the commands that wait for a unit of `holder`, and for which `reply` has one. Returns them with their replies.
+    /// Removes the commands that wait for a lock key of `holder`, and for which `reply` has one. Returns them with their replies.
     pub fn take_behind<R>(
         &mut self,
         holder: Holder,
         reply: impl Fn(&W) -> Option<R>,
     ) -> Vec<(W, R)> {
-        let is_barred = |(unit, access): (&Bytes, &Access)| {
-            let mut holders = self.units.get(unit).into_iter().flat_map(|it| &it.holders);
+        let is_barred = |(lock_key, access): (&Bytes, &Access)| {
+            let mut holders = self.lock_keys.get(lock_key).into_iter().flat_map(|it| &it.holders);
             holders.any(|held| held.by == holder && !held.lets(Who::Command, *access))
         };
         let answered = |(place, waiting): (&u64, &Waiting<W>)| {
             let reply = reply(waiting.request.as_ref()?)?;
             waiting
                 .touched
-                .units
+                .lock_keys
                 .iter()
                 .any(is_barred)
                 .then_some((*place, reply))

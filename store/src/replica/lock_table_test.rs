@@ -12,13 +12,13 @@ fn attempt(number: u64) -> Attempt {
     }
 }
 
-fn unit(name: &'static str) -> Bytes {
+fn lock_key(name: &'static str) -> Bytes {
     Bytes::from_static(name.as_bytes())
 }
 
-fn touched(units: &[(&'static str, Access)]) -> Touched {
+fn touched(lock_keys: &[(&'static str, Access)]) -> Touched {
     Touched {
-        units: units.iter().map(|(name, how)| (unit(name), *how)).collect(),
+        lock_keys: lock_keys.iter().map(|(name, how)| (lock_key(name), *how)).collect(),
         spans: Vec::new(),
     }
 }
@@ -48,12 +48,12 @@ impl Table {
     }
 
     fn lock(&mut self, name: &'static str, by: u64, how: Hold) {
-        self.0.hold(unit(name), Holder::Attempt(attempt(by)), how);
+        self.0.hold(lock_key(name), Holder::Attempt(attempt(by)), how);
     }
 
     fn unlock(&mut self, name: &'static str, by: u64) {
         let by = Holder::Attempt(attempt(by));
-        self.0.release(by, [&unit(name)]);
+        self.0.release(by, [&lock_key(name)]);
     }
 }
 
@@ -117,7 +117,7 @@ fn a_request_times_out_only_when_its_queue_stands_still() {
     }
     assert!(table.0.take_impatient(45, |_| 10).is_empty());
     assert!(table.0.take_impatient(54, |_| 10).is_empty());
-    assert_eq!(table.0.take_impatient(55, |_| 10), [("last", unit("a"))]);
+    assert_eq!(table.0.take_impatient(55, |_| 10), [("last", lock_key("a"))]);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn keyspace_scans_wait_for_the_locks_that_they_find_and_hold_nobody_up() {
     table.lock("c", 2, Hold::Reserved);
     table.lock("x", 3, Hold::Exclusive);
     let keyspace_scan = Touched {
-        spans: vec![(unit("a"), unit("m"))],
+        spans: vec![(lock_key("a"), lock_key("m"))],
         ..Touched::default()
     };
     assert!(!table.ask("walk", Who::Command, keyspace_scan));
@@ -164,8 +164,8 @@ fn nobody_writes_where_a_transaction_has_scanned() {
     let mut table = Table(LockTable::default());
     let (scanner, other) = (attempt(1), Who::Attempt(attempt(2)));
     // Its pages follow each other.
-    table.0.close((unit("b"), unit("d")), scanner);
-    table.0.close((unit("d"), unit("m")), scanner);
+    table.0.close((lock_key("b"), lock_key("d")), scanner);
+    table.0.close((lock_key("d"), lock_key("m")), scanner);
     assert_eq!(table.0.closed.len(), 1);
     for (name, who, access, lets) in [
         ("a", Who::Command, Write, true),
@@ -183,7 +183,7 @@ fn nobody_writes_where_a_transaction_has_scanned() {
     assert!(!table.ask("get c", Who::Command, touched(&[("c", Read)])));
     assert_eq!(table.0.shut_out_since(scanner), Some(0));
     let taken = table.0.waits_for_transaction(1).cloned();
-    assert_eq!(taken, Some(unit("b")));
+    assert_eq!(taken, Some(lock_key("b")));
     table.0.open(attempt(3));
     assert_eq!(table.turns(), [""; 0]);
     table.0.open(scanner);
@@ -195,7 +195,7 @@ fn nobody_writes_where_a_transaction_has_scanned() {
 fn a_scanning_transaction_meets_who_may_write() {
     let mut table = Table(LockTable::default());
     let keyspace_scan = Touched {
-        spans: vec![(unit("a"), unit("m"))],
+        spans: vec![(lock_key("a"), lock_key("m"))],
         ..Touched::default()
     };
     let mut is_free = |how| {
@@ -217,15 +217,15 @@ fn who_waits_too_long_for_a_transaction_is_found() {
     let mut table = Table(LockTable::default());
     table.lock("a", 1, Hold::Exclusive);
     let long = Holder::Evaluation(1);
-    table.0.hold(unit("b"), long, Hold::Exclusive);
+    table.0.hold(lock_key("b"), long, Hold::Exclusive);
     table.ask("a", Who::Command, touched(&[("a", Write)]));
     table.ask("behind a", Who::Command, touched(&[("a", Read)]));
     table.ask("b", Who::Command, touched(&[("b", Write)]));
     let behind: Vec<_> = table.0.requests().copied().collect();
     assert_eq!(behind, ["a", "behind a", "b"]);
-    assert_eq!(table.0.awaited_since(&unit("a")), Some(0));
+    assert_eq!(table.0.awaited_since(&lock_key("a")), Some(0));
     let taken = table.0.take_impatient(0, |_| 0);
-    assert_eq!(taken, [("a", unit("a")), ("behind a", unit("a"))]);
+    assert_eq!(taken, [("a", lock_key("a")), ("behind a", lock_key("a"))]);
     assert_eq!(table.0.waiting(), 1);
 }
 
@@ -237,52 +237,52 @@ fn who_waits_again_hides_nobody_who_waits_too_long() {
     table.ask("late", Who::Command, touched(&[("a", Write)]));
     let again = touched(&[("a", Write)]);
     table.0.wait("early", Who::Command, early, again, true, 10);
-    assert_eq!(table.0.take_impatient(9, |_| 0), [("late", unit("a"))]);
-    assert_eq!(table.0.take_impatient(10, |_| 0), [("early", unit("a"))]);
+    assert_eq!(table.0.take_impatient(9, |_| 0), [("late", lock_key("a"))]);
+    assert_eq!(table.0.take_impatient(10, |_| 0), [("early", lock_key("a"))]);
 }
 
 /// What happens next in a random run.
 #[derive(Clone, Debug)]
 enum Event {
-    /// A request for these units arrives. Some requests hold them for a while.
+    /// A request for these lock keys arrives. Some requests hold them for a while.
     Arrive(Vec<(usize, bool)>, bool),
     /// One of the holders ends.
     End(usize),
 }
 
-const UNITS: [&str; 4] = ["a", "b", "c", "d"];
+const LOCK_KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
 fn event() -> impl Strategy<Value = Event> {
-    let units = proptest::collection::vec((0..UNITS.len(), any::<bool>()), 1..4);
+    let lock_keys = proptest::collection::vec((0..LOCK_KEYS.len(), any::<bool>()), 1..4);
     prop_oneof![
-        3 => (units, any::<bool>()).prop_map(|(units, holds)| Event::Arrive(units, holds)),
+        3 => (lock_keys, any::<bool>()).prop_map(|(lock_keys, holds)| Event::Arrive(lock_keys, holds)),
         2 => (0..8usize).prop_map(Event::End),
     ]
 }
 
-/// A request: number, units, and whether it holds them afterwards.
+/// A request: number, lock keys, and whether it holds them afterwards.
 type Asked = (u64, Vec<(usize, bool)>, bool);
 
 #[derive(Default)]
 struct Run {
     table: LockTable<Asked>,
     holding: Vec<Asked>,
-    /// Numbers of the requests that were carried out, by unit.
-    done: [Vec<(u64, bool)>; UNITS.len()],
+    /// Numbers of the requests that were carried out, by lock key.
+    done: [Vec<(u64, bool)>; LOCK_KEYS.len()],
 }
 
 impl Run {
-    fn touched(units: &[(usize, bool)]) -> Touched {
+    fn touched(lock_keys: &[(usize, bool)]) -> Touched {
         let mut touched = Touched::default();
-        for (at, writes) in units {
-            touched.add(unit(UNITS[*at]), if *writes { Write } else { Read });
+        for (at, writes) in lock_keys {
+            touched.add(lock_key(LOCK_KEYS[*at]), if *writes { Write } else { Read });
         }
         touched
     }
 
     fn carry_out(&mut self, asked: Asked) {
-        let (number, units, holds) = &asked;
-        for (at, writes) in units {
+        let (number, lock_keys, holds) = &asked;
+        for (at, writes) in lock_keys {
             for (other, held, _) in &self.holding {
                 let clash = held.iter().any(|(u, w)| u == at && (*w || *writes));
                 assert!(!clash, "{number} and {other} use {at}");
@@ -290,12 +290,12 @@ impl Run {
             self.done[*at].push((*number, *writes));
         }
         if *holds {
-            for (unit, access) in Self::touched(units).units {
+            for (lock_key, access) in Self::touched(lock_keys).lock_keys {
                 let how = match access {
                     Read => Hold::Shared,
                     Write => Hold::Exclusive,
                 };
-                self.table.hold(unit, Holder::Evaluation(*number), how);
+                self.table.hold(lock_key, Holder::Evaluation(*number), how);
             }
             self.holding.push(asked);
         }
@@ -309,9 +309,9 @@ impl Run {
     }
 
     fn end(&mut self, at: usize) {
-        let (number, units, _) = self.holding.remove(at);
-        let units = Self::touched(&units).units;
-        self.table.release(Holder::Evaluation(number), units.keys());
+        let (number, lock_keys, _) = self.holding.remove(at);
+        let lock_keys = Self::touched(&lock_keys).lock_keys;
+        self.table.release(Holder::Evaluation(number), lock_keys.keys());
         self.turns();
     }
 }
@@ -323,10 +323,10 @@ proptest! {
         let mut number = 0;
         for event in events {
             match event {
-                Event::Arrive(units, holds) => {
+                Event::Arrive(lock_keys, holds) => {
                     number += 1;
-                    let touched = Run::touched(&units);
-                    let asked = (number, units, holds);
+                    let touched = Run::touched(&lock_keys);
+                    let asked = (number, lock_keys, holds);
                     match run.table.obstacle(Who::Command, &touched, NEW) {
                         None => run.carry_out(asked),
                         Some(_) => {

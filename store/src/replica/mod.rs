@@ -84,7 +84,7 @@ pub struct Waiter {
     pub sink: Arc<dyn ReplySink>,
     /// Identifies the request to `sink`.
     pub token: u64,
-    /// Its place among the requests that wait for units of the range; [`u64::MAX`] = it has not waited yet.
+    /// Its place among the requests that wait for lock keys of the range; [`u64::MAX`] = it has not waited yet.
     pub place: u64,
 }
 
@@ -182,15 +182,15 @@ pub struct Lead {
     memory: Memory,
     /// Slow evaluations.
     slow: SlowWork,
-    /// Which units are held, and who waits for them.
+    /// Which lock keys are held, and who waits for them.
     table: LockTable<Waiter>,
     /// Requests that wait for earlier ones of their connections.
     request_streams: request_streams::RequestStreams,
     /// Transactions that have a participant in this range.
     txns: Transactions,
-    /// Requests that wait until a unit is written.
+    /// Requests that wait until a lock key is written.
     parked: Parked,
-    /// Who has written what, while somebody wants to know of written units.
+    /// Who has written what, while somebody wants to know of written lock keys.
     authors: Authors,
     /// Truncated entries that are being read for replicas that lag.
     backlog_reads: catch_up::Reads,
@@ -222,13 +222,13 @@ pub struct Ctx<'a> {
     pub counter: &'a mut u64,
     /// Replies that may leave at once.
     pub answers: &'a mut Completions,
-    /// Marks of units, for readers on other threads.
+    /// Marks of lock keys, for readers on other threads.
     pub marks: &'a Arc<Marks>,
     /// Sees the writes that replicas apply.
     pub observer: &'a ObserverSlot,
     /// Takes the states that are pinned for checksums.
     pub checksums: &'a crate::checksum::Checksums,
-    /// The spans whose written units somebody follows.
+    /// The spans whose written lock keys somebody follows.
     pub journals: &'a crate::journal::OpenJournals,
     /// Work for other threads.
     pub offloaded: &'a mut Vec<Offloaded>,
@@ -244,8 +244,8 @@ impl Ctx<'_> {
         self.notices.map_or(0, Notices::subscriptions)
     }
 
-    fn wants_units(&self) -> bool {
-        self.notices.is_some_and(Notices::wants_units)
+    fn wants_lock_keys(&self) -> bool {
+        self.notices.is_some_and(Notices::wants_lock_keys)
     }
 
     fn next(&mut self) -> u64 {

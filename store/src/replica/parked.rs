@@ -1,26 +1,26 @@
-//! Requests that wait until somebody writes a unit, for blocking commands.
+//! Requests that wait until somebody writes a lock key, for blocking commands.
 //!
 //! The answer says only that something was written. Whoever gets it tries again, like anybody else. So nothing depends on
 //! an answer that is lost, and a leader keeps the requests in memory only. Each write wakes the request whose client has
-//! waited longest for the unit. If that takes an element and leaves others, its own write wakes the next one. Requests may
-//! stand in several [lines](Line) for a unit, as consumers of different groups of a stream do. Then one is woken in each.
+//! waited longest for the lock key. If that takes an element and leaves others, its own write wakes the next one. Requests may
+//! stand in several [lines](Line) for a lock key, as consumers of different groups of a stream do. Then one is woken in each.
 //!
 //! A woken client needs a round trip to take its element. Meanwhile the element is *promised*: a new request waits behind it, and is
 //! woken by that client's write. So a client that pushes an element and then waits does not take it from those who were there before.
-//! A command that [takes](UnitChange::Takes) without waiting, such as `LPOP`, is suspended until the promise ends. That happens once
+//! A command that [takes](LockKeyChange::Takes) without waiting, such as `LPOP`, is suspended until the promise ends. That happens once
 //! to a command, and its [request stream](super::request_streams) keeps later ones behind it. Commands that only add never wait.
 //!
 //! A client may wait in several ranges. When one of them has woken it, its gateway [leaves](Parked::leave) the others. If one of
 //! those has just woken it as well, it wakes the next client instead.
 //!
-//! A request waits for a second at most. Then its gateway asks again: the gateway may be gone, and the unit may have moved to
+//! A request waits for a second at most. Then its gateway asks again: the gateway may be gone, and the lock key may have moved to
 //! another range.
 
 use super::{Lead, Waiter};
 use crate::payload::Writes;
 use crate::watch;
 use bytes::Bytes;
-use rangekv_model::eval::{Evaluator, Line, Parking, UnitChange, View, WOKEN};
+use rangekv_model::eval::{Evaluator, Line, Parking, LockKeyChange, View, WOKEN};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
@@ -43,38 +43,38 @@ pub(super) type Wait = (Bytes, u64, Line);
 struct Sleeper {
     waiter: Waiter,
     name: Bytes,
-    units: Vec<u64>,
+    lock_keys: Vec<u64>,
     line: Line,
 }
 
-/// Elements of a unit are meant for woken clients of one line.
+/// Elements of a lock key are meant for woken clients of one line.
 #[derive(Default)]
 struct Promise {
     /// How many writes have woken somebody.
     count: u64,
     since_ns: u64,
-    /// The write that is being evaluated [keeps](UnitChange::Keeps) the elements.
+    /// The write that is being evaluated [keeps](LockKeyChange::Keeps) the elements.
     is_kept: bool,
     /// The places in the lock table of the commands that wait for its end.
     suspended: Vec<u64>,
 }
 
-/// The names of requests that were woken, with the unit and the line.
+/// The names of requests that were woken, with the lock key and the line.
 type Woken = BTreeMap<Bytes, (u64, Line)>;
 
 /// The requests of blocking commands that wait at a leader for a key to be written.
 #[derive(Default)]
 pub(super) struct Parked {
     waiters: BTreeMap<Turn, Sleeper>,
-    /// By the unit's hash and the line.
-    units: BTreeMap<(u64, Line), BTreeSet<Turn>>,
+    /// By the lock key's hash and the line.
+    lock_keys: BTreeMap<(u64, Line), BTreeSet<Turn>>,
     names: BTreeMap<Bytes, Turn>,
     /// When each request began to wait here. Some are answered.
     since_ns: VecDeque<(u64, Turn)>,
     /// `woken.1` has those of the second before.
     woken: (Woken, Woken),
-    /// By the unit's hash and the line. A promise ends with a write that wakes nobody and does not keep the elements, with a wait
-    /// that finds the unit empty, or after [`PROMISES_NS`].
+    /// By the lock key's hash and the line. A promise ends with a write that wakes nobody and does not keep the elements, with a wait
+    /// that finds the lock key empty, or after [`PROMISES_NS`].
     promises: BTreeMap<(u64, Line), Promise>,
     /// The places of suspended commands whose promises have ended.
     to_resume: Vec<u64>,
@@ -88,8 +88,8 @@ impl Parked {
         self.waiters.is_empty() && self.promises.is_empty()
     }
 
-    /// Takes in what an evaluation has asked for about these units. Returns the wait, unless the request is to be answered now.
-    fn decide(&mut self, parking: Parking, units: &[Bytes], now_ns: u64) -> Option<Wait> {
+    /// Takes in what an evaluation has asked for about these lock keys. Returns the wait, unless the request is to be answered now.
+    fn decide(&mut self, parking: Parking, lock_keys: &[Bytes], now_ns: u64) -> Option<Wait> {
         match parking {
             Parking::Leave(name) => {
                 self.leave(&name, now_ns);
@@ -104,9 +104,9 @@ impl Parked {
                 if !self.are_promised(&found, line) {
                     return None;
                 }
-                let is_empty = |unit: &&Bytes| found.iter().all(|(full, _)| full != *unit);
-                for unit in units.iter().filter(is_empty) {
-                    self.end_promise((watch::hash(unit), line));
+                let is_empty = |lock_key: &&Bytes| found.iter().all(|(full, _)| full != *lock_key);
+                for lock_key in lock_keys.iter().filter(is_empty) {
+                    self.end_promise((watch::hash(lock_key), line));
                 }
                 Some((name, waited_ms, line))
             }
@@ -119,12 +119,12 @@ impl Parked {
             .extend(ended.into_iter().flat_map(|it| it.suspended));
     }
 
-    /// Whether clients of this line that have come before will take so many elements of these units.
+    /// Whether clients of this line that have come before will take so many elements of these lock keys.
     fn are_promised(&self, found: &[(Bytes, u64)], line: Line) -> bool {
-        found.iter().all(|(unit, size)| {
-            let place = (watch::hash(unit), line);
+        found.iter().all(|(lock_key, size)| {
+            let place = (watch::hash(lock_key), line);
             let promised = self.promises.get(&place);
-            promised.is_some_and(|it| it.count >= *size || self.units.contains_key(&place))
+            promised.is_some_and(|it| it.count >= *size || self.lock_keys.contains_key(&place))
         })
     }
 
@@ -133,27 +133,27 @@ impl Parked {
         self.waiters.len()
     }
 
-    /// Lets a request wait for writes to units of these hashes. Its client has waited for `waited_ms` before.
+    /// Lets a request wait for writes to lock keys of these hashes. Its client has waited for `waited_ms` before.
     pub fn wait(
         &mut self,
         waiter: Waiter,
         (name, waited_ms, line): Wait,
-        units: impl Iterator<Item = u64>,
+        lock_keys: impl Iterator<Item = u64>,
         now_ns: u64,
     ) {
         self.last += 1;
         let began_ns = now_ns.saturating_sub(waited_ms.saturating_mul(1_000_000));
         let turn = (began_ns, self.last);
-        let units: Vec<u64> = units.collect();
-        for unit in &units {
-            self.units.entry((*unit, line)).or_default().insert(turn);
+        let lock_keys: Vec<u64> = lock_keys.collect();
+        for lock_key in &lock_keys {
+            self.lock_keys.entry((*lock_key, line)).or_default().insert(turn);
         }
         self.names.insert(name.clone(), turn);
         self.since_ns.push_back((now_ns, turn));
         let sleeper = Sleeper {
             waiter,
             name,
-            units,
+            lock_keys,
             line,
         };
         self.waiters.insert(turn, sleeper);
@@ -162,23 +162,23 @@ impl Parked {
     fn take(&mut self, turn: Turn) -> Option<Sleeper> {
         let sleeper = self.waiters.remove(&turn)?;
         self.names.remove(&sleeper.name);
-        for unit in &sleeper.units {
-            let place = (*unit, sleeper.line);
-            if let Some(queue) = self.units.get_mut(&place) {
+        for lock_key in &sleeper.lock_keys {
+            let place = (*lock_key, sleeper.line);
+            if let Some(queue) = self.lock_keys.get_mut(&place) {
                 queue.remove(&turn);
                 if queue.is_empty() {
-                    self.units.remove(&place);
+                    self.lock_keys.remove(&place);
                 }
             }
         }
         Some(sleeper)
     }
 
-    /// These units are written: wakes all who read each, and the first of every other line.
-    fn wake(&mut self, units: impl Iterator<Item = u64>, now_ns: u64) {
-        for unit in units {
-            let promised = self.promises.range(lines_of(unit)).map(|(line, _)| *line);
-            let waiting = self.units.range(lines_of(unit)).map(|(line, _)| *line);
+    /// These lock keys are written: wakes all who read each, and the first of every other line.
+    fn wake(&mut self, lock_keys: impl Iterator<Item = u64>, now_ns: u64) {
+        for lock_key in lock_keys {
+            let promised = self.promises.range(lines_of(lock_key)).map(|(line, _)| *line);
+            let waiting = self.lock_keys.range(lines_of(lock_key)).map(|(line, _)| *line);
             let lines: BTreeSet<_> = waiting.chain(promised).collect();
             lines
                 .into_iter()
@@ -189,7 +189,7 @@ impl Parked {
         }
     }
 
-    /// Any unit may be written: wakes everybody.
+    /// Any lock key may be written: wakes everybody.
     fn wake_all(&mut self) {
         let all = std::mem::take(self);
         self.to_resume
@@ -202,7 +202,7 @@ impl Parked {
     fn wake_line(&mut self, place: (u64, Line), now_ns: u64) {
         let (_, line) = place;
         let most = if line == Line::All { usize::MAX } else { 1 };
-        let queue = self.units.get(&place).into_iter().flatten();
+        let queue = self.lock_keys.get(&place).into_iter().flatten();
         let turns: Vec<Turn> = queue.take(most).copied().collect();
         let promise = self.promises.get_mut(&place);
         let is_kept = promise.is_some_and(|it| std::mem::take(&mut it.is_kept));
@@ -270,29 +270,29 @@ impl Parked {
     }
 }
 
-fn lines_of(unit: u64) -> RangeInclusive<(u64, Line)> {
-    (unit, Line::All)..=(unit, Line::One(u64::MAX))
+fn lines_of(lock_key: u64) -> RangeInclusive<(u64, Line)> {
+    (lock_key, Line::All)..=(lock_key, Line::One(u64::MAX))
 }
 
 impl Lead {
-    /// Units of these hashes are written.
-    pub(super) fn wake(&mut self, units: impl Iterator<Item = u64>) {
+    /// Lock keys of these hashes are written.
+    pub(super) fn wake(&mut self, lock_keys: impl Iterator<Item = u64>) {
         // Most often nobody waits.
         if !self.parked.is_empty() {
-            self.parked.wake(units, self.active_ns);
+            self.parked.wake(lock_keys, self.active_ns);
             self.resume();
         }
     }
 
-    /// Any unit may be written.
+    /// Any lock key may be written.
     pub(super) fn wake_all(&mut self) {
         self.parked.wake_all();
         self.resume();
     }
 
     /// See [`Parked::decide`].
-    pub(super) fn decide_wait(&mut self, parking: Parking, units: &[Bytes]) -> Option<Wait> {
-        let wait = self.parked.decide(parking, units, self.active_ns);
+    pub(super) fn decide_wait(&mut self, parking: Parking, lock_keys: &[Bytes]) -> Option<Wait> {
+        let wait = self.parked.decide(parking, lock_keys, self.active_ns);
         self.resume();
         wait
     }
@@ -328,28 +328,28 @@ impl Lead {
         writes: &Writes,
     ) -> Option<Waiter> {
         let promises = &mut self.parked.promises;
-        let mut units: Vec<Bytes> = writes
+        let mut lock_keys: Vec<Bytes> = writes
             .keys()
-            .map(|key| key.slice(..model.unit(key).len()))
+            .map(|key| key.slice(..model.lock_key(key).len()))
             .collect();
-        units.dedup();
-        let classify = |unit: Bytes| {
-            let (place, _) = promises.range(lines_of(watch::hash(&unit))).next()?;
-            let before = view.get(&unit);
-            let after = writes.get(&unit).unwrap_or(&before).clone();
-            Some((model.change(command, &unit, [before, after]), *place, unit))
+        lock_keys.dedup();
+        let classify = |lock_key: Bytes| {
+            let (place, _) = promises.range(lines_of(watch::hash(&lock_key))).next()?;
+            let before = view.get(&lock_key);
+            let after = writes.get(&lock_key).unwrap_or(&before).clone();
+            Some((model.change(command, &lock_key, [before, after]), *place, lock_key))
         };
-        let changes: Vec<_> = units.into_iter().filter_map(classify).collect();
+        let changes: Vec<_> = lock_keys.into_iter().filter_map(classify).collect();
         // Without a request stream, later commands of its connection would pass it.
         let (request_stream, place) = (waiter.request.request_stream, waiter.place);
         let may_wait = request_stream.connection().is_some() && !self.table.was_suspended(place);
         let taken = changes
             .iter()
-            .find(|(change, ..)| *change == UnitChange::Takes);
-        if let Some((_, promised, unit)) = taken.filter(|_| may_wait) {
+            .find(|(change, ..)| *change == LockKeyChange::Takes);
+        if let Some((_, promised, lock_key)) = taken.filter(|_| may_wait) {
             let place = self
                 .table
-                .suspend(waiter, place, unit.clone(), self.active_ns);
+                .suspend(waiter, place, lock_key.clone(), self.active_ns);
             self.request_streams.stall(request_stream, place);
             promises
                 .get_mut(promised)
@@ -358,32 +358,32 @@ impl Lead {
                 .push(place);
             return None;
         }
-        for (change, (hash, _), unit) in changes {
+        for (change, (hash, _), lock_key) in changes {
             let lines = self.parked.promises.range_mut(lines_of(hash));
             match change {
-                UnitChange::Keeps => {
-                    lines.for_each(|(_, it)| it.is_kept = writes.contains_key(&unit))
+                LockKeyChange::Keeps => {
+                    lines.for_each(|(_, it)| it.is_kept = writes.contains_key(&lock_key))
                 }
-                UnitChange::Serves => {
+                LockKeyChange::Serves => {
                     let places: Vec<_> = lines.map(|(place, _)| *place).collect();
                     places
                         .into_iter()
                         .for_each(|place| self.parked.end_promise(place));
                 }
-                UnitChange::Takes | UnitChange::Other => {}
+                LockKeyChange::Takes | LockKeyChange::Other => {}
             }
         }
-        // A woken client passes its turn on if it leaves the unit's metadata record alone. It may have taken its element from another unit,
-        // have put it back, or have failed. It has one turn, however often it names the unit.
-        let spared = |unit: &Bytes| !writes.contains_key(unit);
-        for unit in BTreeSet::from_iter(model.named(command).into_iter().filter(spared)) {
-            let lines = self.parked.promises.range(lines_of(watch::hash(&unit)));
+        // A woken client passes its turn on if it leaves the lock key's metadata record alone. It may have taken its element from another lock key,
+        // have put it back, or have failed. It has one turn, however often it names the lock key.
+        let spared = |lock_key: &Bytes| !writes.contains_key(lock_key);
+        for lock_key in BTreeSet::from_iter(model.named(command).into_iter().filter(spared)) {
+            let lines = self.parked.promises.range(lines_of(watch::hash(&lock_key)));
             let places = Vec::from_iter(lines.map(|(place, _)| *place));
-            let record = places.first().map(|_| view.get(&unit));
-            // A mere look at an empty unit is not the woken client's turn.
+            let record = places.first().map(|_| view.get(&lock_key));
+            // A mere look at an empty lock key is not the woken client's turn.
             let record = record.filter(|it| it.is_some() || !writes.is_empty());
-            let change = record.map(|it| model.change(command, &unit, [it.clone(), it]));
-            if change == Some(UnitChange::Other) {
+            let change = record.map(|it| model.change(command, &lock_key, [it.clone(), it]));
+            if change == Some(LockKeyChange::Other) {
                 for place in places {
                     self.parked.wake_line(place, self.active_ns);
                 }
@@ -430,7 +430,7 @@ mod tests {
     }
 
     impl World {
-        fn wait(&mut self, token: u64, waited_ms: u64, line: Line, units: &[u64], now_ms: u64) {
+        fn wait(&mut self, token: u64, waited_ms: u64, line: Line, lock_keys: &[u64], now_ms: u64) {
             let request = Request {
                 range: RangeId(2),
                 version: 1,
@@ -450,8 +450,8 @@ mod tests {
                 place: u64::MAX,
             };
             let how = (name(token), waited_ms, line);
-            let units = units.iter().copied();
-            self.parked.wait(waiter, how, units, now_ms * 1_000_000);
+            let lock_keys = lock_keys.iter().copied();
+            self.parked.wait(waiter, how, lock_keys, now_ms * 1_000_000);
         }
 
         fn answers(&self) -> Vec<(u64, u8)> {
@@ -486,7 +486,7 @@ mod tests {
         world.parked.wake([7].into_iter(), 0);
         assert_eq!(world.answers(), [(1, 1), (6, 1)]);
         world.parked.wake([7].into_iter(), 0);
-        assert!(world.parked.is_empty() && world.parked.units.is_empty());
+        assert!(world.parked.is_empty() && world.parked.lock_keys.is_empty());
         assert!(world.parked.names.is_empty());
     }
 
@@ -508,9 +508,9 @@ mod tests {
 
     #[test]
     fn a_new_client_waits_behind_those_who_were_woken() {
-        let (mut world, unit) = (world(), Bytes::from("q"));
-        let hash = watch::hash(&unit);
-        let waits = |world: &World, size| world.parked.are_promised(&[(unit.clone(), size)], TAKES);
+        let (mut world, lock_key) = (world(), Bytes::from("q"));
+        let hash = watch::hash(&lock_key);
+        let waits = |world: &World, size| world.parked.are_promised(&[(lock_key.clone(), size)], TAKES);
         assert!(!waits(&world, 1));
         world.wait(1, 0, TAKES, &[hash], 0);
         world.wait(2, 0, TAKES, &[hash], 0);

@@ -87,9 +87,9 @@ pub(super) struct Syncing {
 pub struct Round<'a> {
     /// Writes to the state engine, applied indexes included.
     pub batch: WriteBatch,
-    /// Marks of the units that the batch writes to, in ranges that this store leads.
+    /// Marks of the lock keys that the batch writes to, in ranges that this store leads.
     pub marks: Vec<u16>,
-    /// These units, if somebody wants to know them.
+    /// These lock keys, if somebody wants to know them.
     pub written: Named,
     /// Replies to send after the batch is written.
     pub completions: Completions,

@@ -12,20 +12,20 @@
 //! A read is cancelled when its gateway has given it up, which the next [first](RequestStreamTag::is_first) request of its request stream says.
 //! Any evaluation is cancelled when the leadership is lost.
 //!
-//! Commands that write *hold* the units that they name, from the moment at which the worker gives them up. Requests that
-//! touch a held unit wait in its queue ([`lock_table`](super::lock_table)).
+//! Commands that write *hold* the lock keys that they name, from the moment at which the worker gives them up. Requests that
+//! touch a held lock key wait in its queue ([`lock_table`](super::lock_table)).
 //!
 //! Invariants:
-//! - The writes of a slow evaluation take effect only if no unit that it touched, whether named or found on the way, was
-//!   written since it began, or is held by others. Otherwise it waits for its turn, begins again, and holds that unit as
+//! - The writes of a slow evaluation take effect only if no lock key that it touched, whether named or found on the way, was
+//!   written since it began, or is held by others. Otherwise it waits for its turn, begins again, and holds that lock key as
 //!   well. A write that travels in chunks counts twice: when it was evaluated, and when it is written.
-//! - A slow command begins again if a unit that it touched or scanned past was locked by a transaction when it began.
+//! - A slow command begins again if a lock key that it touched or scanned past was locked by a transaction when it began.
 //! - A reply leaves with all the writes of its evaluation, or not at all. So a record that a read has found expired can't
 //!   come back, whichever time later commands go by (expired-means-removed).
 //! - The writes of a slow evaluation raise the range's clock to the time by which they were evaluated, even if the store's
 //!   time has run back since (clock-covers-writes).
 //! - A slow command may [clear](super::clear) spans, since a slow disk makes each look at them slow. The spans count only if
-//!   nobody holds a unit in them at the end. Otherwise the command begins again, and then only the worker may clear for it.
+//!   nobody holds a lock key in them at the end. Otherwise the command begins again, and then only the worker may clear for it.
 //! - Nothing is proposed before the evaluation has ended. If the leadership is lost before, nothing was written.
 //! - Slow commands that write can't keep a range from changing for ever. A request to change its bounds waits for those
 //!   that have begun, and no further one begins meanwhile (`Replica::yields`). A request to change its members or leader
@@ -178,8 +178,8 @@ impl SlowEvaluation {
             Work::Command(command) => {
                 let touching = Touching::over(&view, model);
                 let held = |from: &[u8]| {
-                    let behind = self.locks.partition_point(|(unit, _)| unit < from);
-                    self.locks.get(behind).map(|(unit, _)| unit.clone())
+                    let behind = self.locks.partition_point(|(lock_key, _)| lock_key < from);
+                    self.locks.get(behind).map(|(lock_key, _)| lock_key.clone())
                 };
                 let clearing = self.clears_from.map(|records_min| Clearing {
                     records_min,
@@ -217,11 +217,11 @@ impl SlowEvaluation {
     }
 }
 
-pub(super) fn units_of<'a>(
+pub(super) fn lock_keys_of<'a>(
     model: &'a dyn Evaluator,
     writes: &'a Writes,
 ) -> impl Iterator<Item = u64> + 'a {
-    writes.keys().map(|key| watch::hash(model.unit(key)))
+    writes.keys().map(|key| watch::hash(model.lock_key(key)))
 }
 
 /// A leader's slow evaluations and large writes.
@@ -230,12 +230,12 @@ pub(super) struct SlowWork {
     running: Vec<Running>,
     /// Results that arrived while nothing could be proposed.
     ended: Vec<Evaluated>,
-    /// Evaluated writes that travel in chunks, oldest first. Each holds its units until it is written.
+    /// Evaluated writes that travel in chunks, oldest first. Each holds its lock keys until it is written.
     pub large: VecDeque<LargeWrite>,
-    /// While an evaluation runs: the number of the last write to each unit, by its hash.
+    /// While an evaluation runs: the number of the last write to each lock key, by its hash.
     written: BTreeMap<u64, u64>,
     writes: u64,
-    /// The number of the last write that may have been to any unit.
+    /// The number of the last write that may have been to any lock key.
     all_written: u64,
     began: u64,
     /// Requests to change the range that wait for slow commands.
@@ -257,8 +257,8 @@ struct Running {
     wanted: Option<Arc<()>>,
     /// The command is expected to write nothing.
     reads: bool,
-    /// The held units, in order.
-    units: Vec<Bytes>,
+    /// The held lock keys, in order.
+    lock_keys: Vec<Bytes>,
     /// The locks that transactions had when it began.
     locks: Arc<[(Bytes, u64)]>,
     /// [`SlowWork::writes`] when the evaluation began.
@@ -311,30 +311,30 @@ impl SlowWork {
         self.large.iter().map(LargeWrite::bytes).sum()
     }
 
-    /// Notes writes to units of these hashes.
-    pub fn wrote(&mut self, units: impl Iterator<Item = u64>) {
+    /// Notes writes to lock keys of these hashes.
+    pub fn wrote(&mut self, lock_keys: impl Iterator<Item = u64>) {
         if !self.running.is_empty() {
             self.writes += 1;
             let now = self.writes;
-            self.written.extend(units.map(|unit| (unit, now)));
+            self.written.extend(lock_keys.map(|lock_key| (lock_key, now)));
         }
     }
 
-    /// Notes a write that may be to any unit.
+    /// Notes a write that may be to any lock key.
     pub fn wrote_all(&mut self) {
         self.writes += 1;
         self.all_written = self.writes;
     }
 
-    /// The first of these units that was written since the write `since`.
+    /// The first of these lock keys that was written since the write `since`.
     fn written_since<'u>(
         &self,
-        units: impl IntoIterator<Item = &'u Bytes>,
+        lock_keys: impl IntoIterator<Item = &'u Bytes>,
         since: u64,
     ) -> Option<&'u Bytes> {
-        let last = |unit: &Bytes| self.written.get(&watch::hash(unit)).copied();
-        let written = |unit: &&Bytes| last(unit).unwrap_or(0).max(self.all_written) > since;
-        units.into_iter().find(written)
+        let last = |lock_key: &Bytes| self.written.get(&watch::hash(lock_key)).copied();
+        let written = |lock_key: &&Bytes| last(lock_key).unwrap_or(0).max(self.all_written) > since;
+        lock_keys.into_iter().find(written)
     }
 
     /// The requests that are worked on.
@@ -380,13 +380,13 @@ impl Replica {
             Work::Participant(task) => self.hold_for_participant(ctx, waiter, &*model, task),
             Work::Command(command) => self.hold_named(ctx, waiter, &*model, command, reads),
         };
-        if let Some((waiter, units)) = to_hold {
-            self.start_offloaded(ctx, waiter, work, model, reads, units);
+        if let Some((waiter, lock_keys)) = to_hold {
+            self.start_offloaded(ctx, waiter, work, model, reads, lock_keys);
         }
     }
 
-    /// Reserves the units that a participant of a transaction names. Returns its request if the evaluation may start, and no
-    /// units: the transaction holds them, not the evaluation.
+    /// Reserves the lock keys that a participant of a transaction names. Returns its request if the evaluation may start, and no
+    /// lock keys: the transaction holds them, not the evaluation.
     fn hold_for_participant(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -402,15 +402,15 @@ impl Replica {
         }
         let descriptor = self.descriptor.as_ref();
         let bounds = crate::meta::spans(descriptor.expect("it has evaluated")).data;
-        if let Some(unit) = lead.reserve_named(ctx.now.mono_ns, model, task, bounds, waiter.place) {
-            self.locked(ctx, waiter, task.attempt, unit);
+        if let Some(lock_key) = lead.reserve_named(ctx.now.mono_ns, model, task, bounds, waiter.place) {
+            self.locked(ctx, waiter, task.attempt, lock_key);
             return None;
         }
         Some((waiter, Vec::new()))
     }
 
-    /// Looks whether a command can have the units that it names. Returns its request if the evaluation may start, and
-    /// the units that it must hold meanwhile.
+    /// Looks whether a command can have the lock keys that it names. Returns its request if the evaluation may start, and
+    /// the lock keys that it must hold meanwhile.
     fn hold_named(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -421,19 +421,19 @@ impl Replica {
     ) -> Option<(Waiter, Vec<Bytes>)> {
         let yields = !reads && self.yields(ctx.now);
         let lead = self.lead.as_mut().expect("only a leader evaluates");
-        // The units that an earlier evaluation has found count as well.
+        // The lock keys that an earlier evaluation has found count as well.
         let known = lead.table.touched(waiter.place).cloned();
         let mut wanted = known.unwrap_or_default();
         let access = if reads { Access::Read } else { Access::Write };
         name(model, command, access, &mut wanted);
         // A read may have to begin again, and must not see later writes of its connection then. Its request stream keeps those back.
-        // Without a request stream it holds the units that it names.
+        // Without a request stream it holds the lock keys that it names.
         let holds = !reads || waiter.request.request_stream.connection().is_none();
         if holds {
-            // The hold would be in the way of a transaction that has reserved the unit, at each of its tries.
-            let reserved = wanted.units.keys().filter(|u| lead.table.is_reserved(u));
-            for unit in reserved.cloned().collect::<Vec<_>>() {
-                wanted.add(unit, Access::Write);
+            // The hold would be in the way of a transaction that has reserved the lock key, at each of its tries.
+            let reserved = wanted.lock_keys.keys().filter(|u| lead.table.is_reserved(u));
+            for lock_key in reserved.cloned().collect::<Vec<_>>() {
+                wanted.add(lock_key, Access::Write);
             }
         }
         let obstacle = lead.table.obstacle(Who::Command, &wanted, waiter.place);
@@ -446,14 +446,14 @@ impl Replica {
             return None;
         }
         let held = if holds {
-            wanted.units.into_keys().collect()
+            wanted.lock_keys.into_keys().collect()
         } else {
             Vec::new()
         };
         Some((waiter, held))
     }
 
-    /// Hands an evaluation to another thread. Until it ends, others may not write `units`, nor read them if it writes.
+    /// Hands an evaluation to another thread. Until it ends, others may not write `lock_keys`, nor read them if it writes.
     fn start_offloaded(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -461,7 +461,7 @@ impl Replica {
         work: Work,
         model: Arc<dyn Evaluator>,
         reads: bool,
-        units: Vec<Bytes>,
+        lock_keys: Vec<Bytes>,
     ) {
         let has_disk_space = !self.is_short_of_disk_space(ctx.full_stores);
         let may_clear = !reads && waiter.place == NEW && self.may_clear();
@@ -481,9 +481,9 @@ impl Replica {
         lead.slow.began += 1;
         let number = lead.slow.began;
         let how = if reads { Hold::Shared } else { Hold::Exclusive };
-        for unit in &units {
+        for lock_key in &lock_keys {
             lead.table
-                .hold(unit.clone(), Holder::Evaluation(number), how);
+                .hold(lock_key.clone(), Holder::Evaluation(number), how);
         }
         *ctx.counter += SEEDS;
         let locks: Arc<[_]> = lead.table.locks().into();
@@ -519,7 +519,7 @@ impl Replica {
             number,
             reads,
             wanted,
-            units,
+            lock_keys,
             locks,
             waiter,
             since: lead.slow.writes,
@@ -571,7 +571,7 @@ impl Replica {
         let at = running.iter().position(|r| r.number == number);
         let running = running.remove(at.expect("it runs until its end is taken in"));
         lead.table
-            .release(Holder::Evaluation(number), &running.units);
+            .release(Holder::Evaluation(number), &running.lock_keys);
         let mut reads = running.reads;
         if let Done::Command(done) = &evaluated.result {
             if done.is_handed_back {
@@ -638,9 +638,9 @@ impl Replica {
         outcome: Outcome,
     ) {
         let lead = self.lead.as_mut().expect("the caller has seen it");
-        let units = outcome.touched.units.keys();
-        if let Some(unit) = lead.slow.written_since(units, running.since).cloned() {
-            return self.locked(ctx, running.waiter, task.attempt, unit);
+        let lock_keys = outcome.touched.lock_keys.keys();
+        if let Some(lock_key) = lead.slow.written_since(lock_keys, running.since).cloned() {
+            return self.locked(ctx, running.waiter, task.attempt, lock_key);
         }
         lead.memory.begin();
         if outcome.seeds > SEEDS {
@@ -669,10 +669,10 @@ impl Replica {
         let lead = self.lead.as_mut().expect("the caller has seen it");
         let (place, touched) = (running.waiter.place, &done.touched);
         let obstacle = lead.table.obstacle(Who::Command, touched, place);
-        let units = touched.units.keys();
+        let lock_keys = touched.lock_keys.keys();
         // A keyspace scan does not see the keys that a transaction is about to create, and that may have been committed before.
         let has_missed = touched.meets(&running.locks, place);
-        let is_stale = has_missed || lead.slow.written_since(units, running.since).is_some();
+        let is_stale = has_missed || lead.slow.written_since(lock_keys, running.since).is_some();
         if obstacle.is_some() || is_stale || !may_take {
             return self.wait_behind(ctx, running.waiter, done.touched, true);
         }
@@ -773,7 +773,7 @@ impl Replica {
         self.lead.as_ref().is_some_and(ready) && !self.blocked()
     }
 
-    /// Admits the requests that have waited for slow commands, and then those that have waited for units.
+    /// Admits the requests that have waited for slow commands, and then those that have waited for lock keys.
     pub(crate) fn take_turns(&mut self, ctx: &mut Ctx<'_>) {
         if self.may_change() {
             let lead = self.lead.as_mut().expect("it has requests to change it");
@@ -798,10 +798,10 @@ impl Replica {
             if let Some(request) = self.unless_out_of_memory(request) {
                 self.admit(ctx, Waiter { place, ..request }, false);
             }
-            if let Some((since_ns, unit)) = self.lead.as_mut().and_then(|l| l.table.end_turn(place))
+            if let Some((since_ns, lock_key)) = self.lead.as_mut().and_then(|l| l.table.end_turn(place))
             {
                 let waited_ns = ctx.now.mono_ns.saturating_sub(since_ns);
-                ctx.metrics.activity.waited(&unit, waited_ns);
+                ctx.metrics.activity.waited(&lock_key, waited_ns);
                 if is_participant {
                     self.count_wait(ctx, waited_ns);
                 }
@@ -810,7 +810,7 @@ impl Replica {
         self.resume_request_streams(ctx);
     }
 
-    /// A transaction across ranges has waited so long for units.
+    /// A transaction across ranges has waited so long for lock keys.
     pub(super) fn count_wait(&self, ctx: &Ctx<'_>, waited_ns: u64) {
         ctx.metrics.transaction_waits.observe(waited_ns);
         self.cell.transactions.waited(waited_ns);
@@ -841,7 +841,7 @@ impl Replica {
         }
     }
 
-    /// Tells the clients of slow requests, and of those that wait for units, that their requests are being worked on.
+    /// Tells the clients of slow requests, and of those that wait for lock keys, that their requests are being worked on.
     /// So are writes in a backlog that shrinks.
     pub fn tell_at_work(&mut self) {
         if let Some(lead) = &self.lead {

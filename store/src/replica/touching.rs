@@ -1,4 +1,4 @@
-//! Finds the units that an evaluation reads, writes or names: its read set and write set, for the [lock table](super::lock_table).
+//! Finds the lock keys that an evaluation reads, writes or names: its read set and write set, for the [lock table](super::lock_table).
 
 use super::lock_table::{Access, Touched};
 use crate::payload::Writes;
@@ -7,7 +7,7 @@ use rangekv_model::eval::{Evaluator, View, Visitor, WriteVisitor};
 use rangekv_model::statistics::StatisticsView;
 use std::cell::RefCell;
 
-/// A view that notes what is read: units, by [`Evaluator::unit`], and spans over several units.
+/// A view that notes what is read: lock keys, by [`Evaluator::lock_key`], and spans over several lock keys.
 pub struct Touching<'a> {
     view: &'a dyn View,
     model: &'a dyn Evaluator,
@@ -24,25 +24,25 @@ impl<'a> Touching<'a> {
         }
     }
 
-    /// What was read, and the units of `writes`.
+    /// What was read, and the lock keys of `writes`.
     pub(super) fn into_touched(self, writes: &Writes) -> Touched {
         let mut touched = self.touched.into_inner();
         let mut last: &[u8] = &[];
         for key in writes.keys() {
-            let unit = self.model.unit(key);
-            if unit != last {
-                touched.add(key.slice(..unit.len()), Access::Write);
-                last = unit;
+            let lock_key = self.model.lock_key(key);
+            if lock_key != last {
+                touched.add(key.slice(..lock_key.len()), Access::Write);
+                last = lock_key;
             }
         }
         touched
     }
 
     fn note(&self, key: &[u8]) {
-        let unit = self.model.unit(key);
+        let lock_key = self.model.lock_key(key);
         let mut touched = self.touched.borrow_mut();
-        if !touched.units.contains_key(unit) {
-            touched.add(Bytes::copy_from_slice(unit), Access::Read);
+        if !touched.lock_keys.contains_key(lock_key) {
+            touched.add(Bytes::copy_from_slice(lock_key), Access::Read);
         }
     }
 
@@ -54,7 +54,7 @@ impl<'a> Touching<'a> {
         visit: Visitor<'_>,
         scan: impl FnOnce(Visitor<'_>),
     ) {
-        if self.model.unit(start) == self.model.unit(end) {
+        if self.model.lock_key(start) == self.model.lock_key(end) {
             self.note(start);
             return scan(visit);
         }
@@ -76,10 +76,10 @@ impl<'a> Touching<'a> {
     }
 }
 
-/// Units that a command names. A command that is evaluated again may find keys there that do not exist now.
+/// Lock keys that a command names. A command that is evaluated again may find keys there that do not exist now.
 pub(super) fn name(model: &dyn Evaluator, command: &Bytes, access: Access, touched: &mut Touched) {
-    for unit in model.named(command) {
-        touched.add(unit, access);
+    for lock_key in model.named(command) {
+        touched.add(lock_key, access);
     }
 }
 

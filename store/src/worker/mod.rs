@@ -78,10 +78,10 @@ impl Evaluators {
         self.0.values()
     }
 
-    /// The unit of a record of any model, see [`Evaluator::unit`]. Each model returns other models' records unchanged.
-    pub fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
-        let units = self.0.values().map(|model| model.unit(record));
-        units.min_by_key(|unit| unit.len()).unwrap_or(record)
+    /// The lock key of a record of any model, see [`Evaluator::lock_key`]. Each model returns other models' records unchanged.
+    pub fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+        let lock_keys = self.0.values().map(|model| model.lock_key(record));
+        lock_keys.min_by_key(|lock_key| lock_key.len()).unwrap_or(record)
     }
 }
 
@@ -118,7 +118,7 @@ pub struct GroupView<D = RangeDescriptor> {
     pub pinned: bool,
     /// Whether it sends no heartbeats and counts no ticks, since there is nothing to do.
     pub quiesced: bool,
-    /// Leader only: participants of transactions across ranges, reservations, and requests that wait for units.
+    /// Leader only: participants of transactions across ranges, reservations, and requests that wait for lock keys.
     pub transactions: usize,
 }
 
@@ -868,7 +868,7 @@ impl Worker {
         self.each_replica(|r| bounds.extend(r.descriptor.clone()));
         for RangeDescriptor { id, start, .. } in &bounds {
             assert_eq!(
-                self.evaluators.unit(start),
+                self.evaluators.lock_key(start),
                 &start[..],
                 "range {id} begins among records that belong together"
             );

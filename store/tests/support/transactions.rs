@@ -1,7 +1,7 @@
 //! Transactions across ranges in scripts. A script is the gateway: it sends each message itself.
 //!
 //! ```text
-//! txn T1 a x                 fixes the leaders of the participants whose first units are a and x
+//! txn T1 a x                 fixes the leaders of the participants whose first lock keys are a and x
 //! ahead T1 a term            addresses the participant to the next term; also version
 //! prepare T1 a: set a 1, get b
 //! step T1 a: get a           the next step of the participant
@@ -9,7 +9,7 @@
 //! reserve T1 a: a! b         a step without commands; `!` = to write
 //! queue T1 a: a!             the same, and waits
 //! commit T1 a                also abort, probe, forget, release; to the present leader
-//! commit T1 a: b             for a unit that lies in another range than its anchor
+//! commit T1 a: b             for a lock key that lies in another range than its anchor
 //! txn G1 a x                 a group with the timestamp 1
 //! prepare G1 a a ax: put a 1, put b 1   with the participants that each command needs
 //! commit G1 a a x            with the participants that are prepared, and those that have refused
@@ -70,12 +70,12 @@ pub fn show(reply: Bytes) -> String {
         Answer::No(r) => format!("no {}", list(&r.replies)),
         Answer::Tried(r) if r.refused.is_empty() => format!("tried {}", list(&r.replies)),
         Answer::Tried(r) => format!("tried {}, refused {:?}", list(&r.replies), r.refused),
-        Answer::Locked(unit) => format!("locked: {}", text(&unit)),
-        Answer::Sequenced(it) => format!("locked by a batch: {}", text(&it.unit)),
+        Answer::Locked(lock_key) => format!("locked: {}", text(&lock_key)),
+        Answer::Sequenced(it) => format!("locked by a batch: {}", text(&it.lock_key)),
         Answer::Overtaken(by) => format!("overtaken by G{by}"),
         Answer::Gone(why) => format!("gone: {why}"),
-        Answer::Done(remote_units) if remote_units.units.is_empty() => "done".into(),
-        Answer::Done(remote_units) => format!("done, apart: {}", list(&remote_units.units)),
+        Answer::Done(remote_lock_keys) if remote_lock_keys.lock_keys.is_empty() => "done".into(),
+        Answer::Done(remote_lock_keys) => format!("done, apart: {}", list(&remote_lock_keys.lock_keys)),
         Answer::State(state) => show_state(&state),
     }
 }
@@ -104,8 +104,8 @@ pub fn show_orphan(orphan: &Orphan) -> String {
         Some(timestamp) => format!("G{timestamp} at {}", text(&orphan.anchor)),
         None => format!("T{} at {}", orphan.id.number, text(&orphan.anchor)),
     };
-    if !orphan.units.is_empty() {
-        let _ = write!(shown, ", units {}", list(&orphan.units));
+    if !orphan.lock_keys.is_empty() {
+        let _ = write!(shown, ", lock keys {}", list(&orphan.lock_keys));
     }
     if orphan.is_gateway_gone {
         shown += ", its gateway is gone";
@@ -205,7 +205,7 @@ impl Cluster {
             evaluator: EvaluatorId::REDIS.0.into(),
             commands: rest.iter().map(|c| c.replace('?', "").into()).collect(),
         };
-        let units: Vec<Bytes> = rest.iter().map(|unit| unit.to_string().into()).collect();
+        let lock_keys: Vec<Bytes> = rest.iter().map(|lock_key| lock_key.to_string().into()).collect();
         let anchor = address.anchor.clone();
         let number_of_step = *steps;
         *steps += u32::from(matches!(verb, "step" | "speculate" | "reserve" | "queue"));
@@ -242,13 +242,13 @@ impl Cluster {
             "release" => Kind::Release(txn::Release {}),
             "commit" => Kind::Commit(txn::Commit {
                 anchor,
-                units,
+                lock_keys,
                 prepared: words.get(3).map_or(0, |it| set_of(&all, it)),
                 refused: words.get(4).map_or(0, |it| set_of(&all, it)),
             }),
             "abort" => Kind::Abort(txn::Abort {
                 address: Some(address.clone()),
-                units,
+                lock_keys,
             }),
             "probe" => Kind::Probe(txn::Probe {
                 address: Some(address.clone()),
@@ -261,7 +261,7 @@ impl Cluster {
             (address.range, address.version, address.term, *store)
         } else {
             let key = match (verb, rest.first()) {
-                ("commit" | "abort", Some(unit)) => unit.to_string(),
+                ("commit" | "abort", Some(lock_key)) => lock_key.to_string(),
                 _ => text(&address.anchor),
             };
             let (d, store, _) = self.leader_of(&key).expect("a leader");
@@ -287,12 +287,12 @@ impl Cluster {
 }
 
 fn reserve(lists: &[&str]) -> Vec<txn::Reserve> {
-    let units = lists.iter().flat_map(|units| units.split_whitespace());
-    let reserve = |unit: &str| txn::Reserve {
-        unit: unit.trim_end_matches('!').to_owned().into(),
-        write: unit.ends_with('!'),
+    let lock_keys = lists.iter().flat_map(|lock_keys| lock_keys.split_whitespace());
+    let reserve = |lock_key: &str| txn::Reserve {
+        lock_key: lock_key.trim_end_matches('!').to_owned().into(),
+        write: lock_key.ends_with('!'),
     };
-    units.map(reserve).collect()
+    lock_keys.map(reserve).collect()
 }
 
 fn speculative_run(keep: &str, commands: &[&str]) -> txn::SpeculativeRun {

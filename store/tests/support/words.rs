@@ -93,7 +93,7 @@ impl Evaluator for Words {
     }
 
     /// `list/1` belongs to `list`.
-    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+    fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
         record.split(|byte| *byte == b'/').next().unwrap_or(record)
     }
 

@@ -21,7 +21,7 @@ const NOW: Now = Now {
     mono_ns: 1,
     wall_ms: 1,
 };
-/// Two units with two records each.
+/// Two lock keys with two records each.
 const KEYS: [&[u8]; 4] = [b"a0", b"a1", b"b0", b"b1"];
 /// The value of a record of which the rest is not written yet.
 const PART: u8 = 9;
@@ -113,7 +113,7 @@ impl StateEngine for Engine {
 }
 
 /// A command names the records to get, by their places in [`KEYS`], or the end of a scan. At any moment the records of a
-/// unit are equal. So are the units, except that the second one changes alone to even values. The reply is a value, and
+/// lock key are equal. So are the lock keys, except that the second one changes alone to even values. The reply is a value, and
 /// the end of the range.
 struct Model;
 
@@ -147,7 +147,7 @@ impl Evaluator for Model {
         None
     }
 
-    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+    fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
         &record[..1]
     }
 }
@@ -229,9 +229,9 @@ impl Store {
 
 /// Lets `work` run beside a read, for each kind of read.
 fn beside_reads(work: fn(&Store)) {
-    const UNIT: &[u8] = b"a~";
+    const LOCK_KEY: &[u8] = b"a~";
     const ALL: &[u8] = b"c";
-    for command in [&[0][..], &[0, 1, 2, 3], UNIT, ALL] {
+    for command in [&[0][..], &[0, 1, 2, 3], LOCK_KEY, ALL] {
         explore(move || {
             let store = Store::new();
             let worker = store.clone();

@@ -1,10 +1,10 @@
-//! Lets the `Prepare` of a group wait for its units. Groups have hundreds of keys, so they meet each other all the time.
+//! Lets the `Prepare` of a group wait for its lock keys. Groups have hundreds of keys, so they meet each other all the time.
 //!
 //! This is deadlock prevention by timestamps (Rosenkrantz, Stearns and Lewis, 1978). Timestamps only decide who waits and who is
 //! refused, so wrong clocks can't make an answer wrong.
 //!
 //! Invariant (groups-wait-for-older): a group waits only for older groups, for other attempts that are prepared and so wait for
-//! nothing, and for commands that wait only for these. So groups form no cycle. A waiting command that finds further units
+//! nothing, and for commands that wait only for these. So groups form no cycle. A waiting command that finds further lock keys
 //! can close one, which [`GROUP_WAITS_NS`] ends.
 
 use super::super::lock_table::{Access, Holder, Touched, Who, NEW};
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// A group waits for no lock that is so old, and no longer than this for one holder, ns. Its other members wait with it.
 pub(super) const GROUP_WAITS_NS: u64 = 2_000_000_000;
 
-/// What a unit of a group depends on.
+/// What a lock key of a group depends on.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Needs {
     /// The set of participants of all commands that name it.
@@ -28,16 +28,16 @@ pub(super) struct Needs {
     pub may_write: bool,
 }
 
-/// What each unit of a group needs, given the participants that each command needs. Empty for other attempts.
-pub(super) fn needs_by_unit(
+/// What each lock key of a group needs, given the participants that each command needs. Empty for other attempts.
+pub(super) fn needs_by_lock_key(
     model: &dyn Evaluator,
     commands: &[Bytes],
     needs: &[u64],
 ) -> BTreeMap<Bytes, Needs> {
-    let mut units = BTreeMap::new();
+    let mut lock_keys = BTreeMap::new();
     for (command, &participants) in commands.iter().zip(needs) {
-        for unit in model.named(command) {
-            let known = units.entry(unit).or_insert(Needs {
+        for lock_key in model.named(command) {
+            let known = lock_keys.entry(lock_key).or_insert(Needs {
                 participants,
                 may_write: true,
             });
@@ -45,7 +45,7 @@ pub(super) fn needs_by_unit(
             known.participants |= participants;
         }
     }
-    units
+    lock_keys
 }
 
 /// Orders groups from the oldest to the youngest.
@@ -70,13 +70,13 @@ impl Transactions {
 }
 
 impl Replica {
-    /// Returns the `Prepare` of a group if all these units are free for it. Otherwise the request waits, or is refused.
+    /// Returns the `Prepare` of a group if all these lock keys are free for it. Otherwise the request waits, or is refused.
     pub(super) fn admit_group<'a>(
         &mut self,
         ctx: &mut Ctx<'_>,
         waiter: Waiter,
         group: Attempt,
-        units: impl Iterator<Item = &'a Bytes>,
+        lock_keys: impl Iterator<Item = &'a Bytes>,
     ) -> Option<Waiter> {
         let lead = self.lead.as_mut().expect("only a leader votes");
         let (who, place, now_ns) = (Who::Attempt(group), waiter.place, ctx.now.mono_ns);
@@ -84,7 +84,7 @@ impl Replica {
             return Some(waiter);
         }
         let wanted = Touched {
-            units: units.map(|unit| (unit.clone(), Access::Write)).collect(),
+            lock_keys: lock_keys.map(|lock_key| (lock_key.clone(), Access::Write)).collect(),
             spans: Vec::new(),
         };
         if lead.table.obstacle(who, &wanted, place).is_none() {
@@ -122,7 +122,7 @@ impl Replica {
                     self.admit(ctx, waiter, false);
                 }
             }
-            Some((unit, _)) => self.locked(ctx, waiter, group, unit),
+            Some((lock_key, _)) => self.locked(ctx, waiter, group, lock_key),
         }
         None
     }

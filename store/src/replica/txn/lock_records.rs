@@ -23,16 +23,16 @@ const LOGGED_REPLIES_BYTES_MAX: usize = 4 << 10;
 
 /// The locks of a participant, before they are logged.
 pub(super) struct Locks {
-    pub units: BTreeMap<Bytes, Locked>,
+    pub lock_keys: BTreeMap<Bytes, Locked>,
     pub closed: Vec<(Bytes, Bytes)>,
     pub records: Written,
     pub bytes: usize,
 }
 
 impl Locked {
-    /// The locks in the record at `unit`.
+    /// The locks in the record at `lock_key`.
     pub(super) fn all_in<'a>(
-        unit: &Bytes,
+        lock_key: &Bytes,
         record: &'a LockRecord,
     ) -> impl Iterator<Item = (Bytes, Locked)> + 'a {
         let own = Locked {
@@ -48,11 +48,11 @@ impl Locked {
                 is_packed: true,
                 needs: it.needs,
             };
-            (it.unit.clone(), locked)
+            (it.lock_key.clone(), locked)
         });
         record
             .is_locked
-            .then(|| (unit.clone(), own))
+            .then(|| (lock_key.clone(), own))
             .into_iter()
             .chain(packed)
     }
@@ -74,44 +74,44 @@ fn logged(replies: &[Bytes], is_group: bool, bytes_max: usize) -> Vec<Bytes> {
 }
 
 impl Task {
-    /// Makes the records that lock `units`, with their new values, and what is `closed`.
+    /// Makes the records that lock `lock_keys`, with their new values, and what is `closed`.
     pub(super) fn lock(
         &self,
         (prepare, replies): (&Prepare, &[Bytes]),
-        units: &BTreeMap<Bytes, Access>,
+        lock_keys: &BTreeMap<Bytes, Access>,
         closed: Vec<(Bytes, Bytes)>,
         writes: &Writes,
         model: &dyn Evaluator,
         limits: Limits,
     ) -> Locks {
-        let packs = units.len().max(writes.len()) < limits.records_max
-            && payload::size(writes) + units.keys().map(Bytes::len).sum::<usize>()
+        let packs = lock_keys.len().max(writes.len()) < limits.records_max
+            && payload::size(writes) + lock_keys.keys().map(Bytes::len).sum::<usize>()
                 < limits.bytes_max;
-        let mut values = locks::by_unit(writes, |key| model.unit(key).len());
+        let mut values = locks::by_lock_key(writes, |key| model.lock_key(key).len());
         let mut records = Writes::new();
-        let mut lock = |unit: &Bytes| {
-            let values = values.remove(unit).unwrap_or_default();
-            let needs = self.needs.get(unit).map_or(0, |it| it.participants);
-            let (record, more) = locks::lock(unit, (self.attempt, needs), &values, limits);
+        let mut lock = |lock_key: &Bytes| {
+            let values = values.remove(lock_key).unwrap_or_default();
+            let needs = self.needs.get(lock_key).map_or(0, |it| it.participants);
+            let (record, more) = locks::lock(lock_key, (self.attempt, needs), &values, limits);
             records.extend(more);
             record
         };
         let (mut anchor, mut others) = (lock(&prepare.anchor), Vec::new());
-        for unit in units
+        for lock_key in lock_keys
             .keys()
-            .filter(|unit| **unit != prepare.anchor)
+            .filter(|lock_key| **lock_key != prepare.anchor)
             .cloned()
         {
-            let record = lock(&unit);
+            let record = lock(&lock_key);
             if packs {
                 anchor.packed.push(Packed {
-                    unit,
+                    lock_key,
                     writes: record.writes,
                     needs: record.needs,
                 });
             } else {
                 others.push((
-                    unit,
+                    lock_key,
                     LockRecord {
                         anchor: prepare.anchor.clone(),
                         ..record
@@ -119,7 +119,7 @@ impl Task {
                 ));
             }
         }
-        assert!(values.is_empty(), "written units without a lock");
+        assert!(values.is_empty(), "written keys without a lock");
         let stored = |record: &IdempotencyRecord| IdempotencyRecord {
             address: None,
             ..record.clone()
@@ -128,7 +128,7 @@ impl Task {
             committed: false,
             head: prepare.head.clone(),
             participants: prepare.participants.clone(),
-            units: others.iter().map(|(unit, _)| unit.clone()).collect(),
+            lock_keys: others.iter().map(|(lock_key, _)| lock_key.clone()).collect(),
             closed: closed
                 .iter()
                 .cloned()
@@ -138,15 +138,15 @@ impl Task {
             group: prepare.group.clone(),
             idempotency_records: prepare.idempotency_records.iter().map(stored).collect(),
         });
-        let (mut locked, mut bytes) = (Vec::with_capacity(units.len()), 0);
-        for (unit, record) in std::iter::once((prepare.anchor.clone(), anchor)).chain(others) {
-            locked.extend(Locked::all_in(&unit, &record));
+        let (mut locked, mut bytes) = (Vec::with_capacity(lock_keys.len()), 0);
+        for (lock_key, record) in std::iter::once((prepare.anchor.clone(), anchor)).chain(others) {
+            locked.extend(Locked::all_in(&lock_key, &record));
             let record = locks::encode(&record);
             bytes += record.len();
-            records.insert(locks::key(&unit, self.attempt, 0), Some(record));
+            records.insert(locks::key(&lock_key, self.attempt, 0), Some(record));
         }
         Locks {
-            units: locked.into_iter().collect(),
+            lock_keys: locked.into_iter().collect(),
             closed,
             records: Written::of_store(records, limits),
             bytes,
@@ -186,8 +186,8 @@ impl Replica {
             let all = locks::unpack(&anchor, &mut record)
                 .into_iter()
                 .chain([(anchor, record)]);
-            let put = |(unit, record): (Bytes, LockRecord)| {
-                (locks::key(&unit, attempt, 0), Some(locks::encode(&record)))
+            let put = |(lock_key, record): (Bytes, LockRecord)| {
+                (locks::key(&lock_key, attempt, 0), Some(locks::encode(&record)))
             };
             self.pending_writes.add(all.map(put).collect());
             self.propose_batch(ctx);

@@ -29,7 +29,7 @@ use crate::notices;
 use bytes::Bytes;
 use prost::Message as _;
 use rangekv_model::eval::View;
-use rangekv_proto::internal::txn_reply::{Kind as Answer, Units};
+use rangekv_proto::internal::txn_reply::{Kind as Answer, LockKeys};
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::{ParticipantAddress, SequencerHint, TxnReply, TxnRequest};
 use rangekv_proto::{RequestError, StoreId, Votes};
@@ -45,7 +45,7 @@ pub(super) use resolve::Resolving;
 /// Refused attempts that a leader remembers one by one. Beyond this, it refuses all older ones of a process.
 const FENCES_MAX: usize = 1 << 16;
 
-/// A participant that has held units for so long, ns, counts as old.
+/// A participant that has held lock keys for so long, ns, counts as old.
 const OLD_NS: u64 = 10_000_000_000;
 
 /// A participant of a transaction: the attempt, and the participant's anchor.
@@ -64,7 +64,7 @@ pub(super) struct Transactions {
     /// Keys of marks that are to be removed, and since when, monotonic ns.
     forgotten: Vec<Bytes>,
     forgotten_ns: u64,
-    /// How many participants have held units for [`OLD_NS`] at the last tick.
+    /// How many participants have held lock keys for [`OLD_NS`] at the last tick.
     old: usize,
     /// Readers on other threads are kept away until these entries are visible.
     ending: VecDeque<(u64, moment::Hold)>,
@@ -84,7 +84,7 @@ struct Participant {
     bytes: usize,
     /// The participant is being written in several entries.
     is_busy: bool,
-    /// Keeps readers on other threads away from the written units (held-before-yes).
+    /// Keeps readers on other threads away from the written lock keys (held-before-yes).
     hold: Option<moment::Hold>,
     /// When this leader learned of it, monotonic ns.
     since_ns: u64,
@@ -102,14 +102,14 @@ struct Participant {
     sequencer: Option<SequencerHint>,
     /// What the participant's commands have noted for others, if this leader has evaluated them.
     notes: Notes,
-    /// Who must not hear of the written units, if this leader has evaluated them; 0 = nobody.
+    /// Who must not hear of the written lock keys, if this leader has evaluated them; 0 = nobody.
     author: u64,
 }
 
 /// The notes that commands have left for others, each with the participants that it [needs](Locked::needs).
 type Notes = Vec<(u64, Vec<u8>)>;
 
-/// A locked unit.
+/// A locked key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Locked {
     /// Whether it has new values.
@@ -125,8 +125,8 @@ pub(super) struct Locked {
 /// The state of a participant whose anchor lies here.
 struct Anchor {
     is_committed: bool,
-    /// Units that lie in other ranges.
-    remote_units: Vec<Bytes>,
+    /// Lock keys that lie in other ranges.
+    remote_lock_keys: Vec<Bytes>,
 }
 
 impl Participant {
@@ -240,9 +240,9 @@ fn encode(answer: Answer) -> Bytes {
     reply.encode_to_vec().into()
 }
 
-fn done(remote_units: Vec<Bytes>) -> Answer {
-    Answer::Done(Units {
-        units: remote_units,
+fn done(remote_lock_keys: Vec<Bytes>) -> Answer {
+    Answer::Done(LockKeys {
+        lock_keys: remote_lock_keys,
     })
 }
 
@@ -266,12 +266,12 @@ impl Replica {
                     ctx,
                     waiter,
                     (attempt, commit.anchor),
-                    commit.units,
+                    commit.lock_keys,
                     Some(votes),
                 )
             }
             Kind::Abort(abort) => match abort.address {
-                Some(address) => self.abort(ctx, waiter, attempt, address, abort.units),
+                Some(address) => self.abort(ctx, waiter, attempt, address, abort.lock_keys),
                 None => self.refuse_malformed(waiter),
             },
             Kind::Probe(probe) => match probe.address {
@@ -335,7 +335,7 @@ impl Replica {
         let lease_from_ns = std::mem::take(&mut lead.lease_from_ns);
         // invalidated-or-taken-over
         if let Some((wanted, d)) = ctx.notices.zip(self.descriptor.as_ref()) {
-            if wanted.wants_units() {
+            if wanted.wants_lock_keys() {
                 let bounds = notices::bounds(&d.start, &d.end);
                 wanted.sink().complete(notices::TAKEN_OVER, Ok(bounds));
             }
@@ -376,12 +376,12 @@ impl Replica {
                 // Found through the lock that it belongs to.
                 return ControlFlow::Continue(());
             }
-            let Some(((unit, attempt, _), record)) = record.zip(locks::decode(value).ok()) else {
+            let Some(((lock_key, attempt, _), record)) = record.zip(locks::decode(value).ok()) else {
                 panic!("range {}: the lock record {key:02x?} does not decode", d.id);
             };
-            let unit = Bytes::copy_from_slice(unit);
+            let lock_key = Bytes::copy_from_slice(lock_key);
             let anchor = if record.anchor.is_empty() {
-                unit.clone()
+                lock_key.clone()
             } else {
                 record.anchor.clone()
             };
@@ -391,26 +391,26 @@ impl Replica {
                 return ControlFlow::Continue(());
             }
             participant.bytes += value.len();
-            let locked = Locked::all_in(&unit, &record);
+            let locked = Locked::all_in(&lock_key, &record);
             participant
                 .locked
-                .extend(locked.filter(|(unit, it)| !it.is_packed || d.contains(unit)));
+                .extend(locked.filter(|(lock_key, it)| !it.is_packed || d.contains(lock_key)));
             if let Some(state) = record.participant {
                 participant.members = idempotency_records::members(&state.idempotency_records);
                 let closed = state.closed.into_iter();
                 participant.closed = closed.map(|span| (span.start, span.end)).collect();
-                let remote_units = state.units.into_iter().filter(|unit| !d.contains(unit));
+                let remote_lock_keys = state.lock_keys.into_iter().filter(|lock_key| !d.contains(lock_key));
                 participant.anchor = Some(Anchor {
                     is_committed: state.committed,
-                    remote_units: remote_units.collect(),
+                    remote_lock_keys: remote_lock_keys.collect(),
                 });
             }
             ControlFlow::Continue(())
         });
         for (id, participant) in &mut participants {
-            for (unit, locked) in &participant.locked {
+            for (lock_key, locked) in &participant.locked {
                 let how = locked.how();
-                lead.table.hold(unit.clone(), Holder::Attempt(id.0), how);
+                lead.table.hold(lock_key.clone(), Holder::Attempt(id.0), how);
             }
             for span in &participant.closed {
                 lead.table.close(span.clone(), id.0);
@@ -432,7 +432,7 @@ impl Replica {
         };
     }
 
-    /// Applied state is visible: readers on other threads may see the units whose new values are there.
+    /// Applied state is visible: readers on other threads may see the lock keys whose new values are there.
     fn end_holds(&mut self) {
         let applied = self.applied.index;
         if let Some(lead) = self.lead.as_mut() {
@@ -454,11 +454,11 @@ impl Locked {
     }
 }
 
-/// Keeps readers on other threads away from the units that have new values.
+/// Keeps readers on other threads away from the lock keys that have new values.
 fn hold_readers(ctx: &Ctx<'_>, locked: &BTreeMap<Bytes, Locked>) -> Option<moment::Hold> {
     let written = locked.iter().filter(|(_, locked)| locked.is_written);
     let written = written.filter(|_| !bugs::active(Bug::HeldAfterYes));
-    let mut marks: Vec<u16> = written.map(|(unit, _)| Marks::of(unit)).collect();
+    let mut marks: Vec<u16> = written.map(|(lock_key, _)| Marks::of(lock_key)).collect();
     marks.sort_unstable();
     marks.dedup();
     (!marks.is_empty()).then(|| moment::Hold::new(ctx.marks, marks))

@@ -12,9 +12,9 @@ use crate::locks::Attempt;
 use crate::metrics::Refusal;
 use rangekv_proto::{Body, BusyReason, Orphan, RequestError};
 
-/// Somebody has waited so long for a unit of the transaction, ns.
+/// Somebody has waited so long for a lock key of the transaction, ns.
 const AWAITED_NS: u64 = 500_000_000;
-/// Its units have been locked for so long, ns.
+/// Its lock keys have been locked for so long, ns.
 const LOCKED_NS: u64 = 5_000_000_000;
 /// Its mark is so old, ns.
 const MARKED_NS: u64 = 10_000_000_000;
@@ -42,7 +42,7 @@ pub enum GatewayState {
 }
 
 impl super::Transactions {
-    /// Whether an attempt has held its units for longer than anybody waits, as when another of its ranges has no majority.
+    /// Whether an attempt has held its lock keys for longer than anybody waits, as when another of its ranges has no majority.
     pub(super) fn is_stuck(&self, attempt: Attempt, now_ns: u64) -> bool {
         let prepared = self.participant_of(attempt).filter(|it| !it.is_busy);
         let since_ns = prepared
@@ -77,23 +77,23 @@ impl Replica {
         lead.map_or(0, |lead| lead.txns.len() + lead.table.waiting())
     }
 
-    /// How many units transactions hold here, and for how long the oldest of them has, ns. Nothing unless this replica leads.
+    /// How many lock keys transactions hold here, and for how long the oldest of them has, ns. Nothing unless this replica leads.
     pub fn locks(&self, now: Now) -> (u64, u64) {
         let lead = self.lead.as_ref();
         let participants = lead
             .into_iter()
             .flat_map(|lead| lead.txns.participants.values());
         let held = participants.filter(|participant| !participant.locked.is_empty());
-        held.fold((0, 0), |(units, oldest_ns), participant| {
+        held.fold((0, 0), |(lock_keys, oldest_ns), participant| {
             let age_ns = now.mono_ns.saturating_sub(participant.since_ns);
             (
-                units + participant.locked.len() as u64,
+                lock_keys + participant.locked.len() as u64,
                 oldest_ns.max(age_ns),
             )
         })
     }
 
-    /// How many participants have held units for long.
+    /// How many participants have held lock keys for long.
     pub fn old_transactions(&self) -> usize {
         self.lead.as_ref().map_or(0, |lead| lead.txns.old)
     }
@@ -129,9 +129,9 @@ impl Replica {
                 continue;
             }
             let awaited = || {
-                let units = participant.locked.keys();
-                let since = units
-                    .filter_map(|unit| lead.table.awaited_since(unit))
+                let lock_keys = participant.locked.keys();
+                let since = lock_keys
+                    .filter_map(|lock_key| lead.table.awaited_since(lock_key))
                     .chain(lead.table.shut_out_since(*attempt))
                     .min();
                 participant.is_asked_for || since.is_some_and(|since| now_ns >= since + AWAITED_NS)
@@ -161,7 +161,7 @@ impl Replica {
             orphans.push(Orphan {
                 id: *attempt,
                 anchor: anchor.clone(),
-                units: match participant.anchor {
+                lock_keys: match participant.anchor {
                     Some(_) => Vec::new(),
                     None => participant.locked.keys().cloned().collect(),
                 },
@@ -181,11 +181,11 @@ impl Replica {
         for attempt in over {
             self.drop_steps(attempt);
         }
-        for (waiter, unit) in impatient {
-            ctx.metrics.activity.waited(&unit, WAITS_NS);
+        for (waiter, lock_key) in impatient {
+            ctx.metrics.activity.waited(&lock_key, WAITS_NS);
             if let Body::Txn(_) = waiter.request.body {
                 self.count_wait(ctx, WAITS_NS);
-                self.answer_now(ctx, waiter, Answer::Locked(unit));
+                self.answer_now(ctx, waiter, Answer::Locked(lock_key));
                 continue;
             }
             let error = RequestError::Busy {

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - `Commit` is taken at its word: its sender has seen that all participants are prepared (committed-means-all).
-//! - `Commit` writes the new values, unlocks their units, and leaves a mark at the anchor, in one entry or one write in
+//! - `Commit` writes the new values, unlocks their lock keys, and leaves a mark at the anchor, in one entry or one write in
 //!   participants (mark-until-resolved).
 //! - A group is never aborted. Its `Commit` has the votes, ends the locks that these decide, and leaves the others (members-decided-alone).
 //! - `Abort` removes locks, and nothing else (abort-after-refusal).
@@ -32,7 +32,7 @@ use std::cmp::Ordering;
 #[derive(Clone, Debug)]
 pub(in crate::replica) struct Resolving {
     id: ParticipantId,
-    /// The units that are unlocked, ascending.
+    /// The lock keys that are unlocked, ascending.
     locked: Vec<(Bytes, Locked)>,
     /// The anchor's record changes as well, not only locks in other ranges.
     with_anchor: bool,
@@ -49,54 +49,54 @@ fn known(kind: Known) -> Answer {
 }
 
 impl Replica {
-    /// Ends the locks of a participant: all of them, or, if `units` are named, those units, which lie in another range
+    /// Ends the locks of a participant: all of them, or, if `lock_keys` are named, those lock keys, which lie in another range
     /// than their anchor.
-    /// Answers which units lie in other ranges.
+    /// Answers which lock keys lie in other ranges.
     pub(super) fn resolve(
         &mut self,
         ctx: &mut Ctx<'_>,
         waiter: Waiter,
         id: ParticipantId,
-        units: Vec<Bytes>,
+        lock_keys: Vec<Bytes>,
         votes: Option<Votes>,
     ) {
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
         let lead = self.lead.as_mut().expect("only a leader resolves");
-        let with_anchor = units.is_empty();
-        // A split-off unit may outlive the record at its anchor, if the transaction is aborted.
+        let with_anchor = lock_keys.is_empty();
+        // A split-off lock key may outlive the record at its anchor, if the transaction is aborted.
         let knows = |participant: &&super::Participant| {
             !(with_anchor && votes.is_some()) || participant.anchor.is_some()
         };
         let Some(participant) = lead.txns.participants.get(&id).filter(knows) else {
-            let remote_units = units.into_iter().filter(|unit| !descriptor.contains(unit));
-            let remote_units = done(remote_units.collect());
-            return self.answer(ctx, waiter, remote_units);
+            let remote_lock_keys = lock_keys.into_iter().filter(|lock_key| !descriptor.contains(lock_key));
+            let remote_lock_keys = done(remote_lock_keys.collect());
+            return self.answer(ctx, waiter, remote_lock_keys);
         };
         if participant.is_busy {
             return self.answer_now(ctx, waiter, known(Known::Later));
         }
-        let remote_units: Vec<Bytes> = match &participant.anchor {
-            Some(anchor) if with_anchor => anchor.remote_units.clone(),
-            _ => units
+        let remote_lock_keys: Vec<Bytes> = match &participant.anchor {
+            Some(anchor) if with_anchor => anchor.remote_lock_keys.clone(),
+            _ => lock_keys
                 .iter()
-                .filter(|unit| !descriptor.contains(unit))
+                .filter(|lock_key| !descriptor.contains(lock_key))
                 .cloned()
                 .collect(),
         };
-        let named = std::collections::BTreeSet::from_iter(&units);
+        let named = std::collections::BTreeSet::from_iter(&lock_keys);
         let all = participant
             .locked
             .iter()
-            .map(|(unit, locked)| (unit.clone(), *locked));
-        let (locked, kept): (Vec<_>, Vec<_>) = all.partition(|(unit, locked)| {
-            (with_anchor || named.contains(unit) && !locked.is_packed) && locked.ends_with(votes)
+            .map(|(lock_key, locked)| (lock_key.clone(), *locked));
+        let (locked, kept): (Vec<_>, Vec<_>) = all.partition(|(lock_key, locked)| {
+            (with_anchor || named.contains(lock_key) && !locked.is_packed) && locked.ends_with(votes)
         });
         let is_told = |(needs, _): &(u64, _)| with_anchor && decide(votes, *needs) == Some(true);
         if locked.is_empty() && !participant.notes.iter().any(is_told) {
-            return self.answer(ctx, waiter, done(remote_units));
+            return self.answer(ctx, waiter, done(remote_lock_keys));
         }
-        let reply = encode(done(remote_units.clone()));
+        let reply = encode(done(remote_lock_keys.clone()));
         let limit = ctx.config.chunk_records_max;
         let is_large = !participant.locked.values().any(|locked| locked.is_packed)
             && (locked.len() > limit / 2
@@ -112,8 +112,8 @@ impl Replica {
         let view = self.pending_writes.over(&**ctx.engine);
         let kept = kept
             .into_iter()
-            .filter(|(unit, it)| !it.is_packed && *unit != resolving.id.1);
-        let left = remote_units.into_iter().chain(kept.map(|(unit, _)| unit));
+            .filter(|(lock_key, it)| !it.is_packed && *lock_key != resolving.id.1);
+        let left = remote_lock_keys.into_iter().chain(kept.map(|(lock_key, _)| lock_key));
         let (mut writes, values) = resolving.changes(&view, left.collect(), is_large);
         if is_large {
             let limits = Limits::of(ctx.config);
@@ -129,7 +129,7 @@ impl Replica {
         for key in values {
             writes.extend(locks::writes(&locks::read(&view, &key).writes));
         }
-        if ctx.wants_units() {
+        if ctx.wants_lock_keys() {
             self.note_author(resolving.written().cloned(), author);
         }
         self.pending_writes.add(writes);
@@ -155,7 +155,7 @@ impl Replica {
         };
         ctx.metrics.participants_ended.of(ending).increment();
         if commits {
-            let written: Vec<u64> = resolving.written().map(|unit| watch::hash(unit)).collect();
+            let written: Vec<u64> = resolving.written().map(|lock_key| watch::hash(lock_key)).collect();
             lead.memory.begin();
             lead.memory.end(written.iter().copied(), Vec::new());
             lead.wake(written.iter().copied());
@@ -168,7 +168,7 @@ impl Replica {
             votes,
         } = resolving;
         lead.table
-            .release(Holder::Attempt(id.0), locked.iter().map(|(unit, _)| unit));
+            .release(Holder::Attempt(id.0), locked.iter().map(|(lock_key, _)| lock_key));
         let mut told = None;
         let Some(participant) = lead.txns.participants.get_mut(&id) else {
             return;
@@ -184,11 +184,11 @@ impl Replica {
         let mut ended = locked.iter().peekable();
         participant
             .locked
-            .retain(|unit, _| ended.next_if(|it| it.0 == unit).is_none());
+            .retain(|lock_key, _| ended.next_if(|it| it.0 == lock_key).is_none());
         if participant.locked.is_empty() {
             participant.closed.clear();
             lead.table.open(id.0);
-            // Otherwise some units stay locked, and readers stay away from all.
+            // Otherwise some lock keys stay locked, and readers stay away from all.
             let hold = participant.hold.take();
             lead.txns.ending.extend(index.zip(hold));
         }
@@ -222,7 +222,7 @@ impl Replica {
         waiter: Waiter,
         attempt: Attempt,
         address: ParticipantAddress,
-        units: Vec<Bytes>,
+        lock_keys: Vec<Bytes>,
     ) {
         let id = (attempt, address.anchor.clone());
         let lead = self.lead.as_mut().expect("only a leader aborts");
@@ -230,14 +230,14 @@ impl Replica {
         let is_mark = |participant: &super::Participant| {
             participant.anchor.as_ref().is_some_and(|a| a.is_committed)
         };
-        if units.is_empty() && participant.is_some_and(is_mark) {
+        if lock_keys.is_empty() && participant.is_some_and(is_mark) {
             // It comes late.
             return self.answer(ctx, waiter, done(Vec::new()));
         }
-        if participant.is_some() || !units.is_empty() {
-            // Should its `Prepare` come a second time, it must not lock the units again.
+        if participant.is_some() || !lock_keys.is_empty() {
+            // Should its `Prepare` come a second time, it must not lock the lock keys again.
             lead.txns.fences.add(attempt);
-            return self.resolve(ctx, waiter, id, units, None);
+            return self.resolve(ctx, waiter, id, lock_keys, None);
         }
         if self.refuse_for_good(attempt, &address) {
             self.answer(ctx, waiter, done(Vec::new()))
@@ -362,7 +362,7 @@ fn decide(votes: Option<Votes>, needs: u64) -> Option<bool> {
 }
 
 impl Locked {
-    /// Whether these votes end the lock. Members with different outcomes may have read its unit, and each needs it until all its
+    /// Whether these votes end the lock. Members with different outcomes may have read its lock key, and each needs it until all its
     /// participants have voted.
     fn ends_with(self, votes: Option<Votes>) -> bool {
         let have_voted = votes.is_none_or(|it| self.needs & !(it.prepared | it.refused) == 0);
@@ -376,10 +376,10 @@ impl Resolving {
         &self.id
     }
 
-    /// The units that get new values.
+    /// The lock keys that get new values.
     fn written(&self) -> impl Iterator<Item = &Bytes> {
         let written = self.locked.iter().filter(|(_, locked)| self.writes(locked));
-        written.map(|(unit, _)| unit)
+        written.map(|(lock_key, _)| lock_key)
     }
 
     fn writes(&self, locked: &Locked) -> bool {
@@ -387,14 +387,14 @@ impl Resolving {
     }
 
     /// The changes of the lock records, and the keys of the records with the new values. Unless the participant `is_large`, the changes
-    /// include the values in the anchor's record. `left` are the units whose metadata records stay.
+    /// include the values in the anchor's record. `left` are the lock keys whose metadata records stay.
     fn changes(&self, view: &dyn View, left: Vec<Bytes>, is_large: bool) -> (Writes, Vec<Bytes>) {
         let (attempt, anchor) = (self.id.0, &self.id.1);
         let (mut writes, mut values) = (Vec::with_capacity(self.locked.len() + 2), Vec::new());
-        for (unit, locked) in self.locked.iter().filter(|(_, it)| !it.is_packed) {
-            let keys = (0..=locked.more).map(|n| locks::key(unit, attempt, n));
+        for (lock_key, locked) in self.locked.iter().filter(|(_, it)| !it.is_packed) {
+            let keys = (0..=locked.more).map(|n| locks::key(lock_key, attempt, n));
             writes.extend(keys.clone().map(|key| (key, None)));
-            if self.writes(locked) && (is_large || unit != anchor) {
+            if self.writes(locked) && (is_large || lock_key != anchor) {
                 values.extend(keys);
             }
         }
@@ -403,9 +403,9 @@ impl Resolving {
         }
         let key = locks::key(anchor, attempt, 0);
         let mut record = locks::read(view, &key);
-        // Whether the lock of a unit ends. If it commits, its values are taken.
-        let mut ends = |unit: &Bytes, encoded: &Bytes| {
-            let at = self.locked.binary_search_by(|(other, _)| other.cmp(unit));
+        // Whether the lock of a lock key ends. If it commits, its values are taken.
+        let mut ends = |lock_key: &Bytes, encoded: &Bytes| {
+            let at = self.locked.binary_search_by(|(other, _)| other.cmp(lock_key));
             if !is_large && at.is_ok_and(|at| self.writes(&self.locked[at].1)) {
                 writes.extend(locks::writes(encoded));
             }
@@ -418,14 +418,14 @@ impl Resolving {
                 ..LockRecord::default()
             };
         }
-        record.packed.retain(|it| !ends(&it.unit, &it.writes));
+        record.packed.retain(|it| !ends(&it.lock_key, &it.writes));
         if let Some(state) = &mut record.participant {
             let is_mark = !record.is_locked && record.packed.is_empty() && left.is_empty();
             if is_mark && self.votes.is_some_and(|it| it.prepared & 1 != 0) {
                 // The head is prepared, and has the same list.
                 state.group.clear();
             }
-            (state.committed, state.units, state.closed) = (!record.is_locked, left, Vec::new());
+            (state.committed, state.lock_keys, state.closed) = (!record.is_locked, left, Vec::new());
         }
         let mut writes: Writes = writes.into_iter().collect();
         if !bugs::active(Bug::CommitWithoutMark) {

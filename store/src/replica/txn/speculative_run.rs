@@ -6,7 +6,7 @@
 //! - After a speculative run, the attempt has written what its commands write if they are evaluated once, in their order
 //!   (prepare-what-was-run).
 //! - A command that the model refuses writes nothing, and changes no other reply (members-fail-alone).
-//! - A unit that the attempt has written counts as changed for the `WATCH` of a later command.
+//! - A lock key that the attempt has written counts as changed for the `WATCH` of a later command.
 
 use super::super::lock_table::Touched;
 use super::super::touching::Touching;
@@ -38,11 +38,11 @@ impl Watches for WithOwnWrites<'_> {
         self.0.stamp()
     }
 
-    fn unchanged(&self, unit: &[u8], stamp: &[u8]) -> bool {
-        let from = (Bound::Included(unit), Bound::Unbounded);
+    fn unchanged(&self, lock_key: &[u8], stamp: &[u8]) -> bool {
+        let from = (Bound::Included(lock_key), Bound::Unbounded);
         let next = self.1.range::<[u8], _>(from).next();
-        let is_written = next.is_some_and(|(key, _)| key.starts_with(unit));
-        (!is_written || bugs::active(Bug::WatchMissesMembers)) && self.0.unchanged(unit, stamp)
+        let is_written = next.is_some_and(|(key, _)| key.starts_with(lock_key));
+        (!is_written || bugs::active(Bug::WatchMissesMembers)) && self.0.unchanged(lock_key, stamp)
     }
 }
 
@@ -112,7 +112,7 @@ impl Task {
         }
         outcome.lookups = counted.lookups();
         outcome.touched = touching.into_touched(&written);
-        outcome.change = match Change::outside(outcome.touched.units.keys(), context) {
+        outcome.change = match Change::outside(outcome.touched.lock_keys.keys(), context) {
             Some(impossible) => impossible,
             None => Change::SpeculativeRun {
                 effects,

@@ -1,17 +1,17 @@
 //! `Step` and `Prepare`: commands of a transaction for this range.
 //!
-//! A step reserves the units that it touches, and keeps what it writes in the leader's memory. `Prepare` evaluates the
-//! last commands, and logs a lock for each unit that the attempt has touched, with its new values. Any answer but yes
+//! A step reserves the lock keys that it touches, and keeps what it writes in the leader's memory. `Prepare` evaluates the
+//! last commands, and logs a lock for each lock key that the attempt has touched, with its new values. Any answer but yes
 //! ends the attempt here.
 //!
 //! Invariants:
 //! - A participant is prepared by one entry, or one write in chunks, and says yes when that is applied in the same term
 //!   (yes-when-applied).
-//! - Only the first step of an attempt in this range may wait. Then the attempt holds nothing here. It may hold units of
+//! - Only the first step of an attempt in this range may wait. Then the attempt holds nothing here. It may hold lock keys of
 //!   ranges with lower keys, since gateways reserve range after range in key order. So no cycle can form
 //!   (ordered-waiting).
 //! - The `Prepare` of a [`group`] may wait for older groups.
-//! - All others are refused at once if they touch a unit that somebody holds or waits for.
+//! - All others are refused at once if they touch a lock key that somebody holds or waits for.
 //! - Time stands still for an attempt from its first command in this range. So no key expires between two commands.
 //! - The worker never iterates over many writes of earlier steps. Another thread does.
 
@@ -59,8 +59,8 @@ const STEP_RECORDS_MAX: usize = 10_000;
 pub(in crate::replica) struct Steps {
     /// How many steps it has taken.
     count: u32,
-    /// The units that it has reserved.
-    units: Arc<BTreeMap<Bytes, Access>>,
+    /// The lock keys that it has reserved.
+    lock_keys: Arc<BTreeMap<Bytes, Access>>,
     /// The spans that it has scanned.
     closed: Vec<(Bytes, Bytes)>,
     pub(super) writes: Arc<Writes>,
@@ -73,7 +73,7 @@ pub(in crate::replica) struct Steps {
 impl Steps {
     /// Whether it takes more than so many [steps of an evaluation](Txn::with_steps) to lock all this.
     fn exceed(&self, steps_max: u64) -> bool {
-        (self.writes.len() + self.units.len()) as u64 > steps_max
+        (self.writes.len() + self.lock_keys.len()) as u64 > steps_max
             || (payload::size(&*self.writes) / BYTES_PER_STEP) as u64 > steps_max
     }
 
@@ -114,7 +114,7 @@ pub(in crate::replica) struct Task {
     pub(super) before: Steps,
     /// `None`: a step.
     prepare: Option<Prepare>,
-    /// Of a group: the participants that each named unit needs.
+    /// Of a group: the participants that each named lock key needs.
     pub(super) needs: BTreeMap<Bytes, group::Needs>,
     /// The step is a speculative run.
     speculative_run: Option<SpeculativeRun>,
@@ -165,22 +165,22 @@ pub(super) enum Change {
 }
 
 impl Change {
-    /// The refusal of a transaction if one of these ascending units lies outside the range. A range has no locks of other
-    /// ranges' units (locks-travel-with-data).
+    /// The refusal of a transaction if one of these ascending lock keys lies outside the range. A range has no locks of other
+    /// ranges' lock keys (locks-travel-with-data).
     pub(super) fn outside<'a>(
-        mut units: impl DoubleEndedIterator<Item = &'a Bytes>,
+        mut lock_keys: impl DoubleEndedIterator<Item = &'a Bytes>,
         context: &Context<'_>,
     ) -> Option<Change> {
-        let is_outside = |unit: &&Bytes| {
-            let is_below = context.end.is_empty() || &unit[..] < context.end;
-            !is_below || &unit[..] < context.start || &unit[..] >= USER_END
+        let is_outside = |lock_key: &&Bytes| {
+            let is_below = context.end.is_empty() || &lock_key[..] < context.end;
+            !is_below || &lock_key[..] < context.start || &lock_key[..] >= USER_END
         };
-        let unit = units
+        let lock_key = lock_keys
             .next()
             .into_iter()
-            .chain(units.next_back())
+            .chain(lock_keys.next_back())
             .find(is_outside)?;
-        let why = format!("the transaction uses {unit:?}, which lies outside its range");
+        let why = format!("the transaction uses {lock_key:?}, which lies outside its range");
         Some(Change::Impossible(why))
     }
 }
@@ -280,7 +280,7 @@ impl Task {
 
     /// What a [`run`](Self::run) has done, for the lists of hot keys.
     pub fn served<'a>(&'a self, outcome: &'a Outcome, measured_ns: u64) -> Served<'a> {
-        let mut accesses = outcome.touched.units.values();
+        let mut accesses = outcome.touched.lock_keys.values();
         Served {
             commands: &self.commands,
             replies: &outcome.replies,
@@ -298,24 +298,24 @@ impl Task {
         model: &dyn Evaluator,
         limits: Limits,
     ) -> Change {
-        let mut units = touched.units.clone();
-        for (unit, access) in self.prepare.iter().flat_map(|_| &*self.before.units) {
-            let known = units.entry(unit.clone()).or_insert(*access);
+        let mut lock_keys = touched.lock_keys.clone();
+        for (lock_key, access) in self.prepare.iter().flat_map(|_| &*self.before.lock_keys) {
+            let known = lock_keys.entry(lock_key.clone()).or_insert(*access);
             *known = (*known).max(*access);
         }
         if let Some(prepare) = &self.prepare {
             let anchor = prepare.anchor.clone();
-            units.entry(anchor).or_insert(Access::Read);
+            lock_keys.entry(anchor).or_insert(Access::Read);
         }
-        if let Some(impossible) = Change::outside(units.keys(), context) {
+        if let Some(impossible) = Change::outside(lock_keys.keys(), context) {
             return impossible;
         }
-        let is_named = |(unit, access): (&Bytes, &Access)| {
+        let is_named = |(lock_key, access): (&Bytes, &Access)| {
             self.needs
-                .get(unit)
+                .get(lock_key)
                 .is_some_and(|it| it.may_write || *access == Access::Read)
         };
-        if self.attempt.is_group() && !(touched.spans.is_empty() && units.iter().all(is_named)) {
+        if self.attempt.is_group() && !(touched.spans.is_empty() && lock_keys.iter().all(is_named)) {
             return Change::Impossible(
                 "a command of a group uses a key in a way that it has not named".into(),
             );
@@ -341,7 +341,7 @@ impl Task {
             return Change::Impossible(why);
         }
         let closed = [&self.before.closed[..], &touched.spans].concat();
-        let locks = self.lock((prepare, replies), &units, closed, &all, model, limits);
+        let locks = self.lock((prepare, replies), &lock_keys, closed, &all, model, limits);
         Change::Prepare(Box::new(locks))
     }
 }
@@ -420,7 +420,7 @@ impl Replica {
             return self.refuse(waiter, reason, error);
         }
         let needs = prepare.as_ref().map_or(&[][..], |it| &it.needs);
-        let needs = group::needs_by_unit(&*model, &commands.commands, needs);
+        let needs = group::needs_by_lock_key(&*model, &commands.commands, needs);
         let Some(waiter) = self.admit_group(ctx, waiter, attempt, needs.keys()) else {
             return;
         };
@@ -441,7 +441,7 @@ impl Replica {
         self.evaluate_participant(ctx, waiter, &*model, task);
     }
 
-    /// Reserves the units that a step names, and returns its request. Otherwise that waits, or is refused.
+    /// Reserves the lock keys that a step names, and returns its request. Otherwise that waits, or is refused.
     fn reserve_for_step(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -459,19 +459,19 @@ impl Replica {
             return Some(waiter);
         }
         let wanted = wanted(std::mem::take(&mut step.reserve));
-        let Some(unit) = lead.table.obstacle(who, &wanted, place).cloned() else {
+        let Some(lock_key) = lead.table.obstacle(who, &wanted, place).cloned() else {
             lead.reserve(attempt, &wanted, now_ns);
             lead.txns.workspace(attempt, now_ns).sequencer = step.sequencer.take();
             return Some(waiter);
         };
-        // The attempt would keep its other units while it waits, and so spread the outage of one range to others.
+        // The attempt would keep its other lock keys while it waits, and so spread the outage of one range to others.
         let is_stuck = lead
             .table
-            .attempts_at(&unit)
+            .attempts_at(&lock_key)
             .any(|it| lead.txns.is_stuck(it, now_ns));
         // ordered-waiting
         if !step.wait || step.number > 0 || is_stuck {
-            self.locked(ctx, waiter, attempt, unit);
+            self.locked(ctx, waiter, attempt, lock_key);
         } else if lead.table.waiting() >= ctx.config.waiting_max {
             self.refuse_crowded(waiter, ctx.config.waiting_max);
         } else {
@@ -549,8 +549,8 @@ impl Replica {
         }
         let who = Who::Attempt(attempt);
         let obstacle = lead.table.obstacle(who, &outcome.touched, waiter.place);
-        if let Some(unit) = obstacle.cloned() {
-            return self.locked(ctx, waiter, attempt, unit);
+        if let Some(lock_key) = obstacle.cloned() {
+            return self.locked(ctx, waiter, attempt, lock_key);
         }
         if !outcome.touched.spans.is_empty() && self.yields(ctx.now) {
             // Bounds do not change while something is closed.
@@ -565,7 +565,7 @@ impl Replica {
         self.take_change(ctx, waiter, (attempt, prepare), outcome, latest_ms);
     }
 
-    /// Carries out what a `Step` or `Prepare` has found. All its units are free.
+    /// Carries out what a `Step` or `Prepare` has found. All its lock keys are free.
     fn take_change(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -668,23 +668,23 @@ impl Replica {
         let (mut notes, mut author, mut sequencer) = (Vec::new(), 0, None);
         if let Some(workspace) = lead.txns.take_workspace(id.0) {
             (notes, author, sequencer) = (workspace.notes, workspace.author, workspace.sequencer);
-            let units = workspace.steps.units.keys();
+            let lock_keys = workspace.steps.lock_keys.keys();
             lead.table
-                .release(holder, units.filter(|u| !locks.units.contains_key(*u)));
+                .release(holder, lock_keys.filter(|u| !locks.lock_keys.contains_key(*u)));
         }
-        for (unit, locked) in &locks.units {
-            lead.table.hold(unit.clone(), holder, locked.how());
+        for (lock_key, locked) in &locks.lock_keys {
+            lead.table.hold(lock_key.clone(), holder, locked.how());
         }
         lead.close(id.0, &locks.closed);
         let mut participant = Participant {
             anchor: Some(Anchor {
                 is_committed: false,
-                remote_units: Vec::new(),
+                remote_lock_keys: Vec::new(),
             }),
             replies: Some(replies.replies.clone()),
             bytes: locks.bytes,
-            hold: hold_readers(ctx, &locks.units),
-            locked: locks.units,
+            hold: hold_readers(ctx, &locks.lock_keys),
+            locked: locks.lock_keys,
             closed: locks.closed,
             notes,
             author,
@@ -716,27 +716,27 @@ impl Replica {
         self.answer_now(ctx, waiter, Answer::Gone(why));
     }
 
-    /// A unit is not free: the attempt ends here.
+    /// A lock key is not free: the attempt ends here.
     pub(in crate::replica) fn locked(
         &mut self,
         ctx: &mut Ctx<'_>,
         waiter: Waiter,
         attempt: Attempt,
-        unit: Bytes,
+        lock_key: Bytes,
     ) {
         self.drop_steps(attempt);
         ctx.metrics.votes.of(Vote::Locked).increment();
         let Lead { table, txns, .. } = self.lead.as_ref().expect("only a leader votes");
         let sequencer =
             table
-                .attempts_at(&unit)
+                .attempts_at(&lock_key)
                 .find_map(|holder| match txns.workspaces.get(&holder) {
                     Some(workspace) => workspace.sequencer.clone(),
                     None => txns.participant_of(holder)?.sequencer.clone(),
                 });
         let answer = match sequencer {
-            Some(_) => Answer::Sequenced(Sequenced { unit, sequencer }),
-            None => Answer::Locked(unit),
+            Some(_) => Answer::Sequenced(Sequenced { lock_key, sequencer }),
+            None => Answer::Locked(lock_key),
         };
         self.answer_now(ctx, waiter, answer);
     }
@@ -745,13 +745,13 @@ impl Replica {
     pub(in crate::replica) fn drop_steps(&mut self, attempt: Attempt) {
         let lead = self.lead.as_mut().expect("only a leader has steps");
         if let Some(workspace) = lead.txns.take_workspace(attempt) {
-            let units = workspace.steps.units.keys();
-            lead.table.release(Holder::Attempt(attempt), units);
+            let lock_keys = workspace.steps.lock_keys.keys();
+            lead.table.release(Holder::Attempt(attempt), lock_keys);
             lead.table.open(attempt);
         }
     }
 
-    /// Refuses the requests of an attempt that wait for units.
+    /// Refuses the requests of an attempt that wait for lock keys.
     pub(super) fn end_waits(&mut self, ctx: &mut Ctx<'_>, attempt: Attempt) {
         let lead = self.lead.as_mut().expect("only a leader has locks");
         for waiting in lead.table.take_requests_of(attempt) {
@@ -792,8 +792,8 @@ impl Lead {
         }
     }
 
-    /// Keeps the units that the commands of `task` name for its attempt, while another thread evaluates them. If they
-    /// scan the keyspace, the whole range is closed, whose `bounds` these are. Returns a unit that is not free, if there
+    /// Keeps the lock keys that the commands of `task` name for its attempt, while another thread evaluates them. If they
+    /// scan the keyspace, the whole range is closed, whose `bounds` these are. Returns a lock key that is not free, if there
     /// is one.
     pub(in crate::replica) fn reserve_named(
         &mut self,
@@ -811,8 +811,8 @@ impl Lead {
             }
         }
         let who = Who::Attempt(task.attempt);
-        if let Some(unit) = self.table.obstacle(who, &named, place) {
-            return Some(unit.clone());
+        if let Some(lock_key) = self.table.obstacle(who, &named, place) {
+            return Some(lock_key.clone());
         }
         self.reserve(task.attempt, &named, now_ns);
         self.txns.workspace(task.attempt, now_ns).is_evaluated = true;
@@ -835,28 +835,28 @@ impl Lead {
         workspace
     }
 
-    /// Keeps units for an attempt. They are free for it.
+    /// Keeps lock keys for an attempt. They are free for it.
     fn reserve(&mut self, attempt: Attempt, wanted: &Touched, now_ns: u64) {
         self.close(attempt, &wanted.spans);
         let steps = &mut self.txns.workspace(attempt, now_ns).steps;
         steps.closed.extend_from_slice(&wanted.spans);
-        let units = Arc::make_mut(&mut steps.units);
-        for (unit, access) in &wanted.units {
-            let known = units.entry(unit.clone()).or_insert(*access);
+        let lock_keys = Arc::make_mut(&mut steps.lock_keys);
+        for (lock_key, access) in &wanted.lock_keys {
+            let known = lock_keys.entry(lock_key.clone()).or_insert(*access);
             *known = (*known).max(*access);
             let how = match known {
                 Access::Read => Hold::Shared,
                 Access::Write => Hold::Reserved,
             };
-            self.table.hold(unit.clone(), Holder::Attempt(attempt), how);
+            self.table.hold(lock_key.clone(), Holder::Attempt(attempt), how);
         }
     }
 }
 
 fn wanted(reserve: Vec<Reserve>) -> Touched {
     let mut wanted = Touched::default();
-    for Reserve { unit, write } in reserve {
-        wanted.add(unit, if write { Access::Write } else { Access::Read });
+    for Reserve { lock_key, write } in reserve {
+        wanted.add(lock_key, if write { Access::Write } else { Access::Read });
     }
     wanted
 }

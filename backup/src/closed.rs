@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 use prost::Message;
 use rangekv_model::cache::CacheState;
 use rangekv_model::database::{ClosedDatabases, Database, DatabaseSet, Layout};
-use rangekv_model::eval::{Context, Evaluator, Txn, UnitChange};
+use rangekv_model::eval::{Context, Evaluator, Txn, LockKeyChange};
 use rangekv_model::keyspace::TABLE_TAG;
 use rangekv_model_dynamo::keys as items;
 use rangekv_model_redis::closed as redis;
@@ -331,16 +331,16 @@ impl Evaluator for GuardedRedis {
         RedisModel.split_key(start, end, near)
     }
 
-    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
-        RedisModel.unit(record)
+    fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+        RedisModel.lock_key(record)
     }
 
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
         RedisModel.named(command)
     }
 
-    fn change(&self, command: &Bytes, unit: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
-        RedisModel.change(command, unit, records)
+    fn change(&self, command: &Bytes, lock_key: &Bytes, records: [Option<Bytes>; 2]) -> LockKeyChange {
+        RedisModel.change(command, lock_key, records)
     }
 
     fn refusal_behind(&self, slow: &Bytes, running_ms: u64, waiting: &Bytes) -> Option<Bytes> {

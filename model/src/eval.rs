@@ -179,24 +179,24 @@ fn within<'a, T>(
 /// that 2^n consecutive seeds all differ in their lowest n bits.
 pub const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The bit of the [subscription mask](Txn::with_subscriptions) that asks which units are written. The engine fulfils it. Models define the other bits.
-pub const UNITS: u32 = 1 << 31;
+/// The bit of the [subscription mask](Txn::with_subscriptions) that asks which lock keys are written. The engine fulfils it. Models define the other bits.
+pub const LOCK_KEYS: u32 = 1 << 31;
 
 /// A range leader's record of recent writes, for optimistic locks.
 ///
-/// A *unit* is what a model locks as a whole, see [`Evaluator::unit`]. The evaluations of a leader
+/// A *lock key* names the records that a model locks as a whole, see [`Evaluator::lock_key`]. The evaluations of a leader
 /// have an order. A *stamp* names one of them, of one leader in one term over one set of bounds.
 ///
-/// Invariant: a unit counts as written unless it is known to be unchanged. So it counts as written
-/// if another leader gave the stamp, if the bounds have changed, or if there were too many units to
+/// Invariant: a lock key counts as written unless it is known to be unchanged. So it counts as written
+/// if another leader gave the stamp, if the bounds have changed, or if there were too many lock keys to
 /// remember.
 pub trait Watches {
     /// The stamp of this evaluation.
     fn stamp(&self) -> Bytes;
 
-    /// Whether `unit` was [watched](Txn::watch), and has certainly not been written by an
+    /// Whether `lock_key` was [watched](Txn::watch), and has certainly not been written by an
     /// evaluation later than the one that gave `stamp`.
-    fn unchanged(&self, unit: &[u8], stamp: &[u8]) -> bool;
+    fn unchanged(&self, lock_key: &[u8], stamp: &[u8]) -> bool;
 }
 
 /// The inputs of an evaluation besides the view.
@@ -255,13 +255,13 @@ pub struct Lookups {
     pub expired_fields: u32,
 }
 
-/// The reply to a request that has [waited](Parking::Wait), if a unit was written. It does not say what is there now.
+/// The reply to a request that has [waited](Parking::Wait), if a lock key was written. It does not say what is there now.
 pub const WOKEN: Bytes = Bytes::from_static(b":2\r\n");
 
 /// A request to begin or to end a wait. No two waits have the same name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Parking {
-    /// The reply is to be sent when a unit that the command [names](Evaluator::named) has been written: its metadata record, not
+    /// The reply is to be sent when a lock key that the command [names](Evaluator::named) has been written: its metadata record, not
     /// only others that belong to it. The leader may also send it earlier.
     Wait {
         /// The wait's name.
@@ -270,7 +270,7 @@ pub enum Parking {
         waited_ms: u64,
         /// Whom a write answers together with it.
         line: Line,
-        /// The units that have something to take already, each with how much. The request waits only if all that is meant for
+        /// The lock keys that have something to take already, each with how much. The request waits only if all that is meant for
         /// clients which were there before.
         found: Vec<(Bytes, u64)>,
     },
@@ -278,7 +278,7 @@ pub enum Parking {
     Leave(Bytes),
 }
 
-/// Which of the requests that wait for a unit a write answers.
+/// Which of the requests that wait for a lock key a write answers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Line {
     /// All of them: they take nothing from each other.
@@ -287,14 +287,14 @@ pub enum Line {
     One(u64),
 }
 
-/// What a command's writes to a unit mean for the clients that an earlier write to it has [woken](Parking::Wait).
+/// What a command's writes to a lock key mean for the clients that an earlier write to it has [woken](Parking::Wait).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum UnitChange {
+pub enum LockKeyChange {
     /// Their elements are still there.
     Keeps,
     /// It takes elements, and is no command that waits. So the woken clients go first.
     Takes,
-    /// It may be the command of a woken client, and leaves the unit's metadata record alone.
+    /// It may be the command of a woken client, and leaves the lock key's metadata record alone.
     Serves,
     /// Anything else, such as the pop of a woken client.
     Other,
@@ -305,7 +305,7 @@ pub enum UnitChange {
 pub struct Clearing<'a> {
     /// Fewer records are removed one by one. So others hear what was removed.
     pub records_min: usize,
-    /// The first unit at or after a key that others hold or wait for. No span may reach it.
+    /// The first lock key at or after a key that others hold or wait for. No span may reach it.
     pub held: &'a dyn Fn(&[u8]) -> Option<Bytes>,
 }
 
@@ -457,13 +457,13 @@ impl<'a> Txn<'a> {
         self.notes.extend_from_slice(note);
     }
 
-    /// Says who must not hear of the written units: a number that the model knows, or 0 = nobody. Asked for with
-    /// [`UNITS`].
+    /// Says who must not hear of the written lock keys: a number that the model knows, or 0 = nobody. Asked for with
+    /// [`LOCK_KEYS`].
     pub fn set_author(&mut self, author: u64) {
         self.author = author;
     }
 
-    /// Who must not hear of the written units.
+    /// Who must not hear of the written lock keys.
     pub fn author(&self) -> u64 {
         self.author
     }
@@ -522,11 +522,11 @@ impl<'a> Txn<'a> {
         self.clearing.map(|clearing| clearing.records_min)
     }
 
-    /// Removes all records of `[start, end)` at once, whatever lies there, up to the first unit that others hold. Returns
+    /// Removes all records of `[start, end)` at once, whatever lies there, up to the first lock key that others hold. Returns
     /// where it stopped: `start` if nothing is removed.
     ///
     /// An evaluation that clears spans writes nothing else, and reads nothing afterwards: it would still find the
-    /// records. Both bounds must lie between [units](Evaluator::unit). Others may write before the span is cleared, so it must
+    /// records. Both bounds must lie between [lock keys](Evaluator::lock_key). Others may write before the span is cleared, so it must
     /// not rely on any keys in it being absent.
     pub fn clear_span(&mut self, start: Bytes, end: Bytes) -> Bytes {
         assert!(
@@ -611,25 +611,25 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// From this evaluation on, the leader remembers writes to `unit`. Returns the evaluation's stamp. Outside
+    /// From this evaluation on, the leader remembers writes to `lock_key`. Returns the evaluation's stamp. Outside
     /// the leader's worker nothing is remembered: the answer is `None`, and the reply must not be used.
-    pub fn watch(&mut self, unit: Bytes) -> Option<Bytes> {
+    pub fn watch(&mut self, lock_key: Bytes) -> Option<Bytes> {
         let Some(watches) = self.watches else {
             self.needs_leader = true;
             return None;
         };
-        self.watched.push(unit);
+        self.watched.push(lock_key);
         Some(watches.stamp())
     }
 
     /// As [`Watches::unchanged`]. Outside the leader's worker the reply must not be used.
-    pub fn is_unchanged(&mut self, unit: &[u8], stamp: &[u8]) -> bool {
+    pub fn is_unchanged(&mut self, lock_key: &[u8], stamp: &[u8]) -> bool {
         self.needs_leader |= self.watches.is_none();
         self.watches
-            .is_some_and(|watches| watches.unchanged(unit, stamp))
+            .is_some_and(|watches| watches.unchanged(lock_key, stamp))
     }
 
-    /// Takes the units to remember from now on.
+    /// Takes the lock keys to remember from now on.
     pub fn take_watched(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.watched)
     }
@@ -891,30 +891,30 @@ pub trait Evaluator: Send + Sync {
         Ok(())
     }
 
-    /// A unit that nobody may write while a write of `unit` is evaluated and has not taken effect, in the range that
+    /// A lock key that nobody may write while a write of `lock_key` is evaluated and has not taken effect, in the range that
     /// begins at `start`. Only a write that travels in chunks is in that state for a while.
-    fn guard(&self, start: &[u8], unit: &[u8]) -> Option<Bytes> {
-        let _ = (start, unit);
+    fn guard(&self, start: &[u8], lock_key: &[u8]) -> Option<Bytes> {
+        let _ = (start, lock_key);
         None
     }
 
-    /// The part of a record's key that identifies its unit. Records that share it are [watched](Watches) together.
-    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+    /// The lock key of a record: a prefix of its key. Records that share it are [watched](Watches) together.
+    fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
         record
     }
 
-    /// The [units](Self::unit) that a command names. A valid command touches all of them. A command that writes keeps
-    /// them to itself while it is a slow command. Other units that it touches are found out during the evaluation.
+    /// The [lock keys](Self::lock_key) that a command names. A valid command touches all of them. A command that writes keeps
+    /// them to itself while it is a slow command. Other lock keys that it touches are found out during the evaluation.
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
         let _ = command;
         Vec::new()
     }
 
-    /// Classifies the writes of `command` to `unit`. `records` has the unit's metadata record before and after them. The leader asks only
-    /// while a client that waited for the unit has been woken.
-    fn change(&self, command: &Bytes, unit: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
-        let _ = (command, unit, records);
-        UnitChange::Other
+    /// Classifies the writes of `command` to `lock_key`. `records` has the lock key's metadata record before and after them. The leader asks only
+    /// while a client that waited for the lock key has been woken.
+    fn change(&self, command: &Bytes, lock_key: &Bytes, records: [Option<Bytes>; 2]) -> LockKeyChange {
+        let _ = (command, lock_key, records);
+        LockKeyChange::Other
     }
 
     /// The reply to a `waiting` command that shall no longer wait for a `slow` one, which has run for so many milliseconds. It says that
@@ -931,12 +931,12 @@ pub trait Evaluator: Send + Sync {
         Vec::new()
     }
 
-    /// For statistics: each use of a unit by a command without [parts](Self::parts), and whether that may write. `writes` says so of
+    /// For statistics: each use of a lock key by a command without [parts](Self::parts), and whether that may write. `writes` says so of
     /// the whole request.
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
         self.named(command)
             .into_iter()
-            .map(|unit| (unit, writes))
+            .map(|lock_key| (lock_key, writes))
             .collect()
     }
 

@@ -1,11 +1,11 @@
 //! The contract between a store and an index that a model derives from its records.
 //!
-//! A *journal* names the units of a range that were written since the index last read them.
+//! A *journal* names the lock keys of a range that were written since the index last read them.
 //!
-//! Invariant (journal-complete): a unit that is not in the journal has the same records in the applied state as when it was last
+//! Invariant (journal-complete): a lock key that is not in the journal has the same records in the applied state as when it was last
 //! [forgotten](Journal::forget), or as when the journal was opened. If the store can't say that, the journal is lost.
 //!
-//! A follower may show a unit as settled that is half written. The rest of the write names the unit again, before the replica can serve.
+//! A follower may show a lock key as settled that is half written. The rest of the write names the lock key again, before the replica can serve.
 
 use crate::eval::View;
 use bytes::Bytes;
@@ -15,12 +15,12 @@ use std::sync::Arc;
 /// `[start, end)`, as in [`Context`](crate::eval::Context).
 pub type Bounds = (Bytes, Bytes);
 
-/// The unit of a record that the journal is to note; `None` for any other record.
+/// The lock key of a record that the journal is to note; `None` for any other record.
 pub type Filter = Box<dyn Fn(&[u8]) -> Option<&[u8]> + Send + Sync>;
 
-/// About the memory that a unit takes in a journal.
-pub fn unit_bytes(unit: &[u8]) -> usize {
-    unit.len() + 80
+/// About the memory that a lock key takes in a journal.
+pub fn lock_key_bytes(lock_key: &[u8]) -> usize {
+    lock_key.len() + 80
 }
 
 /// The applied state of a store.
@@ -29,7 +29,7 @@ pub trait Journals: Send + Sync {
     fn replicas(&self) -> Vec<Bounds>;
 
     /// Calls `read` with the range's bounds. Returns whether the applied state had all visible writes of the range meanwhile: the store
-    /// held its lease, and no unit was locked or half written at the start.
+    /// held its lease, and no lock key was locked or half written at the start.
     fn read_under_lease(&self, range: RangeId, read: &mut dyn FnMut(&Bounds)) -> bool;
 
     /// Begins a journal. `None` if the store has no replica with exactly these bounds.
@@ -38,32 +38,32 @@ pub trait Journals: Send + Sync {
 
 /// The keys of a range that were written since an index last read them. It ends when it is dropped.
 pub trait Journal: Send + Sync {
-    /// The sum of its [`unit_bytes`]; `None` = it is lost.
+    /// The sum of its [`lock_key_bytes`]; `None` = it is lost.
     fn backlog(&self) -> Option<usize>;
 
-    /// All units that it names, also after its range has split or merged. `None` = it is lost.
-    fn units(&self) -> Option<Vec<Bytes>>;
+    /// All lock keys that it names, also after its range has split or merged. `None` = it is lost.
+    fn lock_keys(&self) -> Option<Vec<Bytes>>;
 
-    /// The applied state of this moment, and the first units that the journal names. `None` = it is lost, or the store no longer has a
+    /// The applied state of this moment, and the first lock keys that the journal names. `None` = it is lost, or the store no longer has a
     /// range with its bounds.
     fn changes(&self, settled_max: usize) -> Option<Changes>;
 
-    /// Removes the settled units, unless they were written again.
+    /// Removes the settled lock keys, unless they were written again.
     fn forget(&self, changes: &Changes);
 
-    /// Names these units as if they had just been written.
-    fn add(&self, units: Vec<Bytes>);
+    /// Names these lock keys as if they had just been written.
+    fn add(&self, lock_keys: Vec<Bytes>);
 }
 
 /// See [`Journal::changes`].
 pub struct Changes {
     /// It has every write that was applied before the call.
     pub state: Arc<dyn View + Send + Sync>,
-    /// Units that `state` shows whole.
+    /// Lock keys that `state` shows whole.
     pub settled: Vec<Bytes>,
-    /// Units that are being written. `state` may be wrong about them.
+    /// Lock keys that are being written. `state` may be wrong about them.
     pub unsettled: Vec<Bytes>,
-    /// The journal names no other units.
+    /// The journal names no other lock keys.
     pub is_all: bool,
     /// The number of the last write that `state` certainly has.
     pub number: u64,

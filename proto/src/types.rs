@@ -287,15 +287,15 @@ impl Votes {
     }
 }
 
-/// An attempt that a leader wants to be ended, because it holds units for too long or its gateway is gone.
+/// An attempt that a leader wants to be ended, because it holds lock keys for too long or its gateway is gone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Orphan {
     /// Which attempt of which transaction.
     pub id: AttemptId,
     /// The anchor of the participant that the leader found.
     pub anchor: Bytes,
-    /// Locked units of the participant, if its anchor lies in another range.
-    pub units: Vec<Bytes>,
+    /// Locked keys of the participant, if its anchor lies in another range.
+    pub lock_keys: Vec<Bytes>,
     /// The process of the attempt's gateway has ended, for certain, or has stopped to ask for the outcome. Silence is not
     /// enough. So the attempt's marks may go.
     pub is_gateway_gone: bool,

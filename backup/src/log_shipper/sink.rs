@@ -171,8 +171,8 @@ fn committed(memory: &BTreeMap<Bytes, Bytes>) -> Result<Vec<Write>, Error> {
     let mut attempts: BTreeMap<Attempt, Vec<LockRecord>> = BTreeMap::new();
     for (key, record) in memory.range(Bytes::from(LOCKS_START)..Bytes::from(USER_START)) {
         let lock = locks::parse(key).zip(locks::decode(record.clone()).ok());
-        let ((unit, attempt, _), mut record) = lock.ok_or_else(|| damaged("a lock"))?;
-        let packed = locks::unpack(&key.slice_ref(unit), &mut record).into_iter();
+        let ((lock_key, attempt, _), mut record) = lock.ok_or_else(|| damaged("a lock"))?;
+        let packed = locks::unpack(&key.slice_ref(lock_key), &mut record).into_iter();
         attempts
             .entry(attempt)
             .or_default()
@@ -222,11 +222,11 @@ mod tests {
     use rangekv_proto::internal::{Addresses, ParticipantAddress};
     use rangekv_proto::StoreId;
 
-    /// The record of a participant in a group over a, m and x. Each unit comes with the participants that it needs.
-    fn prepared(units: &[(&'static str, u64)]) -> (Bytes, Bytes) {
-        let mut locks = units.iter().map(|&(unit, needs)| Packed {
-            unit: unit.into(),
-            writes: payload::encode_writes(&[(&Bytes::from(unit), &None)]).into(),
+    /// The record of a participant in a group over a, m and x. Each lock key comes with the participants that it needs.
+    fn prepared(lock_keys: &[(&'static str, u64)]) -> (Bytes, Bytes) {
+        let mut locks = lock_keys.iter().map(|&(lock_key, needs)| Packed {
+            lock_key: lock_key.into(),
+            writes: payload::encode_writes(&[(&Bytes::from(lock_key), &None)]).into(),
             needs,
         });
         let anchor = locks.next().unwrap();
@@ -248,18 +248,18 @@ mod tests {
             boot: 1,
             number: Attempt::GROUP,
         };
-        (locks::key(&anchor.unit, group, 0), locks::encode(&record))
+        (locks::key(&anchor.lock_key, group, 0), locks::encode(&record))
     }
 
     #[test]
     fn a_member_of_a_group_is_committed_once_its_own_participants_are_prepared() {
         let mut memory = BTreeMap::<Bytes, Bytes>::new();
-        for (units, expected) in [
+        for (lock_keys, expected) in [
             (&[("m", 0b011), ("n", 0b010), ("o", 0b110)][..], "n"),
             (&[("x", 0b110), ("y", 0b101)][..], "nox"),
             (&[("a", 0b011), ("b", 0b101)][..], "abmnoxy"),
         ] {
-            memory.extend([prepared(units)]);
+            memory.extend([prepared(lock_keys)]);
             let mut keys = Vec::from_iter(committed(&memory).unwrap().iter().map(|it| it.0[0]));
             keys.sort_unstable();
             assert_eq!(keys, expected.as_bytes());

@@ -73,7 +73,7 @@ fn body(snapshot: &Snapshot, group: u64, store: StoreId, status: &ReplicaStatus)
         "pending_change": status.pending_conf_change,
         "lease_remaining_ms": status.lease_remaining_ms,
         "size_bytes": status.size_bytes,
-        "locked": status.locked_units,
+        "locked": status.locked_keys,
         "oldest_lock_ms": status.oldest_lock_ms,
         "range": range.map(|range| json!({
             "start": hex(&range.start),

@@ -27,8 +27,8 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// A unit in the range where the effect belongs, and whether the effect writes it.
-    pub fn unit(&self) -> (Bytes, bool) {
+    /// A lock key in the range where the effect belongs, and whether the effect writes it.
+    pub fn lock_key(&self) -> (Bytes, bool) {
         match self {
             Effect::Entry(key, _) => (key.clone(), true),
             Effect::Change(shard, ..) => (shard.seal(), false),
@@ -178,7 +178,7 @@ impl Effects {
         if txn.is_refused() {
             return Ok(Vec::new());
         }
-        let is_here = |effect: &Effect| is_inside(context, &effect.unit().0);
+        let is_here = |effect: &Effect| is_inside(context, &effect.lock_key().0);
         let (here, elsewhere) = self.all.into_iter().partition(is_here);
         apply(context, here, txn)?;
         Ok(elsewhere)
@@ -192,11 +192,11 @@ pub(super) fn apply(
     txn: &mut Txn<'_>,
 ) -> Result<(), Stop> {
     for effect in all {
-        let (unit, _) = effect.unit();
-        if !is_inside(context, &unit) {
+        let (lock_key, _) = effect.lock_key();
+        if !is_inside(context, &lock_key) {
             return Err(Stop::OutsideRange);
         }
-        txn.uses(&unit);
+        txn.uses(&lock_key);
         match effect {
             Effect::Entry(key, Some(record)) => txn.put(key, record),
             Effect::Entry(key, None) => txn.delete(key),

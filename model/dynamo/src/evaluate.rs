@@ -59,9 +59,9 @@ impl Evaluator for DynamoModel {
     }
 
     /// The changes of an item in one millisecond, or any other record.
-    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+    fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
         match record.first() {
-            Some(&stream::TAG) => stream::unit(record),
+            Some(&stream::TAG) => stream::lock_key(record),
             _ => record,
         }
     }
@@ -88,9 +88,9 @@ impl Evaluator for DynamoModel {
     }
 
     /// An item is written by its table's plan, and a change above its shard's seal.
-    fn guard(&self, start: &[u8], unit: &[u8]) -> Option<Bytes> {
-        let plan = keys::table_of(unit).map(|table| keys::plan(table, start));
-        plan.or(Shard::of(unit).map(Shard::seal))
+    fn guard(&self, start: &[u8], lock_key: &[u8]) -> Option<Bytes> {
+        let plan = keys::table_of(lock_key).map(|table| keys::plan(table, start));
+        plan.or(Shard::of(lock_key).map(Shard::seal))
     }
 
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
@@ -107,9 +107,9 @@ impl Evaluator for DynamoModel {
                 return items.into_iter().map(|(key, _)| key).collect();
             }
             Some(Command::Apply(effects)) => {
-                let units = effects.iter().map(Effect::unit);
-                return units
-                    .filter_map(|(unit, writes)| writes.then_some(unit))
+                let lock_keys = effects.iter().map(Effect::lock_key);
+                return lock_keys
+                    .filter_map(|(lock_key, writes)| writes.then_some(lock_key))
                     .collect();
             }
             Some(Command::Seal { shard, .. }) => return vec![shard.seal()],
@@ -138,7 +138,7 @@ impl Evaluator for DynamoModel {
                 vec![(keys::paged(table, kind, &page.start, &page.end), false)]
             }
             Some(Command::Apply(_)) => {
-                Vec::from_iter(self.named(command).into_iter().map(|unit| (unit, true)))
+                Vec::from_iter(self.named(command).into_iter().map(|lock_key| (lock_key, true)))
             }
             _ => Vec::new(),
         }
@@ -615,7 +615,7 @@ fn clear(start: &[u8], end: &[u8], txn: &mut Txn<'_>) -> Option<Reply> {
     let (mut first, mut seen) = (None, 0);
     if start < end {
         txn.scan(start, end, &mut |key, _| {
-            first.get_or_insert_with(|| Bytes::copy_from_slice(DynamoModel.unit(key)));
+            first.get_or_insert_with(|| Bytes::copy_from_slice(DynamoModel.lock_key(key)));
             seen += 1;
             continue_if(seen < least)
         });

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Time, item and count are the change's *position*. The item is the shard's number and a digest of the item's key. The
-//! count orders the changes of one item within one millisecond. These are one unit.
+//! count orders the changes of one item within one millisecond. These have one lock key.
 //!
 //! The seal holds a time. Writers only read it, so they don't wait for each other. A reader raises it, and then reads
 //! below it. `docs/design/streams.md` has the reasons.
@@ -201,8 +201,8 @@ pub fn span(generation: u32) -> Range<Bytes> {
     start.into()..end
 }
 
-/// The unit of a key that begins with [`TAG`].
-pub(super) fn unit(key: &[u8]) -> &[u8] {
+/// The lock key of a key that begins with [`TAG`].
+pub(super) fn lock_key(key: &[u8]) -> &[u8] {
     key.get(..ITEM_END).unwrap_or(key)
 }
 
@@ -283,8 +283,8 @@ pub(super) fn read(
     }
     let (start, end) = clip(context, &span.start, &span.end);
     let (mut found, mut bytes) = (Vec::new(), 0);
-    // The scan begins with a whole unit, so that it meets the unit's lock.
-    txn.scan(unit(start), end, &mut |key, record| {
+    // The scan begins with a whole lock key, so that it meets the lock key's lock.
+    txn.scan(lock_key(start), end, &mut |key, record| {
         if key >= start {
             bytes += record.len();
             found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(record)));

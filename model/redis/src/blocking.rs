@@ -23,7 +23,7 @@ use crate::types::stream::follow::Follow;
 use crate::types::stream::{self, Stream};
 use crate::types::zset::zset_pop;
 use bytes::Bytes;
-use rangekv_model::eval::{Line, Parking, UnitChange, WOKEN};
+use rangekv_model::eval::{Line, Parking, LockKeyChange, WOKEN};
 
 /// The name of a wait for a value of this type. No other wait has this `id`.
 pub fn wait_name(kind: ValueKind, id: &[u8]) -> Bytes {
@@ -113,7 +113,7 @@ pub fn kind_of(spec: &Spec) -> ValueKind {
 
 /// See [`Evaluator::change`](rangekv_model::eval::Evaluator::change). It goes by the number of elements, and so holds for scripts and
 /// transactions, too.
-pub(crate) fn change(command: &Command, key: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
+pub(crate) fn change(command: &Command, key: &Bytes, records: [Option<Bytes>; 2]) -> LockKeyChange {
     let (db, args) = (command.db, &command.args[..]);
     let spec = spec::lookup(&args[0]);
     let waits = spec.is_some_and(|spec| may_block(spec, args));
@@ -121,9 +121,9 @@ pub(crate) fn change(command: &Command, key: &Bytes, records: [Option<Bytes>; 2]
     if spec.is_some_and(|spec| spec.group == Group::Stream && spec.flags.contains(Flags::BLOCKING))
     {
         return if waits {
-            UnitChange::Serves
+            LockKeyChange::Serves
         } else {
-            UnitChange::Takes
+            LockKeyChange::Takes
         };
     }
     // A client is not woken for the destination of its move, and has no turn at a value of another type.
@@ -138,10 +138,10 @@ pub(crate) fn change(command: &Command, key: &Bytes, records: [Option<Bytes>; 2]
         }
     };
     match records.map(|record| record.and_then(elements).unwrap_or(0)) {
-        [before, after] if after < before && !waits => UnitChange::Takes,
+        [before, after] if after < before && !waits => LockKeyChange::Takes,
         // A woken client may move its element to the same list.
-        [before, after] if before > 0 && after >= before + u64::from(has_turn) => UnitChange::Keeps,
-        _ => UnitChange::Other,
+        [before, after] if before > 0 && after >= before + u64::from(has_turn) => LockKeyChange::Keeps,
+        _ => LockKeyChange::Other,
     }
 }
 

@@ -13,7 +13,7 @@
 //! more commands serve that:
 //!
 //! ```text
-//! \0LOOK | number of units | (record key | stamp, or nothing) × number | (command) × any number
+//! \0LOOK | number of lock keys | (record key | stamp, or nothing) × number | (command) × any number
 //! \0ABSENT | key × any number
 //! ```
 //!
@@ -118,10 +118,10 @@ pub fn arguments(watched: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes>
     args
 }
 
-/// The arguments that carry one range's share of a transaction that only reads. `units` are record keys. Those with an empty
+/// The arguments that carry one range's share of a transaction that only reads. `lock_keys` are record keys. Those with an empty
 /// stamp are watched from now on.
-pub fn optimistic_read_arguments(units: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes> {
-    let mut args = arguments(units, commands);
+pub fn optimistic_read_arguments(lock_keys: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes> {
+    let mut args = arguments(lock_keys, commands);
     args[0] = Internal::OptimisticRead.arg();
     args
 }
@@ -231,9 +231,9 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
 
 /// `\0LOOK`: the stamp, and the reply of [`evaluate`].
 pub(crate) fn optimistic_read(call: &mut Call<'_, '_>) -> Outcome {
-    let (units, _) = parts(call.args).ok_or(CommandError::Of("ERR malformed transaction"))?;
+    let (lock_keys, _) = parts(call.args).ok_or(CommandError::Of("ERR malformed transaction"))?;
     let mut stamp = None;
-    for pair in units.chunks_exact(2).filter(|pair| pair[1].is_empty()) {
+    for pair in lock_keys.chunks_exact(2).filter(|pair| pair[1].is_empty()) {
         call.read(&pair[0]);
         stamp = call.txn.watch(pair[0].clone());
     }
@@ -431,8 +431,8 @@ mod tests {
         fn stamp(&self) -> Bytes {
             Bytes::from_static(b"now")
         }
-        fn unchanged(&self, unit: &[u8], stamp: &[u8]) -> bool {
-            unit == self.0 && stamp == b"now"
+        fn unchanged(&self, lock_key: &[u8], stamp: &[u8]) -> bool {
+            lock_key == self.0 && stamp == b"now"
         }
     }
 

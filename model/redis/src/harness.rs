@@ -34,7 +34,7 @@ pub(crate) struct Keyspace {
     pub notes: Vec<u8>,
     /// From how many records on spans are cleared, see [`Txn::with_clearing`].
     pub clears_from: Option<usize>,
-    /// Units that others hold, in order.
+    /// Lock keys that others hold, in order.
     pub held: Vec<Bytes>,
     /// How many spans were cleared so far.
     pub cleared: usize,
@@ -69,7 +69,7 @@ impl Keyspace {
             below: &self.records,
             reads: Cell::new(0),
         };
-        let held = |from: &[u8]| self.held.iter().find(|unit| &unit[..] >= from).cloned();
+        let held = |from: &[u8]| self.held.iter().find(|lock_key| &lock_key[..] >= from).cloned();
         let clearing = self.clears_from.map(|records_min| Clearing {
             records_min,
             held: &held,
@@ -93,7 +93,7 @@ impl Keyspace {
         self.cleared += cleared.len();
         for (start, end) in cleared {
             assert!(start < end && writes.is_empty(), "{start:?} {end:?}");
-            assert!(!self.held.iter().any(|unit| start <= *unit && *unit < end));
+            assert!(!self.held.iter().any(|lock_key| start <= *lock_key && *lock_key < end));
             let inside = self.records.range(start..end).map(|(key, _)| key.clone());
             for key in inside.collect::<Vec<_>>() {
                 self.records.remove(&key);

@@ -60,7 +60,7 @@ use error::CommandError;
 use internal::{accesses, migrate};
 use layout::keys::{self, Database};
 use rangekv_model::database::HEADER_BYTES;
-use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, UnitChange, UNITS};
+use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, LockKeyChange, LOCK_KEYS};
 use rangekv_model::quarantine;
 use table::plan::Plan;
 use table::spec::{Flags, Spec};
@@ -81,7 +81,7 @@ impl Evaluator for RedisModel {
         })
     }
 
-    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+    fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
         let is_mark = |prefix: &[u8]| record[prefix.len()..] == migrate::SUB_KEY;
         let prefix = keys::user_key_prefix(record);
         prefix.filter(|prefix| !is_mark(prefix)).unwrap_or(record)
@@ -96,10 +96,10 @@ impl Evaluator for RedisModel {
         command.map_or(Vec::new(), |command| record_keys(command.db, &command.args))
     }
 
-    fn change(&self, command: &Bytes, unit: &Bytes, records: [Option<Bytes>; 2]) -> UnitChange {
+    fn change(&self, command: &Bytes, lock_key: &Bytes, records: [Option<Bytes>; 2]) -> LockKeyChange {
         let command = codec::decode_command(command);
-        command.map_or(UnitChange::Other, |command| {
-            blocking::change(&command, unit, records)
+        command.map_or(LockKeyChange::Other, |command| {
+            blocking::change(&command, lock_key, records)
         })
     }
 
@@ -143,7 +143,7 @@ fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes 
     };
     // Arguments are parsed, hashed and answered even if they lead to no record.
     txn.spend(command.args.len() as u64 / 8);
-    if txn.subscriptions() & UNITS != 0 {
+    if txn.subscriptions() & LOCK_KEYS != 0 {
         txn.set_author(codec::split_author(encoded).0);
     }
     let size_max = (WRITTEN_RECORDS_FREE, WRITTEN_BYTES_MAX);
@@ -534,7 +534,7 @@ mod tests {
             let near = [&key(&near)[..], &sub].concat();
             if let Some(cut) = RedisModel.split_key(&start, &end, &near) {
                 prop_assert!(start < cut && cut < end);
-                prop_assert_eq!(RedisModel.unit(&cut), &cut[..]);
+                prop_assert_eq!(RedisModel.lock_key(&cut), &cut[..]);
             }
         }
     }

@@ -52,8 +52,8 @@ impl Evaluator for SearchModel {
         None
     }
 
-    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
-        RedisModel.unit(record)
+    fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+        RedisModel.lock_key(record)
     }
 
     /// A definition is small, and a full disk must not keep anybody from dropping one.

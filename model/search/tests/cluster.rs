@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor, SEED_STEP};
-use rangekv_model::journal::{unit_bytes, Bounds, Changes, Filter, Journal, Journals};
+use rangekv_model::journal::{lock_key_bytes, Bounds, Changes, Filter, Journal, Journals};
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::{self, ClosedDatabases, Database};
@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 
-/// A journal: its units, and whether a write has named them.
+/// A journal: its lock keys, and whether a write has named them.
 pub struct Written(Filter, Mutex<BTreeMap<Bytes, bool>>);
 
 #[derive(Default)]
@@ -87,19 +87,19 @@ struct Open(Store, Arc<Written>);
 
 impl Journal for Open {
     fn backlog(&self) -> Option<usize> {
-        Some(self.1 .1.lock().keys().map(|it| unit_bytes(it)).sum())
+        Some(self.1 .1.lock().keys().map(|it| lock_key_bytes(it)).sum())
     }
 
-    fn units(&self) -> Option<Vec<Bytes>> {
+    fn lock_keys(&self) -> Option<Vec<Bytes>> {
         Some(self.1 .1.lock().keys().cloned().collect())
     }
 
     /// A few keys never settle after a write.
     fn changes(&self, settled_max: usize) -> Option<Changes> {
-        let (mut store, units) = (self.0 .0.lock(), self.1 .1.lock());
+        let (mut store, lock_keys) = (self.0 .0.lock(), self.1 .1.lock());
         store.snapshots += 1;
-        let is_held = |key: &Bytes| units[key] && key.ends_with(b"17\0\x01");
-        let (unsettled, mut settled): (Vec<_>, Vec<_>) = units.keys().cloned().partition(is_held);
+        let is_held = |key: &Bytes| lock_keys[key] && key.ends_with(b"17\0\x01");
+        let (unsettled, mut settled): (Vec<_>, Vec<_>) = lock_keys.keys().cloned().partition(is_held);
         let is_all = settled.len() <= settled_max;
         settled.truncate(settled_max);
         Some(Changes {
@@ -112,13 +112,13 @@ impl Journal for Open {
     }
 
     fn forget(&self, changes: &Changes) {
-        let mut units = self.1 .1.lock();
-        units.retain(|unit, _| changes.settled.binary_search(unit).is_err());
+        let mut lock_keys = self.1 .1.lock();
+        lock_keys.retain(|lock_key, _| changes.settled.binary_search(lock_key).is_err());
     }
 
-    fn add(&self, units: Vec<Bytes>) {
-        let units = units.into_iter().map(|it| (it, false));
-        self.1 .1.lock().extend(units);
+    fn add(&self, lock_keys: Vec<Bytes>) {
+        let lock_keys = lock_keys.into_iter().map(|it| (it, false));
+        self.1 .1.lock().extend(lock_keys);
     }
 }
 

@@ -33,7 +33,7 @@ pub struct Largest {
 
 #[derive(Default)]
 struct State {
-    /// Units with their bytes, the largest first.
+    /// Lock keys with their bytes, the largest first.
     found: Vec<(Bytes, u64)>,
     is_scanning: bool,
     fresh_until: Option<Duration>,
@@ -63,9 +63,9 @@ fn begin_scan(node: &Arc<Node>) -> bool {
     state.is_scanning
 }
 
-/// The unit that is being read.
+/// The lock key that is being read.
 #[derive(Default)]
-struct Unit {
+struct LockKeySize {
     key: Vec<u8>,
     bytes: u64,
     /// It is no garbage, and has not expired.
@@ -75,18 +75,18 @@ struct Unit {
 }
 
 impl Largest {
-    fn offer(&self, unit: &Unit) {
+    fn offer(&self, current: &LockKeySize) {
         let found = &mut self.state.lock().found;
-        let at = found.partition_point(|it| it.1 >= unit.bytes);
-        if unit.exists && at < KEPT {
-            found.insert(at, (Bytes::copy_from_slice(&unit.key), unit.bytes));
+        let at = found.partition_point(|it| it.1 >= current.bytes);
+        if current.exists && at < KEPT {
+            found.insert(at, (Bytes::copy_from_slice(&current.key), current.bytes));
             found.truncate(KEPT);
         }
     }
 }
 
 /// Reads a page of `[start, end)`. Returns where the next one begins.
-fn read(node: &Node, unit: &mut Unit, start: &[u8], end: &[u8]) -> Option<Bytes> {
+fn read(node: &Node, current: &mut LockKeySize, start: &[u8], end: &[u8]) -> Option<Bytes> {
     let (now_ms, mut read_bytes, mut next) = (node.time_ms(), 0, None);
     node.engine.scan(start, end, &mut |key, record| {
         if read_bytes >= PAGE_BYTES {
@@ -95,18 +95,18 @@ fn read(node: &Node, unit: &mut Unit, start: &[u8], end: &[u8]) -> Option<Bytes>
         }
         let prefix = keys::user_key_prefix(key);
         let bytes = (key.len() + record.len()) as u64;
-        if prefix != Some(&unit.key[..]) {
-            node.activity.largest.offer(unit);
-            unit.exists = prefix.map_or(super::history::band_of(key).is_some(), |it| {
+        if prefix != Some(&current.key[..]) {
+            node.activity.largest.offer(current);
+            current.exists = prefix.map_or(super::history::band_of(key).is_some(), |it| {
                 it == key && !Value::parse(record).is_expired(now_ms)
             });
             let own = prefix.filter(|it| *it == key).map(|_| Value::parse(record));
-            unit.is_one_record =
+            current.is_one_record =
                 own.is_some_and(|it| it.kind == ValueKind::String || it.is_packed());
-            unit.bytes = if unit.is_one_record { bytes } else { 0 };
-            prefix.unwrap_or(key).clone_into(&mut unit.key);
+            current.bytes = if current.is_one_record { bytes } else { 0 };
+            prefix.unwrap_or(key).clone_into(&mut current.key);
         }
-        unit.bytes += if unit.is_one_record { 0 } else { bytes };
+        current.bytes += if current.is_one_record { 0 } else { bytes };
         read_bytes += bytes + RECORD_BYTES;
         ControlFlow::Continue(())
     });
@@ -114,14 +114,14 @@ fn read(node: &Node, unit: &mut Unit, start: &[u8], end: &[u8]) -> Option<Bytes>
 }
 
 async fn scan(node: Arc<Node>) {
-    let (began, mut unit) = (node.world.uptime(), Unit::default());
+    let (began, mut current) = (node.world.uptime(), LockKeySize::default());
     for (range, _) in node.led_data() {
         let (start, end) = rangekv_store::meta::spans(&range).data;
         let mut next = Some(start);
         while let Some(start) = next {
             let (page_began, reader, end) = (node.world.uptime(), node.clone(), end.clone());
-            let page = move || (read(&reader, &mut unit, &start, &end), unit);
-            (next, unit) = node.world.blocking(page).await.unwrap_or_default();
+            let page = move || (read(&reader, &mut current, &start, &end), current);
+            (next, current) = node.world.blocking(page).await.unwrap_or_default();
             if node.world.since(began) > UNTHROTTLED {
                 node.world
                     .sleep(REST_FACTOR * node.world.since(page_began))
@@ -129,7 +129,7 @@ async fn scan(node: Arc<Node>) {
             }
         }
     }
-    node.activity.largest.offer(&unit);
+    node.activity.largest.offer(&current);
     let mut state = node.activity.largest.state.lock();
     state.is_scanning = false;
     state.fresh_until = Some(node.world.uptime() + node.world.since(began) + FRESH);

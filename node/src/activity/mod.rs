@@ -47,18 +47,18 @@ struct Recent {
     answered: Answered,
     /// Oldest first.
     columns: VecDeque<Column>,
-    /// By unit. Its periods are the columns.
+    /// By lock key. Its periods are the columns.
     keys: LastMinute<Bytes, KeyLoad>,
     /// This store's replicas at the last look.
     ranges: BTreeMap<RangeId, RangeDescriptor>,
 }
 
 impl Recent {
-    fn add(&mut self, unit: Bytes, load: KeyLoad) {
-        let Some(band) = band_of(&unit) else { return };
+    fn add(&mut self, lock_key: Bytes, load: KeyLoad) {
+        let Some(band) = band_of(&lock_key) else { return };
         let heat = [load.reads, load.writes, load.bytes, load.waited_us];
         self.present.add_heat(band, heat);
-        self.keys.add(unit, &load);
+        self.keys.add(lock_key, &load);
     }
 }
 
@@ -98,12 +98,12 @@ impl Activity {
         for note in notes {
             match note {
                 Note::Access {
-                    unit,
+                    lock_key,
                     writes,
                     weight,
                     cost,
-                } => recent.add(unit, KeyLoad::of_sample(writes, weight, cost)),
-                Note::Wait(unit, ns) => recent.add(unit, KeyLoad::of_wait(ns)),
+                } => recent.add(lock_key, KeyLoad::of_sample(writes, weight, cost)),
+                Note::Wait(lock_key, ns) => recent.add(lock_key, KeyLoad::of_wait(ns)),
                 Note::Led(range, Change::Election) => {
                     self.elections.increment();
                     recent.present.add_event(RangeEvent::Election, range.0)
@@ -161,14 +161,14 @@ impl Activity {
         later.cloned().collect()
     }
 
-    /// The units that were sampled or waited for in the last minute.
+    /// The lock keys that were sampled or waited for in the last minute.
     pub fn keys(&self) -> BTreeMap<Bytes, KeyLoad> {
         self.recent.lock().keys.sums()
     }
 
-    /// About how many requests have used `unit` in the last minute. One sample alone says nothing.
-    pub fn accesses(&self, unit: &[u8]) -> u64 {
-        let load = self.recent.lock().keys.sum(unit);
+    /// About how many requests have used `lock_key` in the last minute. One sample alone says nothing.
+    pub fn accesses(&self, lock_key: &[u8]) -> u64 {
+        let load = self.recent.lock().keys.sum(lock_key);
         u64::from(load.samples > 1) * (load.reads + load.writes)
     }
 }

@@ -64,7 +64,7 @@ pub struct KeyInfo {
     pub size_bytes: Option<u64>,
 }
 
-/// What one store knows, by unit in hex.
+/// What one store knows, by lock key in hex.
 #[derive(Serialize, Deserialize, Default)]
 pub struct NodeKeys {
     loads: BTreeMap<String, KeyLoad>,
@@ -108,12 +108,12 @@ pub async fn of_node(node: &Arc<Node>, wants_largest: bool) -> NodeKeys {
     for ranking in [REQUESTS, TIME, BYTES, WAITS] {
         // A key may have had two leaders.
         let best = hottest(&all, 2 * SHOWN, ranking).into_iter();
-        keys.loads.extend(best.map(|unit| (hex(unit), all[unit])));
+        keys.loads.extend(best.map(|lock_key| (hex(lock_key), all[lock_key])));
     }
     if wants_largest {
         let (found, is_done) = largest::find(node, SCAN_WAIT).await;
-        for (unit, bytes) in found {
-            keys.sizes.insert(hex(&unit[..unit.len().min(512)]), bytes);
+        for (lock_key, bytes) in found {
+            keys.sizes.insert(hex(&lock_key[..lock_key.len().min(512)]), bytes);
         }
         keys.is_scanning = !is_done;
     }
@@ -128,18 +128,18 @@ pub async fn of_cluster(node: &Arc<Node>, largest: bool, with_names: bool) -> Ho
         Names::read(node)
     );
     for more in answers {
-        for (unit, load) in more.loads {
-            all.loads.entry(unit).or_default().add(&load);
+        for (lock_key, load) in more.loads {
+            all.loads.entry(lock_key).or_default().add(&load);
         }
         all.sizes.extend(more.sizes);
         all.is_scanning |= more.is_scanning;
     }
-    let info = |unit: &String| {
-        let load = all.loads.get(unit).copied().unwrap_or_default();
-        let size_bytes = all.sizes.get(unit).copied();
-        let unit = unhex(unit).unwrap_or_default();
-        let (place, key) = names.unit(&unit);
-        let route = node.client.route(Target::Key(&unit));
+    let info = |lock_key: &String| {
+        let load = all.loads.get(lock_key).copied().unwrap_or_default();
+        let size_bytes = all.sizes.get(lock_key).copied();
+        let lock_key = unhex(lock_key).unwrap_or_default();
+        let (place, key) = names.lock_key(&lock_key);
+        let route = node.client.route(Target::Key(&lock_key));
         KeyInfo {
             place,
             key: key.filter(|_| with_names),

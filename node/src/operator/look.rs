@@ -430,7 +430,7 @@ fn raft_state(status: &ReplicaStatus) -> RaftState {
         pending_conf_change: status.pending_conf_change,
         lease_remaining_ms: status.lease_remaining_ms,
         size_bytes: status.size_bytes,
-        locked: status.locked_units,
+        locked: status.locked_keys,
         oldest_lock_ms: status.oldest_lock_ms,
     }
 }

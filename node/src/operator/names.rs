@@ -63,23 +63,23 @@ impl Names {
         }
     }
 
-    /// Where a unit lies, such as `database 0`, and its key there. Keys that no client has made have none.
-    pub fn unit(&self, unit: &[u8]) -> (String, Option<String>) {
-        if let Some((_, db)) = keys::slot_and_database(unit) {
-            let cut_off = || format!("{}…", shown(&unit[HEADER_BYTES..]));
-            let key = keys::decode(unit).map_or_else(cut_off, |it| shown(&it.2));
+    /// Where a lock key lies, such as `database 0`, and its key there. Keys that no client has made have none.
+    pub fn lock_key(&self, lock_key: &[u8]) -> (String, Option<String>) {
+        if let Some((_, db)) = keys::slot_and_database(lock_key) {
+            let cut_off = || format!("{}…", shown(&lock_key[HEADER_BYTES..]));
+            let key = keys::decode(lock_key).map_or_else(cut_off, |it| shown(&it.2));
             return (format!("database {db}"), Some(key));
         }
-        let id = items::table_of(unit).unwrap_or_default();
-        if let [_, _, _, _, _, hash] = unit {
+        let id = items::table_of(lock_key).unwrap_or_default();
+        if let [_, _, _, _, _, hash] = lock_key {
             let scans = format!("(scans of quarter {})", 1 + (hash >> 6));
             return (self.table(id), Some(scans));
         }
         let table = self.0.iter().find(|it| it.id == id);
         let schema = table.and_then(|it| layout(it).ok());
-        // The unit of a query has no sort key.
+        // The lock key of a query has no sort key.
         let key = schema.and_then(|(schema, _)| {
-            let decode = |count| items::decode(schema.attributes().take(count), unit);
+            let decode = |count| items::decode(schema.attributes().take(count), lock_key);
             decode(2).or_else(|| decode(1))
         });
         (self.table(id), key.map(|it| item_json(&it).to_string()))

@@ -37,7 +37,7 @@ pub(super) async fn run<B: Backend>(backend: &B, items: Items) -> Result<Reply, 
             Exception::Throttling,
             "other writes have held an item for too long",
         )),
-        Err(Failure::Conflict(unit)) => match keys.iter().position(|key| *key == unit) {
+        Err(Failure::Conflict(lock_key)) => match keys.iter().position(|key| *key == lock_key) {
             None if has_token => Err(DynamoError::new(
                 Exception::TransactionInProgress,
                 "Transaction from previous request is still in progress",
@@ -143,7 +143,7 @@ impl Items {
     fn claim(&self) -> Option<Ask> {
         let token = self.token.as_ref()?;
         Some(Ask {
-            units: vec![(keys::token(&token.text), true)],
+            lock_keys: vec![(keys::token(&token.text), true)],
             command: self.encode(Command::Claim(Vec::new(), token.clone())),
         })
     }
@@ -157,8 +157,8 @@ impl Items {
                 Verb::Get | Verb::Check | Verb::Fill
             )
         };
-        let units = of.iter().map(|i| (self.keys[*i].clone(), writes(*i)));
-        let units = units.collect();
+        let lock_keys = of.iter().map(|i| (self.keys[*i].clone(), writes(*i)));
+        let lock_keys = lock_keys.collect();
         let command = if self.is_optimistic {
             Command::OptimisticRead(operations)
         } else if self.independent {
@@ -167,7 +167,7 @@ impl Items {
             Command::All(operations)
         };
         Ask {
-            units,
+            lock_keys,
             command: self.encode(command),
         }
     }
@@ -194,13 +194,13 @@ impl Items {
             };
             all.push(Some(ended));
             for effect in effects {
-                let range = routes.lookup(&effect.unit().0).map(|route| route.range.id);
+                let range = routes.lookup(&effect.lock_key().0).map(|route| route.range.id);
                 groups.entry(range).or_default().push(effect);
             }
         }
         self.ended = Some(Reply::Ended(self.merged(all)));
         let ask = |effects: Vec<Effect>| Ask {
-            units: effects.iter().map(Effect::unit).collect(),
+            lock_keys: effects.iter().map(Effect::lock_key).collect(),
             command: Command::Apply(effects).encode(),
         };
         Next::Commit(groups.into_values().map(ask).collect())
@@ -230,7 +230,7 @@ impl Items {
             };
             let items = of.iter().map(|i| (self.keys[*i].clone(), stamp.clone()));
             asks.push(Ask {
-                units: of.iter().map(|i| (self.keys[*i].clone(), false)).collect(),
+                lock_keys: of.iter().map(|i| (self.keys[*i].clone(), false)).collect(),
                 command: Command::AreUnchanged(items.collect()).encode(),
             });
             all.push(Some(ended));
@@ -343,8 +343,8 @@ impl Work for Items {
         self.ended.as_ref().or(repeated).map(Reply::encode)
     }
 
-    fn only_reads(&self, unit: &[u8]) -> bool {
-        keys::is_plan(unit) || Shard::of(unit).is_some_and(|shard| shard.seal() == unit)
+    fn only_reads(&self, lock_key: &[u8]) -> bool {
+        keys::is_plan(lock_key) || Shard::of(lock_key).is_some_and(|shard| shard.seal() == lock_key)
     }
 
     fn wants_all_votes(&self) -> bool {
@@ -360,7 +360,7 @@ impl Work for Items {
         };
         Some(Forwarded {
             encoded: Some(command.encode()).filter(|it| it.len() <= FORWARDED_BYTES_MAX)?,
-            units: self.keys.clone(),
+            lock_keys: self.keys.clone(),
         })
     }
 }

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use rangekv_model::eval::{Evaluator, Txn, Watches};
 use rangekv_model_dynamo::DynamoModel;
-use rangekv_proto::internal::txn_reply::{Kind as Answer, Replies, Units};
+use rangekv_proto::internal::txn_reply::{Kind as Answer, Replies, LockKeys};
 use rangekv_proto::internal::txn_request::{Commands, Kind};
 use rangekv_proto::internal::{Attempt, TxnReply, TxnRequest};
 use rangekv_proto::*;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 type Writes = BTreeMap<Bytes, Option<Bytes>>;
 
-/// A unit is unchanged, as long as the test does not say otherwise.
+/// A lock key is unchanged, as long as the test does not say otherwise.
 struct Remembered(bool);
 
 impl Watches for Remembered {
@@ -172,14 +172,14 @@ impl Leaders<'_> {
                 let writes = self.staged.lock().remove(&(number, commit.anchor));
                 let records = &mut *self.cluster.records.lock();
                 apply(records, writes.expect("prepared"));
-                Answer::Done(Units::default())
+                Answer::Done(LockKeys::default())
             }
             Kind::Abort(abort) => {
                 let anchor = abort.address.unwrap().anchor;
                 self.staged.lock().remove(&(number, anchor));
-                Answer::Done(Units::default())
+                Answer::Done(LockKeys::default())
             }
-            Kind::Forget(_) | Kind::Release(_) => Answer::Done(Units::default()),
+            Kind::Forget(_) | Kind::Release(_) => Answer::Done(LockKeys::default()),
             other => panic!("{other:?}"),
         };
         Ok(TxnReply { kind: Some(kind) }.encode_to_vec().into())

@@ -4,7 +4,7 @@ use crate::common;
 
 use bytes::Bytes;
 use common::{Faults, World};
-use rangekv_model::eval::{Context, Evaluator, Txn, UNITS};
+use rangekv_model::eval::{Context, Evaluator, Txn, LOCK_KEYS};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::RedisModel;
@@ -130,21 +130,21 @@ impl Node {
             cache: None,
         };
         let records = BTreeMap::new();
-        let mut txn = Txn::new(&records).with_subscriptions(subscriptions & !UNITS);
+        let mut txn = Txn::new(&records).with_subscriptions(subscriptions & !LOCK_KEYS);
         let command = encode_command(Protocol::Resp2, Database::new(0), &args);
         RedisModel.evaluate(&context, &command, &mut txn);
         let notes = txn.take_notes();
         if !notes.is_empty() {
             self.forwarder.pass_on(Notice::Events(notes.into()));
         }
-        if subscriptions & UNITS != 0 {
-            let mut units = Vec::new();
-            for unit in txn.into_writes().keys() {
-                rangekv_proto::varint::put(&mut units, unit.len() as u64);
-                units.extend_from_slice(unit);
-                units.push(0);
+        if subscriptions & LOCK_KEYS != 0 {
+            let mut lock_keys = Vec::new();
+            for lock_key in txn.into_writes().keys() {
+                rangekv_proto::varint::put(&mut lock_keys, lock_key.len() as u64);
+                lock_keys.extend_from_slice(lock_key);
+                lock_keys.push(0);
             }
-            self.forwarder.pass_on(Notice::Written(units.into()));
+            self.forwarder.pass_on(Notice::Written(lock_keys.into()));
         }
         self.hear();
     }
@@ -281,12 +281,12 @@ fn a_change_is_told_after_the_replies_to_reads_under_way() {
     // Its leader is on another store, and takes its time.
     b.world.fake.transfer(0, 2);
     b.world.send("GET k");
-    let mut unit = Vec::new();
+    let mut lock_key = Vec::new();
     let key = keys::record_key(Database::new(0), b"k");
-    rangekv_proto::varint::put(&mut unit, key.len() as u64);
-    unit.extend_from_slice(&key);
-    unit.push(0);
-    b.world.frontend.pubsub.answer(&Ask::Written(unit.into()));
+    rangekv_proto::varint::put(&mut lock_key, key.len() as u64);
+    lock_key.extend_from_slice(&key);
+    lock_key.push(0);
+    b.world.frontend.pubsub.answer(&Ask::Written(lock_key.into()));
     assert_eq!(b.received(), "");
     b.world.settle();
     assert_eq!(b.received(), "_ >2 $10 invalidate *1 $1 k ");

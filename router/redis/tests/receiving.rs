@@ -198,15 +198,15 @@ impl Nodes {
 
     /// The first node hears that these keys were written, by a client with `NOLOOP` or by 0.
     fn written_by(&mut self, author: u64, names: &str) {
-        let mut units = Vec::new();
+        let mut lock_keys = Vec::new();
         for name in names.split(' ') {
             let key = keys::record_key(Database::new(0), name.as_bytes());
-            varint::put(&mut units, key.len() as u64);
-            units.extend_from_slice(&key);
-            varint::put(&mut units, author);
+            varint::put(&mut lock_keys, key.len() as u64);
+            lock_keys.extend_from_slice(&key);
+            varint::put(&mut lock_keys, author);
         }
         let hub = &self.worlds[0].frontend.pubsub;
-        hub.answer(&Ask::Written(units.into()));
+        hub.answer(&Ask::Written(lock_keys.into()));
         self.turn();
     }
 

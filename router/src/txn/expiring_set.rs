@@ -1,4 +1,4 @@
-//! A set of names that are forgotten after a while, such as the units that have just refused a transaction.
+//! A set of names that are forgotten after a while, such as the lock keys that have just refused a transaction.
 //!
 //! It is a hash table without probing, so a name may push out an older one. Its answers are hints: they decide only how fast a
 //! transaction is.

@@ -17,7 +17,7 @@
 //!
 //! Invariants:
 //! - `Commit` is sent only if all participants are prepared, or one is committed. `Abort` is sent only if one has refused.
-//! - The marks of an attempt go when all its units are free, and only through its own gateway, unless that process has
+//! - The marks of an attempt go when all its lock keys are free, and only through its own gateway, unless that process has
 //!   ended. Otherwise a gateway that asks what has become of its attempt could find nothing, conclude that it was refused,
 //!   and do everything again.
 
@@ -117,8 +117,8 @@ struct Ending {
 
 struct EndingParticipant {
     address: ParticipantAddress,
-    /// Units that lie elsewhere.
-    units: Vec<Bytes>,
+    /// Lock keys that lie elsewhere.
+    lock_keys: Vec<Bytes>,
     known: Option<state::Kind>,
     replies: Option<Vec<Bytes>>,
 }
@@ -127,7 +127,7 @@ impl EndingParticipant {
     fn at(address: ParticipantAddress) -> EndingParticipant {
         EndingParticipant {
             address,
-            units: Vec::new(),
+            lock_keys: Vec::new(),
             known: None,
             replies: None,
         }
@@ -139,8 +139,8 @@ struct PendingRequest {
     id: AttemptId,
     round: u64,
     participant: usize,
-    /// Units apart from their anchor; empty = the message is for the anchor.
-    units: Vec<Bytes>,
+    /// Lock keys apart from their anchor; empty = the message is for the anchor.
+    lock_keys: Vec<Bytes>,
     /// It is a `Release`, for the leader that has the reservations.
     release: Option<Place>,
     /// When a `Release` was first sent.
@@ -321,7 +321,7 @@ impl LockResolver {
         let Orphan {
             id,
             anchor,
-            units,
+            lock_keys,
             is_gateway_gone,
         } = orphan;
         self.with(now_ms, stores, |to| {
@@ -331,7 +331,7 @@ impl LockResolver {
                 ..ParticipantAddress::default()
             };
             let participant = EndingParticipant {
-                units,
+                lock_keys,
                 ..EndingParticipant::at(address)
             };
             if let Some(ending) = to.inner.endings.get_mut(&id) {
@@ -511,12 +511,12 @@ impl Ending {
 }
 
 impl PendingRequest {
-    fn new(id: AttemptId, round: u64, participant: usize, units: Vec<Bytes>) -> Self {
+    fn new(id: AttemptId, round: u64, participant: usize, lock_keys: Vec<Bytes>) -> Self {
         PendingRequest {
             id,
             round,
             participant,
-            units,
+            lock_keys,
             release: None,
             first_ms: None,
             tries: 0,
@@ -562,7 +562,7 @@ impl Inner {
         let wants = |participant: &&(usize, &EndingParticipant)| match stage {
             Stage::Asking => participant.1.known.is_none(),
             Stage::Aborting => {
-                participant.1.known != Some(state::Kind::Refused) || !participant.1.units.is_empty()
+                participant.1.known != Some(state::Kind::Refused) || !participant.1.lock_keys.is_empty()
             }
             _ => !id.is_group() || participant.1.known != Some(state::Kind::Refused),
         };
@@ -663,11 +663,11 @@ impl Turn<'_> {
                 prepared,
                 refused,
                 anchor: participant.address.anchor.clone(),
-                units: pending.units.clone(),
+                lock_keys: pending.lock_keys.clone(),
             }),
             Stage::Aborting => Kind::Abort(Abort {
                 address: Some(participant.address.clone()),
-                units: pending.units.clone(),
+                lock_keys: pending.lock_keys.clone(),
             }),
             Stage::Forgetting => Kind::Forget(Forget {
                 anchor: participant.address.anchor.clone(),
@@ -679,7 +679,7 @@ impl Turn<'_> {
             self.lock_resolver.cache.suspect(asked);
             self.lock_resolver.cache.refresh(&mut self.inner.routes);
         }
-        let key = pending.units.first().unwrap_or(&participant.address.anchor);
+        let key = pending.lock_keys.first().unwrap_or(&participant.address.anchor);
         pending.tries += 1;
         pending.asked = None;
         let after_ms = match self.inner.routes.cache.lookup(key) {
@@ -743,7 +743,7 @@ impl Turn<'_> {
             }
             (Stage::Asking | Stage::Committing | Stage::Aborting, Ok(Answer::Done(apart))) => {
                 ending.open -= 1;
-                self.participant_done(&pending, apart.units);
+                self.participant_done(&pending, apart.lock_keys);
                 self.end_if_done(id);
             }
             (Stage::Forgetting, Ok(_)) => {
@@ -790,7 +790,7 @@ impl Turn<'_> {
             {
                 let ending = &self.inner.endings[&pending.id];
                 let anchor = &ending.participants[pending.participant].address.anchor;
-                (self.missed)(pending.units.first().unwrap_or(anchor));
+                (self.missed)(pending.lock_keys.first().unwrap_or(anchor));
             }
         }
         if when_ms > self.now_ms {
@@ -877,31 +877,31 @@ impl Turn<'_> {
         self.enter(id, stage);
     }
 
-    /// A range has committed or aborted its units. Those that lie elsewhere come next.
+    /// A range has committed or aborted its lock keys. Those that lie elsewhere come next.
     fn participant_done(&mut self, pending: &PendingRequest, apart: Vec<Bytes>) {
         let ending = self.inner.endings.get_mut(&pending.id).expect("just seen");
-        let mut units = apart;
-        if pending.units.is_empty() {
-            units.append(&mut ending.participants[pending.participant].units);
+        let mut lock_keys = apart;
+        if pending.lock_keys.is_empty() {
+            lock_keys.append(&mut ending.participants[pending.participant].lock_keys);
         }
-        units.sort_unstable();
-        units.dedup();
+        lock_keys.sort_unstable();
+        lock_keys.dedup();
         let mut groups: Vec<Vec<Bytes>> = Vec::new();
-        for unit in units {
+        for lock_key in lock_keys {
             let same = |group: &&mut Vec<Bytes>| {
                 let route = self.inner.routes.cache.lookup(&group[0]);
-                route.is_some_and(|route| route.range.contains(&unit))
+                route.is_some_and(|route| route.range.contains(&lock_key))
             };
             match groups.last_mut().filter(same) {
-                Some(group) => group.push(unit),
-                None => groups.push(vec![unit]),
+                Some(group) => group.push(lock_key),
+                None => groups.push(vec![lock_key]),
             }
         }
         ending.open += groups.len();
         let first = self.inner.last_token + 1;
-        for units in groups {
-            // The same units again: the routes lag behind.
-            let is_repeated = units == pending.units;
+        for lock_keys in groups {
+            // The same lock keys again: the routes lag behind.
+            let is_repeated = lock_keys == pending.lock_keys;
             let tries = if is_repeated { pending.tries } else { 0 };
             let pause_ms = self.lock_resolver.policy.backoff_ms(tries);
             self.inner.post(PendingRequest {
@@ -911,7 +911,7 @@ impl Turn<'_> {
                 } else {
                     0
                 },
-                ..PendingRequest::new(pending.id, pending.round, pending.participant, units)
+                ..PendingRequest::new(pending.id, pending.round, pending.participant, lock_keys)
             });
         }
         self.send_from(first);

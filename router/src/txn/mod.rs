@@ -61,7 +61,7 @@ pub struct Transactions {
     votes_ms: AtomicU64,
     cache: Arc<SharedCache>,
     policy: Policy,
-    /// The units at which transactions have met lately, and the [names](work::Work::name) of those transactions. The next ones
+    /// The lock keys at which transactions have met lately, and the [names](work::Work::name) of those transactions. The next ones
     /// don't try their luck.
     pub conflicts: ExpiringSet,
     /// The names of transactions whose batches have lately not settled. The next ones go step by step.
@@ -87,7 +87,7 @@ pub struct Metrics {
     pub committed: AtomicU64,
     /// Transactions that had no effect because of a condition, such as a `WATCH`ed key that has changed.
     pub refused: AtomicU64,
-    /// Tries that ended at a unit that another transaction held.
+    /// Tries that ended at a lock key that another transaction held.
     pub conflicts: AtomicU64,
     /// Tries that ended because a leader or bounds had changed, or a store could not be reached.
     pub disturbed: AtomicU64,

@@ -1,7 +1,7 @@
 //! Tries a transaction until it has an answer.
 //!
-//! A try is one attempt of the protocol. The first one waits for nothing: a unit that another transaction holds refuses
-//! it. The next one reserves all units first, range by range in the order of their keys, and waits in their queues. So no
+//! A try is one attempt of the protocol. The first one waits for nothing: a lock key that another transaction holds refuses
+//! it. The next one reserves all lock keys first, range by range in the order of their keys, and waits in their queues. So no
 //! two transactions wait for each other (ordered-waiting).
 //!
 //! Invariants:
@@ -58,11 +58,11 @@ pub const TOKENS: u64 = 0b110 << 61;
 /// in milliseconds.
 const STAY_MS: u64 = 2_000;
 
-/// A batch waits for so many milliseconds for a unit that some of its members can do without.
+/// A batch waits for so many milliseconds for a lock key that some of its members can do without.
 const WAIT_BUDGET_MS: u64 = 200;
 /// On slow disks it waits for the time of so many votes. Otherwise batches would fall apart, and their parts wait for each other.
 const WAIT_BUDGET_VOTES: u64 = 16;
-/// After so many conflicts, a batch reserves all units that its members share. It would meet them one by one, each in a try of its own.
+/// After so many conflicts, a batch reserves all lock keys that its members share. It would meet them one by one, each in a try of its own.
 const CONFLICTS_MAX: u32 = 2;
 
 /// The answer to a transaction: the client's reply, or why there is none.
@@ -71,7 +71,7 @@ pub type Ended = Result<Bytes, Failure>;
 /// Why a transaction has no reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Failure {
-    /// Another transaction held this unit until the deadline; empty = one of them. Nothing was written.
+    /// Another transaction held this lock key until the deadline; empty = one of them. Nothing was written.
     Conflict(Bytes),
     /// As for a command of one range.
     Router(RouterError),
@@ -101,8 +101,8 @@ pub struct TxnRun {
     routes: Snapshot,
     role: Role,
     retries: Retries,
-    /// The units that the work has named in any try, and whether it may write them. Of speculative runs only the contended ones count.
-    units: BTreeMap<Bytes, bool>,
+    /// The lock keys that the work has named in any try, and whether it may write them. Of speculative runs only the contended ones count.
+    lock_keys: BTreeMap<Bytes, bool>,
     keys_reservation: Option<Reservation>,
     // Of the current try:
     attempt: Attempt,
@@ -124,13 +124,13 @@ enum Role {
 
 /// What a sequencer knows of a batch of forwarded transactions.
 pub(super) struct BatchContext {
-    /// The unit at which their gateways look for their idempotency records.
+    /// The lock key at which their gateways look for their idempotency records.
     pub anchor: Bytes,
     /// The oldest hint of the members, and of the batches that they have met.
     pub hint: Option<SequencerHint>,
     /// For so long they have queued in all.
     pub queued_ms: u64,
-    /// They wait for this unit first, and nobody queues behind them.
+    /// They wait for this lock key first, and nobody queues behind them.
     pub waits_for: Option<Bytes>,
 }
 
@@ -141,7 +141,7 @@ enum Stage {
     Seeking {
         routes_changed: bool,
     },
-    /// Reserves units range by range; the last element is being reserved. Then the commands follow.
+    /// Reserves lock keys range by range; the last element is being reserved. Then the commands follow.
     Reserving {
         groups: Vec<Vec<Reserve>>,
         then: Box<Next>,
@@ -164,7 +164,7 @@ enum Stage {
 type Share = (usize, Vec<usize>);
 /// The same, with its message.
 type PendingRequest = (usize, Vec<usize>, Body);
-/// A unit in a range whose leader is not known, and the range's route if that is known.
+/// A lock key in a range whose leader is not known, and the range's route if that is known.
 type Unknown = (Bytes, Option<Arc<Route>>);
 
 enum Flow {
@@ -185,7 +185,7 @@ impl TxnRun {
             work: Held(Some(work)),
             user: UserTag::default(),
             role: Role::Own { may_forward: true },
-            units: BTreeMap::new(),
+            lock_keys: BTreeMap::new(),
             keys_reservation: None,
             attempt: Attempt::default(),
             reply_memory: ReplyMemory::default(),
@@ -197,9 +197,9 @@ impl TxnRun {
 
     /// Says that the run serves transactions which their gateways have forwarded. The gateways count them.
     pub(super) fn for_others(mut self, batch: BatchContext) -> Self {
-        self.units
-            .extend(batch.waits_for.clone().map(|unit| (unit, true)));
-        self.retries.conflicts = self.units.len() as u32;
+        self.lock_keys
+            .extend(batch.waits_for.clone().map(|lock_key| (lock_key, true)));
+        self.retries.conflicts = self.lock_keys.len() as u32;
         self.role = Role::ForOthers(batch);
         self
     }
@@ -221,7 +221,7 @@ impl TxnRun {
         self.sequenced()?.hint.as_ref()
     }
 
-    /// Whether a try has ended at a held unit.
+    /// Whether a try has ended at a held lock key.
     pub(super) fn has_met_others(&self) -> bool {
         self.retries.conflicts > 0
     }
@@ -276,11 +276,11 @@ impl TxnRun {
         }
     }
 
-    /// A leader works on a request, or lets it wait for a unit.
+    /// A leader works on a request, or lets it wait for a lock key.
     fn on_at_work(&mut self, io: Io<'_>) -> Flow {
         let until_ms = self.retries.note_progress(io.now_ms);
-        if let Some(unit) = self.awaited().cloned() {
-            if let Some(flow) = self.rejoin_sequencer(unit, io) {
+        if let Some(lock_key) = self.awaited().cloned() {
+            if let Some(flow) = self.rejoin_sequencer(lock_key, io) {
                 return flow;
             }
             self.stay(true, io);
@@ -367,10 +367,10 @@ impl TxnRun {
         }
     }
 
-    /// Each round copies, hashes and compares its units dozens of times, also on the leaders' workers, and a lock puts them into the log. With
+    /// Each round copies, hashes and compares its lock keys dozens of times, also on the leaders' workers, and a lock puts them into the log. With
     /// keys of many megabytes that would cause elections. A wait has only one round.
-    fn refusal_of_long_unit(&self, next: &Next) -> Option<RouterError> {
-        const UNIT_BYTES_MAX: usize = 1 << 20;
+    fn refusal_of_long_lock_key(&self, next: &Next) -> Option<RouterError> {
+        const LOCK_KEY_BYTES_MAX: usize = 1 << 20;
         let (Next::OptimisticRead(asks)
         | Next::Step(asks)
         | Next::Commit(asks)
@@ -378,23 +378,23 @@ impl TxnRun {
         else {
             return None;
         };
-        let mut units = asks.iter().flat_map(|ask| &ask.units);
+        let mut lock_keys = asks.iter().flat_map(|ask| &ask.lock_keys);
         let why =
             "a key whose name has 1 MiB or more can't be used together with keys of other ranges";
-        (units.any(|(unit, _)| unit.len() > UNIT_BYTES_MAX) && self.work.cancellation().is_none())
+        (lock_keys.any(|(lock_key, _)| lock_key.len() > LOCK_KEY_BYTES_MAX) && self.work.cancellation().is_none())
             .then(|| RouterError::Invalid(why.into()))
     }
 
     fn carry_out(&mut self, next: Next, io: Io<'_>) -> Flow {
-        if let Some(error) = self.refusal_of_long_unit(&next) {
+        if let Some(error) = self.refusal_of_long_lock_key(&next) {
             return Flow::End(Err(Failure::Router(error)));
         }
-        // A read that is disturbed would otherwise find its busy units one by one, each in a try of its own.
+        // A read that is disturbed would otherwise find its busy lock keys one by one, each in a try of its own.
         if let Next::SpeculativeRun { asks, .. } | Next::OptimisticRead(asks) = &next {
             let may_lock = self.retries.repeats > 0 || matches!(next, Next::SpeculativeRun { .. });
             if may_lock && self.work.is_read_only() {
-                let units = asks.iter().flat_map(|ask| &ask.units);
-                units.for_each(|(unit, _)| _ = self.units.entry(unit.clone()).or_default());
+                let lock_keys = asks.iter().flat_map(|ask| &ask.lock_keys);
+                lock_keys.for_each(|(lock_key, _)| _ = self.lock_keys.entry(lock_key.clone()).or_default());
             }
         }
         let holds = match &next {
@@ -416,30 +416,30 @@ impl TxnRun {
             Next::Inquire(ask) => return self.inquire(ask.as_ref(), io),
             Next::OptimisticRead(_) => false,
             Next::Step(asks) | Next::Commit(asks) => {
-                for (unit, write) in asks.iter().flat_map(|ask| &ask.units) {
-                    *self.units.entry(unit.clone()).or_default() |= write;
+                for (lock_key, write) in asks.iter().flat_map(|ask| &ask.lock_keys) {
+                    *self.lock_keys.entry(lock_key.clone()).or_default() |= write;
                 }
                 true
             }
-            // Each range that is reserved first costs a round trip, and most of these units follow from predictions.
+            // Each range that is reserved first costs a round trip, and most of these lock keys follow from predictions.
             Next::SpeculativeRun { asks, .. } if self.attempt.id.is_none() => {
                 let takes_all =
                     self.sequenced().is_some() && self.retries.conflicts >= CONFLICTS_MAX;
                 let mut seen = BTreeSet::new();
-                for (unit, write) in asks.iter().flat_map(|ask| &ask.units) {
-                    if takes_all && !seen.insert(unit)
-                        || self.is_contended(unit, io) && self.work.decide_to_wait(unit)
+                for (lock_key, write) in asks.iter().flat_map(|ask| &ask.lock_keys) {
+                    if takes_all && !seen.insert(lock_key)
+                        || self.is_contended(lock_key, io) && self.work.decide_to_wait(lock_key)
                     {
-                        *self.units.entry(unit.clone()).or_default() |= write;
+                        *self.lock_keys.entry(lock_key.clone()).or_default() |= write;
                     }
                 }
                 true
             }
             Next::SpeculativeRun { .. } | Next::CommitSpeculativeRun(_) => true,
         };
-        let contended = |unit: &Bytes| self.is_contended(unit, io);
+        let contended = |lock_key: &Bytes| self.is_contended(lock_key, io);
         let may_wait = holds && self.attempt.id.is_none() && !self.work.gives_way();
-        if may_wait && (self.retries.conflicts > 0 || self.units.keys().any(contended)) {
+        if may_wait && (self.retries.conflicts > 0 || self.lock_keys.keys().any(contended)) {
             return self
                 .forward(io)
                 .unwrap_or_else(|| self.begin_reserving(next, io));
@@ -447,9 +447,9 @@ impl TxnRun {
         self.ask(next, io)
     }
 
-    /// Whether a try that waits for nothing would probably be refused this unit, or because of this name.
-    fn is_contended(&self, unit: &[u8], io: Io<'_>) -> bool {
-        self.sequenced().is_none() && self.shared.conflicts.has(unit, io.now_ms)
+    /// Whether a try that waits for nothing would probably be refused this lock key, or because of this name.
+    fn is_contended(&self, lock_key: &[u8], io: Io<'_>) -> bool {
+        self.sequenced().is_none() && self.shared.conflicts.has(lock_key, io.now_ms)
     }
 
     /// Counts a transaction of this process's clients.
@@ -527,24 +527,24 @@ impl TxnRun {
         }
     }
 
-    /// Reserves all units in the order of their keys, before the commands of `then` are sent.
+    /// Reserves all lock keys in the order of their keys, before the commands of `then` are sent.
     fn begin_reserving(&mut self, then: Next, io: Io<'_>) -> Flow {
         let mut groups: Vec<(Option<Arc<Route>>, Vec<Reserve>)> = Vec::new();
-        for (unit, write) in &self.units {
+        for (lock_key, write) in &self.lock_keys {
             let one = Reserve {
-                unit: unit.clone(),
+                lock_key: lock_key.clone(),
                 write: *write,
             };
             match groups.last_mut() {
-                Some((Some(route), group)) if route.range.contains(unit) => group.push(one),
-                _ => groups.push((self.routes.cache.lookup(unit).cloned(), vec![one])),
+                Some((Some(route), group)) if route.range.contains(lock_key) => group.push(one),
+                _ => groups.push((self.routes.cache.lookup(lock_key).cloned(), vec![one])),
             }
         }
-        // All leaders are found before the first unit is held.
+        // All leaders are found before the first lock key is held.
         let mut unknown = Vec::new();
         for (_, group) in &groups {
-            if let Err(route) = self.attempt.participant(&group[0].unit, &self.routes.cache) {
-                unknown.push((group[0].unit.clone(), route));
+            if let Err(route) = self.attempt.participant(&group[0].lock_key, &self.routes.cache) {
+                unknown.push((group[0].lock_key.clone(), route));
             }
         }
         if !unknown.is_empty() {
@@ -560,21 +560,21 @@ impl TxnRun {
         self.reserve_next(io)
     }
 
-    /// Whether members of a batch wait for this unit only because others need it.
-    fn is_optional(&self, unit: &Bytes) -> bool {
-        self.holds_up_others() && self.work.is_optional(unit)
+    /// Whether members of a batch wait for this lock key only because others need it.
+    fn is_optional(&self, lock_key: &Bytes) -> bool {
+        self.holds_up_others() && self.work.is_optional(lock_key)
     }
 
-    /// The unit that is taken to be held while units are being reserved: an optional one, or else the first.
+    /// The lock key that is taken to be held while lock keys are being reserved: an optional one, or else the first.
     fn awaited(&self) -> Option<&Bytes> {
         let Stage::Reserving { groups, .. } = &self.stage else {
             return None;
         };
-        let mut units = groups.last()?.iter().map(|it| &it.unit);
-        units
+        let mut lock_keys = groups.last()?.iter().map(|it| &it.lock_key);
+        lock_keys
             .clone()
             .find(|it| self.is_optional(it))
-            .or(units.next())
+            .or(lock_keys.next())
     }
 
     fn reserve_next(&mut self, io: Io<'_>) -> Flow {
@@ -585,13 +585,13 @@ impl TxnRun {
             let next = std::mem::replace(&mut **then, Next::Again);
             return self.ask(next, io);
         };
-        let participant = self.attempt.participant(&group[0].unit, &self.routes.cache);
+        let participant = self.attempt.participant(&group[0].lock_key, &self.routes.cache);
         let participant =
             participant.expect("all leaders were known, and routes do not change during a try");
         // The leader's first word that the request waits must be able to come in time.
         self.timer_ms = self.retries.deadline_ms.max(io.now_ms + STAY_MS);
         if self.holds_up_others() {
-            let is_optional = group.iter().any(|it| self.is_optional(&it.unit));
+            let is_optional = group.iter().any(|it| self.is_optional(&it.lock_key));
             let least_ms = if is_optional { WAIT_BUDGET_MS } else { STAY_MS };
             self.timer_ms =
                 io.now_ms + least_ms.max(WAIT_BUDGET_VOTES * self.shared.votes_ms.load(Relaxed));

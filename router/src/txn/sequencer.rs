@@ -1,14 +1,14 @@
-//! The sequencer: runs transactions that use the same units in [batches](super::batch), for all gateways of the cluster.
+//! The sequencer: runs transactions that use the same lock keys in [batches](super::batch), for all gateways of the cluster.
 //!
-//! A transaction holds its units for several round trips. One after the other, a few hundred pass a hot key in a second. So gateways
+//! A transaction holds its lock keys for several round trips. One after the other, a few hundred pass a hot key in a second. So gateways
 //! forward the transactions that conflict to one store, as SLOG orders only conflicting work centrally. There they queue while a
-//! batch has their units, and then form the next one: group commit. Nobody waits for more members.
+//! batch has their lock keys, and then form the next one: group commit. Nobody waits for more members.
 //!
 //! Each process has a sequencer. A gateway chooses one by its [hints](sequencer_hints).
 //! Batches are ordinary transactions, so two sequencers are safe, only slower.
 //!
-//! Members that need a unit which somebody holds for long, or whose range has no leader, wait for it together in a *waiting batch*. The others
-//! go on meanwhile. A unit has one waiting batch at a time, so batches don't fall apart when all locks are slow.
+//! Members that need a lock key which somebody holds for long, or whose range has no leader, wait for it together in a *waiting batch*. The others
+//! go on meanwhile. A lock key has one waiting batch at a time, so batches don't fall apart when all locks are slow.
 //!
 //! Invariants:
 //! - Each request is answered once.
@@ -47,9 +47,9 @@ const BATCH_MS: u64 = 2_000;
 const WAITING_BATCH_MS: u64 = 3_000;
 /// So often the gateways of all members hear that the sequencer is at work, in milliseconds.
 const AT_WORK_MS: u64 = 400;
-/// A unit is contended if members that have met here write it within so many milliseconds.
+/// A lock key is contended if members that have met here write it within so many milliseconds.
 const CONTENDED_MS: u64 = 100;
-/// A gateway hears of so many contended units of a member.
+/// A gateway hears of so many contended lock keys of a member.
 const CONTENDED_MAX: usize = 8;
 
 /// Makes a member of what [`Work::for_sequencer`] has encoded; `None` if that is malformed. It gets the
@@ -70,7 +70,7 @@ struct Waiter {
     hint: Option<SequencerHint>,
     /// Another member had one of its keys when it came.
     has_met: bool,
-    /// The unit at which its last batch was held up. It belongs in a waiting batch, and other members pass it.
+    /// The lock key at which its last batch was held up. It belongs in a waiting batch, and other members pass it.
     waits_for: Option<Bytes>,
 }
 
@@ -80,7 +80,7 @@ struct Running {
 }
 
 impl Running {
-    /// The unit of a waiting batch.
+    /// The lock key of a waiting batch.
     fn waits_for(&self) -> Option<&Bytes> {
         self.waiters[0].waits_for.as_ref()
     }
@@ -212,7 +212,7 @@ impl Sequencer {
         }
     }
 
-    /// Takes the members of the next batch, which all have one anchor. A member that waits for a unit stays behind while a waiting batch
+    /// Takes the members of the next batch, which all have one anchor. A member that waits for a lock key stays behind while a waiting batch
     /// does so. Any other stays behind if a running batch has one of its keys, or an earlier member that stays behind.
     fn take_free(&mut self) -> Vec<Waiter> {
         let running = self.running.iter().filter(|it| it.waits_for().is_none());
@@ -231,7 +231,7 @@ impl Sequencer {
                     && bytes + request.member.len() <= BATCH_BYTES_MAX
             });
             let is_behind = || match &waiter.waits_for {
-                Some(unit) => self.running.iter().any(|it| it.waits_for() == Some(unit)),
+                Some(lock_key) => self.running.iter().any(|it| it.waits_for() == Some(lock_key)),
                 None => request.keys.iter().any(|key| held.contains(key)),
             };
             if fits && !is_behind() {
@@ -312,23 +312,23 @@ impl Sequencer {
         };
         self.members_max = wanted.clamp(MEMBERS_MIN, MEMBERS_MAX);
         let held = match &ended {
-            Err(Failure::Conflict(unit)) if !unit.is_empty() => Some(unit),
+            Err(Failure::Conflict(lock_key)) if !lock_key.is_empty() => Some(lock_key),
             _ => None,
         };
         let routes = self.shared.cache.snapshot().cache;
-        let is_lost = |unit: &Bytes| routes.lookup(unit).and_then(|it| Place::of(it)).is_none();
+        let is_lost = |lock_key: &Bytes| routes.lookup(lock_key).and_then(|it| Place::of(it)).is_none();
         let is_anchor_lost = held.is_some() && anchor(&waiters[0].request).is_some_and(is_lost);
-        let all_need_it = held.is_some_and(|unit| !batch.is_optional(unit));
-        let needs = |at, unit| {
+        let all_need_it = held.is_some_and(|lock_key| !batch.is_optional(lock_key));
+        let needs = |at, lock_key| {
             all_need_it
                 || batch
-                    .units(at)
-                    .any(|(own, _)| own == unit || is_lost(unit) && is_lost(own))
+                    .lock_keys(at)
+                    .any(|(own, _)| own == lock_key || is_lost(lock_key) && is_lost(own))
         };
         let moved_ms = (ended.is_ok() || held.is_some()).then_some(now_ms);
         let hint = self.pass_on(&waiters, run.hint(), moved_ms);
         match &waited_for {
-            Some(unit) => self.end_wait(unit, ended.is_ok(), now_ms),
+            Some(lock_key) => self.end_wait(lock_key, ended.is_ok(), now_ms),
             None if moved_ms.is_none() => self.give_back(|it| {
                 let is_behind =
                     it.waits_for.is_none() && anchor(&it.request) == anchor(&waiters[0].request);
@@ -349,7 +349,7 @@ impl Sequencer {
             ) {
                 (MemberOutcome::Included, Ok(_), _) => {
                     assert!(reply.is_some(), "a member has not settled");
-                    let mut contended = self.contended(batch.units(at), now_ms);
+                    let mut contended = self.contended(batch.lock_keys(at), now_ms);
                     contended.truncate(if have_met || waiter.has_met {
                         CONTENDED_MAX
                     } else {
@@ -370,12 +370,12 @@ impl Sequencer {
                     let why = "its address is out of date";
                     self.answer(waiter, Err(RequestError::Unavailable(why.into())));
                 }
-                (MemberOutcome::Included, _, Some(unit)) if !needs(at, unit) => others.push(waiter),
-                (MemberOutcome::Included, _, Some(unit)) if waited_for.is_none() => {
-                    waiter.waits_for = Some(unit.clone());
+                (MemberOutcome::Included, _, Some(lock_key)) if !needs(at, lock_key) => others.push(waiter),
+                (MemberOutcome::Included, _, Some(lock_key)) if waited_for.is_none() => {
+                    waiter.waits_for = Some(lock_key.clone());
                     again.push(waiter);
                 }
-                // At their gateways they would wait for the same unit, one by one.
+                // At their gateways they would wait for the same lock key, one by one.
                 (MemberOutcome::Postponed, ..) | (MemberOutcome::Included, Err(Failure::Conflict(_)), None)
                     if now_ms < waiter.moved_ms + QUEUED_MS_MAX =>
                 {
@@ -388,7 +388,7 @@ impl Sequencer {
             .into_iter()
             .rev()
             .for_each(|it| self.queue.push_front(it));
-        // Without newer members, of which one might need the same unit again.
+        // Without newer members, of which one might need the same lock key again.
         self.start(others, io);
         self.redirect();
     }
@@ -399,7 +399,7 @@ impl Sequencer {
             let hint = waiter
                 .hint
                 .as_ref()
-                .filter(|it| Some(&it.unit) != anchor(&waiter.request))?;
+                .filter(|it| Some(&it.lock_key) != anchor(&waiter.request))?;
             Some(SequencerReply {
                 hint: Some(hint.clone()),
                 ..SequencerReply::default()
@@ -408,9 +408,9 @@ impl Sequencer {
         self.may_start = true;
     }
 
-    /// The waiting batch of a unit has ended. The members behind it queue like all others, or are returned if it has failed.
-    fn end_wait(&mut self, unit: &Bytes, is_free: bool, now_ms: u64) {
-        let waits = |it: &Waiter| it.waits_for.as_ref() == Some(unit);
+    /// The waiting batch of a lock key has ended. The members behind it queue like all others, or are returned if it has failed.
+    fn end_wait(&mut self, lock_key: &Bytes, is_free: bool, now_ms: u64) {
+        let waits = |it: &Waiter| it.waits_for.as_ref() == Some(lock_key);
         self.give_back(|it| (waits(it) && !is_free).then(SequencerReply::default));
         for waiter in self.queue.iter_mut().filter(|it| waits(it)) {
             (waiter.waits_for, waiter.moved_ms) = (None, now_ms);
@@ -441,21 +441,21 @@ impl Sequencer {
         hint
     }
 
-    /// Those of a member's written units that an earlier member has just written.
+    /// Those of a member's written lock keys that an earlier member has just written.
     fn contended<'a>(
         &self,
-        units: impl Iterator<Item = &'a (Bytes, bool)>,
+        lock_keys: impl Iterator<Item = &'a (Bytes, bool)>,
         now_ms: u64,
     ) -> Vec<Bytes> {
-        let mut units: Vec<&Bytes> = units.filter(|it| it.1).map(|it| &it.0).collect();
-        units.sort_unstable();
-        units.dedup();
-        let was_written = |unit: &&Bytes| {
-            let was = self.written.has(unit, now_ms);
-            self.written.note(unit, now_ms);
+        let mut lock_keys: Vec<&Bytes> = lock_keys.filter(|it| it.1).map(|it| &it.0).collect();
+        lock_keys.sort_unstable();
+        lock_keys.dedup();
+        let was_written = |lock_key: &&Bytes| {
+            let was = self.written.has(lock_key, now_ms);
+            self.written.note(lock_key, now_ms);
             was
         };
-        units.into_iter().filter(was_written).cloned().collect()
+        lock_keys.into_iter().filter(was_written).cloned().collect()
     }
 
     /// Answers the queued members for which `reply` has one.
@@ -487,7 +487,7 @@ fn returned() -> Response {
     Ok(SequencerReply::default().encode_to_vec().into())
 }
 
-/// The unit at which a member's gateway looks for its idempotency record.
+/// The lock key at which a member's gateway looks for its idempotency record.
 fn anchor(request: &SequencerRequest) -> Option<&Bytes> {
     Some(
         &request

@@ -1,7 +1,7 @@
 //! Says to which [sequencer](super::sequencer) a gateway forwards a transaction.
 //!
 //! Transactions that conflict must meet at one sequencer, and separate queues should use separate ones. So a hint names a contended
-//! unit, and that unit's leader is the sequencer. Where transactions with different hints meet, all take the oldest. This is label
+//! lock key, and that lock key's leader is the sequencer. Where transactions with different hints meet, all take the oldest. This is label
 //! propagation, which finds the connected components of the graph of conflicts.
 //!
 //! A wrong hint costs time, and decides nothing.
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use rangekv_proto::internal::SequencerHint;
 use std::collections::BTreeMap;
 
-/// The most units and scripts for which a gateway has hints.
+/// The most lock keys and scripts for which a gateway has hints.
 const HINTS_MAX: usize = 8192;
 /// A gateway keeps a hint for so many milliseconds. Under overload, the replies that renew it are seconds apart.
 const KEPT_MS: u64 = 10_000;
@@ -19,10 +19,10 @@ const KEPT_MS: u64 = 10_000;
 const LIFETIME_US: u64 = 60_000_000;
 
 /// The hint of a transaction that has met no batch yet. Its sequencer gives it a time.
-pub(super) fn new(unit: Bytes) -> SequencerHint {
+pub(super) fn new(lock_key: Bytes) -> SequencerHint {
     SequencerHint {
         since_us: u64::MAX,
-        unit,
+        lock_key,
     }
 }
 
@@ -32,7 +32,7 @@ pub(super) fn oldest<'a>(
 ) -> Option<SequencerHint> {
     hints
         .into_iter()
-        .min_by_key(|it| (it.since_us, &it.unit))
+        .min_by_key(|it| (it.since_us, &it.lock_key))
         .cloned()
 }
 
@@ -41,7 +41,7 @@ pub(super) fn is_current(hint: &SequencerHint, now_us: u64) -> bool {
     now_us.saturating_sub(hint.since_us) < LIFETIME_US
 }
 
-/// A gateway's hints, by the hash of a unit or of a script's name, each with the time until which it counts.
+/// A gateway's hints, by the hash of a lock key or of a script's name, each with the time until which it counts.
 #[derive(Default)]
 pub(super) struct SequencerHints(Mutex<BTreeMap<u64, (SequencerHint, u64)>>);
 
@@ -59,9 +59,9 @@ impl SequencerHints {
 
     /// Replaces the hints for these hashes.
     pub fn set(&self, keys: impl Iterator<Item = u64>, hint: &SequencerHint, now_ms: u64) {
-        // The unit is a part of a larger frame.
+        // The lock key is a part of a larger frame.
         let hint = SequencerHint {
-            unit: Bytes::copy_from_slice(&hint.unit),
+            lock_key: Bytes::copy_from_slice(&hint.lock_key),
             ..*hint
         };
         let mut all = self.0.lock();

@@ -75,7 +75,7 @@ impl SnapshotRead {
     ) -> Option<Self> {
         let (mut shares, total) = (Vec::<Share>::new(), asks.len());
         for (index, ask) in asks.into_iter().enumerate() {
-            let route = routes.lookup(&ask.units[0].0)?;
+            let route = routes.lookup(&ask.lock_keys[0].0)?;
             let store = route.leader?.store;
             let at = shares
                 .iter()

@@ -12,8 +12,8 @@ pub const OPTIMISTIC_READS_MAX: u32 = 2;
 /// A command for the leader of one range.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ask {
-    /// The units that it names, all in one range, and whether it may write them. At least one.
-    pub units: Vec<(Bytes, bool)>,
+    /// The lock keys that it names, all in one range, and whether it may write them. At least one.
+    pub lock_keys: Vec<(Bytes, bool)>,
     /// The command in the model's encoding.
     pub command: Bytes,
 }
@@ -21,7 +21,7 @@ pub struct Ask {
 impl Ask {
     /// Whether it may write.
     pub fn writes(&self) -> bool {
-        self.units.iter().any(|(_, write)| *write)
+        self.lock_keys.iter().any(|(_, write)| *write)
     }
 }
 
@@ -76,8 +76,8 @@ pub type Name = [u8; 8];
 pub struct Forwarded {
     /// The sequencer's [decoder](super::sequencer::Decoder) makes a [`Member`] of this.
     pub encoded: Bytes,
-    /// The units that it names.
-    pub units: Vec<Bytes>,
+    /// The lock keys that it names.
+    pub lock_keys: Vec<Bytes>,
 }
 
 /// Work that can be part of a [batch](super::batch).
@@ -134,18 +134,18 @@ pub trait Work: Any + Send {
     /// Takes in the votes on all commands of a [speculative run](Next::SpeculativeRun). [`next`](Self::next) follows, without replies.
     fn tried(&mut self, _votes: Vec<Vote>) {}
 
-    /// Whether the transaction should wait for a unit of its last speculative run that another one holds. It should not if only a prediction has
+    /// Whether the transaction should wait for a lock key of its last speculative run that another one holds. It should not if only a prediction has
     /// led there. Then its next try does without that prediction.
-    fn decide_to_wait(&mut self, _unit: &Bytes) -> bool {
+    fn decide_to_wait(&mut self, _lock_key: &Bytes) -> bool {
         true
     }
 
-    /// Whether some members of a batch name this unit, and others don't.
-    fn is_optional(&self, _unit: &Bytes) -> bool {
+    /// Whether some members of a batch name this lock key, and others don't.
+    fn is_optional(&self, _lock_key: &Bytes) -> bool {
         false
     }
 
-    /// What the transaction shares with others that probably use the same units, if it does not name them all: for example its
+    /// What the transaction shares with others that probably use the same lock keys, if it does not name them all: for example its
     /// script.
     fn name(&self) -> Option<Name> {
         None
@@ -166,7 +166,7 @@ pub trait Work: Any + Send {
         false
     }
 
-    /// Whether the transaction ends at the first unit that another one holds, instead of waiting for it.
+    /// Whether the transaction ends at the first lock key that another one holds, instead of waiting for it.
     fn gives_way(&self) -> bool {
         false
     }
@@ -176,9 +176,9 @@ pub trait Work: Any + Send {
         false
     }
 
-    /// Whether the commands only read `unit`, which they have touched without naming it. Then a later try shares the unit
+    /// Whether the commands only read `lock_key`, which they have touched without naming it. Then a later try shares the lock key
     /// with other readers.
-    fn only_reads(&self, _unit: &[u8]) -> bool {
+    fn only_reads(&self, _lock_key: &[u8]) -> bool {
         false
     }
 

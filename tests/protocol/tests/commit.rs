@@ -25,23 +25,23 @@ enum Without {
     Mark,
     /// mark-until-resolved: marks go although a participant is still locked.
     ForgetLast,
-    /// mark-until-resolved: units that a split took from their anchor are not waited for.
+    /// mark-until-resolved: lock keys that a split took from their anchor are not waited for.
     SplitOff,
 }
 
 const PARTICIPANTS_MAX: usize = 3;
-/// The last unit belongs to the first participant, and may be split off.
-const UNITS: usize = PARTICIPANTS_MAX + 1;
+/// The last lock key belongs to the first participant, and may be split off.
+const LOCK_KEYS: usize = PARTICIPANTS_MAX + 1;
 const EXTRA: usize = PARTICIPANTS_MAX;
 const ATTEMPTS: usize = 2;
 const RECOVERERS_MAX: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct State {
-    /// The range of each unit. Range n began with the anchor of participant n.
-    home: [u8; UNITS],
-    ranges: [Range; UNITS],
-    units: [Unit; UNITS],
+    /// The range of each lock key. Range n began with the anchor of participant n.
+    home: [u8; LOCK_KEYS],
+    ranges: [Range; LOCK_KEYS],
+    lock_keys: [LockKeyState; LOCK_KEYS],
     attempts: [Attempt; ATTEMPTS],
     recoverers: [Recoverer; RECOVERERS_MAX],
     leaders_left: u8,
@@ -59,7 +59,7 @@ struct Range {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-struct Unit {
+struct LockKeyState {
     /// The id that has locked it.
     lock: Option<u8>,
     /// The id that has written it.
@@ -84,7 +84,7 @@ struct Attempt {
     commit: bool,
     abort: bool,
     forget: bool,
-    /// Units for which a `Commit` was confirmed.
+    /// Lock keys for which a `Commit` was confirmed.
     done: u8,
 }
 
@@ -114,17 +114,17 @@ impl Commit {
         }
     }
 
-    /// The units of a participant, its anchor first.
-    fn units(&self, participant: usize) -> Vec<usize> {
+    /// The lock keys of a participant, its anchor first.
+    fn lock_keys(&self, participant: usize) -> Vec<usize> {
         match participant {
             0 if self.reshapes > 0 => vec![0, EXTRA],
             _ => vec![participant],
         }
     }
 
-    fn all_units(&self) -> Vec<usize> {
+    fn all_lock_keys(&self) -> Vec<usize> {
         (0..self.participants)
-            .flat_map(|participant| self.units(participant))
+            .flat_map(|participant| self.lock_keys(participant))
             .collect()
     }
 
@@ -142,8 +142,8 @@ impl Commit {
     }
 
     fn apply(&self, state: &mut State, (attempt, participant): (u8, u8)) {
-        for unit in self.units(participant.into()) {
-            state.units[unit].lock = Some(self.id(attempt.into()));
+        for lock_key in self.lock_keys(participant.into()) {
+            state.lock_keys[lock_key].lock = Some(self.id(attempt.into()));
         }
     }
 
@@ -153,12 +153,12 @@ impl Commit {
         a.arrived |= 1 << participant;
         let (range, version, term) = a.sent[participant];
         let r = &mut next.ranges[usize::from(range)];
-        let free = |unit: &usize| state.units[*unit].lock.is_none();
+        let free = |lock_key: &usize| state.lock_keys[*lock_key].lock.is_none();
         let is_addressed = (r.version, r.term) == (version, term);
         if is_addressed
             && r.fences & 1 << self.id(attempt) == 0
             && r.proposed.is_none()
-            && self.units(participant).iter().all(free)
+            && self.lock_keys(participant).iter().all(free)
         {
             r.proposed = Some((attempt as u8, participant as u8));
             if self.without == Without::YesWhenApplied {
@@ -222,14 +222,14 @@ impl Commit {
                 let busy = state.ranges[usize::from(here)].proposed.is_some();
                 if a.commit && !busy {
                     let mut done = state.clone();
-                    for unit in self.units(participant) {
-                        if state.home[unit] == here {
-                            done.attempts[n].done |= 1 << unit;
-                            if state.units[unit].lock == Some(id) {
-                                done.units[unit].lock = None;
-                                done.units[unit].value = Some(id);
+                    for lock_key in self.lock_keys(participant) {
+                        if state.home[lock_key] == here {
+                            done.attempts[n].done |= 1 << lock_key;
+                            if state.lock_keys[lock_key].lock == Some(id) {
+                                done.lock_keys[lock_key].lock = None;
+                                done.lock_keys[lock_key].value = Some(id);
                                 if self.without != Without::Mark {
-                                    done.units[participant].marks |= 1 << id;
+                                    done.lock_keys[participant].marks |= 1 << id;
                                 }
                             }
                         }
@@ -239,9 +239,9 @@ impl Commit {
                 if a.abort && !busy {
                     let mut done = state.clone();
                     let mut locked = false;
-                    for unit in self.units(participant) {
-                        if state.units[unit].lock == Some(id) {
-                            done.units[unit].lock = None;
+                    for lock_key in self.lock_keys(participant) {
+                        if state.lock_keys[lock_key].lock == Some(id) {
+                            done.lock_keys[lock_key].lock = None;
                             locked = true;
                         }
                     }
@@ -250,27 +250,27 @@ impl Commit {
                     }
                     next(format!("{n}: Abort at {participant}"), done);
                 }
-                if a.forget && state.units[participant].marks & 1 << id != 0 {
+                if a.forget && state.lock_keys[participant].marks & 1 << id != 0 {
                     let mut done = state.clone();
-                    done.units[participant].marks &= !(1 << id);
+                    done.lock_keys[participant].marks &= !(1 << id);
                     next(format!("{n}: Forget at {participant}"), done);
                 }
             }
-            // A unit that lies in another range than its anchor is named by the answer to the anchor's Commit.
-            let remote_units = state.home[EXTRA] != state.home[0] && self.reshapes > 0;
-            if a.commit && remote_units && a.done & 1 != 0 && a.done & 1 << EXTRA == 0 {
+            // A lock key that lies in another range than its anchor is named by the answer to the anchor's Commit.
+            let remote_lock_keys = state.home[EXTRA] != state.home[0] && self.reshapes > 0;
+            if a.commit && remote_lock_keys && a.done & 1 != 0 && a.done & 1 << EXTRA == 0 {
                 let mut done = state.clone();
                 done.attempts[n].done |= 1 << EXTRA;
-                if state.units[EXTRA].lock == Some(id) {
-                    done.units[EXTRA].lock = None;
-                    done.units[EXTRA].value = Some(id);
+                if state.lock_keys[EXTRA].lock == Some(id) {
+                    done.lock_keys[EXTRA].lock = None;
+                    done.lock_keys[EXTRA].value = Some(id);
                 }
-                next(format!("{n}: Commit of the unit that was split off"), done);
+                next(format!("{n}: Commit of the lock key that was split off"), done);
             }
             let awaited = match self.without {
                 Without::ForgetLast => 1,
                 Without::SplitOff => self.all(),
-                _ => self.all_units().iter().map(|unit| 1 << unit).sum(),
+                _ => self.all_lock_keys().iter().map(|lock_key| 1 << lock_key).sum(),
             };
             if a.commit && !a.forget && a.done & awaited == awaited {
                 let mut done = state.clone();
@@ -293,11 +293,11 @@ impl Commit {
                     continue;
                 }
                 let mut told = state.clone();
-                let unit = &state.units[participant];
-                let answer = if unit.marks & 1 << id != 0 {
+                let lock_key = &state.lock_keys[participant];
+                let answer = if lock_key.marks & 1 << id != 0 {
                     told.attempts[0].commit = true;
                     "committed"
-                } else if unit.lock == Some(id) {
+                } else if lock_key.lock == Some(id) {
                     let prepared = &mut told.recoverers[n].prepared;
                     *prepared |= 1 << participant;
                     if *prepared == self.all() {
@@ -324,7 +324,7 @@ impl Commit {
 
     /// Elections, splits and merges.
     fn disturb(&self, state: &State, next: &mut dyn FnMut(String, State)) {
-        for range in 0..UNITS {
+        for range in 0..LOCK_KEYS {
             if !state.home.contains(&(range as u8)) {
                 continue;
             }
@@ -392,9 +392,9 @@ impl Model for Commit {
 
     fn start(&self) -> State {
         let mut state = State {
-            home: std::array::from_fn(|unit| if unit == EXTRA { 0 } else { unit as u8 }),
+            home: std::array::from_fn(|lock_key| if lock_key == EXTRA { 0 } else { lock_key as u8 }),
             ranges: Default::default(),
-            units: Default::default(),
+            lock_keys: Default::default(),
             attempts: Default::default(),
             recoverers: Default::default(),
             leaders_left: self.leaders,
@@ -412,20 +412,20 @@ impl Model for Commit {
     }
 
     fn broken(&self, state: &State) -> Option<String> {
-        let units = self.all_units();
+        let lock_keys = self.all_lock_keys();
         for (n, a) in state.attempts.iter().enumerate().filter(|(_, a)| a.begun) {
             let id = self.id(n);
-            let is_written = |unit: &usize| state.units[*unit].value == Some(id);
-            let will_be = |unit: &usize| is_written(unit) || state.units[*unit].lock == Some(id);
-            if a.ok && !units.iter().all(will_be) {
+            let is_written = |lock_key: &usize| state.lock_keys[*lock_key].value == Some(id);
+            let will_be = |lock_key: &usize| is_written(lock_key) || state.lock_keys[*lock_key].lock == Some(id);
+            if a.ok && !lock_keys.iter().all(will_be) {
                 return Some(format!("attempt {n} is lost after OK"));
             }
-            if units.iter().any(is_written) && !units.iter().all(will_be) {
+            if lock_keys.iter().any(is_written) && !lock_keys.iter().all(will_be) {
                 return Some(format!("attempt {n} is torn"));
             }
             // With the same id, only the second attempt's answer counts.
             let is_last = self.without != Without::NewId || n == 1;
-            if a.failed && is_last && units.iter().any(is_written) {
+            if a.failed && is_last && lock_keys.iter().any(is_written) {
                 return Some(format!("attempt {n} has failed, and happens"));
             }
         }

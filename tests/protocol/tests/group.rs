@@ -12,7 +12,7 @@ use rangekv_protocol::{assert_broken, assert_safe, Model};
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Without {
     Nothing,
-    /// Members that share a unit need only their own participants.
+    /// Members that share a lock key need only their own participants.
     JoinedNeeds,
     /// A `Commit` writes the values of refused members, too.
     RefusedLocksDropped,
@@ -32,8 +32,8 @@ enum Without {
     EveryOrphanAsked,
 }
 
-/// The units of each participant.
-const UNITS: [u8; 3] = [0b00011, 0b01100, 0b10000];
+/// The lock keys of each participant.
+const LOCK_KEYS: [u8; 3] = [0b00011, 0b01100, 0b10000];
 const ALL_PARTICIPANTS: u8 = 0b111;
 const RESOLVERS: [&str; 2] = ["the coordinator", "the recovery"];
 const COORDINATOR: usize = 0;
@@ -45,7 +45,7 @@ struct State {
     /// The participants that have a record at their anchor: locks or a mark.
     records: u8,
     lost: u8,
-    /// The units that are locked, and those that have their new values.
+    /// The lock keys that are locked, and those that have their new values.
     locked: u8,
     written: u8,
     /// What each lock resolver has heard.
@@ -84,15 +84,15 @@ fn each(set: u8) -> impl Iterator<Item = usize> {
     (0..8).filter(move |at| set & 1 << at != 0)
 }
 
-fn participants_of(units: u8) -> u8 {
+fn participants_of(lock_keys: u8) -> u8 {
     each(ALL_PARTICIPANTS)
-        .filter(|p| UNITS[*p] & units != 0)
+        .filter(|p| LOCK_KEYS[*p] & lock_keys != 0)
         .map(|p| 1 << p)
         .sum()
 }
 
 struct Group {
-    /// The units of each member. At most two members share one.
+    /// The lock keys of each member. At most two members share one.
     members: [u8; 3],
     without: Without,
 }
@@ -109,9 +109,9 @@ impl Group {
         )
     }
 
-    /// A lock has the needs of the last command that names its unit.
-    fn needs_of_unit(&self, unit: usize) -> u8 {
-        let last = self.members.iter().rposition(|it| it & 1 << unit != 0);
+    /// A lock has the needs of the last command that names its lock key.
+    fn needs_of_lock_key(&self, lock_key: usize) -> u8 {
+        let last = self.members.iter().rposition(|it| it & 1 << lock_key != 0);
         last.map_or(0, |member| self.needs(member))
     }
 
@@ -142,15 +142,15 @@ impl Group {
             prepared: known.prepared & voters,
             refused: known.refused & voters,
         };
-        for unit in each(to.locked & UNITS[p]) {
-            match (votes.decide(self.needs_of_unit(unit)), self.without) {
+        for lock_key in each(to.locked & LOCK_KEYS[p]) {
+            match (votes.decide(self.needs_of_lock_key(lock_key)), self.without) {
                 (Some(true), _) | (Some(false), Without::RefusedLocksDropped) => {
-                    to.written |= 1 << unit
+                    to.written |= 1 << lock_key
                 }
                 (Some(false), _) | (None, Without::UndecidedLocksKept) => {}
                 (None, _) => continue,
             }
-            to.locked &= !(1 << unit);
+            to.locked &= !(1 << lock_key);
         }
         to
     }
@@ -257,7 +257,7 @@ impl Model for Group {
                 let (mut yes, mut no) = (*state, *state);
                 yes.votes.prepared |= 1 << p;
                 yes.records |= 1 << p;
-                yes.locked |= UNITS[p];
+                yes.locked |= LOCK_KEYS[p];
                 next(format_args!("{p} prepares"), yes);
                 no.votes.refused |= 1 << p;
                 next(format_args!("{p} refuses"), no);
@@ -276,14 +276,14 @@ impl Model for Group {
 
     fn broken(&self, state: &State) -> Option<String> {
         let is_at_rest = self.is_at_rest(state);
-        self.members.iter().enumerate().find_map(|(member, units)| {
-            let has_effect = units & state.written != 0 || state.answered & 1 << member != 0;
-            let rule = if has_effect && units & !(state.written | state.locked) != 0 {
+        self.members.iter().enumerate().find_map(|(member, lock_keys)| {
+            let has_effect = lock_keys & state.written != 0 || state.answered & 1 << member != 0;
+            let rule = if has_effect && lock_keys & !(state.written | state.locked) != 0 {
                 "is not atomic"
             } else if has_effect && state.retried & 1 << member != 0 {
                 "takes effect twice"
             } else if is_at_rest
-                && units & state.locked != 0
+                && lock_keys & state.locked != 0
                 && self.needs(member) & state.lost == 0
             {
                 "keeps its locks although it needs no lost range"
@@ -297,7 +297,7 @@ impl Model for Group {
 
 const STATES_MAX: usize = 1_000_000;
 
-/// The first two members share a unit. Together they need all participants, or two of them.
+/// The first two members share a lock key. Together they need all participants, or two of them.
 const GROUPS: [[u8; 3]; 2] = [[0b00101, 0b10100, 0b01010], [0b00011, 0b00101, 0b11000]];
 
 #[test]

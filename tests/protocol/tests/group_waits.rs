@@ -1,6 +1,6 @@
 //! Groups that wait by their timestamps form no deadlock (groups-wait-for-older).
 //!
-//! Three groups, a command and an ordinary attempt want any of the two units of one range. All but the command also want the one unit
+//! Three groups, a command and an ordinary attempt want any of the two lock keys of one range. All but the command also want the one lock key
 //! of another range. Requests arrive in any order, except that the attempt reserves range after range. There are no timeouts and no
 //! partial `Commit`s: a group keeps its locks until both ranges have voted. Scans are left out.
 
@@ -18,16 +18,16 @@ enum Without {
     WaitersChecked,
     /// A group ignores what the commands ahead of it wait for.
     SearchThroughCommands,
-    /// A command finds a further unit when it has its turn, and waits again at its old place. The store allows this, and ends
+    /// A command finds a further lock key when it has its turn, and waits again at its old place. The store allows this, and ends
     /// the deadlock after `GROUP_WAITS_NS`.
-    UnitsKnownInAdvance,
+    LockKeysKnownInAdvance,
 }
 
 /// The lower numbers are groups, the oldest first.
 const ATTEMPT: u8 = 3;
 const COMMAND: u8 = 4;
-/// The units of each range, as a bit set.
-const UNITS: [u8; 2] = [0b11, 0b1];
+/// The lock keys of each range, as a bit set.
+const LOCK_KEYS: [u8; 2] = [0b11, 0b1];
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct State {
@@ -39,20 +39,20 @@ struct LockTable {
     /// Whose requests have arrived, as a bit set.
     arrived: u8,
     holders: [Option<u8>; 2],
-    /// Who waits for which units, in the order of their places.
+    /// Who waits for which lock keys, in the order of their places.
     queue: Vec<(u8, u8)>,
     /// The attempt's reservations have become locks.
     is_prepared: bool,
 }
 
 impl LockTable {
-    fn holders_of(&self, units: u8) -> impl Iterator<Item = u8> + '_ {
-        (0..2).filter_map(move |unit| self.holders[unit].filter(|_| units & 1 << unit != 0))
+    fn holders_of(&self, lock_keys: u8) -> impl Iterator<Item = u8> + '_ {
+        (0..2).filter_map(move |lock_key| self.holders[lock_key].filter(|_| lock_keys & 1 << lock_key != 0))
     }
 
-    fn is_free(&self, units: u8, place: usize) -> bool {
-        self.holders_of(units).next().is_none()
-            && self.queue[..place].iter().all(|it| it.1 & units == 0)
+    fn is_free(&self, lock_keys: u8, place: usize) -> bool {
+        self.holders_of(lock_keys).next().is_none()
+            && self.queue[..place].iter().all(|it| it.1 & lock_keys == 0)
     }
 
     fn waits(&self, who: u8) -> bool {
@@ -63,10 +63,10 @@ impl LockTable {
         self.arrived & 1 << who != 0 && !self.waits(who)
     }
 
-    /// A command is over at once. The others keep their units.
-    fn run(&mut self, who: u8, units: u8) {
-        for unit in (0..2).filter(|unit| units & 1 << unit != 0 && who != COMMAND) {
-            self.holders[unit] = Some(who);
+    /// A command is over at once. The others keep their lock keys.
+    fn run(&mut self, who: u8, lock_keys: u8) {
+        for lock_key in (0..2).filter(|lock_key| lock_keys & 1 << lock_key != 0 && who != COMMAND) {
+            self.holders[lock_key] = Some(who);
         }
     }
 }
@@ -79,39 +79,39 @@ struct Waits {
 
 impl Waits {
     /// The first transaction ahead of `place` that `group` must not wait for.
-    fn find_ahead(&self, table: &LockTable, group: u8, units: u8, place: usize) -> Option<u8> {
+    fn find_ahead(&self, table: &LockTable, group: u8, lock_keys: u8, place: usize) -> Option<u8> {
         let is_forbidden = |other: &u8| match *other {
             ATTEMPT => !table.is_prepared && self.without != Without::OnlyPrepared,
             other => other > group && self.without != Without::Seniority,
         };
         let in_queue = |at: usize| match table.queue[at] {
-            (_, wanted) if wanted & units == 0 => None,
+            (_, wanted) if wanted & lock_keys == 0 => None,
             (COMMAND, _) if self.without == Without::SearchThroughCommands => None,
             (COMMAND, wanted) => self.find_ahead(table, group, wanted, at),
             _ if self.without == Without::WaitersChecked => None,
             (other, _) => Some(other).filter(is_forbidden),
         };
-        let holder = table.holders_of(units).find(is_forbidden);
+        let holder = table.holders_of(lock_keys).find(is_forbidden);
         holder.or_else(|| (0..place).find_map(in_queue))
     }
 
     /// A request runs, waits or is refused, as in `admit_group`.
-    fn admit(&self, table: &mut LockTable, who: u8, units: u8) {
+    fn admit(&self, table: &mut LockTable, who: u8, lock_keys: u8) {
         let place = table.queue.len();
-        if table.is_free(units, place) {
-            return table.run(who, units);
+        if table.is_free(lock_keys, place) {
+            return table.run(who, lock_keys);
         }
         let is_younger = |other: u8| who < other && other < ATTEMPT;
         match self
-            .find_ahead(table, who, units, place)
+            .find_ahead(table, who, lock_keys, place)
             .filter(|_| who < ATTEMPT)
         {
-            None => table.queue.push((who, units)),
+            None => table.queue.push((who, lock_keys)),
             Some(other) if is_younger(other) && table.waits(other) => {
                 let mut behind = Vec::from_iter(table.queue.extract_if(.., |it| is_younger(it.0)));
                 behind.sort_unstable();
-                for (who, units) in std::iter::once((who, units)).chain(behind) {
-                    self.admit(table, who, units);
+                for (who, lock_keys) in std::iter::once((who, lock_keys)).chain(behind) {
+                    self.admit(table, who, lock_keys);
                 }
             }
             Some(_) => {}
@@ -138,14 +138,14 @@ impl Model for Waits {
             };
             for who in 0..=COMMAND {
                 let is_sent = who != ATTEMPT || range == 0 || state.tables[0].has_answered(who);
-                for units in (1..=UNITS[range]).filter(|_| is_sent && table.arrived & 1 << who == 0)
+                for lock_keys in (1..=LOCK_KEYS[range]).filter(|_| is_sent && table.arrived & 1 << who == 0)
                 {
                     change(
                         who,
-                        ["wants a", "wants b", "wants a and b"][usize::from(units - 1)],
+                        ["wants a", "wants b", "wants a and b"][usize::from(lock_keys - 1)],
                         &|to| {
                             to.arrived |= 1 << who;
-                            self.admit(to, who, units);
+                            self.admit(to, who, lock_keys);
                         },
                     );
                 }
@@ -162,17 +162,17 @@ impl Model for Waits {
                     });
                 }
             }
-            for (place, &(who, units)) in table.queue.iter().enumerate() {
-                if !table.is_free(units, place) {
+            for (place, &(who, lock_keys)) in table.queue.iter().enumerate() {
+                if !table.is_free(lock_keys, place) {
                     continue;
                 }
                 change(who, "has its turn", &|to| {
                     to.queue.remove(place);
-                    to.run(who, units);
+                    to.run(who, lock_keys);
                 });
-                if who == COMMAND && self.without == Without::UnitsKnownInAdvance {
-                    change(who, "finds a further unit", &|to| {
-                        to.queue[place].1 = UNITS[range]
+                if who == COMMAND && self.without == Without::LockKeysKnownInAdvance {
+                    change(who, "finds a further lock key", &|to| {
+                        to.queue[place].1 = LOCK_KEYS[range]
                     });
                 }
             }
@@ -205,7 +205,7 @@ fn each_rule_is_needed() {
         Without::OnlyPrepared,
         Without::WaitersChecked,
         Without::SearchThroughCommands,
-        Without::UnitsKnownInAdvance,
+        Without::LockKeysKnownInAdvance,
     ] {
         let events = assert_broken(&Waits { absent: 0, without }, STATES_MAX);
         println!("without {without:?}: broken after {events} events");

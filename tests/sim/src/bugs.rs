@@ -150,9 +150,9 @@ impl Evaluator for FaultyCollector {
         // With the records of a dead version go those of the key's other versions.
         let dead = txn.written().find(|key| !keys::is_metadata(key)).cloned();
         if let Some(dead) = dead {
-            let (end, mut live) = (keys::after_user_key(RedisModel.unit(&dead)), Vec::new());
+            let (end, mut live) = (keys::after_user_key(RedisModel.lock_key(&dead)), Vec::new());
             txn.scan(
-                &[RedisModel.unit(&dead), &[0]].concat(),
+                &[RedisModel.lock_key(&dead), &[0]].concat(),
                 &end,
                 &mut |key, _| {
                     live.push(Bytes::copy_from_slice(key));

@@ -8,7 +8,7 @@
 //! - A message is sent only when its claims are durable: its term, the vote that it grants, the entries that it
 //!   acknowledges (Raft §5.1, Fig. 2).
 //! - No message has a commit index beyond what its sender has applied (applied-before-advertised, I1).
-//! - The ranges of a store don't overlap, and none begins inside a unit ([`Worker::check_bounds`]).
+//! - The ranges of a store don't overlap, and none begins among the records of one lock key ([`Worker::check_bounds`]).
 //! - A range that is frozen for a merge has no lease.
 //! - At any true time, at most one store may answer reads of a key without asking others.
 

@@ -394,7 +394,7 @@ impl Cluster {
 pub(crate) fn response(ended: Ended) -> Response {
     let why = match ended {
         Ok(reply) => return Ok(reply),
-        Err(Failure::Conflict(unit)) => format!("{unit:?} was held"),
+        Err(Failure::Conflict(lock_key)) => format!("{lock_key:?} was held"),
         Err(Failure::Router(RouterError::OutcomeUnknown(why) | RouterError::ReplyLost(why))) => {
             return Err(RequestError::OutcomeUnknown(why));
         }

@@ -1,6 +1,6 @@
 //! Lets a `MIGRATE` find out whether another one has moved the same key meanwhile.
 //!
-//! The value can't tell: the key may have been made again. So each key has a second [unit](rangekv_model::eval::Evaluator::unit),
+//! The value can't tell: the key may have been made again. So each key has a second [lock key](rangekv_model::eval::Evaluator::lock_key),
 //! its [`mark`]. A `MIGRATE` watches the mark when it reads the key, and writes it with `\0MIGRATED key` when it removes the
 //! key. The mark is written by deleting it, so it is never stored.
 

@@ -65,7 +65,7 @@ impl<'a> Corpus<'a> {
         let (whole, mut ahead) = (index.clip(&range), BTreeSet::new());
         let bounds = (asked.0.max(whole.0.clone()), asked.1.min(whole.1.clone()));
         txn.bypass(&bounds.0, &bounds.1, &mut |record, _| {
-            ahead.extend(index.unit(record).map(Bytes::copy_from_slice))
+            ahead.extend(index.lock_key(record).map(Bytes::copy_from_slice))
         });
         let version = indexes.version(&index, &range, txn);
         ahead.extend(version.iter().flat_map(|it| it.unsettled.iter().cloned()));

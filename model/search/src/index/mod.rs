@@ -68,7 +68,7 @@ pub(crate) struct Index {
 
 impl Index {
     /// The key's metadata record, if `record` belongs to a key with one of the prefixes.
-    pub fn unit<'k>(&self, record: &'k [u8]) -> Option<&'k [u8]> {
+    pub fn lock_key<'k>(&self, record: &'k [u8]) -> Option<&'k [u8]> {
         let is_wanted = self.prefixes.has(record);
         is_wanted.then(|| keys::user_key_prefix(record))?
     }

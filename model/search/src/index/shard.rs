@@ -18,7 +18,7 @@ use crate::source::Reader;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rangekv_model::eval::{Txn, View};
-use rangekv_model::journal::{unit_bytes, Bounds, Journal};
+use rangekv_model::journal::{lock_key_bytes, Bounds, Journal};
 use rangekv_model::{memory, time_budget};
 use rangekv_model_redis::documents::Prefixes;
 use std::cmp::Reverse;
@@ -271,7 +271,7 @@ impl Shard {
         Some(State {
             journal: indexes
                 .journals
-                .open(&self.bounds, Box::new(move |record| index.unit(record)))?,
+                .open(&self.bounds, Box::new(move |record| index.lock_key(record)))?,
             contents: Contents::default(),
             unlisted: self.index.clip(&self.bounds),
             latest: None,
@@ -430,13 +430,13 @@ impl State {
             contents: self.contents.clone(),
             state,
             // After the snapshot, so that they cover each write in it.
-            unsettled: self.journal.units()?,
+            unsettled: self.journal.lock_keys()?,
         })
     }
 
     /// Whether the journal would stay below `bytes_max` with these keys.
     fn has_space(&self, keys: &[Bytes], bytes_max: usize) -> bool {
-        let more: usize = keys.iter().map(|it| unit_bytes(it)).sum();
+        let more: usize = keys.iter().map(|it| lock_key_bytes(it)).sum();
         let backlog = self.journal.backlog();
         backlog.is_some_and(|bytes| bytes + more < bytes_max)
     }
@@ -459,7 +459,7 @@ impl State {
         };
         let end = std::cmp::min(&other.unlisted.0, &self.unlisted.1);
         let span = (self.unlisted.0.clone(), end.clone());
-        if let Some(mut keys) = other.journal.units().filter(|_| span.0 < span.1) {
+        if let Some(mut keys) = other.journal.lock_keys().filter(|_| span.0 < span.1) {
             keys.retain(|key| (&span.0..&span.1).contains(&key));
             self.contents = self.contents.joined(&other.contents.clipped(&span));
             self.add(keys, &span.1);

@@ -70,7 +70,7 @@ impl Work for Ends {
                 .chain(keys.clone())
                 .collect();
             Ask {
-                units: keys.map(|key| (key, false)).collect(),
+                lock_keys: keys.map(|key| (key, false)).collect(),
                 command: encode_command(Protocol::Resp2, self.db.layout.first(), &args),
             }
         };

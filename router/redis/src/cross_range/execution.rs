@@ -275,25 +275,25 @@ impl Execution {
     /// A piece that is another command than the client's. It reports the missing keys that the client's command would.
     fn auxiliary_request(
         &mut self,
-        units: Vec<(Bytes, bool)>,
+        lock_keys: Vec<(Bytes, bool)>,
         protocol: Protocol,
         db: Database,
         args: &[Bytes],
     ) -> Ask {
         let command = if self.origin.reports_misses {
-            let is_here = |key: &mut Bytes| units.iter().any(|(unit, _)| unit == key);
+            let is_here = |key: &mut Bytes| lock_keys.iter().any(|(lock_key, _)| lock_key == key);
             let read = self.unreported.extract_if(.., is_here).collect();
             encode_command(protocol, db, &piece::arguments(read, args))
         } else {
             encode_command(protocol, db, args)
         };
-        Ask { units, command }
+        Ask { lock_keys, command }
     }
 
     /// A piece over some of the command's keys.
     fn piece(&mut self, of: &[u32], write: bool, args: &[Bytes]) -> Ask {
-        let units = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
-        self.auxiliary_request(units.collect(), Protocol::Resp2, self.db, args)
+        let lock_keys = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
+        self.auxiliary_request(lock_keys.collect(), Protocol::Resp2, self.db, args)
     }
 
     /// A piece over one key: a command's name, the key, and other arguments.
@@ -308,12 +308,12 @@ impl Execution {
         let mut args = Vec::with_capacity(2 + rest.len());
         args.extend([Bytes::from_static(name), user_key]);
         args.extend_from_slice(rest);
-        let units = vec![(self.keys[key].clone(), write)];
+        let lock_keys = vec![(self.keys[key].clone(), write)];
         // The destination of a COPY may lie in another database.
         let of_key = keys::slot_and_database(&self.keys[key]);
         let number = of_key.map_or(self.db.number, |(_, db)| db.number);
         let db = Database { number, ..self.db };
-        self.auxiliary_request(units, Protocol::Resp2, db, &args)
+        self.auxiliary_request(lock_keys, Protocol::Resp2, db, &args)
     }
 
     /// The last pieces of a command whose reply is known.
@@ -338,13 +338,13 @@ impl Execution {
             Round::Reply(reply.unwrap_or_else(unreadable))
         };
         let write = !self.spec.is_readonly();
-        let mut units: Vec<_> = self.keys.iter().map(|key| (key.clone(), write)).collect();
-        if units.is_empty() {
+        let mut lock_keys: Vec<_> = self.keys.iter().map(|key| (key.clone(), write)).collect();
+        if lock_keys.is_empty() {
             // `OBJECT HELP` and others have no key: any range can answer.
-            units.push((self.db.slot_start(0), false));
+            lock_keys.push((self.db.slot_start(0), false));
         }
         let command = encode_command(self.protocol, self.db, &self.args);
-        Round::Last(vec![Ask { units, command }])
+        Round::Last(vec![Ask { lock_keys, command }])
     }
 
     // ---- EVAL
@@ -421,7 +421,7 @@ impl Execution {
     /// Asks the range that holds the walk's position for its next page.
     fn ask_for_page(&mut self, keyspace_scan: Box<KeyspaceScan>) -> Round {
         let piece = Ask {
-            units: vec![(keyspace_scan.at().clone(), false)],
+            lock_keys: vec![(keyspace_scan.at().clone(), false)],
             command: keyspace_scan.page(),
         };
         self.keyspace_scan = Some(keyspace_scan);
@@ -447,14 +447,14 @@ impl Execution {
         let write = !spec.is_readonly();
         let mut pieces = Vec::with_capacity(groups.len());
         for of in groups {
-            let units = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
-            let units = units.collect();
+            let lock_keys = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
+            let lock_keys = lock_keys.collect();
             let args = gather.add(of);
             pieces.push(match merge {
-                Merge::Records => self.auxiliary_request(units, protocol, db, &args),
+                Merge::Records => self.auxiliary_request(lock_keys, protocol, db, &args),
                 // These read their keys as the client's command does.
                 Merge::Array | Merge::Sum | Merge::Lcs => Ask {
-                    units,
+                    lock_keys,
                     command: encode_command(protocol, db, &args),
                 },
             });
@@ -764,12 +764,12 @@ impl Execution {
             args.push(this.args[this.positions[found]].clone());
             args.extend_from_slice(&this.args[last + 1..]);
             let command = encode_command(this.protocol, this.db, &args);
-            let units = vec![(this.keys[found].clone(), true)];
+            let lock_keys = vec![(this.keys[found].clone(), true)];
             this.then = |_, replies, _| {
                 let reply = replies.into_iter().next();
                 Round::Reply(reply.unwrap_or_else(unreadable))
             };
-            Round::Last(vec![Ask { units, command }])
+            Round::Last(vec![Ask { lock_keys, command }])
         };
         let each = (0..self.keys.len()).map(|key| self.on(key, false, name, &[]));
         Round::More(each.collect())
@@ -790,9 +790,9 @@ impl Execution {
             args[at] = self.args[self.positions[sources[0] as usize]].clone();
             let at = Bytes::from(at.to_string());
             args.splice(..0, [Internal::Make.arg(), at]);
-            let units = sources.iter().map(|i| self.keys[*i as usize].clone());
-            let units = units.map(|unit| (unit, false)).collect();
-            return Round::More(vec![self.auxiliary_request(units, self.protocol, self.db, &args)]);
+            let lock_keys = sources.iter().map(|i| self.keys[*i as usize].clone());
+            let lock_keys = lock_keys.map(|lock_key| (lock_key, false)).collect();
+            return Round::More(vec![self.auxiliary_request(lock_keys, self.protocol, self.db, &args)]);
         }
         self.then = |this, replies, _| match this.fetch(replies) {
             Ok(()) => this.store(),
@@ -888,9 +888,9 @@ impl Execution {
         let pieces = gather::group_all(routes, &keys).into_iter().map(|(_, of)| {
             let pairs = of.iter().map(|i| &named[*i as usize]);
             let args = records::named_arguments(pairs);
-            let units = of.iter().map(|i| (keys[*i as usize].clone(), false));
+            let lock_keys = of.iter().map(|i| (keys[*i as usize].clone(), false));
             Ask {
-                units: units.collect(),
+                lock_keys: lock_keys.collect(),
                 command: encode_command(Protocol::Resp2, self.db, &args),
             }
         });

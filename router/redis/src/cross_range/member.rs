@@ -92,7 +92,7 @@ impl Commands {
                     Database::ZERO,
                     &exec::arguments(&watched, Vec::new()),
                 ),
-                units: watched.into_iter().map(|(key, _)| (key, false)).collect(),
+                lock_keys: watched.into_iter().map(|(key, _)| (key, false)).collect(),
             }
         };
         gather::group_all(routes, &keys)
@@ -129,7 +129,7 @@ impl Commands {
         let watched = self.watched.iter().map(|(key, _)| key.clone());
         Some(Forwarded {
             encoded: encode_command(self.protocol, Database::ZERO, &args),
-            units: self
+            lock_keys: self
                 .commands
                 .iter()
                 .filter_map(named)
@@ -193,8 +193,8 @@ impl Member for Commands {
 
     /// The asks take the place of the first command's pieces, and no command runs.
     fn begin_read(&mut self, asks: &[Ask], routes: &Routes) -> Option<Next> {
-        let piece = |Ask { units, command }: &Ask| Ask {
-            units: units.clone(),
+        let piece = |Ask { lock_keys, command }: &Ask| Ask {
+            lock_keys: lock_keys.clone(),
             command: command.slice_ref(codec::split_author(command).1),
         };
         self.watched.is_empty().then(|| {

@@ -5,7 +5,7 @@
 //! lie in one range is prepared at once, and most others take one more hop.
 //!
 //! Commands that only read hold nothing. Each range answers with a stamp, as for `WATCH`. Then all ranges say whether their
-//! units are unchanged since. If so, all values stood together at the moment between the two rounds. If others keep
+//! lock keys are unchanged since. If so, all values stood together at the moment between the two rounds. If others keep
 //! writing, the third try locks what it reads. So does every try that visits all keys, since others could create more of them.
 //!
 //! [`member`] has what the commands need to be part of a batch, at their own gateway or at a sequencer.
@@ -69,7 +69,7 @@ pub struct Commands {
     /// Commands with their last pieces in the current round.
     asked: Vec<usize>,
     round: Vec<Group>,
-    /// The units that were read, with their stamps, by range.
+    /// The lock keys that were read, with their stamps, by range.
     seen: BTreeMap<RangeId, Vec<(Bytes, Bytes)>>,
     /// Something was sent in an earlier round.
     has_begun: bool,
@@ -160,7 +160,7 @@ struct One {
 /// What one range gets in a round.
 struct Group {
     range: Option<RangeId>,
-    units: BTreeMap<Bytes, bool>,
+    lock_keys: BTreeMap<Bytes, bool>,
     watched: Vec<(Bytes, Bytes)>,
     commands: Vec<Bytes>,
     /// For each of `commands`: the command that it is a piece of, and its place among the pieces.
@@ -345,17 +345,17 @@ impl Commands {
         // Two consumers that shared their keys could both not go on to take an element.
         let may_take = self.commands[command].pops();
         for (place, piece) in pieces.into_iter().enumerate() {
-            let group = self.group(&piece.units[0].0, routes);
-            for (unit, write) in piece.units {
-                *group.units.entry(unit).or_default() |= write || may_take;
+            let group = self.group(&piece.lock_keys[0].0, routes);
+            for (lock_key, write) in piece.lock_keys {
+                *group.lock_keys.entry(lock_key).or_default() |= write || may_take;
             }
             group.commands.push(piece.command);
             group.of.push((command, place));
         }
     }
 
-    fn group(&mut self, unit: &Bytes, routes: &Routes) -> &mut Group {
-        let range = routes.lookup(unit).map(|route| route.range.id);
+    fn group(&mut self, lock_key: &Bytes, routes: &Routes) -> &mut Group {
+        let range = routes.lookup(lock_key).map(|route| route.range.id);
         let at = match self.sent_as {
             // The messages of scripts come with the group's reply. So they keep their order if each piece is a group.
             SentAs::Pipeline(Scripts::InRanges) => None,
@@ -366,7 +366,7 @@ impl Commands {
         let at = at.unwrap_or_else(|| {
             self.round.push(Group {
                 range,
-                units: BTreeMap::new(),
+                lock_keys: BTreeMap::new(),
                 watched: Vec::new(),
                 commands: Vec::new(),
                 of: Vec::new(),
@@ -478,7 +478,7 @@ impl Commands {
         if checks && !self.is_member {
             for (key, stamp) in self.watched.clone() {
                 let group = self.group(&key, routes);
-                group.units.entry(key.clone()).or_default();
+                group.lock_keys.entry(key.clone()).or_default();
                 group.watched.push((key, stamp));
             }
         }
@@ -496,15 +496,15 @@ impl Commands {
             let command = if self.is_member {
                 commands.swap_remove(0)
             } else if self.is_optimistic {
-                let units = group.units.keys();
-                watched.extend(units.map(|unit| (unit.clone(), Bytes::new())));
+                let lock_keys = group.lock_keys.keys();
+                watched.extend(lock_keys.map(|lock_key| (lock_key.clone(), Bytes::new())));
                 encode(exec::optimistic_read_arguments(&watched, commands))
             } else {
                 encode(exec::arguments(&watched, commands))
             };
             Ask {
-                units: group
-                    .units
+                lock_keys: group
+                    .lock_keys
                     .iter()
                     .map(|(u, write)| (u.clone(), *write))
                     .collect(),
@@ -527,19 +527,19 @@ impl Commands {
 
     /// Asks whether everything is still as it was read.
     fn confirm(&mut self) -> Next {
-        if self.seen.len() == 1 && self.seen.values().all(|units| same_stamp(units)) {
+        if self.seen.len() == 1 && self.seen.values().all(|lock_keys| same_stamp(lock_keys)) {
             return Next::Reply(self.reply());
         }
         self.stage = Stage::Confirming;
-        let asks = self.seen.values().map(|units| Ask {
-            units: units
+        let asks = self.seen.values().map(|lock_keys| Ask {
+            lock_keys: lock_keys
                 .iter()
-                .map(|(unit, _)| (unit.clone(), false))
+                .map(|(lock_key, _)| (lock_key.clone(), false))
                 .collect(),
             command: encode_command(
                 Protocol::Resp2,
                 Database::ZERO,
-                &exec::arguments(units, Vec::new()),
+                &exec::arguments(lock_keys, Vec::new()),
             ),
         });
         Next::OptimisticRead(asks.collect())
@@ -559,9 +559,9 @@ impl Commands {
                     return Err(self.refusal(replies));
                 };
                 let stamp = parse::bulk(stamp).flatten().unwrap_or_default();
-                let units = group.units.into_keys().map(|unit| (unit, stamp.clone()));
+                let lock_keys = group.lock_keys.into_keys().map(|lock_key| (lock_key, stamp.clone()));
                 let range = group.range.unwrap_or_default();
-                self.seen.entry(range).or_default().extend(units);
+                self.seen.entry(range).or_default().extend(lock_keys);
                 replies = inner.clone();
             }
             let each = if self.is_member {
@@ -620,8 +620,8 @@ impl Commands {
     }
 }
 
-fn same_stamp(units: &[(Bytes, Bytes)]) -> bool {
-    units.windows(2).all(|two| two[0].1 == two[1].1)
+fn same_stamp(lock_keys: &[(Bytes, Bytes)]) -> bool {
+    lock_keys.windows(2).all(|two| two[0].1 == two[1].1)
 }
 
 impl One {

@@ -54,9 +54,9 @@ impl Execution {
             let mut args = self.args[..self.positions[0]].to_vec();
             args.extend(of.iter().map(|i| self.args[at(i)].clone()));
             args.extend(of.iter().map(|i| self.args[at(i) + count].clone()));
-            let units = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
+            let lock_keys = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
             Ask {
-                units: units.collect(),
+                lock_keys: lock_keys.collect(),
                 command: encode_command(self.protocol, self.db, &args),
             }
         };

@@ -67,7 +67,7 @@ impl Work for Wait {
         }
         let ask = |of: Vec<u32>| {
             let keys = of.iter().map(|i| self.keys[*i as usize].clone());
-            let units = keys.clone().map(|key| (key, false)).collect();
+            let lock_keys = keys.clone().map(|key| (key, false)).collect();
             let command = match &self.entries {
                 None => await_command(&self.name, self.waited_ms, keys),
                 Some((group, ids)) => {
@@ -75,7 +75,7 @@ impl Work for Wait {
                     follow_command(&self.name, self.waited_ms, group, streams)
                 }
             };
-            Ask { units, command }
+            Ask { lock_keys, command }
         };
         let groups = gather::group_all(routes, &self.keys);
         Next::OptimisticRead(groups.into_iter().map(|(_, of)| ask(of)).collect())

@@ -43,10 +43,10 @@ impl Work for Watch {
             let keys = |of: Vec<u32>| of.iter().map(|i| self.keys[*i as usize].clone()).collect();
             self.groups = groups.map(|(_, of)| keys(of)).collect();
             let ask = |keys: &Vec<Bytes>| {
-                let units = keys.iter().map(|key| (key.clone(), Bytes::new()));
-                let args = exec::optimistic_read_arguments(&units.collect::<Vec<_>>(), Vec::new());
+                let lock_keys = keys.iter().map(|key| (key.clone(), Bytes::new()));
+                let args = exec::optimistic_read_arguments(&lock_keys.collect::<Vec<_>>(), Vec::new());
                 Ask {
-                    units: keys.iter().map(|key| (key.clone(), false)).collect(),
+                    lock_keys: keys.iter().map(|key| (key.clone(), false)).collect(),
                     command: encode_command(Protocol::Resp2, self.db.layout.first(), &args),
                 }
             };

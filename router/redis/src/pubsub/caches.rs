@@ -173,13 +173,13 @@ impl Caches {
         }
     }
 
-    /// Units were written. A client that does not hear of its own write is still told of the next one by another.
-    pub(super) fn written(&self, mut units: Bytes, confined: &ConfinedConnections) {
+    /// Lock keys were written. A client that does not hear of its own write is still told of the next one by another.
+    pub(super) fn written(&self, mut lock_keys: Bytes, confined: &ConfinedConnections) {
         let sees = |id: u64, db: u8, key: &[u8]| confined.allows(id, |it| it.cover_key_in(db, key));
         let mut table = self.table.lock();
         let mut all = BTreeSet::new();
-        while let Some((unit, author)) = take_name(&mut units).zip(varint::take(&mut units).ok()) {
-            if let Some((_, db, key)) = keys::decode(&unit) {
+        while let Some((lock_key, author)) = take_name(&mut lock_keys).zip(varint::take(&mut lock_keys).ok()) {
+            if let Some((_, db, key)) = keys::decode(&lock_key) {
                 all.insert((Bytes::copy_from_slice(&key), author, db.number));
             }
         }

@@ -16,7 +16,7 @@ use super::wire::Ask;
 use super::{Answer, Hub};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
-use rangekv_model::eval::UNITS;
+use rangekv_model::eval::LOCK_KEYS;
 use rangekv_model_redis::events::{Classes, CALLS};
 use rangekv_proto::{PeerCall, ReplySink, Response, StoreId};
 use rangekv_router::stores::Stores;
@@ -189,10 +189,10 @@ impl PeerSubscriptions {
     fn weigh(&self, known: &Known) {
         let all = known.listeners.values();
         let all = all.fold(0, |all, listener| all | listener.listens);
-        let units = if all & CACHES != 0 { UNITS } else { 0 };
+        let lock_keys = if all & CACHES != 0 { LOCK_KEYS } else { 0 };
         let calls = if all & COMMANDS != 0 { CALLS } else { 0 };
         self.subscriptions.store(
-            known.classes.subscriptions() | units | calls,
+            known.classes.subscriptions() | lock_keys | calls,
             Ordering::Relaxed,
         );
         self.is_monitored
@@ -218,7 +218,7 @@ impl Hub {
 pub enum Notice {
     /// What evaluations have [noted](rangekv_model_redis::events).
     Events(Bytes),
-    /// Units that were written.
+    /// Lock keys that were written.
     Written(Bytes),
     /// Bounds of a range in which anything may have been written.
     TakenOver(Bytes),
@@ -246,7 +246,7 @@ impl EventForwarder {
         let (ask, listeners) = match notice {
             // Nobody knows the subscriptions of another node.
             Notice::Events(notes) => (Ask::Events(notes), None),
-            Notice::Written(units) => (Ask::Written(units), Some(CACHES)),
+            Notice::Written(lock_keys) => (Ask::Written(lock_keys), Some(CACHES)),
             Notice::TakenOver(bounds) => (Ask::TakenOver(bounds), Some(CACHES)),
         };
         let me = self.stores.local();
@@ -333,7 +333,7 @@ mod tests {
         peer_subscriptions.set_classes(Classes::parse(b"Kg").expect("classes"));
         assert_eq!(subscriptions.load(Ordering::Relaxed), 4);
         peer_subscriptions.greeted(&greeting(2, CACHES));
-        assert_eq!(subscriptions.load(Ordering::Relaxed), 4 | UNITS);
+        assert_eq!(subscriptions.load(Ordering::Relaxed), 4 | LOCK_KEYS);
         peer_subscriptions.set_classes(Classes::parse(b"El").expect("classes"));
         for _ in 0..=SILENT_MAX {
             peer_subscriptions.tick();

@@ -301,8 +301,8 @@ impl Hub {
                 self.publish_events(notes.clone());
                 Answer::Count(1)
             }
-            Ask::Written(units) => {
-                self.caches.written(units.clone(), &self.confined);
+            Ask::Written(lock_keys) => {
+                self.caches.written(lock_keys.clone(), &self.confined);
                 Answer::Count(1)
             }
             Ask::TakenOver(bounds) => {

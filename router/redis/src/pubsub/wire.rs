@@ -68,7 +68,7 @@ pub enum Ask {
     Greet(Greeting),
     /// Events of keys, as evaluations [note](rangekv_model_redis::events) them. Answered with 1, like those below.
     Events(Bytes),
-    /// Units that were written.
+    /// Lock keys that were written.
     Written(Bytes),
     /// Bounds of a range in which anything may have been written.
     TakenOver(Bytes),
@@ -146,7 +146,7 @@ impl Ask {
         match self {
             Ask::Greet(greeting) => one(GREET, &greeting.encode()),
             Ask::Events(notes) => one(EVENTS, notes),
-            Ask::Written(units) => one(WRITTEN, units),
+            Ask::Written(lock_keys) => one(WRITTEN, lock_keys),
             Ask::TakenOver(bounds) => one(TAKEN_OVER, bounds),
             Ask::Command(line) => one(COMMAND, line),
             Ask::Receivers { shard, channel } => one(RECEIVERS + u8::from(*shard), channel),

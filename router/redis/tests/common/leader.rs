@@ -7,7 +7,7 @@ use prost::Message;
 use rangekv_model::eval::{Evaluator, Txn, View, Visitor};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
-use rangekv_proto::internal::txn_reply::{Kind as Answer, Replies, State, Tried, Units};
+use rangekv_proto::internal::txn_reply::{Kind as Answer, Replies, State, Tried, LockKeys};
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, SpeculativeRun, Step};
 use rangekv_proto::internal::{Attempt, ParticipantAddress, TxnReply, TxnRequest};
 use rangekv_proto::{Body, WriteOutcome, RangeId, Request, Response, WriteId};
@@ -21,7 +21,7 @@ type Id = (u64, u64, u64);
 /// What is durable.
 #[derive(Default)]
 pub struct Locks {
-    units: BTreeMap<(Bytes, Id), Lock>,
+    lock_keys: BTreeMap<(Bytes, Id), Lock>,
     anchors: BTreeMap<(Bytes, Id), Record>,
 }
 
@@ -35,7 +35,7 @@ struct Record {
     is_committed: bool,
     head: Option<ParticipantAddress>,
     participants: Vec<ParticipantAddress>,
-    units: Vec<Bytes>,
+    lock_keys: Vec<Bytes>,
     replies: Vec<Bytes>,
 }
 
@@ -60,25 +60,25 @@ struct Steps {
     tried: Vec<Writes>,
 }
 
-/// Notes the units that are read.
+/// Notes the lock keys that are read.
 pub struct Touching<'a> {
     below: &'a dyn View,
-    units: RefCell<BTreeSet<Bytes>>,
+    lock_keys: RefCell<BTreeSet<Bytes>>,
 }
 
 impl<'a> Touching<'a> {
     pub fn over(below: &'a dyn View) -> Self {
-        let units = RefCell::default();
-        Touching { below, units }
+        let lock_keys = RefCell::default();
+        Touching { below, lock_keys }
     }
 
     fn touch(&self, key: &[u8]) {
-        let unit = Bytes::copy_from_slice(RedisModel.unit(key));
-        self.units.borrow_mut().insert(unit);
+        let lock_key = Bytes::copy_from_slice(RedisModel.lock_key(key));
+        self.lock_keys.borrow_mut().insert(lock_key);
     }
 
-    pub fn into_units(self) -> BTreeSet<Bytes> {
-        self.units.into_inner()
+    pub fn into_lock_keys(self) -> BTreeSet<Bytes> {
+        self.lock_keys.into_inner()
     }
 }
 
@@ -103,15 +103,15 @@ impl View for Touching<'_> {
     }
 }
 
-pub fn units_of(writes: &Writes) -> BTreeSet<Bytes> {
-    let unit = |key: &Bytes| Bytes::copy_from_slice(RedisModel.unit(key));
-    writes.keys().map(unit).collect()
+pub fn lock_keys_of(writes: &Writes) -> BTreeSet<Bytes> {
+    let lock_key = |key: &Bytes| Bytes::copy_from_slice(RedisModel.lock_key(key));
+    writes.keys().map(lock_key).collect()
 }
 
 /// What a leader does with a message.
 pub enum Done {
     Answer(Response),
-    /// The step waits for a unit.
+    /// The step waits for a lock key.
     Wait,
 }
 
@@ -123,34 +123,34 @@ fn yes(replies: Vec<Bytes>) -> Answer {
 }
 
 impl Inner {
-    /// Whether another attempt than `id` keeps a command from reading, or writing, a unit of this range.
-    pub fn holder(&mut self, range: RangeId, unit: &Bytes, write: bool, id: Option<Id>) -> bool {
-        let span = (unit.clone(), (0, 0, 0))..=(unit.clone(), (u64::MAX, u64::MAX, u64::MAX));
-        let mut locks = self.locks.units.range(span);
+    /// Whether another attempt than `id` keeps a command from reading, or writing, a lock key of this range.
+    pub fn holder(&mut self, range: RangeId, lock_key: &Bytes, write: bool, id: Option<Id>) -> bool {
+        let span = (lock_key.clone(), (0, 0, 0))..=(lock_key.clone(), (u64::MAX, u64::MAX, u64::MAX));
+        let mut locks = self.locks.lock_keys.range(span);
         if locks.any(|((_, other), lock)| Some(*other) != id && (write || lock.write)) {
             return true;
         }
         let mut others = self.memory(range).steps.iter();
         // Reservations stop writers, and transactions.
         others.any(|(other, steps)| {
-            let reserved = steps.reserved.get(unit);
+            let reserved = steps.reserved.get(lock_key);
             Some(*other) != id && reserved.is_some_and(|w| write || *w && id.is_some())
         })
     }
 
     /// Whether a command may not do this now.
     pub fn is_held(&mut self, range: RangeId, read: &BTreeSet<Bytes>, writes: &Writes) -> bool {
-        let written = units_of(writes);
+        let written = lock_keys_of(writes);
         read.iter()
-            .any(|unit| self.holder(range, unit, false, None))
+            .any(|lock_key| self.holder(range, lock_key, false, None))
             || written
                 .iter()
-                .any(|unit| self.holder(range, unit, true, None))
+                .any(|lock_key| self.holder(range, lock_key, true, None))
     }
 
     /// No transaction is under way, and nothing is left of any.
     pub fn assert_no_locks(&mut self) {
-        let locks = self.locks.units.keys();
+        let locks = self.locks.lock_keys.keys();
         assert_eq!(locks.count(), 0, "locks are left");
         assert_eq!(self.locks.anchors.len(), 0, "marks are left");
         let ranges: Vec<RangeId> = self.ranges.iter().map(|r| r.descriptor.id).collect();
@@ -202,20 +202,20 @@ impl Inner {
             },
             Kind::Release(_) => {
                 self.memory(range).steps.remove(&id);
-                Answer::Done(Units::default())
+                Answer::Done(LockKeys::default())
             }
             Kind::Commit(commit) => {
                 self.committed.insert(id);
                 assert!(!self.aborted.contains(&id), "committed after an abort");
-                self.end(id, range, &commit.anchor, commit.units, true)
+                self.end(id, range, &commit.anchor, commit.lock_keys, true)
             }
             Kind::Abort(abort) => {
                 self.aborted.insert(id);
                 let address = abort.address.unwrap();
                 match self.probe(id, range, &address) {
                     Known::Later => state(Known::Later, None),
-                    Known::Committed => Answer::Done(Units::default()),
-                    _ => self.end(id, range, &address.anchor, abort.units, false),
+                    Known::Committed => Answer::Done(LockKeys::default()),
+                    _ => self.end(id, range, &address.anchor, abort.lock_keys, false),
                 }
             }
             Kind::Probe(probe) => {
@@ -225,10 +225,10 @@ impl Inner {
                 state(known, record)
             }
             Kind::Forget(forget) => {
-                let left = self.locks.units.keys().any(|(_, holder)| *holder == id);
-                assert!(!left, "forgotten while units are locked");
+                let left = self.locks.lock_keys.keys().any(|(_, holder)| *holder == id);
+                assert!(!left, "forgotten while lock keys are locked");
                 self.locks.anchors.remove(&(forget.anchor, id));
-                Answer::Done(Units::default())
+                Answer::Done(LockKeys::default())
             }
         };
         let reply = TxnReply { kind: Some(answer) };
@@ -266,13 +266,13 @@ impl Inner {
         }
         steps.writes = all.into_writes();
         self.seeds += 1000;
-        let written = units_of(&steps.writes);
-        for unit in view.into_units().into_iter().chain(written.clone()) {
-            let write = written.contains(&unit);
-            if self.holder(range, &unit, write, Some(id)) {
-                return Err(Answer::Locked(unit));
+        let written = lock_keys_of(&steps.writes);
+        for lock_key in view.into_lock_keys().into_iter().chain(written.clone()) {
+            let write = written.contains(&lock_key);
+            if self.holder(range, &lock_key, write, Some(id)) {
+                return Err(Answer::Locked(lock_key));
             }
-            *steps.reserved.entry(unit).or_default() |= write;
+            *steps.reserved.entry(lock_key).or_default() |= write;
         }
         Ok((steps, replies))
     }
@@ -331,18 +331,18 @@ impl Inner {
         };
         // No sequencer is lost here, so nobody reads idempotency records.
         replies.extend(prepare.idempotency_records.iter().map(|_| Bytes::new()));
-        let mut units = steps.reserved;
-        units.entry(prepare.anchor.clone()).or_default();
-        for (unit, write) in &units {
+        let mut lock_keys = steps.reserved;
+        lock_keys.entry(prepare.anchor.clone()).or_default();
+        for (lock_key, write) in &lock_keys {
             let own = |(key, value): (&Bytes, &Option<Bytes>)| {
-                (RedisModel.unit(key) == unit).then(|| (key.clone(), value.clone()))
+                (RedisModel.lock_key(key) == lock_key).then(|| (key.clone(), value.clone()))
             };
             let writes: Writes = steps.writes.iter().filter_map(own).collect();
             let lock = Lock {
                 write: *write && !writes.is_empty(),
                 writes,
             };
-            self.locks.units.insert((unit.clone(), id), lock);
+            self.locks.lock_keys.insert((lock_key.clone(), id), lock);
         }
         let head = prepare.head.unwrap();
         assert_eq!(
@@ -353,7 +353,7 @@ impl Inner {
             is_committed: false,
             head: Some(head),
             participants: prepare.participants,
-            units: units.into_keys().collect(),
+            lock_keys: lock_keys.into_keys().collect(),
             replies: replies.clone(),
         };
         self.locks.anchors.insert((prepare.anchor, id), record);
@@ -368,18 +368,18 @@ impl Inner {
             return Some(Answer::Gone("steps are lost".into()));
         }
         for one in &step.reserve {
-            if self.holder(range, &one.unit, one.write, Some(id)) {
+            if self.holder(range, &one.lock_key, one.write, Some(id)) {
                 if step.wait {
-                    let above = steps.reserved.keys().all(|held| *held < one.unit);
-                    assert!(above, "waits for a unit below those that it holds");
+                    let above = steps.reserved.keys().all(|held| *held < one.lock_key);
+                    assert!(above, "waits for a lock key below those that it holds");
                     return None;
                 }
                 self.memory(range).steps.remove(&id);
-                return Some(Answer::Locked(one.unit.clone()));
+                return Some(Answer::Locked(one.lock_key.clone()));
             }
         }
         for one in &step.reserve {
-            *steps.reserved.entry(one.unit.clone()).or_default() |= one.write;
+            *steps.reserved.entry(one.lock_key.clone()).or_default() |= one.write;
         }
         steps.count += 1;
         steps.since_ms = self.now;
@@ -427,45 +427,45 @@ impl Inner {
         id: Id,
         range: RangeId,
         anchor: &Bytes,
-        units: Vec<Bytes>,
+        lock_keys: Vec<Bytes>,
         commits: bool,
     ) -> Answer {
         let descriptor = self.range(range).descriptor.clone();
         let key = (anchor.clone(), id);
-        let wanted = if units.is_empty() {
+        let wanted = if lock_keys.is_empty() {
             let record = self.locks.anchors.get(&key);
-            record.map_or(Vec::new(), |record| record.units.clone())
+            record.map_or(Vec::new(), |record| record.lock_keys.clone())
         } else {
-            units.clone()
+            lock_keys.clone()
         };
         let (here, apart): (Vec<Bytes>, Vec<Bytes>) = wanted
             .into_iter()
-            .partition(|unit| descriptor.contains(unit));
+            .partition(|lock_key| descriptor.contains(lock_key));
         self.seeds += 1;
         // Visible to all before the lock goes.
         while let Some((_, earlier)) = self.to_apply.pop_front() {
             apply(&mut self.applied, earlier);
         }
-        for unit in here {
-            let Some(lock) = self.locks.units.remove(&(unit.clone(), id)) else {
+        for lock_key in here {
+            let Some(lock) = self.locks.lock_keys.remove(&(lock_key.clone(), id)) else {
                 continue;
             };
             if commits && !lock.writes.is_empty() {
-                self.written.insert(unit, self.seeds);
+                self.written.insert(lock_key, self.seeds);
                 apply(&mut self.evaluated, lock.writes.clone());
                 apply(&mut self.applied, lock.writes);
             }
         }
-        if units.is_empty() {
+        if lock_keys.is_empty() {
             match self.locks.anchors.get_mut(&key) {
                 Some(record) if commits => {
                     record.is_committed = true;
-                    record.units = apart.clone();
+                    record.lock_keys = apart.clone();
                 }
                 _ => drop(self.locks.anchors.remove(&key)),
             }
         }
-        Answer::Done(Units { units: apart })
+        Answer::Done(LockKeys { lock_keys: apart })
     }
 }
 

@@ -121,7 +121,7 @@ struct Inner {
     pub local_reads: u64,
     wanted: bool,
     seeds: u64,
-    /// The evaluation that last wrote each unit.
+    /// The evaluation that last wrote each lock key.
     written: BTreeMap<Bytes, u64>,
     clock: fn(u64) -> u64,
     outcomes: Outcomes,
@@ -152,10 +152,10 @@ impl Watches for Remembered<'_> {
         format!("{} {}", self.of, self.evaluation).into()
     }
 
-    fn unchanged(&self, unit: &[u8], stamp: &[u8]) -> bool {
+    fn unchanged(&self, lock_key: &[u8], stamp: &[u8]) -> bool {
         let stamp = std::str::from_utf8(stamp).unwrap();
         let (of, number) = stamp.rsplit_once(' ').unwrap();
-        let last = self.written.get(unit).copied().unwrap_or(0);
+        let last = self.written.get(lock_key).copied().unwrap_or(0);
         of == self.of && last <= number.parse().unwrap()
     }
 }
@@ -438,8 +438,8 @@ impl Inner {
                         }),
                     );
                 }
-                let (reply, writes, units) = self.evaluate(&request);
-                if self.is_held(request.range, &units, &writes) {
+                let (reply, writes, lock_keys) = self.evaluate(&request);
+                if self.is_held(request.range, &lock_keys, &writes) {
                     return self.wait(store, (request, token));
                 }
                 if Answer::decode(reply.clone()) == Answer::NeedsOtherRanges {
@@ -555,7 +555,7 @@ impl Inner {
         })
     }
 
-    /// The reply and the writes, which have no effect yet, and the units that were read.
+    /// The reply and the writes, which have no effect yet, and the lock keys that were read.
     fn evaluate(
         &mut self,
         request: &Request,
@@ -572,14 +572,14 @@ impl Inner {
         let reply = RedisModel.evaluate(&context, command, &mut txn);
         let seeds = txn.seeds() - 1;
         let writes = txn.into_writes();
-        let units = view.into_units();
+        let lock_keys = view.into_lock_keys();
         self.seeds += u64::from(seeds);
-        (reply, writes, units)
+        (reply, writes, lock_keys)
     }
 
     fn note_written(&mut self, writes: &BTreeMap<Bytes, Option<Bytes>>) {
-        for unit in leader::units_of(writes) {
-            self.written.insert(unit, self.seeds);
+        for lock_key in leader::lock_keys_of(writes) {
+            self.written.insert(lock_key, self.seeds);
         }
     }
 
@@ -727,8 +727,8 @@ impl Stores for Fake {
         let reply = RedisModel.evaluate(&context, command, &mut txn);
         let read_only = txn.is_read_only();
         drop(txn);
-        let units = view.into_units();
-        if inner.is_held(range, &units, &BTreeMap::new()) {
+        let lock_keys = view.into_lock_keys();
+        if inner.is_held(range, &lock_keys, &BTreeMap::new()) {
             return None;
         }
         inner.local_reads += 1;

@@ -3,12 +3,12 @@
 //! This is speculative execution with a check, like the reconnaissance queries of Calvin. A member's commands rarely depend on the
 //! exact replies, so the batch does not wait for each one:
 //! 1. It runs all members to their ends, on [predicted](predictions) replies. A member stops at a command without a prediction.
-//! 2. It sends all commands as a [speculative run](Next::SpeculativeRun). All ranges evaluate theirs at once, and keep the units.
+//! 2. It sends all commands as a [speculative run](Next::SpeculativeRun). All ranges evaluate theirs at once, and keep the lock keys.
 //! 3. It runs the members again, with the real replies. If they make the same commands, they have *settled*, and the batch commits.
 //!    Otherwise it goes back to 2.
 //!
 //! A script that runs at its own gateway is a batch of one member. If it only reads, step 2 is an optimistic read, and nothing is
-//! committed. It holds its units only after others have disturbed it.
+//! committed. It holds its lock keys only after others have disturbed it.
 //!
 //! Invariants:
 //! - The batch commits only if the ranges hold exactly the commands that the members make from real replies. No reply is given
@@ -73,7 +73,7 @@ pub struct Batch {
     entries: Vec<Entry>,
     predictor: Predictor,
     tries: u32,
-    /// Its speculative runs hold their units.
+    /// Its speculative runs hold their lock keys.
     holds: bool,
     // Of the current try:
     speculative_runs: u32,
@@ -115,13 +115,13 @@ impl Batch {
         (self.entries[at].member_outcome, self.entries[at].run.reply.clone())
     }
 
-    /// The units of the member at this place, and whether it may write them. Some come several times.
-    pub(super) fn units(&self, at: usize) -> impl Iterator<Item = &(Bytes, bool)> {
+    /// The lock keys of the member at this place, and whether it may write them. Some come several times.
+    pub(super) fn lock_keys(&self, at: usize) -> impl Iterator<Item = &(Bytes, bool)> {
         self.entries[at]
             .run
             .calls
             .iter()
-            .flat_map(|it| &it.ask.units)
+            .flat_map(|it| &it.ask.lock_keys)
     }
 
     fn included(&self) -> impl Iterator<Item = &Entry> {
@@ -304,23 +304,23 @@ impl Work for Batch {
         Next::Again
     }
 
-    fn decide_to_wait(&mut self, unit: &Bytes) -> bool {
-        // A reader that avoided busy units would get one of them further in each try.
+    fn decide_to_wait(&mut self, lock_key: &Bytes) -> bool {
+        // A reader that avoided busy lock keys would get one of them further in each try.
         if self.is_read_only() {
             return true;
         }
-        let calls = || self.included().flat_map(|entry| entry.run.calls_on(unit));
+        let calls = || self.included().flat_map(|entry| entry.run.calls_on(lock_key));
         let is_predicted = calls().next().is_some() && !calls().any(|call| call.is_certain);
         if is_predicted {
-            self.predictor.avoided.insert(unit.clone());
+            self.predictor.avoided.insert(lock_key.clone());
         } else {
-            self.predictor.avoided.remove(unit);
+            self.predictor.avoided.remove(lock_key);
         }
         !is_predicted
     }
 
-    fn is_optional(&self, unit: &Bytes) -> bool {
-        let names = |entry: &Entry| entry.run.calls_on(unit).next().is_some();
+    fn is_optional(&self, lock_key: &Bytes) -> bool {
+        let names = |entry: &Entry| entry.run.calls_on(lock_key).next().is_some();
         self.included().any(names) && !self.included().all(names)
     }
 
@@ -343,9 +343,9 @@ impl Work for Batch {
         self.own().is_some_and(|own| own.member.is_read_only())
     }
 
-    fn only_reads(&self, unit: &[u8]) -> bool {
+    fn only_reads(&self, lock_key: &[u8]) -> bool {
         self.included()
-            .all(|entry| entry.run.member.only_reads(unit))
+            .all(|entry| entry.run.member.only_reads(lock_key))
     }
 
     fn without_replies(&self) -> Option<Bytes> {

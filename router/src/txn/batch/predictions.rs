@@ -56,7 +56,7 @@ fn push(table: &mut Table, fingerprint: u64, reply: &Bytes) {
 #[derive(Default)]
 pub(super) struct Predictor {
     seen: Table,
-    /// Others hold these units. A member stops before a prediction leads it there.
+    /// Others hold these lock keys. A member stops before a prediction leads it there.
     pub avoided: BTreeSet<Bytes>,
     /// Nothing is predicted any more.
     pub is_off: bool,

@@ -130,9 +130,9 @@ impl Speculation {
         }
     }
 
-    /// Its calls that name this unit.
-    pub fn calls_on<'a>(&'a self, unit: &'a Bytes) -> impl Iterator<Item = &'a Call> {
-        let names = move |call: &&Call| call.ask.units.iter().any(|(own, _)| own == unit);
+    /// Its calls that name this lock key.
+    pub fn calls_on<'a>(&'a self, lock_key: &'a Bytes) -> impl Iterator<Item = &'a Call> {
+        let names = move |call: &&Call| call.ask.lock_keys.iter().any(|(own, _)| own == lock_key);
         self.calls.iter().filter(names)
     }
 
@@ -189,8 +189,8 @@ impl Speculation {
                 return None;
             }
             let is_certain = source.is_real || first == 0;
-            let mut units = asks.iter().flat_map(|ask| &ask.units);
-            if !is_certain && units.any(|(unit, _)| source.predictor.avoided.contains(unit)) {
+            let mut lock_keys = asks.iter().flat_map(|ask| &ask.lock_keys);
+            if !is_certain && lock_keys.any(|(lock_key, _)| source.predictor.avoided.contains(lock_key)) {
                 return None;
             }
             let calls = asks

@@ -1,12 +1,12 @@
 //! One attempt for several independent transactions. Each range gets one `Prepare`, with the commands of all members in their order.
 //!
 //! Members share messages, and not their outcome. Each *needs* a set of participants: its own, and those of the members with which it
-//! shares a unit that one of them writes. Each lock is logged with that set, so a recovery comes to the same result.
+//! shares a lock key that one of them writes. Each lock is logged with that set, so a recovery comes to the same result.
 //!
 //! Invariant (members-decided-alone): a member has committed if, and only if, all participants that it needs are prepared. So a range
 //! that refuses, is slow or is lost holds up only the members that need it.
 
-use super::{Coordinator, Member, UNITS_MAX};
+use super::{Coordinator, Member, LOCK_KEYS_MAX};
 use crate::cache::Routes;
 use crate::dispatch::IdHasher;
 use crate::retry::RouterError;
@@ -80,7 +80,7 @@ struct Participant {
 enum Refusal {
     /// The next group will probably get through.
     Passing,
-    /// The same, if it does without this unit.
+    /// The same, if it does without this lock key.
     At(Bytes),
     /// Each member has to find out by itself whether it is the cause.
     Lasting,
@@ -116,7 +116,7 @@ impl Group {
             coordinator.shared.cache.snapshot().cache,
             coordinator.queue.front()?.transaction.evaluator,
         );
-        let (mut units, mut bytes) = (0, 0);
+        let (mut lock_keys, mut bytes) = (0, 0);
         while let Some(member) = coordinator.queue.pop_front() {
             let known = group.participants.len();
             let places = group
@@ -124,7 +124,7 @@ impl Group {
                 .filter(|_| member.is_awaited());
             group.is_full = group.participants.len() > PARTICIPANTS_MAX;
             let fits = !group.is_full
-                && units + member.units <= UNITS_MAX
+                && lock_keys + member.lock_keys <= LOCK_KEYS_MAX
                 && bytes < BYTES_MAX
                 && member.transaction.evaluator == evaluator;
             let Some(mut places) = places.filter(|_| fits) else {
@@ -146,7 +146,7 @@ impl Group {
                 );
                 commands.push(ask.command.clone());
             }
-            units += member.units;
+            lock_keys += member.lock_keys;
             group.entries.push(Entry {
                 member,
                 places,
@@ -154,7 +154,7 @@ impl Group {
             });
         }
         if group.entries.len() > 1 {
-            join_needs(&mut group.entries, units);
+            join_needs(&mut group.entries, lock_keys);
         }
         (!group.entries.is_empty()).then_some(group)
     }
@@ -168,10 +168,10 @@ impl Group {
     ) -> Option<Vec<(usize, usize)>> {
         let mut places = Vec::with_capacity(member.transaction.asks.len());
         for ask in &member.transaction.asks {
-            let ((anchor, _), others) = ask.units.split_first()?;
+            let ((anchor, _), others) = ask.lock_keys.split_first()?;
             let route = routes
                 .lookup(anchor)
-                .filter(|it| others.iter().all(|(unit, _)| it.range.contains(unit)))?;
+                .filter(|it| others.iter().all(|(lock_key, _)| it.range.contains(lock_key)))?;
             let known = self
                 .participants
                 .iter()
@@ -259,13 +259,13 @@ impl Group {
             .collect()
     }
 
-    /// How many units the unanswered members have, unless they wait for stragglers.
-    pub fn busy_units(&self) -> usize {
+    /// How many lock keys the unanswered members have, unless they wait for stragglers.
+    pub fn busy_lock_keys(&self) -> usize {
         let entries = self
             .entries
             .iter()
             .filter(|_| matches!(self.stage, Stage::Voting { .. }));
-        entries.map(|it| it.member.units).sum()
+        entries.map(|it| it.member.lock_keys).sum()
     }
 
     pub fn has_token(&self, token: u64) -> bool {
@@ -309,8 +309,8 @@ impl Group {
                 coordinator.latest_us = coordinator.latest_us.max(timestamp);
                 (Refusal::Passing, &shared.metrics.conflicts)
             }
-            Ok(Answer::Locked(unit) | Answer::Sequenced(Sequenced { unit, .. })) => {
-                (Refusal::At(unit), &shared.metrics.conflicts)
+            Ok(Answer::Locked(lock_key) | Answer::Sequenced(Sequenced { lock_key, .. })) => {
+                (Refusal::At(lock_key), &shared.metrics.conflicts)
             }
             Ok(Answer::Gone(_)) => (Refusal::Passing, &shared.metrics.disturbed),
             Err(error) if shared.cache.on_error(&participant.place.sent_to(), &error) => {
@@ -323,16 +323,16 @@ impl Group {
         self.votes.refused |= 1 << at;
     }
 
-    /// The groups of all gateways take a contended unit in turn. A sequencer takes all their members at once, so later ones go there.
-    fn note_wait(&self, unit: &Bytes, coordinator: &Coordinator, now_ms: u64) {
+    /// The groups of all gateways take a contended lock key in turn. A sequencer takes all their members at once, so later ones go there.
+    fn note_wait(&self, lock_key: &Bytes, coordinator: &Coordinator, now_ms: u64) {
         let wants = |it: &Entry| {
-            it.member.transaction.may_be_forwarded && it.member.units().any(|own| own == unit)
+            it.member.transaction.may_be_forwarded && it.member.lock_keys().any(|own| own == lock_key)
         };
-        if !unit.is_empty() && self.entries.iter().any(wants) {
-            if coordinator.awaited.has(unit, now_ms) {
-                coordinator.shared.conflicts.note(unit, now_ms);
+        if !lock_key.is_empty() && self.entries.iter().any(wants) {
+            if coordinator.awaited.has(lock_key, now_ms) {
+                coordinator.shared.conflicts.note(lock_key, now_ms);
             }
-            coordinator.awaited.note(unit, now_ms);
+            coordinator.awaited.note(lock_key, now_ms);
         }
     }
 
@@ -445,9 +445,9 @@ impl Entry {
                 member.tries += 1;
                 let own = places.iter().find_map(|(participant, _)| {
                     match &participants[*participant].refusal {
-                        Refusal::At(unit) if member.units().any(|own| own == unit) => {
-                            coordinator.shared.conflicts.note(unit, now_ms);
-                            Some(Failure::Conflict(unit.clone()))
+                        Refusal::At(lock_key) if member.lock_keys().any(|own| own == lock_key) => {
+                            coordinator.shared.conflicts.note(lock_key, now_ms);
+                            Some(Failure::Conflict(lock_key.clone()))
                         }
                         Refusal::Lasting => Some(Failure::GAVE_WAY),
                         Refusal::At(_) | Refusal::Passing => None,
@@ -463,9 +463,9 @@ impl Entry {
     }
 }
 
-/// Gives members that share a written unit, directly or through others, the same set of participants, by union-find. Units with the same
+/// Gives members that share a written lock key, directly or through others, the same set of participants, by union-find. Lock keys with the same
 /// hash count as one.
-fn join_needs(entries: &mut [Entry], units: usize) {
+fn join_needs(entries: &mut [Entry], lock_keys: usize) {
     fn root(parents: &mut [usize], mut at: usize) -> usize {
         while parents[at] != at {
             parents[at] = parents[parents[at]];
@@ -476,21 +476,21 @@ fn join_needs(entries: &mut [Entry], units: usize) {
     let mut parents: Vec<usize> = (0..entries.len()).collect();
     let mut needs: Vec<u64> = entries.iter().map(|it| it.needs).collect();
     let mut writers =
-        HashMap::with_capacity_and_hasher(units, BuildHasherDefault::<IdHasher>::default());
-    // The first pass finds a writer of each unit, and the second one joins the readers to it.
+        HashMap::with_capacity_and_hasher(lock_keys, BuildHasherDefault::<IdHasher>::default());
+    // The first pass finds a writer of each lock key, and the second one joins the readers to it.
     for writes in [true, false] {
         for (at, entry) in entries.iter().enumerate() {
-            let units = entry
+            let lock_keys = entry
                 .member
                 .transaction
                 .asks
                 .iter()
-                .flat_map(|ask| &ask.units);
-            for unit in units.filter(|it| it.1 == writes).map(|it| hash(0, &it.0)) {
+                .flat_map(|ask| &ask.lock_keys);
+            for lock_key in lock_keys.filter(|it| it.1 == writes).map(|it| hash(0, &it.0)) {
                 let writer = if writes {
-                    writers.insert(unit, at)
+                    writers.insert(lock_key, at)
                 } else {
-                    writers.get(&unit).copied()
+                    writers.get(&lock_key).copied()
                 };
                 if let Some(writer) = writer {
                     let (writer, own) = (root(&mut parents, writer), root(&mut parents, at));

@@ -22,11 +22,11 @@ use rangekv_proto::{EvaluatorId, Mark, ReplySink, Response};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The most units of a group, and so of a member.
-pub const UNITS_MAX: usize = 1024;
-/// A new group starts at once while the members under way have fewer units than this. Otherwise it waits for them.
-const BUSY_UNITS: usize = 16;
-/// A unit is contended if groups wait for it twice within so many milliseconds.
+/// The most lock keys of a group, and so of a member.
+pub const LOCK_KEYS_MAX: usize = 1024;
+/// A new group starts at once while the members under way have fewer lock keys than this. Otherwise it waits for them.
+const BUSY_LOCK_KEYS: usize = 16;
+/// A lock key is contended if groups wait for it twice within so many milliseconds.
 const CONTENDED_MS: u64 = 50;
 /// After a group of so many members, the next one waits for their clients to come back. Otherwise they would form two groups that take turns.
 const DELAY_MEMBERS_MIN: usize = 4;
@@ -38,9 +38,9 @@ const DELAY_MS_MAX: u64 = 100;
 pub struct Independent {
     /// The model that evaluates its commands.
     pub evaluator: EvaluatorId,
-    /// At least one command. They use only the units that they name.
+    /// At least one command. They use only the lock keys that they name.
     pub asks: Vec<Ask>,
-    /// A sequencer could run it, which is faster on contended units.
+    /// A sequencer could run it, which is faster on contended lock keys.
     pub may_be_forwarded: bool,
     /// How long it waits for silent leaders, in ms from its first group on.
     pub timeout_ms: u64,
@@ -51,7 +51,7 @@ pub struct Independent {
 /// A transaction that waits for a group, or is in one.
 pub struct Member {
     transaction: Independent,
-    units: usize,
+    lock_keys: usize,
     tries: u32,
     /// When its outcome counts as unknown, if votes are missing; `None` = it has been in no group yet.
     deadline_ms: Option<u64>,
@@ -73,10 +73,10 @@ impl Independent {
             token: shared.take_tokens(1),
             answer: Arc::default(),
         };
-        let units = self.asks.iter().map(|ask| ask.units.len()).sum();
+        let lock_keys = self.asks.iter().map(|ask| ask.lock_keys.len()).sum();
         shared.join_group.get()?(Member {
             transaction: self,
-            units,
+            lock_keys,
             tries: 0,
             deadline_ms: None,
             sink: sink.clone(),
@@ -100,12 +100,12 @@ impl Member {
         Arc::strong_count(&self.ticket.answer) > 1
     }
 
-    fn units(&self) -> impl Iterator<Item = &Bytes> {
+    fn lock_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.transaction
             .asks
             .iter()
-            .flat_map(|ask| &ask.units)
-            .map(|(unit, _)| unit)
+            .flat_map(|ask| &ask.lock_keys)
+            .map(|(lock_key, _)| lock_key)
     }
 }
 
@@ -125,7 +125,7 @@ struct Coordinator {
     answered: Vec<Member>,
     /// How many more members were answered than have come, since the last group began.
     expected: usize,
-    /// The units that groups have just waited for.
+    /// The lock keys that groups have just waited for.
     awaited: ExpiringSet,
     /// The highest timestamp that was used or heard of.
     latest_us: u64,
@@ -199,9 +199,9 @@ impl GroupCommit {
     /// Answers the members that are decided, and starts groups. `mono_us` reads a monotonic clock, and `unix_ms` is the wall clock.
     pub fn on_timer(&mut self, io: Io<'_>, mono_us: impl Fn() -> u64, unix_ms: u64) {
         for group in &mut self.running {
-            let was_busy = group.busy_units() > 0;
+            let was_busy = group.busy_lock_keys() > 0;
             group.answer(&mut self.coordinator, io);
-            if was_busy && group.busy_units() == 0 && self.coordinator.expected >= DELAY_MEMBERS_MIN
+            if was_busy && group.busy_lock_keys() == 0 && self.coordinator.expected >= DELAY_MEMBERS_MIN
             {
                 self.delay_until_ms =
                     io.now_ms + ((io.now_ms - group.sent_ms) / DELAY_DIVISOR).min(DELAY_MS_MAX);
@@ -212,9 +212,9 @@ impl GroupCommit {
                 .coordinator
                 .queue
                 .iter()
-                .map(|it| it.units)
+                .map(|it| it.lock_keys)
                 .sum::<usize>()
-                >= UNITS_MAX
+                >= LOCK_KEYS_MAX
         {
             self.delay_until_ms = 0;
         }
@@ -224,7 +224,7 @@ impl GroupCommit {
             .coordinator
             .offset_us
             .max((unix_ms * 1_000).saturating_sub(mono_us()));
-        let mut may_start = self.running.iter().map(Group::busy_units).sum::<usize>() < BUSY_UNITS
+        let mut may_start = self.running.iter().map(Group::busy_lock_keys).sum::<usize>() < BUSY_LOCK_KEYS
             && io.now_ms >= self.delay_until_ms;
         while let Some(mut group) = may_start
             .then(|| Group::form(&mut self.coordinator, io.stores))

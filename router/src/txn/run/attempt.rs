@@ -24,7 +24,7 @@ pub(super) struct Attempt {
 /// What the transaction does in one range.
 pub(super) struct Participant {
     pub place: Place,
-    /// The first of its units, or the one that has the idempotency records.
+    /// The first of its lock keys, or the one that has the idempotency records.
     pub anchor: Bytes,
     pub steps: u32,
     /// Its commands after the last speculative run.
@@ -53,26 +53,26 @@ impl ParticipantState {
 }
 
 impl Attempt {
-    /// The index of the participant that holds this unit. If its leader is unknown, its route as far as that is known.
+    /// The index of the participant that holds this lock key. If its leader is unknown, its route as far as that is known.
     pub fn participant(
         &mut self,
-        unit: &Bytes,
+        lock_key: &Bytes,
         routes: &Routes,
     ) -> Result<usize, Option<Arc<Route>>> {
-        let route = routes.lookup(unit).ok_or(None)?;
+        let route = routes.lookup(lock_key).ok_or(None)?;
         if let Some(at) = self
             .participants
             .iter()
             .position(|it| it.place.range == route.range.id)
         {
-            if *unit < self.participants[at].anchor {
-                self.participants[at].anchor = unit.clone();
+            if *lock_key < self.participants[at].anchor {
+                self.participants[at].anchor = lock_key.clone();
             }
             return Ok(at);
         }
         self.participants.push(Participant {
             place: Place::of(route).ok_or_else(|| Some(route.clone()))?,
-            anchor: unit.clone(),
+            anchor: lock_key.clone(),
             steps: 0,
             tried: Vec::new(),
             state: ParticipantState::Begun,

@@ -1,4 +1,4 @@
-//! Forwards a transaction to a [sequencer](crate::txn::sequencer) when others want its units as well.
+//! Forwards a transaction to a [sequencer](crate::txn::sequencer) when others want its lock keys as well.
 //!
 //! The transaction gets an id and an address, as if it were an attempt with one participant. The batch that runs it leaves an
 //! idempotency record there. So a gateway that has lost its sequencer asks for the outcome like one that has lost a vote.
@@ -26,10 +26,10 @@ const SILENCE_MS: u64 = 1_500;
 pub(super) const FORWARDS_MAX: u32 = 5;
 const LEFT_MS: u64 = 2 * SILENCE_MS;
 
-/// A transaction waits for its units by itself for so many milliseconds, before it goes back to a sequencer.
+/// A transaction waits for its lock keys by itself for so many milliseconds, before it goes back to a sequencer.
 const ALONE_MS: u64 = 400;
 
-/// The sequencer hears of so many units of a transaction. The contended ones come first.
+/// The sequencer hears of so many lock keys of a transaction. The contended ones come first.
 const KEYS_MAX: usize = 128;
 
 /// A transaction at a sequencer. Leaders keep its idempotency record until this is dropped.
@@ -58,28 +58,28 @@ impl TxnRun {
             && io.stores.reaches_nodes()
             && name.is_none_or(|it| !shared.unpredictable.has(&it, io.now_ms));
         let forwarded = may_forward.then(|| self.work.for_sequencer())??;
-        let is_calm = |unit: &Bytes| !shared.conflicts.has(unit, io.now_ms);
-        let mut units: Vec<&Bytes> = self.units.keys().chain(&forwarded.units).collect();
+        let is_calm = |lock_key: &Bytes| !shared.conflicts.has(lock_key, io.now_ms);
+        let mut lock_keys: Vec<&Bytes> = self.lock_keys.keys().chain(&forwarded.lock_keys).collect();
         // By hash, so that no range is preferred.
-        units.sort_by_cached_key(|unit| (is_calm(unit), hash(0, unit)));
+        lock_keys.sort_by_cached_key(|lock_key| (is_calm(lock_key), hash(0, lock_key)));
         let keys = name
             .iter()
             .map(|name| hash(0, name))
-            .chain(units.iter().map(|unit| hash(0, unit)));
+            .chain(lock_keys.iter().map(|lock_key| hash(0, lock_key)));
         let keys: Vec<u64> = keys.take(KEYS_MAX).collect();
         let hint = shared.sequencers.get(&keys, io.now_ms);
-        let hint = hint.or_else(|| Some(sequencer_hints::new(Bytes::clone(units.first()?))))?;
+        let hint = hint.or_else(|| Some(sequencer_hints::new(Bytes::clone(lock_keys.first()?))))?;
         let place = self
             .routes
             .cache
-            .lookup(&hint.unit)
+            .lookup(&hint.lock_key)
             .and_then(|it| Place::of(it));
         let Some(place) = place.filter(|it| !io.stores.is_silent(it.store)) else {
-            io.stores.want_route(&hint.unit);
+            io.stores.want_route(&hint.lock_key);
             return None;
         };
         let mut open = shared.forwarded.lock();
-        let (id, anchor) = (shared.next_id(), hint.unit.clone());
+        let (id, anchor) = (shared.next_id(), hint.lock_key.clone());
         open.insert(id.number);
         let record = IdempotencyRecord {
             member: Some(id.into()),
@@ -92,7 +92,7 @@ impl TxnRun {
             evaluator: self.work.evaluator().0.into(),
             member: forwarded.encoded,
             idempotency_record: Some(record),
-            // Each batch locks its anchor. So all members with this one share a batch, whichever other units they have.
+            // Each batch locks its anchor. So all members with this one share a batch, whichever other lock keys they have.
             keys: [&keys[..], &[hash(0, &anchor)]].concat(),
             hint: Some(hint),
         };
@@ -150,10 +150,10 @@ impl TxnRun {
             self.forward_again(io);
             return self.forward(io).unwrap_or_else(|| self.returned());
         }
-        if let Some(unit) = answer.contended.iter().min_by_key(|unit| hash(0, unit)) {
+        if let Some(lock_key) = answer.contended.iter().min_by_key(|lock_key| hash(0, lock_key)) {
             let hint = answer
                 .hint
-                .unwrap_or_else(|| sequencer_hints::new(unit.clone()));
+                .unwrap_or_else(|| sequencer_hints::new(lock_key.clone()));
             self.note_conflicts(&answer.contended, Some(&hint), io.now_ms);
         }
         match answer.reply {
@@ -191,18 +191,18 @@ impl TxnRun {
         self.forward_again(io);
     }
 
-    /// Leaves the queue of a unit for the sequencer, if it can. The queue passes only one transaction at a time.
-    pub(super) fn rejoin_sequencer(&mut self, unit: Bytes, io: Io<'_>) -> Option<Flow> {
+    /// Leaves the queue of a lock key for the sequencer, if it can. The queue passes only one transaction at a time.
+    pub(super) fn rejoin_sequencer(&mut self, lock_key: Bytes, io: Io<'_>) -> Option<Flow> {
         let may = matches!(self.stage, Stage::Reserving { since_ms, .. } if io.now_ms >= since_ms + ALONE_MS)
             && self.retries.forwards + 1 < FORWARDS_MAX
             && io.stores.reaches_nodes();
         may.then(|| self.work.for_sequencer())??;
         self.forward_again(io);
-        self.note_conflicts(std::slice::from_ref(&unit), None, io.now_ms);
-        Some(self.retries.after_conflict(Some(unit)))
+        self.note_conflicts(std::slice::from_ref(&lock_key), None, io.now_ms);
+        Some(self.retries.after_conflict(Some(lock_key)))
     }
 
-    /// Lets the transaction go to another sequencer. Hundreds that went on by themselves would pass their units one by one.
+    /// Lets the transaction go to another sequencer. Hundreds that went on by themselves would pass their lock keys one by one.
     fn forward_again(&mut self, io: Io<'_>) {
         self.retries.forwards += 1;
         if self.retries.forwards < FORWARDS_MAX {

@@ -1,4 +1,4 @@
-//! A transaction asks all other nodes, as a script does that counts subscribers. It keeps its units meanwhile.
+//! A transaction asks all other nodes, as a script does that counts subscribers. It keeps its lock keys meanwhile.
 
 use super::{Flow, Io, Stage, TxnRun};
 use bytes::Bytes;

@@ -20,17 +20,17 @@ impl TxnRun {
         let mut shares: Vec<Share> = Vec::with_capacity(asks.len());
         let mut unknown = Vec::new();
         for (index, ask) in asks.iter().enumerate() {
-            let first = ask.units.iter().map(|(unit, _)| unit).min();
+            let first = ask.lock_keys.iter().map(|(lock_key, _)| lock_key).min();
             match self
                 .attempt
-                .participant(first.expect("a command names a unit"), &self.routes.cache)
+                .participant(first.expect("a command names a lock key"), &self.routes.cache)
             {
                 Ok(participant) => match shares.iter_mut().find(|(other, _)| *other == participant)
                 {
                     Some((_, of)) if !is_optimistic => of.push(index),
                     _ => shares.push((participant, vec![index])),
                 },
-                Err(route) => unknown.push((ask.units[0].0.clone(), route)),
+                Err(route) => unknown.push((ask.lock_keys[0].0.clone(), route)),
             }
         }
         if unknown.is_empty() {
@@ -80,10 +80,10 @@ impl TxnRun {
     pub(super) fn steps(&mut self, asks: &[Ask], shares: Vec<Share>) -> Vec<PendingRequest> {
         let mut sends = Vec::with_capacity(shares.len());
         for (participant, of) in shares {
-            let units = of.iter().flat_map(|index| &asks[*index].units);
+            let lock_keys = of.iter().flat_map(|index| &asks[*index].lock_keys);
             let step = Step {
                 commands: self.commands(asks, &of),
-                reserve: reserve(units.map(|(unit, write)| (unit, *write))),
+                reserve: reserve(lock_keys.map(|(lock_key, write)| (lock_key, *write))),
                 ..Step::default()
             };
             sends.push((participant, of, self.step(participant, step)));
@@ -91,7 +91,7 @@ impl TxnRun {
         sends
     }
 
-    /// Lets the leaders keep what they have reserved, while the transaction waits for something else. `wait`: that is a unit.
+    /// Lets the leaders keep what they have reserved, while the transaction waits for something else. `wait`: that is a lock key.
     pub(super) fn stay(&mut self, wait: bool, io: Io<'_>) {
         if !matches!(
             self.stage,
@@ -172,14 +172,14 @@ impl TxnRun {
     }
 }
 
-/// What a step reserves, in key order and each unit once.
-pub(super) fn reserve<'a>(units: impl Iterator<Item = (&'a Bytes, bool)>) -> Vec<Reserve> {
+/// What a step reserves, in key order and each lock key once.
+pub(super) fn reserve<'a>(lock_keys: impl Iterator<Item = (&'a Bytes, bool)>) -> Vec<Reserve> {
     let mut all: BTreeMap<&Bytes, bool> = BTreeMap::new();
-    for (unit, write) in units {
-        *all.entry(unit).or_default() |= write;
+    for (lock_key, write) in lock_keys {
+        *all.entry(lock_key).or_default() |= write;
     }
-    let one = |(unit, write): (&Bytes, bool)| Reserve {
-        unit: unit.clone(),
+    let one = |(lock_key, write): (&Bytes, bool)| Reserve {
+        lock_key: lock_key.clone(),
         write,
     };
     all.into_iter().map(one).collect()

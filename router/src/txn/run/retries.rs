@@ -12,7 +12,7 @@ use rangekv_proto::RequestError;
 /// So many tries that end in a conflict pass their time on to the next one.
 const CONFLICTS_WITH_TIME_MAX: u32 = 10;
 
-/// The pause before asking again for a unit whose holder is stuck, in milliseconds.
+/// The pause before asking again for a lock key whose holder is stuck, in milliseconds.
 const STUCK_PAUSE_MS: u64 = 250;
 
 /// See the module's documentation.
@@ -33,7 +33,7 @@ pub(super) struct Retries {
     /// Tries that ended because a range was busy.
     busy: u32,
     backpressure: Backpressure,
-    /// Tries that ended at a held unit.
+    /// Tries that ended at a held lock key.
     pub conflicts: u32,
     /// Tries that the work wanted to be repeated.
     pub repeats: u32,
@@ -77,7 +77,7 @@ impl Retries {
 
     /// Puts the try's deadline off, because all ranges have answered a step, or because one is at work. Returns the least new deadline.
     ///
-    /// A script may need thousands of steps. The deadline is for ranges that don't answer, and for units that others hold.
+    /// A script may need thousands of steps. The deadline is for ranges that don't answer, and for lock keys that others hold.
     pub fn note_progress(&mut self, now_ms: u64) -> u64 {
         let until_ms = now_ms + self.policy.at_work_ms;
         self.deadline_ms = self.deadline_ms.max(until_ms);
@@ -108,10 +108,10 @@ impl Retries {
         Flow::Again(self.pause(true))
     }
 
-    /// Tries again after another client has held this unit, or else has written what was read; without a pause the first two times. The
+    /// Tries again after another client has held this lock key, or else has written what was read; without a pause the first two times. The
     /// ranges have answered, so the time that the try has earned is passed on: a slow read must reach the try in which it locks its keys.
-    pub fn after_conflict(&mut self, unit: Option<Bytes>) -> Flow {
-        let failed = if unit.is_some() {
+    pub fn after_conflict(&mut self, lock_key: Option<Bytes>) -> Flow {
+        let failed = if lock_key.is_some() {
             &mut self.conflicts
         } else {
             &mut self.repeats
@@ -121,16 +121,16 @@ impl Retries {
             0..=2 => 0,
             more => self.policy.backoff_ms(more - 2),
         };
-        self.why = Failure::Conflict(unit.unwrap_or_default());
+        self.why = Failure::Conflict(lock_key.unwrap_or_default());
         if self.conflicts + self.repeats <= CONFLICTS_WITH_TIME_MAX {
             self.tries_until_ms = self.deadline_ms;
         }
         Flow::Again(pause_ms)
     }
 
-    /// A leader has refused to let the transaction wait for this unit any longer, because its holder is stuck.
-    pub fn after_stuck_holder(&mut self, unit: Bytes, now_ms: u64) -> Flow {
-        (self.why, self.conflicts) = (Failure::Conflict(unit), self.conflicts + 1);
+    /// A leader has refused to let the transaction wait for this lock key any longer, because its holder is stuck.
+    pub fn after_stuck_holder(&mut self, lock_key: Bytes, now_ms: u64) -> Flow {
+        (self.why, self.conflicts) = (Failure::Conflict(lock_key), self.conflicts + 1);
         if now_ms + STUCK_PAUSE_MS >= self.first_deadline_ms {
             return Flow::End(Err(self.why.clone()));
         }

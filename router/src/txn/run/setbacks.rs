@@ -24,15 +24,15 @@ impl TxnRun {
         // Nothing is prepared, and all begins anew when the leaders are known.
         self.let_go(io);
         let gives_way = self.holds_up_others() && self.retries.disturbed >= DISTURBED_MAX;
-        if let Some((unit, _)) = unknown.first().filter(|_| gives_way) {
-            return Flow::End(Err(Failure::Conflict(unit.clone())));
+        if let Some((lock_key, _)) = unknown.first().filter(|_| gives_way) {
+            return Flow::End(Err(Failure::Conflict(lock_key.clone())));
         }
         let mut routes: Vec<Arc<Route>> = Vec::new();
-        for (unit, route) in unknown {
+        for (lock_key, route) in unknown {
             match route {
                 Some(route) if routes.iter().any(|r| r.range.id == route.range.id) => {}
                 Some(route) => routes.push(route),
-                None => io.stores.want_route(&unit),
+                None => io.stores.want_route(&lock_key),
             }
         }
         let shared = self.shared.clone();
@@ -69,8 +69,8 @@ impl TxnRun {
         io: Io<'_>,
     ) -> Flow {
         match answer {
-            Ok(Answer::Locked(unit)) => self.met(unit, None, io),
-            Ok(Answer::Sequenced(it)) => self.met(it.unit, it.sequencer, io),
+            Ok(Answer::Locked(lock_key)) => self.met(lock_key, None, io),
+            Ok(Answer::Sequenced(it)) => self.met(it.lock_key, it.sequencer, io),
             Ok(Answer::Gone(why)) => {
                 let range = asked.range;
                 let error = RequestError::NotLeader {
@@ -88,37 +88,37 @@ impl TxnRun {
         }
     }
 
-    /// Another transaction holds a unit. If that is a batch, `hint` names its sequencer.
-    fn met(&mut self, unit: Bytes, hint: Option<SequencerHint>, io: Io<'_>) -> Flow {
+    /// Another transaction holds a lock key. If that is a batch, `hint` names its sequencer.
+    fn met(&mut self, lock_key: Bytes, hint: Option<SequencerHint>, io: Io<'_>) -> Flow {
         count(&self.shared.metrics.conflicts);
-        self.note_conflicts(std::slice::from_ref(&unit), hint.as_ref(), io.now_ms);
+        self.note_conflicts(std::slice::from_ref(&lock_key), hint.as_ref(), io.now_ms);
         if let Role::ForOthers(batch) = &mut self.role {
             batch.hint = sequencer_hints::oldest(batch.hint.iter().chain(&hint));
         }
         // A leader refuses to let it wait only if the holder is stuck.
         let is_stuck = matches!(self.stage, Stage::Reserving { .. });
         if self.work.gives_way() || is_stuck && self.sequenced().is_some() {
-            return Flow::End(Err(Failure::Conflict(unit)));
+            return Flow::End(Err(Failure::Conflict(lock_key)));
         }
         if is_stuck {
-            return self.retries.after_stuck_holder(unit, io.now_ms);
+            return self.retries.after_stuck_holder(lock_key, io.now_ms);
         }
-        if self.work.decide_to_wait(&unit) {
-            let writes = !self.work.only_reads(&unit);
-            self.units.entry(unit.clone()).or_insert(writes);
+        if self.work.decide_to_wait(&lock_key) {
+            let writes = !self.work.only_reads(&lock_key);
+            self.lock_keys.entry(lock_key.clone()).or_insert(writes);
         }
-        self.retries.after_conflict(Some(unit))
+        self.retries.after_conflict(Some(lock_key))
     }
 
-    /// Remembers that the transaction has met others at these units, and where those run.
+    /// Remembers that the transaction has met others at these lock keys, and where those run.
     pub(super) fn note_conflicts(
         &self,
-        units: &[Bytes],
+        lock_keys: &[Bytes],
         hint: Option<&SequencerHint>,
         now_ms: u64,
     ) {
         let name = self.work.name();
-        let all = units
+        let all = lock_keys
             .iter()
             .map(|it| &it[..])
             .chain(name.as_ref().map(|it| &it[..]));
@@ -135,13 +135,13 @@ impl TxnRun {
     pub(super) fn fall_back(&mut self, ended: &Ended, io: Io<'_>) -> bool {
         let failure = match ended {
             Err(Failure::Router(error)) if error.may_have_effect() => return false,
-            // It would wait for the same range, or unit.
+            // It would wait for the same range, or lock key.
             Err(Failure::Router(RouterError::Unavailable(_)))
                 if io.now_ms >= self.retries.first_deadline_ms =>
             {
                 return false
             }
-            Err(Failure::Conflict(unit)) if !unit.is_empty() => return false,
+            Err(Failure::Conflict(lock_key)) if !lock_key.is_empty() => return false,
             Err(failure) if io.now_ms < self.retries.deadline_ms => failure,
             _ => return false,
         };

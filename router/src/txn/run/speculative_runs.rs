@@ -72,10 +72,10 @@ impl TxnRun {
             vote: Vote::Missing,
         }));
         let dry = (0..).zip(&of).filter(|(_, at)| dry[**at]);
-        let units = of.iter().flat_map(|at| &asks[*at].units);
+        let lock_keys = of.iter().flat_map(|at| &asks[*at].lock_keys);
         let step = Step {
             commands: self.commands(asks, &of),
-            reserve: reserve(units.map(|(unit, write)| (unit, *write))),
+            reserve: reserve(lock_keys.map(|(lock_key, write)| (lock_key, *write))),
             speculative_run: Some(SpeculativeRun {
                 keep: keep as u32,
                 dry: dry.map(|(index, _)| index).collect(),
@@ -134,7 +134,7 @@ impl TxnRun {
                 .release(id, places, io.now_ms, io.stores);
         }
         let ask = |_| Ask {
-            units: vec![(
+            lock_keys: vec![(
                 anchor
                     .clone()
                     .expect("only a sequencer has idempotency records"),

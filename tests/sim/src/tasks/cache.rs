@@ -176,7 +176,7 @@ impl Clients<'_> {
     /// Takes the TTLs of two keys away in one transaction. They are victims until it commits.
     async fn persist(&self, both: [&Hash; 2]) -> Response {
         let asks = both.map(|Hash { name, .. }| Ask {
-            units: vec![(keys::record_key(Database::new(0), name.as_bytes()), true)],
+            lock_keys: vec![(keys::record_key(Database::new(0), name.as_bytes()), true)],
             command: encode_command(
                 Protocol::Resp2,
                 Database::new(0),

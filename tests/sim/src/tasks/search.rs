@@ -174,7 +174,7 @@ impl Clients {
                 4..10 => {
                     let (number, both) = (self.next(), [hash, (hash + 1) % HASHES]);
                     let asks = both.map(|hash| Ask {
-                        units: vec![(record(hash), true)],
+                        lock_keys: vec![(record(hash), true)],
                         command: encode_command(Protocol::Resp2, DATABASE, &self.set(hash, number)),
                     });
                     let request = GatewayRequest::Transaction(Box::new(Together(asks.into())));

@@ -215,8 +215,8 @@ impl<V: View + Send + Sync> Evaluator for Items<V> {
         DynamoModel.evaluate(context, command, txn)
     }
 
-    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
-        DynamoModel.unit(record)
+    fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+        DynamoModel.lock_key(record)
     }
 
     fn split_key(&self, start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
@@ -235,8 +235,8 @@ impl<V: View + Send + Sync> Evaluator for Items<V> {
         DynamoModel.before_split(context, cut, txn)
     }
 
-    fn guard(&self, start: &[u8], unit: &[u8]) -> Option<Bytes> {
-        DynamoModel.guard(start, unit)
+    fn guard(&self, start: &[u8], lock_key: &[u8]) -> Option<Bytes> {
+        DynamoModel.guard(start, lock_key)
     }
 
     fn named(&self, command: &Bytes) -> Vec<Bytes> {

@@ -208,12 +208,12 @@ impl Moving<'_> {
     /// The key's current value; `None` if there is no such key.
     async fn read(&self, key: &Bytes) -> Result<Option<Value>, Refusal> {
         let record_key = keys::record_key(self.job.from_db, key);
-        let units = [migrate::mark(&record_key), record_key].map(|unit| (unit, Bytes::new()));
+        let lock_keys = [migrate::mark(&record_key), record_key].map(|lock_key| (lock_key, Bytes::new()));
         let commands = ["DUMP", "PTTL"].map(|name| self.encode(&command(name, key)));
-        // A slow evaluation begins to watch its units only when it ends, so its stamp would be too old for them.
-        let watch = exec::optimistic_read_arguments(&units, commands[1..].to_vec());
+        // A slow evaluation begins to watch its lock keys only when it ends, so its stamp would be too old for them.
+        let watch = exec::optimistic_read_arguments(&lock_keys, commands[1..].to_vec());
         self.evaluate(key, true, &watch).await?;
-        let look = exec::optimistic_read_arguments(&units, commands.to_vec());
+        let look = exec::optimistic_read_arguments(&lock_keys, commands.to_vec());
         let seen = self.evaluate(key, true, &look).await?;
         let unreadable = || {
             let text = "ERR a range answered with a reply that can't be read";

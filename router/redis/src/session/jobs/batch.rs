@@ -139,7 +139,7 @@ impl PipelineBatch {
             Err(Failure::Router(error)) if error.may_have_effect() => {
                 Step::Members(self.members, Err(error))
             }
-            Err(Failure::Conflict(unit)) if self.keys.contains(&unit) => Step::StartAgain,
+            Err(Failure::Conflict(lock_key)) if self.keys.contains(&lock_key) => Step::StartAgain,
             Err(failure) => {
                 if let Some(script) = &self.script {
                     cx.frontend.transactions.unpredictable.note(script, cx.now_ms);

@@ -24,7 +24,7 @@ use rangekv_proto::EvaluatorId;
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use rangekv_router::trace::Asked;
-use rangekv_router::txn::group_commit::{self, Ticket, UNITS_MAX};
+use rangekv_router::txn::group_commit::{self, Ticket, LOCK_KEYS_MAX};
 use rangekv_router::txn::snapshot_read::{Replies, SnapshotRead};
 use rangekv_router::txn::work::Ask;
 use rangekv_router::txn::Failure;
@@ -53,7 +53,7 @@ enum Division {
 pub(crate) struct Pieces {
     asks: Vec<Ask>,
     commands: Vec<Division>,
-    units: usize,
+    lock_keys: usize,
     bytes: usize,
 }
 
@@ -81,7 +81,7 @@ impl Pieces {
             ..
         } = command;
         let mut pieces = Pieces::new(session, command, stores)
-            .filter(|_| keys.len() <= UNITS_MAX && args.len() <= 3 * UNITS_MAX)?;
+            .filter(|_| keys.len() <= LOCK_KEYS_MAX && args.len() <= 3 * LOCK_KEYS_MAX)?;
         if !spec.is_readonly()
             && keys
                 .iter()
@@ -118,9 +118,9 @@ impl Pieces {
         args: &[Bytes],
         keys: &[Bytes],
     ) -> Option<()> {
-        self.units += keys.len();
+        self.lock_keys += keys.len();
         self.bytes += args.iter().map(Bytes::len).sum::<usize>();
-        let fits = self.units <= UNITS_MAX
+        let fits = self.lock_keys <= LOCK_KEYS_MAX
             && self.bytes <= member::BYTES_MAX
             && matches!(spec.action, Action::Forward | Action::Get)
             && !spec.flags.contains(Flags::BLOCKING)
@@ -136,12 +136,12 @@ impl Pieces {
             // These may use keys that they don't name.
             Plan::Script | Plan::UnknownScript | Plan::Sort | Plan::BySession => return None,
             _ if is_whole => {
-                let units = keys
+                let lock_keys = keys
                     .iter()
                     .map(|key| (key.clone(), !spec.is_readonly()))
                     .collect();
                 self.asks.push(Ask {
-                    units,
+                    lock_keys,
                     command: encode_command(protocol, db, args),
                 });
                 self.commands.push(Division::Whole);
@@ -181,7 +181,7 @@ impl Pieces {
             let mut asked = Asked::default();
             for route in asks
                 .iter()
-                .filter_map(|ask| session.calls.lookup(&ask.units[0].0))
+                .filter_map(|ask| session.calls.lookup(&ask.lock_keys[0].0))
             {
                 asked.note(route.range.id, route.leader?.store);
             }
@@ -219,9 +219,9 @@ impl Independent {
             None => return Step::Running,
             Some(Ok(replies)) => self.merge(replies, cx),
             Some(Err(Failure::Router(error))) => vec![Err(error); self.commands.len()],
-            Some(Err(Failure::Conflict(unit))) => {
-                // Otherwise the frontend knows the unit as contended, and the next start heeds that.
-                if unit.is_empty() {
+            Some(Err(Failure::Conflict(lock_key))) => {
+                // Otherwise the frontend knows the lock key as contended, and the next start heeds that.
+                if lock_key.is_empty() {
                     cx.command.state().needs_own_transaction = true;
                 }
                 return match self.access {

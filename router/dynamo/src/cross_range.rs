@@ -18,7 +18,7 @@ use rangekv_model_dynamo::stream::Shard;
 use rangekv_model_dynamo::token::Token;
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{Ask, Forwarded, Member, Next, Vote, Work, OPTIMISTIC_READS_MAX};
+use rangekv_router::txn::work::{SubRequest, Forwarded, Member, Next, Vote, Work, OPTIMISTIC_READS_MAX};
 use rangekv_router::txn::Failure;
 use std::collections::BTreeMap;
 
@@ -125,7 +125,7 @@ impl Items {
         }
     }
 
-    fn asks(&mut self, routes: &Routes) -> Vec<Ask> {
+    fn sub_requests(&mut self, routes: &Routes) -> Vec<SubRequest> {
         self.groups.clear();
         for (index, key) in self.keys.iter().enumerate() {
             let range = routes.lookup(key).map(|route| route.range.id);
@@ -134,22 +134,22 @@ impl Items {
                 None => self.groups.push((range, vec![index])),
             }
         }
-        let items = self.groups.iter().map(|(_, of)| self.ask(of));
+        let items = self.groups.iter().map(|(_, of)| self.sub_request(of));
         self.claim().into_iter().chain(items).collect()
     }
 
     /// The first command of a transaction with a token. Even if its range refuses a later command as well, it answers this
     /// one.
-    fn claim(&self) -> Option<Ask> {
+    fn claim(&self) -> Option<SubRequest> {
         let token = self.token.as_ref()?;
-        Some(Ask {
+        Some(SubRequest {
             lock_keys: vec![(keys::token(&token.text), true)],
             command: self.encode(Command::Claim(Vec::new(), token.clone())),
         })
     }
 
     /// What a range with these operations gets.
-    fn ask(&self, of: &[usize]) -> Ask {
+    fn sub_request(&self, of: &[usize]) -> SubRequest {
         let operations: Vec<_> = of.iter().map(|i| self.operations[*i].clone()).collect();
         let writes = |i: usize| {
             !matches!(
@@ -166,7 +166,7 @@ impl Items {
         } else {
             Command::All(operations)
         };
-        Ask {
+        SubRequest {
             lock_keys,
             command: self.encode(command),
         }
@@ -199,11 +199,11 @@ impl Items {
             }
         }
         self.ended = Some(Reply::Ended(self.merged(all)));
-        let ask = |effects: Vec<Effect>| Ask {
+        let sub_request = |effects: Vec<Effect>| SubRequest {
             lock_keys: effects.iter().map(Effect::lock_key).collect(),
             command: Command::Apply(effects).encode(),
         };
-        Next::Commit(groups.into_values().map(ask).collect())
+        Next::Commit(groups.into_values().map(sub_request).collect())
     }
 
     /// What follows when a try with remote effects is refused.
@@ -221,7 +221,7 @@ impl Items {
 
     /// Asks whether the items are as they were read.
     fn confirm(&mut self, replies: &[Bytes]) -> Next {
-        let (mut all, mut asks) = (Vec::new(), Vec::new());
+        let (mut all, mut sub_requests) = (Vec::new(), Vec::new());
         for ((_, of), reply) in self.groups.iter().zip(replies) {
             let (stamp, ended) = match Reply::decode(reply) {
                 Some(Reply::Stamped(stamp, ended)) => (stamp, ended),
@@ -229,14 +229,14 @@ impl Items {
                 _ => return Next::Reply(reply.clone()),
             };
             let items = of.iter().map(|i| (self.keys[*i].clone(), stamp.clone()));
-            asks.push(Ask {
+            sub_requests.push(SubRequest {
                 lock_keys: of.iter().map(|i| (self.keys[*i].clone(), false)).collect(),
                 command: Command::AreUnchanged(items.collect()).encode(),
             });
             all.push(Some(ended));
         }
         self.ended = Some(Reply::Ended(self.merged(all)));
-        Next::OptimisticRead(asks)
+        Next::OptimisticRead(sub_requests)
     }
 }
 
@@ -257,13 +257,13 @@ impl Work for Items {
 
     fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
         if self.groups.is_empty() {
-            let asks = self.asks(routes);
+            let sub_requests = self.sub_requests(routes);
             return if self.is_optimistic {
-                Next::OptimisticRead(asks)
+                Next::OptimisticRead(sub_requests)
             } else if self.has_remote_effects {
-                Next::Step(asks)
+                Next::Step(sub_requests)
             } else {
-                Next::Commit(asks)
+                Next::Commit(sub_requests)
             };
         }
         if let Some(ended) = self.ended.take() {
@@ -409,10 +409,10 @@ mod tests {
         let repeated = Reply::Repeated.encode();
         let mut items = Items::new(vec![put()], Some(Token::of("t", &[put()])), false);
         items.begin(0);
-        let Next::Commit(asks) = items.next(Vec::new(), &Routes::default()) else {
+        let Next::Commit(sub_requests) = items.next(Vec::new(), &Routes::default()) else {
             panic!("no commit")
         };
-        assert_eq!(asks.len(), 2);
+        assert_eq!(sub_requests.len(), 2);
         for (claim, expected) in [
             (Vote::Yes(unclaimed.clone()), Next::Reply(failed.clone())),
             (Vote::No(repeated.clone()), Next::Reply(repeated.clone())),

@@ -371,14 +371,14 @@ impl TxnRun {
     /// keys of many megabytes that would cause elections. A wait has only one round.
     fn refusal_of_long_lock_key(&self, next: &Next) -> Option<RouterError> {
         const LOCK_KEY_BYTES_MAX: usize = 1 << 20;
-        let (Next::OptimisticRead(asks)
-        | Next::Step(asks)
-        | Next::Commit(asks)
-        | Next::SpeculativeRun { asks, .. }) = next
+        let (Next::OptimisticRead(sub_requests)
+        | Next::Step(sub_requests)
+        | Next::Commit(sub_requests)
+        | Next::SpeculativeRun { sub_requests, .. }) = next
         else {
             return None;
         };
-        let mut lock_keys = asks.iter().flat_map(|ask| &ask.lock_keys);
+        let mut lock_keys = sub_requests.iter().flat_map(|sub_request| &sub_request.lock_keys);
         let why =
             "a key whose name has 1 MiB or more can't be used together with keys of other ranges";
         (lock_keys.any(|(lock_key, _)| lock_key.len() > LOCK_KEY_BYTES_MAX) && self.work.cancellation().is_none())
@@ -390,10 +390,10 @@ impl TxnRun {
             return Flow::End(Err(Failure::Router(error)));
         }
         // A read that is disturbed would otherwise find its busy lock keys one by one, each in a try of its own.
-        if let Next::SpeculativeRun { asks, .. } | Next::OptimisticRead(asks) = &next {
+        if let Next::SpeculativeRun { sub_requests, .. } | Next::OptimisticRead(sub_requests) = &next {
             let may_lock = self.retries.repeats > 0 || matches!(next, Next::SpeculativeRun { .. });
             if may_lock && self.work.is_read_only() {
-                let lock_keys = asks.iter().flat_map(|ask| &ask.lock_keys);
+                let lock_keys = sub_requests.iter().flat_map(|sub_request| &sub_request.lock_keys);
                 lock_keys.for_each(|(lock_key, _)| _ = self.lock_keys.entry(lock_key.clone()).or_default());
             }
         }
@@ -415,18 +415,18 @@ impl TxnRun {
             Next::Offload => return self.offload_work(Vec::new(), io),
             Next::Inquire(ask) => return self.inquire(ask.as_ref(), io),
             Next::OptimisticRead(_) => false,
-            Next::Step(asks) | Next::Commit(asks) => {
-                for (lock_key, write) in asks.iter().flat_map(|ask| &ask.lock_keys) {
+            Next::Step(sub_requests) | Next::Commit(sub_requests) => {
+                for (lock_key, write) in sub_requests.iter().flat_map(|sub_request| &sub_request.lock_keys) {
                     *self.lock_keys.entry(lock_key.clone()).or_default() |= write;
                 }
                 true
             }
             // Each range that is reserved first costs a round trip, and most of these lock keys follow from predictions.
-            Next::SpeculativeRun { asks, .. } if self.attempt.id.is_none() => {
+            Next::SpeculativeRun { sub_requests, .. } if self.attempt.id.is_none() => {
                 let takes_all =
                     self.sequenced().is_some() && self.retries.conflicts >= CONFLICTS_MAX;
                 let mut seen = BTreeSet::new();
-                for (lock_key, write) in asks.iter().flat_map(|ask| &ask.lock_keys) {
+                for (lock_key, write) in sub_requests.iter().flat_map(|sub_request| &sub_request.lock_keys) {
                     if takes_all && !seen.insert(lock_key)
                         || self.is_contended(lock_key, io) && self.work.decide_to_wait(lock_key)
                     {
@@ -461,16 +461,16 @@ impl TxnRun {
 
     /// Sends the commands of the next stage.
     fn ask(&mut self, next: Next, io: Io<'_>) -> Flow {
-        let (asks, stage) = match next {
-            Next::OptimisticRead(asks) => (asks, Stage::ReadingOptimistically),
-            Next::Step(asks) => (asks, Stage::Stepping),
-            Next::Commit(asks) => {
+        let (sub_requests, stage) = match next {
+            Next::OptimisticRead(sub_requests) => (sub_requests, Stage::ReadingOptimistically),
+            Next::Step(sub_requests) => (sub_requests, Stage::Stepping),
+            Next::Commit(sub_requests) => {
                 let fill = |run: &TxnRun, of: &[usize], prepare: &mut Prepare| {
-                    prepare.commands = run.commands(&asks, of);
+                    prepare.commands = run.commands(&sub_requests, of);
                 };
-                return self.vote(&asks, io, fill);
+                return self.vote(&sub_requests, io, fill);
             }
-            Next::SpeculativeRun { asks, dry } => return self.speculative_run(&asks, &dry, io),
+            Next::SpeculativeRun { sub_requests, dry } => return self.speculative_run(&sub_requests, &dry, io),
             Next::CommitSpeculativeRun(idempotency_records) => {
                 return self.commit_speculative_run(&idempotency_records, io)
             }
@@ -481,14 +481,14 @@ impl TxnRun {
             | Next::Offload
             | Next::Inquire(_) => return self.carry_out(next, io),
         };
-        let shares = match self.share(&asks, matches!(stage, Stage::ReadingOptimistically)) {
+        let shares = match self.share(&sub_requests, matches!(stage, Stage::ReadingOptimistically)) {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
         };
-        self.round.replies = vec![Vote::Missing; asks.len()];
+        self.round.replies = vec![Vote::Missing; sub_requests.len()];
         let sends = match stage {
-            Stage::ReadingOptimistically => self.optimistic_reads(&asks, shares),
-            _ => self.steps(&asks, shares),
+            Stage::ReadingOptimistically => self.optimistic_reads(&sub_requests, shares),
+            _ => self.steps(&sub_requests, shares),
         };
         self.enter(stage, sends, self.retries.deadline_ms, io)
     }

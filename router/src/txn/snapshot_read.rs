@@ -10,7 +10,7 @@
 //! after it. A store that answers before any other is asked may use the stamp at which it began: then that is the moment.
 
 use super::run::Io;
-use super::work::{Ask, OPTIMISTIC_READS_MAX};
+use super::work::{SubRequest, OPTIMISTIC_READS_MAX};
 use super::{count, Failure, Transactions};
 use crate::bugs::{self, Bug};
 use crate::cache::Routes;
@@ -69,13 +69,13 @@ impl SnapshotRead {
     /// A read that begins with its first [timer](Self::on_timer). `None` if a leader is not known, or is silent.
     pub fn new(
         evaluator: EvaluatorId,
-        asks: Vec<Ask>,
+        sub_requests: Vec<SubRequest>,
         routes: &Routes,
         stores: &dyn Stores,
     ) -> Option<Self> {
-        let (mut shares, total) = (Vec::<Share>::new(), asks.len());
-        for (index, ask) in asks.into_iter().enumerate() {
-            let route = routes.lookup(&ask.lock_keys[0].0)?;
+        let (mut shares, total) = (Vec::<Share>::new(), sub_requests.len());
+        for (index, sub_request) in sub_requests.into_iter().enumerate() {
+            let route = routes.lookup(&sub_request.lock_keys[0].0)?;
             let store = route.leader?.store;
             let at = shares
                 .iter()
@@ -98,7 +98,7 @@ impl SnapshotRead {
             shares[at].reads.reads.push(Read {
                 range,
                 version,
-                command: ask.command,
+                command: sub_request.command,
             });
             shares[at].of.push(index);
         }

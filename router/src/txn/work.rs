@@ -11,14 +11,14 @@ pub const OPTIMISTIC_READS_MAX: u32 = 2;
 
 /// A command for the leader of one range.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Ask {
+pub struct SubRequest {
     /// The lock keys that it names, all in one range, and whether it may write them. At least one.
     pub lock_keys: Vec<(Bytes, bool)>,
     /// The command in the model's encoding.
     pub command: Bytes,
 }
 
-impl Ask {
+impl SubRequest {
     /// Whether it may write.
     pub fn writes(&self) -> bool {
         self.lock_keys.iter().any(|(_, write)| *write)
@@ -29,15 +29,15 @@ impl Ask {
 #[derive(Clone, PartialEq, Debug)]
 pub enum Next {
     /// Read, without holding anything.
-    OptimisticRead(Vec<Ask>),
+    OptimisticRead(Vec<SubRequest>),
     /// Evaluate these commands on top of the transaction's earlier ones. Nobody else sees what they write.
-    Step(Vec<Ask>),
+    Step(Vec<SubRequest>),
     /// Evaluate these commands as well, and make everything permanent if all ranges agree.
-    Commit(Vec<Ask>),
+    Commit(Vec<SubRequest>),
     /// These are all the transaction's commands now, in the place of those of its last speculative run. [`Work::tried`] gets the votes.
     SpeculativeRun {
         /// The commands.
-        asks: Vec<Ask>,
+        sub_requests: Vec<SubRequest>,
         /// For each command: it is evaluated only for its reply, and what it writes is dropped.
         dry: Vec<bool>,
     },
@@ -86,9 +86,9 @@ pub trait Member: Work {
     /// must be short. It [gives way](Next::GiveWay) if it needs more than steps and a commit.
     fn begin_in_batch(&mut self);
 
-    /// Begins to read the replies to `asks` as of one moment, without holding anything; `None` if it can't. [`Work::next`] goes on,
+    /// Begins to read the replies to `sub_requests` as of one moment, without holding anything; `None` if it can't. [`Work::next`] goes on,
     /// up to a [`Next::Reply`] without meaning.
-    fn begin_read(&mut self, _asks: &[Ask], _routes: &Routes) -> Option<Next> {
+    fn begin_read(&mut self, _sub_requests: &[SubRequest], _routes: &Routes) -> Option<Next> {
         None
     }
 
@@ -99,7 +99,7 @@ pub trait Member: Work {
 
     /// Hashes that a command of the last step shares with commands whose replies are like its own: first a close likeness, then a
     /// loose one. `None`: its reply is not predicted.
-    fn fingerprints(&self, _ask: &Ask) -> Option<[u64; 2]> {
+    fn fingerprints(&self, _sub_request: &SubRequest) -> Option<[u64; 2]> {
         None
     }
 

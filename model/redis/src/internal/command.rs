@@ -1,6 +1,6 @@
 //! The table of internal commands. Users can't type them: their names begin with a zero byte, which the router refuses.
 
-use super::{download, dry_run, flush, migrate, paging, piece, records, serialized, sweep, upload};
+use super::{download, dry_run, flush, migrate, paging, sub_request, records, serialized, sweep, upload};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::layout::keys::{self, Database};
@@ -125,8 +125,8 @@ commands! {
     /// A command whose values were uploaded. Its name goes on after these bytes, see [`upload`].
     With = b"\0WITH ", 1..=ANY, Keys::Found(upload::record_keys), MayGrow::Yes, upload::evaluate_with;
 
-    /// A [`piece`] of a command across ranges.
-    Piece = b"\0PIECE", 3..=ANY, Keys::Found(piece::record_keys), MayGrow::If(piece::may_grow), piece::evaluate;
+    /// A [`sub_request`] of a command across ranges.
+    SubRequest = b"\0PIECE", 3..=ANY, Keys::Found(sub_request::record_keys), MayGrow::If(sub_request::may_grow), sub_request::evaluate;
     /// A command without its writes, see [`dry_run`].
     DryRun = b"\0DRYRUN", 2..=ANY, Keys::Found(dry_run::record_keys), MayGrow::If(dry_run::may_grow), dry_run::evaluate;
     /// The records of keys, for a command that the router evaluates, see [`records`].

@@ -8,7 +8,7 @@ pub mod dry_run;
 pub(crate) mod flush;
 pub mod migrate;
 pub mod paging;
-pub mod piece;
+pub mod sub_request;
 pub mod records;
 pub mod serialized;
 pub mod sweep;

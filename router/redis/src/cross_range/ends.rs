@@ -9,7 +9,7 @@ use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply::Reply;
 use rangekv_proto::EvaluatorId;
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{Ask, Next, Vote, Work};
+use rangekv_router::txn::work::{SubRequest, Next, Vote, Work};
 
 /// See the module's documentation. The reply has an id for each stream.
 pub struct Ends {
@@ -64,17 +64,17 @@ impl Work for Ends {
         }
         let groups = gather::group_all(routes, &self.keys);
         self.asked = groups.into_iter().map(|(_, of)| of).collect();
-        let ask = |of: &Vec<u32>| {
+        let sub_request = |of: &Vec<u32>| {
             let keys = of.iter().map(|i| self.keys[*i as usize].clone());
             let args: Vec<Bytes> = std::iter::once(Internal::Ends.arg())
                 .chain(keys.clone())
                 .collect();
-            Ask {
+            SubRequest {
                 lock_keys: keys.map(|key| (key, false)).collect(),
                 command: encode_command(Protocol::Resp2, self.db.layout.first(), &args),
             }
         };
-        Next::OptimisticRead(self.asked.iter().map(ask).collect())
+        Next::OptimisticRead(self.asked.iter().map(sub_request).collect())
     }
 
     fn refused(&mut self, _: Vec<Vote>) -> Next {

@@ -2,7 +2,7 @@
 //!
 //! The [`Plan`] in the command's row says how.
 //!
-//! | command | pieces, round by round |
+//! | command | sub-requests, round by round |
 //! |---|---|
 //! | keys in one range | the command itself |
 //! | `MGET DEL UNLINK EXISTS TOUCH MSET` | the same command for the keys of each range |
@@ -18,7 +18,7 @@
 //! | `XREAD` | the same command for the keys of each range |
 //! | `XREADGROUP` | do all groups exist? then as `XREAD` |
 //! | `KEYS SCAN DBSIZE RANDOMKEY FLUSHDB FLUSHALL` | the pages of a [keyspace scan](KeyspaceScan) |
-//! | `EVAL` | the pieces of each command that the [script](Rerun) calls |
+//! | `EVAL` | the sub-requests of each command that the [script](Rerun) calls |
 //!
 //! Invariant: a command that answers an error has written nothing. So everything that may fail is asked before the last
 //! round. An [eager](Execution::eager) move gives up its transaction instead.
@@ -33,7 +33,7 @@ use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::serialized::{self, Stored};
 use rangekv_model_redis::internal::Internal;
-use rangekv_model_redis::internal::{piece, records, upload};
+use rangekv_model_redis::internal::{sub_request, records, upload};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply;
 use rangekv_model_redis::script::{self, Progress, Replies, Rerun};
@@ -42,16 +42,16 @@ use rangekv_model_redis::table::plan::{Destination, Plan, Transfer};
 use rangekv_model_redis::table::spec::{self, Scope, Spec};
 use rangekv_model_redis::types::string::msetex::ByKey;
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::Ask;
+use rangekv_router::txn::work::SubRequest;
 use std::collections::BTreeMap;
 
 /// How a command goes on.
 #[derive(Debug)]
 pub enum Round {
     /// It goes on when these are answered.
-    More(Vec<Ask>),
+    More(Vec<SubRequest>),
     /// It needs the replies to these only for its own. So the commands behind it can go on.
-    Last(Vec<Ask>),
+    Last(Vec<SubRequest>),
     /// It is answered.
     Reply(Bytes),
     /// The whole transaction must have no effect.
@@ -76,21 +76,21 @@ pub struct Execution {
     /// Record keys, and where they stand among the arguments.
     pub(super) keys: Vec<Bytes>,
     pub(super) positions: Vec<usize>,
-    /// The keys that each piece of an `XREAD` or a `JSON.MSET` has.
+    /// The keys that each sub-request of an `XREAD` or a `JSON.MSET` has.
     pub(super) groups: Vec<Vec<u32>>,
-    /// The record keys that get a `keymiss` event if they are missing, and that no piece has named yet.
+    /// The record keys that get a `keymiss` event if they are missing, and that no sub-request has named yet.
     unreported: Vec<Bytes>,
     /// It is not part of an `EXEC`.
     is_alone: bool,
-    /// The replies to its pieces may be predictions.
+    /// The replies to its sub-requests may be predictions.
     is_speculative: bool,
     /// See [`eager`](Self::eager).
     is_eager: bool,
-    /// What follows the replies to the pieces.
+    /// What follows the replies to the sub-requests.
     pub(super) then: Then,
     gather: Option<Box<Gather>>,
     fetched: BTreeMap<Bytes, Bytes>,
-    /// The reply, if it does not depend on those to the last pieces.
+    /// The reply, if it does not depend on those to the last sub-requests.
     reply: Option<Bytes>,
     origin: Origin,
     script: Option<Box<Script>>,
@@ -156,7 +156,7 @@ impl Execution {
         self
     }
 
-    /// Says that the replies to its pieces may be predictions.
+    /// Says that the replies to its sub-requests may be predictions.
     pub(super) fn speculative(mut self) -> Self {
         self.is_speculative = true;
         self
@@ -193,12 +193,12 @@ impl Execution {
         self.keys.iter().zip((0..).map(access))
     }
 
-    /// Begins, or goes on with the replies to its pieces.
+    /// Begins, or goes on with the replies to its sub-requests.
     pub fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
         (self.then)(self, replies, routes)
     }
 
-    /// The reply, as soon as only the replies to the last pieces are missing and don't matter.
+    /// The reply, as soon as only the replies to the last sub-requests are missing and don't matter.
     pub fn certain(&self) -> Option<Bytes> {
         self.reply.clone()
     }
@@ -270,40 +270,40 @@ impl Execution {
         begin(self, empty)
     }
 
-    // ---- Pieces
+    // ---- Sub-requests
 
-    /// A piece that is another command than the client's. It reports the missing keys that the client's command would.
+    /// A sub-request that is another command than the client's. It reports the missing keys that the client's command would.
     fn auxiliary_request(
         &mut self,
         lock_keys: Vec<(Bytes, bool)>,
         protocol: Protocol,
         db: Database,
         args: &[Bytes],
-    ) -> Ask {
+    ) -> SubRequest {
         let command = if self.origin.reports_misses {
             let is_here = |key: &mut Bytes| lock_keys.iter().any(|(lock_key, _)| lock_key == key);
             let read = self.unreported.extract_if(.., is_here).collect();
-            encode_command(protocol, db, &piece::arguments(read, args))
+            encode_command(protocol, db, &sub_request::arguments(read, args))
         } else {
             encode_command(protocol, db, args)
         };
-        Ask { lock_keys, command }
+        SubRequest { lock_keys, command }
     }
 
-    /// A piece over some of the command's keys.
-    fn piece(&mut self, of: &[u32], write: bool, args: &[Bytes]) -> Ask {
+    /// A sub-request over some of the command's keys.
+    fn sub_request(&mut self, of: &[u32], write: bool, args: &[Bytes]) -> SubRequest {
         let lock_keys = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
         self.auxiliary_request(lock_keys.collect(), Protocol::Resp2, self.db, args)
     }
 
-    /// A piece over one key: a command's name, the key, and other arguments.
+    /// A sub-request over one key: a command's name, the key, and other arguments.
     pub(super) fn on(
         &mut self,
         key: usize,
         write: bool,
         name: &'static [u8],
         rest: &[Bytes],
-    ) -> Ask {
+    ) -> SubRequest {
         let user_key = self.args[self.positions[key]].clone();
         let mut args = Vec::with_capacity(2 + rest.len());
         args.extend([Bytes::from_static(name), user_key]);
@@ -316,11 +316,11 @@ impl Execution {
         self.auxiliary_request(lock_keys, Protocol::Resp2, db, &args)
     }
 
-    /// The last pieces of a command whose reply is known.
-    fn last(&mut self, reply: Bytes, pieces: Vec<Ask>) -> Round {
+    /// The last sub-requests of a command whose reply is known.
+    fn last(&mut self, reply: Bytes, sub_requests: Vec<SubRequest>) -> Round {
         self.reply = Some(reply);
         self.then = Execution::done;
-        Round::Last(pieces)
+        Round::Last(sub_requests)
     }
 
     fn done(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
@@ -344,7 +344,7 @@ impl Execution {
             lock_keys.push((self.db.slot_start(0), false));
         }
         let command = encode_command(self.protocol, self.db, &self.args);
-        Round::Last(vec![Ask { lock_keys, command }])
+        Round::Last(vec![SubRequest { lock_keys, command }])
     }
 
     // ---- EVAL
@@ -381,9 +381,9 @@ impl Execution {
                 match current.next(std::mem::take(&mut answers), routes) {
                     Round::Reply(reply) => script.replies.push(reply),
                     // The script needs the replies.
-                    Round::More(pieces) | Round::Last(pieces) => {
+                    Round::More(sub_requests) | Round::Last(sub_requests) => {
                         script.is_offloaded = false;
-                        return Round::More(pieces);
+                        return Round::More(sub_requests);
                     }
                     round => return round,
                 }
@@ -420,12 +420,12 @@ impl Execution {
 
     /// Asks the range that holds the walk's position for its next page.
     fn ask_for_page(&mut self, keyspace_scan: Box<KeyspaceScan>) -> Round {
-        let piece = Ask {
+        let sub_request = SubRequest {
             lock_keys: vec![(keyspace_scan.at().clone(), false)],
             command: keyspace_scan.page(),
         };
         self.keyspace_scan = Some(keyspace_scan);
-        Round::More(vec![piece])
+        Round::More(vec![sub_request])
     }
 
     fn turn_page(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
@@ -445,15 +445,15 @@ impl Execution {
         let (spec, db, protocol) = (self.spec, self.db, self.protocol);
         let mut gather = Gather::new(merge, spec, db, protocol, self.args.clone());
         let write = !spec.is_readonly();
-        let mut pieces = Vec::with_capacity(groups.len());
+        let mut sub_requests = Vec::with_capacity(groups.len());
         for of in groups {
             let lock_keys = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
             let lock_keys = lock_keys.collect();
             let args = gather.add(of);
-            pieces.push(match merge {
+            sub_requests.push(match merge {
                 Merge::Records => self.auxiliary_request(lock_keys, protocol, db, &args),
                 // These read their keys as the client's command does.
-                Merge::Array | Merge::Sum | Merge::Lcs => Ask {
+                Merge::Array | Merge::Sum | Merge::Lcs => SubRequest {
                     lock_keys,
                     command: encode_command(protocol, db, &args),
                 },
@@ -461,14 +461,14 @@ impl Execution {
         }
         self.gather = Some(Box::new(gather));
         self.then = |this, replies, _| {
-            let mut gather = this.gather.take().expect("it was made with the pieces");
+            let mut gather = this.gather.take().expect("it was made with the sub-requests");
             let mut whole = None;
             for (part, reply) in (0..).zip(replies) {
                 whole = gather.answer(part, reply);
             }
             Round::Reply(whole.unwrap_or_else(unreadable))
         };
-        Round::Last(pieces)
+        Round::Last(sub_requests)
     }
 
     // ---- MSET, MSETNX, MSETEX
@@ -483,14 +483,14 @@ impl Execution {
             let exists = |of: &Vec<u32>| self.keyed(of, true, b"EXISTS");
             return Round::More(groups.iter().map(exists).collect());
         }
-        let mut pieces = Vec::with_capacity(2 * groups.len());
+        let mut sub_requests = Vec::with_capacity(2 * groups.len());
         for of in groups {
             // If a key exists, its range refuses the whole transaction, and this answers 0.
-            pieces.extend(if_none.then(|| self.keyed(of, true, Internal::Absent.name())));
-            pieces.push(self.pairs(of));
+            sub_requests.extend(if_none.then(|| self.keyed(of, true, Internal::Absent.name())));
+            sub_requests.push(self.pairs(of));
         }
         let reply = if if_none { reply::int(1) } else { reply::ok() };
-        self.last(reply, pieces)
+        self.last(reply, sub_requests)
     }
 
     fn set_if_none(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
@@ -505,8 +505,8 @@ impl Execution {
             });
         }
         let groups = gather::group_all(routes, &self.keys);
-        let pieces = groups.iter().map(|(_, of)| self.pairs(of)).collect();
-        self.last(reply::int(1), pieces)
+        let sub_requests = groups.iter().map(|(_, of)| self.pairs(of)).collect();
+        self.last(reply::int(1), sub_requests)
     }
 
     fn set_with_options(&mut self, groups: &[Vec<u32>]) -> Round {
@@ -542,8 +542,8 @@ impl Execution {
             let rest = [value, &options].concat();
             self.on(key, true, b"SET", &rest)
         };
-        let pieces = (0..count).map(set).collect();
-        self.last(reply::int(1), pieces)
+        let sub_requests = (0..count).map(set).collect();
+        self.last(reply::int(1), sub_requests)
     }
 
     fn by_key(&self) -> ByKey {
@@ -551,15 +551,15 @@ impl Execution {
     }
 
     /// A command on some of the keys.
-    fn keyed(&mut self, of: &[u32], write: bool, name: &'static [u8]) -> Ask {
+    fn keyed(&mut self, of: &[u32], write: bool, name: &'static [u8]) -> SubRequest {
         let mut args = vec![Bytes::from_static(name)];
         let at = |i: &u32| self.args[self.positions[*i as usize]].clone();
         args.extend(of.iter().map(at));
-        self.piece(of, write, &args)
+        self.sub_request(of, write, &args)
     }
 
     /// An `MSET` of some of the keys. Values that were sent ahead stay where they are.
-    fn pairs(&mut self, of: &[u32]) -> Ask {
+    fn pairs(&mut self, of: &[u32]) -> SubRequest {
         let (ahead, _) = upload::parse_name(&self.args[0]).unwrap_or_default();
         let mut args = vec![Bytes::from_static(b"MSET")];
         let mut positions = Vec::new();
@@ -573,7 +573,7 @@ impl Execution {
         if !positions.is_empty() {
             args[0] = upload::name_with(positions.into_iter(), "mset");
         }
-        self.piece(of, true, &args)
+        self.sub_request(of, true, &args)
     }
 
     // ---- JSON.MSET
@@ -588,23 +588,23 @@ impl Execution {
             if let Some(error) = first_error(&replies) {
                 return Round::Reply(error);
             }
-            let pieces = this.triples(&[]);
-            this.last(reply::ok(), pieces)
+            let sub_requests = this.triples(&[]);
+            this.last(reply::ok(), sub_requests)
         };
         Round::More(self.triples(&[Internal::DryRun.arg()]))
     }
 
     /// For each range: `before`, and the command with the triples of that range.
-    fn triples(&mut self, before: &[Bytes]) -> Vec<Ask> {
+    fn triples(&mut self, before: &[Bytes]) -> Vec<SubRequest> {
         let groups = self.groups.clone();
-        let piece = |of: Vec<u32>| {
+        let sub_request = |of: Vec<u32>| {
             let mut args = [before, &self.args[..1]].concat();
             for index in &of {
                 args.extend_from_slice(&self.args[self.positions[*index as usize]..][..3]);
             }
-            self.piece(&of, true, &args)
+            self.sub_request(&of, true, &args)
         };
-        groups.into_iter().map(piece).collect()
+        groups.into_iter().map(sub_request).collect()
     }
 
     // ---- RENAME, RENAMENX, COPY
@@ -617,12 +617,12 @@ impl Execution {
             Transfer::RenameIfAbsent | Transfer::Move => false,
             Transfer::Copy => self.args[3..].iter().any(is),
         };
-        let mut pieces = vec![self.on(0, moves, Internal::Take.name(), &[])];
+        let mut sub_requests = vec![self.on(0, moves, Internal::Take.name(), &[])];
         if !replaces {
-            pieces.push(self.on(1, true, b"EXISTS", &[]));
+            sub_requests.push(self.on(1, true, b"EXISTS", &[]));
         }
         self.then = Execution::taken;
-        Round::More(pieces)
+        Round::More(sub_requests)
     }
 
     fn taken(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
@@ -645,17 +645,17 @@ impl Execution {
             return Round::Reply(reply::int(0));
         }
         let command = Bytes::from_static(self.spec.name.as_bytes());
-        let mut pieces = vec![self.on(1, true, Internal::Put.name(), &[value, command])];
+        let mut sub_requests = vec![self.on(1, true, Internal::Put.name(), &[value, command])];
         if !is(Transfer::Copy) {
             let by = is(Transfer::Move).then(|| Bytes::from_static(b"MOVE"));
-            pieces.push(self.on(0, true, Internal::Moved.name(), by.as_slice()));
+            sub_requests.push(self.on(0, true, Internal::Moved.name(), by.as_slice()));
         }
         let reply = if is(Transfer::Rename) {
             reply::ok()
         } else {
             reply::int(1)
         };
-        self.last(reply, pieces)
+        self.last(reply, sub_requests)
     }
 
     // ---- LMOVE, RPOPLPUSH
@@ -669,7 +669,7 @@ impl Execution {
         (is_left(3), is_left(4))
     }
 
-    fn pop(&mut self) -> Ask {
+    fn pop(&mut self) -> SubRequest {
         self.on(0, true, if self.ends().0 { b"LPOP" } else { b"RPOP" }, &[])
     }
 
@@ -693,9 +693,9 @@ impl Execution {
                 return this.wrong_destination();
             }
             let push: &[u8] = if this.ends().1 { b"LPUSH" } else { b"RPUSH" };
-            let mut pieces = Vec::from_iter((!this.is_eager).then(|| this.pop()));
-            pieces.push(this.on(1, true, push, &[element]));
-            this.last(replies[0].clone(), pieces)
+            let mut sub_requests = Vec::from_iter((!this.is_eager).then(|| this.pop()));
+            sub_requests.push(this.on(1, true, push, &[element]));
+            this.last(replies[0].clone(), sub_requests)
         };
         let source = if self.is_eager {
             self.pop()
@@ -729,9 +729,9 @@ impl Execution {
             }
             let member = [this.args[3].clone()];
             let remove = (!this.is_eager).then(|| this.on(0, true, b"SREM", &member));
-            let mut pieces = Vec::from_iter(remove);
-            pieces.push(this.on(1, true, b"SADD", &member));
-            this.last(reply::int(1), pieces)
+            let mut sub_requests = Vec::from_iter(remove);
+            sub_requests.push(this.on(1, true, b"SADD", &member));
+            this.last(reply::int(1), sub_requests)
         };
         let find = if self.is_eager { "SREM" } else { "SISMEMBER" };
         Round::More(vec![
@@ -769,7 +769,7 @@ impl Execution {
                 let reply = replies.into_iter().next();
                 Round::Reply(reply.unwrap_or_else(unreadable))
             };
-            Round::Last(vec![Ask { lock_keys, command }])
+            Round::Last(vec![SubRequest { lock_keys, command }])
         };
         let each = (0..self.keys.len()).map(|key| self.on(key, false, name, &[]));
         Round::More(each.collect())
@@ -799,12 +799,12 @@ impl Execution {
             Err(error) => Round::Reply(error),
         };
         let name = Bytes::from_static(self.spec.name.as_bytes());
-        let pieces = groups.iter().map(|(_, of)| {
+        let sub_requests = groups.iter().map(|(_, of)| {
             let at = |i: &u32| self.args[self.positions[*i as usize]].clone();
             let args = records::arguments(&name, of.iter().map(at));
-            self.piece(of, false, &args)
+            self.sub_request(of, false, &args)
         });
-        Round::More(pieces.collect())
+        Round::More(sub_requests.collect())
     }
 
     fn made(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
@@ -843,7 +843,7 @@ impl Execution {
 
     fn put(&mut self, answer: Bytes, stored: Stored) -> Round {
         let destination = self.destination();
-        let piece = match stored {
+        let sub_request = match stored {
             Stored::Nothing => return Round::Reply(answer),
             Stored::Removed => self.on(destination, true, b"DEL", &[]),
             Stored::Value(value) => {
@@ -851,7 +851,7 @@ impl Execution {
                 self.on(destination, true, Internal::Put.name(), &[value, command])
             }
         };
-        self.last(answer, vec![piece])
+        self.last(answer, vec![sub_request])
     }
 
     /// Takes in records from ranges.
@@ -872,7 +872,7 @@ impl Execution {
         let sort = Bytes::from_static(b"SORT");
         let source = std::iter::once(self.args[1].clone());
         let args = records::arguments(&sort, source);
-        Round::More(vec![self.piece(&[0], false, &args)])
+        Round::More(vec![self.sub_request(&[0], false, &args)])
     }
 
     fn sort(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
@@ -885,20 +885,20 @@ impl Execution {
         };
         let of_key = |(key, _): &(Bytes, Bytes)| keys::record_key(self.db, key);
         let keys: Vec<Bytes> = named.iter().map(of_key).collect();
-        let pieces = gather::group_all(routes, &keys).into_iter().map(|(_, of)| {
+        let sub_requests = gather::group_all(routes, &keys).into_iter().map(|(_, of)| {
             let pairs = of.iter().map(|i| &named[*i as usize]);
             let args = records::named_arguments(pairs);
             let lock_keys = of.iter().map(|i| (keys[*i as usize].clone(), false));
-            Ask {
+            SubRequest {
                 lock_keys: lock_keys.collect(),
                 command: encode_command(Protocol::Resp2, self.db, &args),
             }
         });
-        let pieces = pieces.collect();
+        let sub_requests = sub_requests.collect();
         self.then = Execution::sorted;
         match self.keys.len() {
-            1 => Round::Last(pieces),
-            _ => Round::More(pieces),
+            1 => Round::Last(sub_requests),
+            _ => Round::More(sub_requests),
         }
     }
 

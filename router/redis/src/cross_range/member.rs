@@ -1,6 +1,6 @@
 //! Redis commands as a member of a [batch](rangekv_router::txn::batch): which replies are alike, and how the commands travel to a sequencer.
 //!
-//! A member sends each piece as a command of its own, and holds what it reads. Its `WATCH`ed keys are checked in a round before all
+//! A member sends each sub-request as a command of its own, and holds what it reads. Its `WATCH`ed keys are checked in a round before all
 //! others, so a failed check leaves nothing to undo.
 //!
 //! ```text
@@ -24,7 +24,7 @@ use rangekv_model_redis::table::spec::{self, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::expiring_set::hash;
-use rangekv_router::txn::work::{Ask, Forwarded, Member, Name, Next};
+use rangekv_router::txn::work::{SubRequest, Forwarded, Member, Name, Next};
 
 /// Commands with more bytes of arguments are no member.
 pub(crate) const BYTES_MAX: usize = 1 << 20;
@@ -79,14 +79,14 @@ impl Commands {
     }
 
     /// Asks each range whether its watched keys are unchanged.
-    pub(super) fn watches(&self, routes: &Routes) -> Vec<Ask> {
+    pub(super) fn watches(&self, routes: &Routes) -> Vec<SubRequest> {
         let keys: Vec<Bytes> = self.watched.iter().map(|(key, _)| key.clone()).collect();
-        let ask = |of: Vec<u32>| {
+        let sub_request = |of: Vec<u32>| {
             let watched: Vec<_> = of
                 .iter()
                 .map(|at| self.watched[*at as usize].clone())
                 .collect();
-            Ask {
+            SubRequest {
                 command: encode_command(
                     Protocol::Resp2,
                     Database::ZERO,
@@ -97,7 +97,7 @@ impl Commands {
         };
         gather::group_all(routes, &keys)
             .into_iter()
-            .map(|(_, of)| ask(of))
+            .map(|(_, of)| sub_request(of))
             .collect()
     }
 
@@ -191,29 +191,29 @@ impl Member for Commands {
         self.reset(false, true);
     }
 
-    /// The asks take the place of the first command's pieces, and no command runs.
-    fn begin_read(&mut self, asks: &[Ask], routes: &Routes) -> Option<Next> {
-        let piece = |Ask { lock_keys, command }: &Ask| Ask {
+    /// These sub-requests take the place of the first command's own, and no command runs.
+    fn begin_read(&mut self, sub_requests: &[SubRequest], routes: &Routes) -> Option<Next> {
+        let sub_request = |SubRequest { lock_keys, command }: &SubRequest| SubRequest {
             lock_keys: lock_keys.clone(),
             command: command.slice_ref(codec::split_author(command).1),
         };
         self.watched.is_empty().then(|| {
             self.reset(true, false);
             self.at = self.commands.len();
-            self.add(0, asks.iter().map(piece).collect(), routes);
+            self.add(0, sub_requests.iter().map(sub_request).collect(), routes);
             self.send(true, routes)
         })
     }
 
     fn end_read(&mut self) -> Option<Vec<Bytes>> {
-        let replies = std::mem::take(&mut self.commands[0].pieces);
+        let replies = std::mem::take(&mut self.commands[0].sub_replies);
         (!replies.iter().any(Bytes::is_empty)).then_some(replies)
     }
 
     /// The close likeness is the same script, command and number of arguments, and a like key and field. The loose one is the same
     /// script and command.
-    fn fingerprints(&self, ask: &Ask) -> Option<[u64; 2]> {
-        let command = ask.command.slice_ref(codec::split_author(&ask.command).1);
+    fn fingerprints(&self, sub_request: &SubRequest) -> Option<[u64; 2]> {
+        let command = sub_request.command.slice_ref(codec::split_author(&sub_request.command).1);
         let command = decode_command(&command).ok()?;
         let name = command.args.first()?;
         // The gateway reads the replies to its other internal commands as records, and trusts them.

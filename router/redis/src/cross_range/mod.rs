@@ -1,6 +1,6 @@
 //! Redis commands over several ranges, as the work of a [`TxnRun`](rangekv_router::txn::TxnRun): one command, or those of an `EXEC`.
 //!
-//! Each command is cut into pieces ([`execution`]). The pieces of successive commands travel together, in their order within
+//! Each command is cut into sub-requests ([`execution`]). The sub-requests of successive commands travel together, in their order within
 //! each range. A command that needs a reply holds up only those that depend on it ([`schedule`]). So an `EXEC` whose commands each
 //! lie in one range is prepared at once, and most others take one more hop.
 //!
@@ -39,7 +39,7 @@ use rangekv_model_redis::table::spec::{self, Spec};
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{Ask, Forwarded, Name, Next, Vote, Work, OPTIMISTIC_READS_MAX};
+use rangekv_router::txn::work::{SubRequest, Forwarded, Name, Next, Vote, Work, OPTIMISTIC_READS_MAX};
 use schedule::Schedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,10 +63,10 @@ pub struct Commands {
     is_optimistic: bool,
     /// It runs as a [member] of a batch.
     is_member: bool,
-    /// The first command that is not scheduled, and has not sent its last pieces.
+    /// The first command that is not scheduled, and has not sent its last sub-requests.
     at: usize,
     schedule: Schedule,
-    /// Commands with their last pieces in the current round.
+    /// Commands with their last sub-requests in the current round.
     asked: Vec<usize>,
     round: Vec<Group>,
     /// The lock keys that were read, with their stamps, by range.
@@ -93,7 +93,7 @@ pub struct Origin {
     pub author: u64,
     /// Somebody sees all commands, those of scripts included.
     pub is_monitored: bool,
-    /// Somebody listens for `keymiss`, so [pieces](rangekv_model_redis::internal::piece) say which keys to report.
+    /// Somebody listens for `keymiss`, so [sub-requests](rangekv_model_redis::internal::sub_request) say which keys to report.
     pub reports_misses: bool,
 }
 
@@ -152,8 +152,8 @@ struct One {
     killed: Option<Bytes>,
     // Of the current try:
     execution: Option<Execution>,
-    /// The replies to its pieces in this round.
-    pieces: Vec<Bytes>,
+    /// The replies to its sub-requests in this round.
+    sub_replies: Vec<Bytes>,
     reply: Option<Bytes>,
 }
 
@@ -163,7 +163,7 @@ struct Group {
     lock_keys: BTreeMap<Bytes, bool>,
     watched: Vec<(Bytes, Bytes)>,
     commands: Vec<Bytes>,
-    /// For each of `commands`: the command that it is a piece of, and its place among the pieces.
+    /// For each of `commands`: the command that it is a sub-request of, and its place among the sub-requests.
     of: Vec<(usize, usize)>,
 }
 
@@ -319,7 +319,7 @@ impl Commands {
             ) {
                 execution.go_on_as(before);
             }
-            one.pieces.clear();
+            one.sub_replies.clear();
             one.reply = None;
         }
         (self.is_optimistic, self.is_member) = (is_optimistic, is_member);
@@ -339,17 +339,17 @@ impl Commands {
         self.messages.clear();
     }
 
-    /// Adds pieces of a command to the round.
-    fn add(&mut self, command: usize, pieces: Vec<Ask>, routes: &Routes) {
-        self.commands[command].pieces = vec![Bytes::new(); pieces.len()];
+    /// Adds sub-requests of a command to the round.
+    fn add(&mut self, command: usize, sub_requests: Vec<SubRequest>, routes: &Routes) {
+        self.commands[command].sub_replies = vec![Bytes::new(); sub_requests.len()];
         // Two consumers that shared their keys could both not go on to take an element.
         let may_take = self.commands[command].pops();
-        for (place, piece) in pieces.into_iter().enumerate() {
-            let group = self.group(&piece.lock_keys[0].0, routes);
-            for (lock_key, write) in piece.lock_keys {
+        for (place, sub_request) in sub_requests.into_iter().enumerate() {
+            let group = self.group(&sub_request.lock_keys[0].0, routes);
+            for (lock_key, write) in sub_request.lock_keys {
                 *group.lock_keys.entry(lock_key).or_default() |= write || may_take;
             }
-            group.commands.push(piece.command);
+            group.commands.push(sub_request.command);
             group.of.push((command, place));
         }
     }
@@ -357,9 +357,9 @@ impl Commands {
     fn group(&mut self, lock_key: &Bytes, routes: &Routes) -> &mut Group {
         let range = routes.lookup(lock_key).map(|route| route.range.id);
         let at = match self.sent_as {
-            // The messages of scripts come with the group's reply. So they keep their order if each piece is a group.
+            // The messages of scripts come with the group's reply. So they keep their order if each sub-request is a group.
             SentAs::Pipeline(Scripts::InRanges) => None,
-            // Each piece gets its own prediction.
+            // Each sub-request gets its own prediction.
             _ if self.is_member => None,
             _ => self.round.iter().position(|group| group.range == range),
         };
@@ -376,21 +376,21 @@ impl Commands {
         &mut self.round[at]
     }
 
-    /// Makes the replies to the commands whose last pieces are answered.
+    /// Makes the replies to the commands whose last sub-requests are answered.
     fn finish(&mut self, routes: &Routes) {
         for command in std::mem::take(&mut self.asked) {
             let one = &mut self.commands[command];
-            let pieces = std::mem::take(&mut one.pieces);
+            let sub_replies = std::mem::take(&mut one.sub_replies);
             if let Some(execution) = &mut one.execution {
-                match execution.next(pieces, routes) {
+                match execution.next(sub_replies, routes) {
                     Round::Reply(reply) => one.reply = Some(reply),
-                    round => unreachable!("after its last pieces: {round:?}"),
+                    round => unreachable!("after its last sub-requests: {round:?}"),
                 }
             }
         }
     }
 
-    /// Lets commands go on as far as they can without replies. Returns whether all have made their last pieces.
+    /// Lets commands go on as far as they can without replies. Returns whether all have made their last sub-requests.
     fn fill_round(&mut self, routes: &Routes) -> Result<bool, Next> {
         loop {
             for (at, first) in self.schedule.pop_front().unwrap_or_default() {
@@ -409,13 +409,13 @@ impl Commands {
         }
     }
 
-    /// Adds a command's next pieces to the round. Returns whether it has no more. `Err` takes the place of the round.
+    /// Adds a command's next sub-requests to the round. Returns whether it has no more. `Err` takes the place of the round.
     fn advance(&mut self, at: usize, first: Option<Round>, routes: &Routes) -> Result<bool, Next> {
         let one = &mut self.commands[at];
-        let pieces = std::mem::take(&mut one.pieces);
+        let sub_replies = std::mem::take(&mut one.sub_replies);
         let round = match (&one.killed, &mut one.execution) {
             (Some(reply), _) => Round::Reply(reply.clone()),
-            (None, Some(execution)) => first.unwrap_or_else(|| execution.next(pieces, routes)),
+            (None, Some(execution)) => first.unwrap_or_else(|| execution.next(sub_replies, routes)),
             (None, None) => {
                 self.messages.push(Message::Turn);
                 Round::Reply(reply::nil(self.protocol))
@@ -446,13 +446,13 @@ impl Commands {
                 let inquiry = Inquiry::new(frontend.ok_or(Next::GiveWay)?, db, &args, protocol);
                 Next::Inquire(self.inquiry.insert(inquiry).question())
             }
-            Round::Last(pieces) if self.is_optimistic && pieces.iter().any(Ask::writes) => {
+            Round::Last(sub_requests) if self.is_optimistic && sub_requests.iter().any(SubRequest::writes) => {
                 self.reads = false;
                 Next::Again
             }
-            Round::Last(pieces) => {
+            Round::Last(sub_requests) => {
                 self.asked.push(at);
-                self.add(at, pieces, routes);
+                self.add(at, sub_requests, routes);
                 return Ok(true);
             }
             // What a scan finds can't be predicted.
@@ -461,8 +461,8 @@ impl Commands {
                 self.reads = false;
                 Next::Again
             }
-            Round::More(pieces) => {
-                self.add(at, pieces, routes);
+            Round::More(sub_requests) => {
+                self.add(at, sub_requests, routes);
                 return Ok(false);
             }
         })
@@ -489,7 +489,7 @@ impl Commands {
             return self.confirm();
         }
         self.has_begun = true;
-        let asks = self.round.iter_mut().map(|group| {
+        let sub_requests = self.round.iter_mut().map(|group| {
             let mut commands = std::mem::take(&mut group.commands);
             let mut watched = std::mem::take(&mut group.watched);
             let encode = |args: Vec<Bytes>| encode_command(Protocol::Resp2, Database::ZERO, &args);
@@ -502,7 +502,7 @@ impl Commands {
             } else {
                 encode(exec::arguments(&watched, commands))
             };
-            Ask {
+            SubRequest {
                 lock_keys: group
                     .lock_keys
                     .iter()
@@ -514,15 +514,15 @@ impl Commands {
                 },
             }
         });
-        let asks = asks.collect();
+        let sub_requests = sub_requests.collect();
         if self.is_optimistic {
-            return Next::OptimisticRead(asks);
+            return Next::OptimisticRead(sub_requests);
         }
         if all {
             self.stage = Stage::Committing;
-            return Next::Commit(asks);
+            return Next::Commit(sub_requests);
         }
-        Next::Step(asks)
+        Next::Step(sub_requests)
     }
 
     /// Asks whether everything is still as it was read.
@@ -531,7 +531,7 @@ impl Commands {
             return Next::Reply(self.reply());
         }
         self.stage = Stage::Confirming;
-        let asks = self.seen.values().map(|lock_keys| Ask {
+        let sub_requests = self.seen.values().map(|lock_keys| SubRequest {
             lock_keys: lock_keys
                 .iter()
                 .map(|(lock_key, _)| (lock_key.clone(), false))
@@ -542,7 +542,7 @@ impl Commands {
                 &exec::arguments(lock_keys, Vec::new()),
             ),
         });
-        Next::OptimisticRead(asks.collect())
+        Next::OptimisticRead(sub_requests.collect())
     }
 
     /// Hands the replies of the ranges to the commands. `Err` ends the try.
@@ -573,13 +573,13 @@ impl Commands {
                 return Err(self.refusal(replies));
             };
             for ((command, place), reply) in group.of.into_iter().zip(each) {
-                self.commands[command].pieces[place] = reply;
+                self.commands[command].sub_replies[place] = reply;
             }
         }
         Ok(())
     }
 
-    /// What follows if a piece has used a key outside its range.
+    /// What follows if a sub-request has used a key outside its range.
     fn reached_out(&self) -> Next {
         if self.gives_way() {
             Next::GiveWay
@@ -588,7 +588,7 @@ impl Commands {
         }
     }
 
-    /// What the client gets if a range has refused its pieces with this reply.
+    /// What the client gets if a range has refused its sub-requests with this reply.
     fn refusal(&self, reply: Bytes) -> Next {
         Next::Reply(match parse::bulk(&reply) {
             // A watched key has changed.
@@ -661,7 +661,7 @@ impl One {
             origin,
             killed: None,
             execution: None,
-            pieces: Vec::new(),
+            sub_replies: Vec::new(),
             reply: None,
         }
     }
@@ -691,7 +691,7 @@ impl Work for Commands {
             };
         }
         if let Some(inquiry) = self.inquiry.take() {
-            self.commands[self.at].pieces = vec![inquiry.reply(&replies)];
+            self.commands[self.at].sub_replies = vec![inquiry.reply(&replies)];
         } else if !std::mem::take(&mut self.resumes) {
             if let Err(next) = self.take_in(replies) {
                 return next;

@@ -1,6 +1,6 @@
 //! Assigns commands to rounds by their data dependencies: a command waits only for earlier ones that use one of its keys.
 //!
-//! Invariant: each key sees its pieces in the order of their commands. Only a check of its type may overtake an [`Access::Adds`].
+//! Invariant: each key sees its sub-requests in the order of their commands. Only a check of its type may overtake an [`Access::Adds`].
 
 use super::execution::Round;
 use super::One;
@@ -9,7 +9,7 @@ use rangekv_model_redis::table::plan::Plan;
 use rangekv_router::cache::Routes;
 use std::collections::{BTreeMap, VecDeque};
 
-/// For each round, the indexes of the commands that go on in it, ascending. Those that begin there come with their first pieces.
+/// For each round, the indexes of the commands that go on in it, ascending. Those that begin there come with their first sub-requests.
 pub(super) type Schedule = VecDeque<Vec<(usize, Option<Round>)>>;
 
 /// When a command uses a key.

@@ -10,7 +10,7 @@ use rangekv_model_redis::internal::records;
 use rangekv_model_redis::types::stream::follow;
 use rangekv_model_redis::types::stream::reply_streams;
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::Ask;
+use rangekv_router::txn::work::SubRequest;
 use std::collections::VecDeque;
 
 /// The keys of a range's streams with their entries, in the order of its reply.
@@ -41,29 +41,29 @@ impl Execution {
         };
         let group = follow::group_of(&self.args);
         let keys = 0..self.keys.len();
-        let ask = |key| self.on(key, true, b"XPENDING", &follow::nothing_of(&group));
-        Round::More(keys.map(ask).collect())
+        let sub_request = |key| self.on(key, true, b"XPENDING", &follow::nothing_of(&group));
+        Round::More(keys.map(sub_request).collect())
     }
 
     /// The same command for the keys of each range.
     fn read_by_range(&mut self, groups: Vec<Vec<u32>>) -> Round {
         let count = self.positions.len();
         let write = !self.spec.is_readonly();
-        let piece = |of: &Vec<u32>| {
+        let sub_request = |of: &Vec<u32>| {
             let at = |i: &u32| self.positions[*i as usize];
             let mut args = self.args[..self.positions[0]].to_vec();
             args.extend(of.iter().map(|i| self.args[at(i)].clone()));
             args.extend(of.iter().map(|i| self.args[at(i) + count].clone()));
             let lock_keys = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
-            Ask {
+            SubRequest {
                 lock_keys: lock_keys.collect(),
                 command: encode_command(self.protocol, self.db, &args),
             }
         };
-        let pieces = groups.iter().map(piece).collect();
+        let sub_requests = groups.iter().map(sub_request).collect();
         self.groups = groups;
         self.then = Execution::streams_read;
-        Round::Last(pieces)
+        Round::Last(sub_requests)
     }
 
     fn streams_read(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {

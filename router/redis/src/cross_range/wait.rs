@@ -7,7 +7,7 @@ use rangekv_model_redis::layout::value::ValueKind;
 use rangekv_model_redis::types::stream::follow::follow_command;
 use rangekv_proto::{AttemptId, EvaluatorId};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{Ask, Next, Vote, Work};
+use rangekv_router::txn::work::{SubRequest, Next, Vote, Work};
 
 /// See the module's documentation. The reply is 1 if a leader has found something to take, else
 /// [`WOKEN`](rangekv_model::eval::WOKEN). The run ends with an error when its time is over.
@@ -65,7 +65,7 @@ impl Work for Wait {
         if let Some(reply) = replies.into_iter().find(|reply| !is_nothing(reply)) {
             return Next::Reply(reply);
         }
-        let ask = |of: Vec<u32>| {
+        let sub_request = |of: Vec<u32>| {
             let keys = of.iter().map(|i| self.keys[*i as usize].clone());
             let lock_keys = keys.clone().map(|key| (key, false)).collect();
             let command = match &self.entries {
@@ -75,10 +75,10 @@ impl Work for Wait {
                     follow_command(&self.name, self.waited_ms, group, streams)
                 }
             };
-            Ask { lock_keys, command }
+            SubRequest { lock_keys, command }
         };
         let groups = gather::group_all(routes, &self.keys);
-        Next::OptimisticRead(groups.into_iter().map(|(_, of)| ask(of)).collect())
+        Next::OptimisticRead(groups.into_iter().map(|(_, of)| sub_request(of)).collect())
     }
 
     fn refused(&mut self, _: Vec<Vote>) -> Next {

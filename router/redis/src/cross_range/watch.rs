@@ -9,7 +9,7 @@ use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_proto::EvaluatorId;
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{Ask, Next, Vote, Work};
+use rangekv_router::txn::work::{SubRequest, Next, Vote, Work};
 
 /// See the module's documentation. The reply has the record keys, each followed by its stamp.
 pub struct Watch {
@@ -42,15 +42,15 @@ impl Work for Watch {
             let groups = gather::group_all(routes, &self.keys).into_iter();
             let keys = |of: Vec<u32>| of.iter().map(|i| self.keys[*i as usize].clone()).collect();
             self.groups = groups.map(|(_, of)| keys(of)).collect();
-            let ask = |keys: &Vec<Bytes>| {
+            let sub_request = |keys: &Vec<Bytes>| {
                 let lock_keys = keys.iter().map(|key| (key.clone(), Bytes::new()));
                 let args = exec::optimistic_read_arguments(&lock_keys.collect::<Vec<_>>(), Vec::new());
-                Ask {
+                SubRequest {
                     lock_keys: keys.iter().map(|key| (key.clone(), false)).collect(),
                     command: encode_command(Protocol::Resp2, self.db.layout.first(), &args),
                 }
             };
-            return Next::OptimisticRead(self.groups.iter().map(ask).collect());
+            return Next::OptimisticRead(self.groups.iter().map(sub_request).collect());
         }
         let mut pairs = Reply::new(Protocol::Resp2);
         pairs.array(2 * self.keys.len());

@@ -108,7 +108,7 @@ fn missing_keys_are_reported_as_in_one_range() {
         ("XINFO STREAM a", 1),
         ("OBJECT ENCODING a", 0),
     ] {
-        let (args, mut whole, mut in_pieces) = (words(line), filled.clone(), filled.clone());
+        let (args, mut whole, mut divided) = (words(line), filled.clone(), filled.clone());
         let expected = whole.evaluate(&encode_command(Protocol::Resp2, Database::new(0), &args));
         let spec = spec::lookup(&args[0]).unwrap();
         let mut execution =
@@ -116,11 +116,11 @@ fn missing_keys_are_reported_as_in_one_range() {
         let (mut replies, mut count) = (Vec::new(), 0);
         let reply = loop {
             match execution.next(replies, &routes) {
-                Round::More(pieces) | Round::Last(pieces) => {
-                    count += pieces.len();
-                    replies = pieces
+                Round::More(sub_requests) | Round::Last(sub_requests) => {
+                    count += sub_requests.len();
+                    replies = sub_requests
                         .iter()
-                        .map(|it| in_pieces.evaluate(&it.command))
+                        .map(|it| divided.evaluate(&it.command))
                         .collect();
                 }
                 Round::Reply(reply) => break reply,
@@ -130,7 +130,7 @@ fn missing_keys_are_reported_as_in_one_range() {
         divided += usize::from(count > 1);
         assert_eq!(reply, expected, "{line}");
         assert_eq!(whole.notes.len(), events, "{line}");
-        assert_eq!(in_pieces.notes, whole.notes, "{line}");
+        assert_eq!(divided.notes, whole.notes, "{line}");
     }
     assert!(divided >= 15, "only {divided} commands have crossed ranges");
 }

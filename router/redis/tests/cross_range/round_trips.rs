@@ -9,7 +9,7 @@ use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::{exec, RedisModel};
 use rangekv_router::txn::batch::Batch;
-use rangekv_router::txn::work::{Ask, Next, Work};
+use rangekv_router::txn::work::{SubRequest, Next, Work};
 use rangekv_router_redis::cross_range::{Commands, Origin};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -69,13 +69,13 @@ impl Keyspace {
         let (mut replies, mut round_trips) = (Vec::new(), 0);
         work.begin(0);
         loop {
-            let asks: Vec<Ask> = match work.next(replies, &routes) {
-                Next::OptimisticRead(asks) => asks,
-                Next::Step(asks) | Next::Commit(asks) if !work.is_read_only() => asks,
+            let sub_requests: Vec<SubRequest> = match work.next(replies, &routes) {
+                Next::OptimisticRead(sub_requests) => sub_requests,
+                Next::Step(sub_requests) | Next::Commit(sub_requests) if !work.is_read_only() => sub_requests,
                 Next::Reply(reply) => return (reply, round_trips),
                 next => panic!("{next:?}"),
             };
-            replies = asks.iter().map(|it| self.evaluate(&it.command)).collect();
+            replies = sub_requests.iter().map(|it| self.evaluate(&it.command)).collect();
             round_trips += 1;
         }
     }
@@ -103,7 +103,7 @@ fn repeated(lines: &str, count: u32) -> Vec<Bytes> {
 #[test]
 fn a_thousand_commands_between_ranges_share_their_round_trips() {
     let mut world = world(1, Faults::default());
-    world.ask("DBSIZE");
+    world.sub_request("DBSIZE");
     for (fill, lines, check, round_trips) in [
         ("SET a# #", "COPY a# b#", "GET b#", 2),
         ("SET a #", "COPY a b#", "GET b#", 2),
@@ -131,7 +131,7 @@ fn a_script_reads_a_hundred_keys_in_two_or_three_round_trips() {
     // A process does not remember large replies.
     for (bytes, runs) in [(1, [3, 2]), (5_000, [3, 3])] {
         let mut world = world(2, Faults::default());
-        world.ask("DBSIZE");
+        world.sub_request("DBSIZE");
         let mut keyspace = Keyspace::default();
         keyspace.exec(&repeated(&format!("SET k:# {}", "x".repeat(bytes)), 100));
         for round_trips in runs {
@@ -148,7 +148,7 @@ fn a_script_reads_a_hundred_keys_in_two_or_three_round_trips() {
 #[test]
 fn a_script_whose_keys_keep_changing_locks_them_in_its_third_try() {
     let mut world = world(3, Faults::default());
-    world.ask("DBSIZE");
+    world.sub_request("DBSIZE");
     let fake = world.fake.clone();
     let write = || (0..100).for_each(|n| fake.write(&words(&format!("SET k:{n} x"))));
     write();

@@ -121,7 +121,7 @@ impl Batch {
             .run
             .calls
             .iter()
-            .flat_map(|it| &it.ask.lock_keys)
+            .flat_map(|it| &it.sub_request.lock_keys)
     }
 
     fn included(&self) -> impl Iterator<Item = &Entry> {
@@ -177,7 +177,7 @@ impl Batch {
                     .run
                     .calls
                     .iter()
-                    .map(|it| it.ask.command.len())
+                    .map(|it| it.sub_request.command.len())
                     .sum::<usize>();
             }
         }
@@ -193,12 +193,12 @@ impl Batch {
         }
         self.speculative_runs += 1;
         let calls = self.included().flat_map(|entry| &entry.run.calls);
-        let (asks, dry): (Vec<_>, _) = calls.map(|it| (it.ask.clone(), it.is_dry)).unzip();
+        let (sub_requests, dry): (Vec<_>, _) = calls.map(|it| (it.sub_request.clone(), it.is_dry)).unzip();
         let member = &mut self.entries[0].run.member;
-        let read = (!self.holds).then(|| member.begin_read(&asks, routes));
+        let read = (!self.holds).then(|| member.begin_read(&sub_requests, routes));
         read.flatten().unwrap_or_else(|| {
             self.holds = true;
-            Next::SpeculativeRun { asks, dry }
+            Next::SpeculativeRun { sub_requests, dry }
         })
     }
 

@@ -3,7 +3,7 @@
 use super::predictions::{Predictions, Predictor};
 use crate::bugs::{self, Bug};
 use crate::cache::Routes;
-use crate::txn::work::{Ask, Member, Next, Vote};
+use crate::txn::work::{SubRequest, Member, Next, Vote};
 use bytes::Bytes;
 
 /// The most commands of a member, and the most bytes of these and their replies.
@@ -16,7 +16,7 @@ const LOOKAHEAD: usize = 16;
 
 /// A command of a member.
 pub(super) struct Call {
-    pub ask: Ask,
+    pub sub_request: SubRequest,
     /// The member is refused by another command, so this one must not write.
     pub is_dry: bool,
     /// No prediction has led to it.
@@ -66,9 +66,9 @@ struct Source<'a> {
 
 impl Source<'_> {
     /// The member's next call. `is_last`: no command depends on its reply.
-    fn call(&mut self, ask: Ask, is_last: bool, member: &dyn Member) -> Call {
+    fn call(&mut self, sub_request: SubRequest, is_last: bool, member: &dyn Member) -> Call {
         let same = self.old.get(self.next_old);
-        let same = same.filter(|old| self.is_real && old.ask == ask);
+        let same = same.filter(|old| self.is_real && old.sub_request == sub_request);
         self.is_real = same.is_some();
         let (fingerprints, assumed, real) = match same {
             Some(old) => {
@@ -76,7 +76,7 @@ impl Source<'_> {
                 (old.fingerprints, old.real.clone(), old.real.clone())
             }
             None => {
-                let fingerprints = (!is_last).then(|| member.fingerprints(&ask)).flatten();
+                let fingerprints = (!is_last).then(|| member.fingerprints(&sub_request)).flatten();
                 let prediction =
                     fingerprints.and_then(|fingerprints| self.predict(fingerprints, member));
                 (
@@ -87,7 +87,7 @@ impl Source<'_> {
             }
         };
         Call {
-            ask,
+            sub_request,
             is_dry: false,
             is_certain: false,
             fingerprints,
@@ -132,7 +132,7 @@ impl Speculation {
 
     /// Its calls that name this lock key.
     pub fn calls_on<'a>(&'a self, lock_key: &'a Bytes) -> impl Iterator<Item = &'a Call> {
-        let names = move |call: &&Call| call.ask.lock_keys.iter().any(|(own, _)| own == lock_key);
+        let names = move |call: &&Call| call.sub_request.lock_keys.iter().any(|(own, _)| own == lock_key);
         self.calls.iter().filter(names)
     }
 
@@ -159,7 +159,7 @@ impl Speculation {
         let end = self.follow(&mut source, routes);
         // A script that has stopped holds an interpreter.
         self.member.begin_in_batch();
-        let is_same = |(new, old): (&Call, &Call)| new.ask == old.ask && new.is_dry == old.is_dry;
+        let is_same = |(new, old): (&Call, &Call)| new.sub_request == old.sub_request && new.is_dry == old.is_dry;
         let old = if self.is_tried { &source.old[..] } else { &[] };
         let goes_on = self.calls.len() >= old.len() && self.calls.iter().zip(old).all(is_same);
         let is_tried = goes_on && self.calls.len() == old.len();
@@ -177,25 +177,25 @@ impl Speculation {
     fn follow(&mut self, source: &mut Source<'_>, routes: &Routes) -> Option<Bytes> {
         let (mut next, mut bytes) = (self.member.next(Vec::new(), routes), 0);
         loop {
-            let (asks, is_last) = match next {
-                Next::Step(asks) => (asks, false),
-                Next::Commit(asks) => (asks, true),
+            let (sub_requests, is_last) = match next {
+                Next::Step(sub_requests) => (sub_requests, false),
+                Next::Commit(sub_requests) => (sub_requests, true),
                 Next::Reply(reply) => return Some(reply),
                 _ => return None,
             };
             let first = self.calls.len();
-            bytes += asks.iter().map(|ask| ask.command.len()).sum::<usize>();
-            if first + asks.len() > CALLS_MAX || bytes > BYTES_MAX {
+            bytes += sub_requests.iter().map(|sub_request| sub_request.command.len()).sum::<usize>();
+            if first + sub_requests.len() > CALLS_MAX || bytes > BYTES_MAX {
                 return None;
             }
             let is_certain = source.is_real || first == 0;
-            let mut lock_keys = asks.iter().flat_map(|ask| &ask.lock_keys);
+            let mut lock_keys = sub_requests.iter().flat_map(|sub_request| &sub_request.lock_keys);
             if !is_certain && lock_keys.any(|(lock_key, _)| source.predictor.avoided.contains(lock_key)) {
                 return None;
             }
-            let calls = asks
+            let calls = sub_requests
                 .into_iter()
-                .map(|ask| source.call(ask, is_last, &*self.member));
+                .map(|sub_request| source.call(sub_request, is_last, &*self.member));
             self.calls.extend(calls);
             let round = &mut self.calls[first..];
             round

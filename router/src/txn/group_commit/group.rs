@@ -137,14 +137,14 @@ impl Group {
                 continue;
             };
             let mut needs = 0;
-            for ((participant, at), ask) in places.iter_mut().zip(&member.transaction.asks) {
+            for ((participant, at), sub_request) in places.iter_mut().zip(&member.transaction.sub_requests) {
                 let commands = &mut group.participants[*participant].commands;
                 (*at, needs, bytes) = (
                     commands.len(),
                     needs | 1 << *participant,
-                    bytes + ask.command.len(),
+                    bytes + sub_request.command.len(),
                 );
-                commands.push(ask.command.clone());
+                commands.push(sub_request.command.clone());
             }
             lock_keys += member.lock_keys;
             group.entries.push(Entry {
@@ -166,9 +166,9 @@ impl Group {
         routes: &Routes,
         stores: &dyn Stores,
     ) -> Option<Vec<(usize, usize)>> {
-        let mut places = Vec::with_capacity(member.transaction.asks.len());
-        for ask in &member.transaction.asks {
-            let ((anchor, _), others) = ask.lock_keys.split_first()?;
+        let mut places = Vec::with_capacity(member.transaction.sub_requests.len());
+        for sub_request in &member.transaction.sub_requests {
+            let ((anchor, _), others) = sub_request.lock_keys.split_first()?;
             let route = routes
                 .lookup(anchor)
                 .filter(|it| others.iter().all(|(lock_key, _)| it.range.contains(lock_key)))?;
@@ -483,9 +483,9 @@ fn join_needs(entries: &mut [Entry], lock_keys: usize) {
             let lock_keys = entry
                 .member
                 .transaction
-                .asks
+                .sub_requests
                 .iter()
-                .flat_map(|ask| &ask.lock_keys);
+                .flat_map(|sub_request| &sub_request.lock_keys);
             for lock_key in lock_keys.filter(|it| it.1 == writes).map(|it| hash(0, &it.0)) {
                 let writer = if writes {
                     writers.insert(lock_key, at)

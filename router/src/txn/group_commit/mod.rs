@@ -13,7 +13,7 @@ mod group;
 use super::expiring_set::ExpiringSet;
 use super::run::Io;
 use super::snapshot_read::Replies;
-use super::work::Ask;
+use super::work::SubRequest;
 use super::{AttemptId, Transactions};
 use bytes::Bytes;
 use group::Group;
@@ -39,7 +39,7 @@ pub struct Independent {
     /// The model that evaluates its commands.
     pub evaluator: EvaluatorId,
     /// At least one command. They use only the lock keys that they name.
-    pub asks: Vec<Ask>,
+    pub sub_requests: Vec<SubRequest>,
     /// A sequencer could run it, which is faster on contended lock keys.
     pub may_be_forwarded: bool,
     /// How long it waits for silent leaders, in ms from its first group on.
@@ -73,7 +73,7 @@ impl Independent {
             token: shared.take_tokens(1),
             answer: Arc::default(),
         };
-        let lock_keys = self.asks.iter().map(|ask| ask.lock_keys.len()).sum();
+        let lock_keys = self.sub_requests.iter().map(|sub_request| sub_request.lock_keys.len()).sum();
         shared.join_group.get()?(Member {
             transaction: self,
             lock_keys,
@@ -102,9 +102,9 @@ impl Member {
 
     fn lock_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.transaction
-            .asks
+            .sub_requests
             .iter()
-            .flat_map(|ask| &ask.lock_keys)
+            .flat_map(|sub_request| &sub_request.lock_keys)
             .map(|(lock_key, _)| lock_key)
     }
 }

@@ -3,7 +3,7 @@
 use super::round::Call;
 use super::{Io, ParticipantState, PendingRequest, Share, Stage, TxnRun, Unknown};
 use crate::txn::wire;
-use crate::txn::work::Ask;
+use crate::txn::work::SubRequest;
 use bytes::Bytes;
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, Reserve, Step};
 use rangekv_proto::Body;
@@ -14,13 +14,13 @@ impl TxnRun {
     /// known.
     pub(super) fn share(
         &mut self,
-        asks: &[Ask],
+        sub_requests: &[SubRequest],
         is_optimistic: bool,
     ) -> Result<Vec<Share>, Vec<Unknown>> {
-        let mut shares: Vec<Share> = Vec::with_capacity(asks.len());
+        let mut shares: Vec<Share> = Vec::with_capacity(sub_requests.len());
         let mut unknown = Vec::new();
-        for (index, ask) in asks.iter().enumerate() {
-            let first = ask.lock_keys.iter().map(|(lock_key, _)| lock_key).min();
+        for (index, sub_request) in sub_requests.iter().enumerate() {
+            let first = sub_request.lock_keys.iter().map(|(lock_key, _)| lock_key).min();
             match self
                 .attempt
                 .participant(first.expect("a command names a lock key"), &self.routes.cache)
@@ -30,7 +30,7 @@ impl TxnRun {
                     Some((_, of)) if !is_optimistic => of.push(index),
                     _ => shares.push((participant, vec![index])),
                 },
-                Err(route) => unknown.push((ask.lock_keys[0].0.clone(), route)),
+                Err(route) => unknown.push((sub_request.lock_keys[0].0.clone(), route)),
             }
         }
         if unknown.is_empty() {
@@ -40,20 +40,20 @@ impl TxnRun {
         }
     }
 
-    pub(super) fn commands(&self, asks: &[Ask], of: &[usize]) -> Option<Commands> {
-        let commands = of.iter().map(|index| asks[*index].command.clone());
+    pub(super) fn commands(&self, sub_requests: &[SubRequest], of: &[usize]) -> Option<Commands> {
+        let commands = of.iter().map(|index| sub_requests[*index].command.clone());
         Some(Commands {
             evaluator: u32::from(self.work.evaluator().0),
             commands: commands.collect(),
         })
     }
 
-    pub(super) fn optimistic_reads(&self, asks: &[Ask], shares: Vec<Share>) -> Vec<PendingRequest> {
+    pub(super) fn optimistic_reads(&self, sub_requests: &[SubRequest], shares: Vec<Share>) -> Vec<PendingRequest> {
         let optimistic_read = |(participant, of): Share| {
             let body = Body::Command {
                 evaluator: self.work.evaluator(),
                 read_only: true,
-                command: asks[of[0]].command.clone(),
+                command: sub_requests[of[0]].command.clone(),
             };
             (participant, of, body)
         };
@@ -77,12 +77,12 @@ impl TxnRun {
         )
     }
 
-    pub(super) fn steps(&mut self, asks: &[Ask], shares: Vec<Share>) -> Vec<PendingRequest> {
+    pub(super) fn steps(&mut self, sub_requests: &[SubRequest], shares: Vec<Share>) -> Vec<PendingRequest> {
         let mut sends = Vec::with_capacity(shares.len());
         for (participant, of) in shares {
-            let lock_keys = of.iter().flat_map(|index| &asks[*index].lock_keys);
+            let lock_keys = of.iter().flat_map(|index| &sub_requests[*index].lock_keys);
             let step = Step {
-                commands: self.commands(asks, &of),
+                commands: self.commands(sub_requests, &of),
                 reserve: reserve(lock_keys.map(|(lock_key, write)| (lock_key, *write))),
                 ..Step::default()
             };

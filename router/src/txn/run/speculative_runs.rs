@@ -6,7 +6,7 @@
 use super::participants::reserve;
 use super::{Flow, Io, PendingRequest, Stage, TxnRun};
 use crate::txn::count;
-use crate::txn::work::{Ask, Vote};
+use crate::txn::work::{SubRequest, Vote};
 use bytes::Bytes;
 use rangekv_proto::internal::txn_reply::Tried;
 use rangekv_proto::internal::txn_request::{SpeculativeRun, Step};
@@ -21,8 +21,8 @@ pub(super) struct TriedCommand {
 
 impl TxnRun {
     /// Sends each range what has changed of its commands.
-    pub(super) fn speculative_run(&mut self, asks: &[Ask], dry: &[bool], io: Io<'_>) -> Flow {
-        let shares = match self.share(asks, false) {
+    pub(super) fn speculative_run(&mut self, sub_requests: &[SubRequest], dry: &[bool], io: Io<'_>) -> Flow {
+        let shares = match self.share(sub_requests, false) {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
         };
@@ -30,9 +30,9 @@ impl TxnRun {
         for (participant, of) in shares {
             lists[participant] = of;
         }
-        self.round.replies = vec![Vote::Missing; asks.len()];
+        self.round.replies = vec![Vote::Missing; sub_requests.len()];
         let lists = lists.into_iter().enumerate();
-        let sends = lists.filter_map(|(participant, of)| self.redo(participant, of, asks, dry));
+        let sends = lists.filter_map(|(participant, of)| self.redo(participant, of, sub_requests, dry));
         let sends: Vec<PendingRequest> = sends.collect();
         count(&self.shared.metrics.speculative_runs);
         self.stage = Stage::Stepping;
@@ -49,13 +49,13 @@ impl TxnRun {
         &mut self,
         participant: usize,
         mut of: Vec<usize>,
-        asks: &[Ask],
+        sub_requests: &[SubRequest],
         dry: &[bool],
     ) -> Option<PendingRequest> {
         let tried = &mut self.attempt.participants[participant].tried;
         let mut keep = 0;
         for (at, old) in of.iter().zip(&*tried) {
-            if asks[*at].command != old.command || dry[*at] != old.is_dry {
+            if sub_requests[*at].command != old.command || dry[*at] != old.is_dry {
                 break;
             }
             self.round.replies[*at] = old.vote.clone();
@@ -67,14 +67,14 @@ impl TxnRun {
         of.drain(..keep);
         tried.truncate(keep);
         tried.extend(of.iter().map(|at| TriedCommand {
-            command: asks[*at].command.clone(),
+            command: sub_requests[*at].command.clone(),
             is_dry: dry[*at],
             vote: Vote::Missing,
         }));
         let dry = (0..).zip(&of).filter(|(_, at)| dry[**at]);
-        let lock_keys = of.iter().flat_map(|at| &asks[*at].lock_keys);
+        let lock_keys = of.iter().flat_map(|at| &sub_requests[*at].lock_keys);
         let step = Step {
-            commands: self.commands(asks, &of),
+            commands: self.commands(sub_requests, &of),
             reserve: reserve(lock_keys.map(|(lock_key, write)| (lock_key, *write))),
             speculative_run: Some(SpeculativeRun {
                 keep: keep as u32,
@@ -133,7 +133,7 @@ impl TxnRun {
                 .lock_resolver
                 .release(id, places, io.now_ms, io.stores);
         }
-        let ask = |_| Ask {
+        let sub_request = |_| SubRequest {
             lock_keys: vec![(
                 anchor
                     .clone()
@@ -142,8 +142,8 @@ impl TxnRun {
             )],
             command: Bytes::new(),
         };
-        let asks: Vec<Ask> = idempotency_records.iter().map(ask).collect();
-        self.vote(&asks, io, |_, of, prepare| {
+        let sub_requests: Vec<SubRequest> = idempotency_records.iter().map(sub_request).collect();
+        self.vote(&sub_requests, io, |_, of, prepare| {
             prepare.idempotency_records = of
                 .iter()
                 .map(|at| idempotency_records[*at].clone())

@@ -8,7 +8,7 @@ use crate::retry::RouterError;
 use crate::txn::count;
 use crate::txn::lock_resolver::{AttemptOutcome, MARKS_KEPT_MS, POLL_MS};
 use crate::txn::wire::{self, Answer, ParticipantAddress};
-use crate::txn::work::{Ask, Next, Vote};
+use crate::txn::work::{SubRequest, Next, Vote};
 use rangekv_proto::internal::txn_request::Prepare;
 use rangekv_proto::{RequestError, Response};
 
@@ -26,18 +26,18 @@ pub(super) struct VoteTimes {
 }
 
 impl TxnRun {
-    /// Prepares all participants. `fill` adds a participant's share of `asks` to its `Prepare`.
+    /// Prepares all participants. `fill` adds a participant's share of `sub_requests` to its `Prepare`.
     pub(super) fn vote(
         &mut self,
-        asks: &[Ask],
+        sub_requests: &[SubRequest],
         io: Io<'_>,
         fill: impl Fn(&TxnRun, &[usize], &mut Prepare),
     ) -> Flow {
-        let shares = match self.share(asks, false) {
+        let shares = match self.share(sub_requests, false) {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
         };
-        self.round.replies = vec![Vote::Missing; asks.len()];
+        self.round.replies = vec![Vote::Missing; sub_requests.len()];
         let times = VoteTimes {
             asked_ms: io.now_ms,
             until_ms: self.retries.deadline_ms.max(io.now_ms + VOTES_MS),

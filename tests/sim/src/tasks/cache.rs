@@ -5,7 +5,7 @@
 //! - At the end all keys are deleted, or `maxmemory` falls to one byte. Soon no record is left, of any key.
 
 use super::clients::Notes;
-use super::gateway::{words, Call, TaskGateway, Together};
+use super::gateway::{words, Call, TaskGateway, AtomicCommands};
 use crate::frontend::GatewayRequest;
 use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_node::operator::Cluster;
 use rangekv_proto::{RequestError, Response};
-use rangekv_router::txn::work::Ask;
+use rangekv_router::txn::work::SubRequest;
 use rangekv_router_redis::reply;
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -175,7 +175,7 @@ impl Clients<'_> {
 
     /// Takes the TTLs of two keys away in one transaction. They are victims until it commits.
     async fn persist(&self, both: [&Hash; 2]) -> Response {
-        let asks = both.map(|Hash { name, .. }| Ask {
+        let sub_requests = both.map(|Hash { name, .. }| SubRequest {
             lock_keys: vec![(keys::record_key(Database::new(0), name.as_bytes()), true)],
             command: encode_command(
                 Protocol::Resp2,
@@ -184,8 +184,8 @@ impl Clients<'_> {
             ),
         });
         self.gateway
-            .call(Call::Ask(GatewayRequest::Transaction(Box::new(Together(
-                asks.into(),
+            .call(Call::Ask(GatewayRequest::Transaction(Box::new(AtomicCommands(
+                sub_requests.into(),
             )))))
             .await
     }

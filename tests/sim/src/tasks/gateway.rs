@@ -28,7 +28,7 @@ use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
 use rangekv_router::txn::work::Work;
-use rangekv_router::txn::work::{Ask, Next, Vote};
+use rangekv_router::txn::work::{SubRequest, Next, Vote};
 use rangekv_router::txn::Failure;
 use rangekv_router_dynamo::backend::{Backend, CrossRangeItems, Destination};
 use rangekv_router_dynamo::error::DynamoError;
@@ -362,9 +362,9 @@ pub(super) fn words(line: &str) -> Vec<Bytes> {
 }
 
 /// Commands that take effect together. The reply is their replies in a row.
-pub(super) struct Together(pub Vec<Ask>);
+pub(super) struct AtomicCommands(pub Vec<SubRequest>);
 
-impl Work for Together {
+impl Work for AtomicCommands {
     fn evaluator(&self) -> EvaluatorId {
         EvaluatorId::REDIS
     }

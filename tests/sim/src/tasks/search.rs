@@ -7,7 +7,7 @@
 //! - No hash is found twice, or half written, or without matching the query.
 
 use super::clients::Notes;
-use super::gateway::{words, Call, TaskGateway, Together};
+use super::gateway::{words, Call, TaskGateway, AtomicCommands};
 use crate::frontend::GatewayRequest;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
@@ -24,7 +24,7 @@ use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{EvaluatorId, RangeId, RequestError, StoreId};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::{Destination, RangeCommand};
-use rangekv_router::txn::work::Ask;
+use rangekv_router::txn::work::SubRequest;
 use rangekv_router_redis::reply;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -173,11 +173,11 @@ impl Clients {
                 }
                 4..10 => {
                     let (number, both) = (self.next(), [hash, (hash + 1) % HASHES]);
-                    let asks = both.map(|hash| Ask {
+                    let sub_requests = both.map(|hash| SubRequest {
                         lock_keys: vec![(record(hash), true)],
                         command: encode_command(Protocol::Resp2, DATABASE, &self.set(hash, number)),
                     });
-                    let request = GatewayRequest::Transaction(Box::new(Together(asks.into())));
+                    let request = GatewayRequest::Transaction(Box::new(AtomicCommands(sub_requests.into())));
                     self.write(&both, Some(number), request, |_| true).await;
                 }
                 _ => {

@@ -18,7 +18,7 @@
 //! replies](rangekv_router::txn::batch), and may be forwarded to a sequencer. It waits for keys as each of its scripts would.
 
 use super::cross_range::{may_predict, origin, reaches_out};
-use super::independent::Pieces;
+use super::independent::SubRequests;
 use super::{Job, JobContext, JobInput, Step};
 use crate::cross_range::{member, Commands, Pipelined, Scripts};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
@@ -90,8 +90,8 @@ impl PipelineBatch {
             pushed: Pushed::Anywhere,
         });
         session.last_write = last_write.or(session.last_write.take());
-        let pieces = independent(session, first, keys.get(..members), stores);
-        if let Some(stage) = pieces.and_then(|it| it.start(session, first, true, stores)) {
+        let sub_requests = independent(session, first, keys.get(..members), stores);
+        if let Some(stage) = sub_requests.and_then(|it| it.start(session, first, true, stores)) {
             return Some(stage);
         }
         let commands = || session.pipeline.waiting_from(first).take(members);
@@ -156,16 +156,16 @@ impl PipelineBatch {
     }
 }
 
-/// The pieces of the members with these record keys, if they are all independent.
+/// The sub-requests of the members with these record keys, if they are all independent.
 fn independent(
     session: &Session,
     first: u64,
     keys: Option<&[Vec<Bytes>]>,
     stores: &dyn Stores,
-) -> Option<Pieces> {
-    let mut pieces = Pieces::new(session, session.pipeline.command(first)?, stores)?;
+) -> Option<SubRequests> {
+    let mut sub_requests = SubRequests::new(session, session.pipeline.command(first)?, stores)?;
     for (it, keys) in session.pipeline.waiting_from(first).zip(keys?) {
-        pieces.add(
+        sub_requests.add(
             session,
             (it.context.protocol, it.context.db),
             it.spec,
@@ -173,7 +173,7 @@ fn independent(
             keys,
         )?;
     }
-    Some(pieces)
+    Some(sub_requests)
 }
 
 /// The waiting commands from `first` on, as far as they may be members.

@@ -4,7 +4,7 @@
 //! [`Dispatcher`](rangekv_router::dispatch::Dispatcher), which would send some of them twice. So no request stream keeps their order,
 //! and the job is a barrier.
 
-use super::independent::Pieces;
+use super::independent::SubRequests;
 use super::{follow, Job, JobContext, JobInput, Step};
 use crate::cross_range::{member, Commands, Ends, Origin, Watch};
 use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
@@ -51,8 +51,8 @@ impl CrossRange {
         if !session.may_start(command, waits_for) {
             return Stage::Waiting;
         }
-        let pieces = Pieces::of(session, command, &keys, now_ms, stores);
-        if let Some(stage) = pieces.and_then(|it| it.start(session, command.number, false, stores))
+        let sub_requests = SubRequests::of(session, command, &keys, now_ms, stores);
+        if let Some(stage) = sub_requests.and_then(|it| it.start(session, command.number, false, stores))
         {
             return stage;
         }

@@ -26,7 +26,7 @@ use rangekv_router::stores::Stores;
 use rangekv_router::trace::Asked;
 use rangekv_router::txn::group_commit::{self, Ticket, LOCK_KEYS_MAX};
 use rangekv_router::txn::snapshot_read::{Replies, SnapshotRead};
-use rangekv_router::txn::work::Ask;
+use rangekv_router::txn::work::SubRequest;
 use rangekv_router::txn::Failure;
 
 /// See the module's documentation.
@@ -44,43 +44,43 @@ enum Access {
 /// How a command is divided among ranges.
 enum Division {
     Whole,
-    /// Into so many pieces.
-    Pieces(Box<Execution>, usize),
+    /// Into so many sub-requests.
+    SubRequests(Box<Execution>, usize),
 }
 
 /// Commands on their way to becoming a job.
 #[derive(Default)]
-pub(crate) struct Pieces {
-    asks: Vec<Ask>,
+pub(crate) struct SubRequests {
+    sub_requests: Vec<SubRequest>,
     commands: Vec<Division>,
     lock_keys: usize,
     bytes: usize,
 }
 
-impl Pieces {
+impl SubRequests {
     /// `None` if this command can't begin such a job, whatever it is.
-    pub fn new(session: &Session, first: &Pending, stores: &dyn Stores) -> Option<Pieces> {
+    pub fn new(session: &Session, first: &Pending, stores: &dyn Stores) -> Option<SubRequests> {
         // A leader knows one author for a whole attempt.
         let may =
             first.state.is_none() && session.tracking.author().is_none() && stores.reaches_nodes();
-        may.then(Pieces::default)
+        may.then(SubRequests::default)
     }
 
-    /// The pieces of one command with these record keys, which may be an `EXEC`; `None` if they are not independent.
+    /// The sub-requests of one command with these record keys, which may be an `EXEC`; `None` if they are not independent.
     pub fn of(
         session: &Session,
         command: &Pending,
         keys: &[Bytes],
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Option<Pieces> {
+    ) -> Option<SubRequests> {
         let Pending {
             spec,
             args,
             context,
             ..
         } = command;
-        let mut pieces = Pieces::new(session, command, stores)
+        let mut sub_requests = SubRequests::new(session, command, stores)
             .filter(|_| keys.len() <= LOCK_KEYS_MAX && args.len() <= 3 * LOCK_KEYS_MAX)?;
         if !spec.is_readonly()
             && keys
@@ -90,15 +90,15 @@ impl Pieces {
             return None;
         }
         if !is_exec(spec) {
-            return pieces
+            return sub_requests
                 .add(session, (context.protocol, context.db), spec, args, keys)
-                .and(Some(pieces));
+                .and(Some(sub_requests));
         }
         exec::watched(args).filter(Vec::is_empty)?;
         for one in exec::commands(args)? {
             let spec =
                 spec::lookup(&one.args[0]).filter(|spec| !exec::is_for_router(spec, &one.args))?;
-            pieces.add(
+            sub_requests.add(
                 session,
                 (one.protocol, one.db),
                 spec,
@@ -106,7 +106,7 @@ impl Pieces {
                 &spec::record_keys(spec, one.db, &one.args),
             )?;
         }
-        Some(pieces)
+        Some(sub_requests)
     }
 
     /// Adds a command with these record keys; `None` if it does not fit.
@@ -140,7 +140,7 @@ impl Pieces {
                     .iter()
                     .map(|key| (key.clone(), !spec.is_readonly()))
                     .collect();
-                self.asks.push(Ask {
+                self.sub_requests.push(SubRequest {
                     lock_keys,
                     command: encode_command(protocol, db, args),
                 });
@@ -155,12 +155,12 @@ impl Pieces {
                     false,
                     origin(session, 0),
                 ));
-                let Round::Last(pieces) = execution.next(Vec::new(), routes) else {
+                let Round::Last(sub_requests) = execution.next(Vec::new(), routes) else {
                     return None;
                 };
                 self.commands
-                    .push(Division::Pieces(execution, pieces.len()));
-                self.asks.extend(pieces);
+                    .push(Division::SubRequests(execution, sub_requests.len()));
+                self.sub_requests.extend(sub_requests);
             }
             _ => return None,
         }
@@ -175,23 +175,23 @@ impl Pieces {
         is_pipeline: bool,
         stores: &dyn Stores,
     ) -> Option<Stage> {
-        let (Pieces { asks, commands, .. }, evaluator) = (self, EvaluatorId::REDIS);
+        let (SubRequests { sub_requests, commands, .. }, evaluator) = (self, EvaluatorId::REDIS);
         let mark = session.calls.mark(number);
         if mark.is_some() {
             let mut asked = Asked::default();
-            for route in asks
+            for route in sub_requests
                 .iter()
-                .filter_map(|ask| session.calls.lookup(&ask.lock_keys[0].0))
+                .filter_map(|sub_request| session.calls.lookup(&sub_request.lock_keys[0].0))
             {
                 asked.note(route.range.id, route.leader?.store);
             }
             session.calls.note_asked(number, &asked);
         }
-        asks.first()?;
-        let access = if asks.iter().any(Ask::writes) {
+        sub_requests.first()?;
+        let access = if sub_requests.iter().any(SubRequest::writes) {
             let transaction = group_commit::Independent {
                 evaluator,
-                asks,
+                sub_requests,
                 may_be_forwarded: !is_pipeline,
                 timeout_ms: session.frontend.config.deadline_ms,
                 mark,
@@ -200,7 +200,7 @@ impl Pieces {
         } else {
             Access::Read(SnapshotRead::new(
                 evaluator,
-                asks,
+                sub_requests,
                 session.calls.routes(),
                 stores,
             )?)
@@ -247,17 +247,17 @@ impl Independent {
         ))
     }
 
-    /// The reply to each command, given those to all pieces.
+    /// The reply to each command, given those to all sub-requests.
     fn merge(&mut self, replies: Vec<Bytes>, cx: &JobContext<'_>) -> Vec<Result<Bytes, RouterError>> {
         let mut replies = replies.into_iter();
         let merge = |division: Division| match division {
             Division::Whole => replies.next().filter(|it| !it.is_empty()),
-            Division::Pieces(mut execution, count) => {
-                let pieces: Vec<Bytes> = replies.by_ref().take(count).collect();
-                if pieces.iter().any(Bytes::is_empty) {
+            Division::SubRequests(mut execution, count) => {
+                let sub_replies: Vec<Bytes> = replies.by_ref().take(count).collect();
+                if sub_replies.iter().any(Bytes::is_empty) {
                     return execution.certain();
                 }
-                match execution.next(pieces, cx.calls.routes()) {
+                match execution.next(sub_replies, cx.calls.routes()) {
                     Round::Reply(reply) => Some(reply),
                     _ => Some(unreadable()),
                 }

@@ -8,7 +8,7 @@
 //! | | a try of a blocking command | the same | all commands |
 //! | [`cross_range`] | keys in several ranges | all calls | all commands |
 //! | [`batch`] | pipelined commands for several ranges | all calls | all commands |
-//! | [`independent`] | either of these, if no piece needs the reply to another | all calls | all commands |
+//! | [`independent`] | either of these, if no sub-request needs the reply to another | all calls | all commands |
 //! | [`keyspace_scan`], [`flush`] | `KEYS`, `SCAN`, `FLUSHALL`, … | all calls | all commands |
 //! | [`download`] | a `GET` that has found a large string | all earlier replies | later commands |
 //! | [`blocking`] | a `BLPOP` that has found nothing | its try | later commands |

@@ -1,4 +1,4 @@
-//! A piece of a command across ranges, with the `keymiss` events of the whole command.
+//! A sub-request of a command across ranges, with the `keymiss` events of the whole command.
 //!
 //! The router cuts such a command into other commands: `COPY` asks whether its destination `EXISTS`, and takes its source by an
 //! internal command. By themselves these would report the wrong keys as missing.
@@ -19,18 +19,18 @@ use bytes::Bytes;
 
 /// The arguments that run `command`, and report those of the record keys `read` that are missing.
 pub fn arguments(read: Vec<Bytes>, command: &[Bytes]) -> Vec<Bytes> {
-    let head = [Internal::Piece.arg(), read.len().to_string().into()];
+    let head = [Internal::SubRequest.arg(), read.len().to_string().into()];
     head.into_iter()
         .chain(read)
         .chain(command.iter().cloned())
         .collect()
 }
 
-/// The keys and the command. `None` if the arguments are malformed, or if the command is a piece again.
+/// The keys and the command. `None` if the arguments are malformed, or if the command is a sub-request again.
 fn split(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes])> {
     let count = usize::try_from(parse_int(args.get(1)?)?).ok()?;
     let (read, command) = args[2..].split_at_checked(count)?;
-    (Internal::parse(command.first()?) != Some(Internal::Piece)).then_some((read, command))
+    (Internal::parse(command.first()?) != Some(Internal::SubRequest)).then_some((read, command))
 }
 
 pub(super) fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {

@@ -617,7 +617,7 @@ mod tests {
                 return;
             }
             let Some(reply) = reply(n) else { return };
-            // Send the reply in two pieces, so that the driver reads incomplete replies.
+            // Send the reply in two chunks, so that the driver reads incomplete replies.
             let (head, tail) = reply.split_at(reply.len() / 2);
             if stream
                 .write_all(head)

@@ -252,12 +252,12 @@ mod tests {
         }
     }
 
-    fn scan(pieces: &[&[u8]]) -> (Vec<String>, bool) {
+    fn scan(chunks: &[&[u8]]) -> (Vec<String>, bool) {
         let mut scanner = ReplyScanner::default();
         let mut replies = Vec::new();
-        for piece in pieces {
+        for chunk in chunks {
             scanner
-                .feed(piece, |reply| replies.push(name(reply)))
+                .feed(chunk, |reply| replies.push(name(reply)))
                 .unwrap();
         }
         (replies, scanner.is_between_replies())
@@ -316,8 +316,8 @@ mod tests {
     #[test]
     fn stream_byte_by_byte() {
         let bytes: Vec<u8> = STREAM.iter().flat_map(|(b, _)| b.iter().copied()).collect();
-        let pieces: Vec<&[u8]> = bytes.chunks(1).collect();
-        assert_eq!(scan(&pieces).0.len(), STREAM.len());
+        let chunks: Vec<&[u8]> = bytes.chunks(1).collect();
+        assert_eq!(scan(&chunks).0.len(), STREAM.len());
     }
 
     #[test]

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_cross_a_link_in_any_pieces() {
+    fn frames_cross_a_link_in_any_chunks() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let sender = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let mut receiver = listener.accept().unwrap().0;
@@ -243,11 +243,11 @@ mod tests {
             assert!(Buffers::heartbeat().write(&sender).unwrap());
         });
         let (mut reader, mut frames) = (Reader::default(), Vec::new());
-        let mut piece = vec![0; 100_003];
+        let mut chunk = vec![0; 100_003];
         loop {
-            match receiver.read(&mut piece).unwrap() {
+            match receiver.read(&mut chunk).unwrap() {
                 0 => break,
-                count => reader.push(&piece[..count]),
+                count => reader.push(&chunk[..count]),
             }
             while let Some(frame) = reader.next_frame().unwrap() {
                 frames.push(frame);

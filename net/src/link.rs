@@ -306,14 +306,14 @@ pub mod testing {
     impl Far {
         /// The next frame, or the end.
         pub fn next_frame(&mut self) -> Option<Frame> {
-            let mut piece = [0; 4096];
+            let mut chunk = [0; 4096];
             loop {
                 if let Some(frame) = self.reader.next_frame().unwrap() {
                     return Some(frame);
                 }
-                match self.stream.read(&mut piece).unwrap() {
+                match self.stream.read(&mut chunk).unwrap() {
                     0 => return None,
-                    count => self.reader.push(&piece[..count]),
+                    count => self.reader.push(&chunk[..count]),
                 }
             }
         }

@@ -216,9 +216,9 @@ mod tests {
         assert!(outlet.lock().rest.is_some(), "no socket holds 64 MiB");
         outlet.resume(session + 1);
         let reading = std::thread::spawn(move || {
-            let (mut bytes, mut piece) = (0, vec![0; 1 << 20]);
+            let (mut bytes, mut chunk) = (0, vec![0; 1 << 20]);
             loop {
-                match far.read(&mut piece).unwrap() {
+                match far.read(&mut chunk).unwrap() {
                     0 => return bytes,
                     count => bytes += count,
                 }

@@ -163,15 +163,15 @@ mod tests {
         ] {
             assert!(parts.write(&mut sent).unwrap());
         }
-        for piece_bytes in [13, 65_536, 100_003] {
+        for chunk_bytes in [13, 65_536, 100_003] {
             let pool = FixedPool::new(usize::MAX);
             let of = pool.clone();
             let reserve = move |token, bytes| {
                 Reservation::of(of.clone(), bytes).filter(|_| (token, bytes) == (1, fits))
             };
             let (mut reader, mut heard) = (Reader::new(Box::new(reserve)), Vec::new());
-            for piece in sent.chunks(piece_bytes) {
-                reader.push(piece);
+            for chunk in sent.chunks(chunk_bytes) {
+                reader.push(chunk);
                 while let Some(mut frame) = reader.next_frame().unwrap() {
                     heard.extend(frame.skipped.map(|(token, bytes)| (token, Err(bytes))));
                     while let Ok((token, response)) = get_response(&mut frame.responses) {

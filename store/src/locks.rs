@@ -77,19 +77,19 @@ pub fn lock(
     writes: &[(&Bytes, &Option<Bytes>)],
     limits: Limits,
 ) -> (LockRecord, Writes) {
-    let mut pieces = payload::encode_pieces(writes, limits);
+    let mut chunks = payload::encode_chunks(writes, limits);
     let mut record = LockRecord {
         is_locked: true,
         is_written: !writes.is_empty(),
         needs,
         ..LockRecord::default()
     };
-    if pieces.len() == 1 {
-        record.writes = pieces.pop().expect("there is one").into();
+    if chunks.len() == 1 {
+        record.writes = chunks.pop().expect("there is one").into();
         return (record, Writes::new());
     }
-    record.more = pieces.len() as u32;
-    let more = (1..).zip(pieces).map(|(n, writes)| {
+    record.more = chunks.len() as u32;
+    let more = (1..).zip(chunks).map(|(n, writes)| {
         let record = LockRecord {
             writes: writes.into(),
             needs,
@@ -194,7 +194,7 @@ mod tests {
         }
 
         #[test]
-        fn new_values_come_back_in_bounded_pieces(
+        fn new_values_come_back_in_bounded_chunks(
             values in proptest::collection::btree_map(
                 bytes(8), proptest::option::of(bytes(30)), 0..20
             ),
@@ -211,10 +211,10 @@ mod tests {
             prop_assert_eq!(record.is_written, !values.is_empty());
             let mut found = writes(&record.writes);
             for n in 1..=record.more {
-                let piece = more[&key(&lock_key, attempt, n)].clone().unwrap();
-                let piece = writes(&decode(piece).unwrap().writes);
-                prop_assert!(!piece.is_empty() && piece.len() <= records_max);
-                found.extend(piece);
+                let chunk = more[&key(&lock_key, attempt, n)].clone().unwrap();
+                let chunk = writes(&decode(chunk).unwrap().writes);
+                prop_assert!(!chunk.is_empty() && chunk.len() <= records_max);
+                found.extend(chunk);
             }
             prop_assert_eq!(found, values.into_iter().collect::<Vec<_>>());
         }

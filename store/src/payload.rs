@@ -126,19 +126,19 @@ pub fn encode_writes(writes: &[(&Bytes, &Option<Bytes>)]) -> Vec<u8> {
     out
 }
 
-/// Cuts writes into pieces, each encoded by [`encode_writes`]. A piece ends once it has reached a limit.
-pub fn encode_pieces(writes: &[(&Bytes, &Option<Bytes>)], limits: Limits) -> Vec<Vec<u8>> {
-    let mut pieces = Vec::new();
+/// Cuts writes into chunks, each encoded by [`encode_writes`]. A chunk ends once it has reached a limit.
+pub fn encode_chunks(writes: &[(&Bytes, &Option<Bytes>)], limits: Limits) -> Vec<Vec<u8>> {
+    let mut chunks = Vec::new();
     let (mut from, mut bytes) = (0, 0);
     for (at, write) in writes.iter().enumerate() {
         bytes += size([*write]);
         let is_full = bytes >= limits.bytes_max || at + 1 - from >= limits.records_max;
         if is_full || at + 1 == writes.len() {
-            pieces.push(encode_writes(&writes[from..=at]));
+            chunks.push(encode_writes(&writes[from..=at]));
             (from, bytes) = (at + 1, 0);
         }
     }
-    pieces
+    chunks
 }
 
 /// Encodes a chunk. `writes` are already encoded.

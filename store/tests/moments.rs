@@ -176,7 +176,7 @@ fn replies_to_redis_commands_show_one_moment() {
             ],
         ),
         (
-            "long string, kept in pieces",
+            "long string, kept in chunks",
             vec![
                 "SETRANGE l 0 a ; SETRANGE l 100000 a ; SETRANGE l 200000 a",
                 "SETRANGE l 0 b ; SETRANGE l 100000 b ; SETRANGE l 200000 b",

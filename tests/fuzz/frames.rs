@@ -45,10 +45,10 @@ pub fn check(input: &[u8]) -> bool {
 }
 
 /// The frames before the first error.
-fn frames(input: &[u8], piece_bytes: usize) -> Vec<[Bytes; 3]> {
+fn frames(input: &[u8], chunk_bytes: usize) -> Vec<[Bytes; 3]> {
     let (mut reader, mut all) = (Reader::default(), Vec::new());
-    for piece in input.chunks(piece_bytes) {
-        reader.push(piece);
+    for chunk in input.chunks(chunk_bytes) {
+        reader.push(chunk);
         while let Ok(Some(frame)) = reader.next_frame() {
             all.push([frame.raft, frame.requests, frame.responses]);
         }

@@ -18,19 +18,19 @@ fn load(input: &mut dyn Read) -> Result<(BTreeMap<Bytes, Bytes>, Values), Fault>
     let (mut records, mut values) = (BTreeMap::new(), Values::new());
     let (mut digest, mut seed) = (Digest::default(), 0);
     file::read(input, &mut |entry| {
-        let Entry::Piece(piece) = entry else {
+        let Entry::Chunk(chunk) = entry else {
             return Ok(());
         };
-        let db = Layout::DEFAULT.database(piece.name.db);
+        let db = Layout::DEFAULT.database(chunk.name.db);
         let db = db.ok_or(Fault::Data("no such database".into()))?;
-        digest.add(&piece, 0);
-        if piece.is_last {
+        digest.add(&chunk, 0);
+        if chunk.is_last {
             let value = (
-                piece.type_name(),
-                piece.expires_at_ms,
+                chunk.type_name(),
+                chunk.expires_at_ms,
                 std::mem::take(&mut digest).finish(),
             );
-            values.insert((piece.name.db, piece.name.key.clone()), value);
+            values.insert((chunk.name.db, chunk.name.key.clone()), value);
         }
         seed += 1;
         let context = Context {
@@ -43,7 +43,7 @@ fn load(input: &mut dyn Read) -> Result<(BTreeMap<Bytes, Bytes>, Values), Fault>
             cache: None,
         };
         let mut txn = Txn::new(&records);
-        import::put(&context, db, piece, &mut txn).map_err(Fault::Data)?;
+        import::put(&context, db, chunk, &mut txn).map_err(Fault::Data)?;
         for (key, value) in txn.into_writes() {
             match value {
                 Some(value) => records.insert(key, value),

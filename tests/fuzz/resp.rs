@@ -17,15 +17,15 @@ pub fn check(input: &[u8]) -> bool {
 }
 
 /// The commands before the first error.
-fn commands(input: &[u8], piece_bytes: usize) -> Vec<Vec<Bytes>> {
+fn commands(input: &[u8], chunk_bytes: usize) -> Vec<Vec<Bytes>> {
     let mut parser = Parser::new(Limits {
         large_bytes_min: 16,
         inline_bytes_max: 200,
         ..Limits::default()
     });
     let (mut buffer, mut args, mut all) = (BytesMut::new(), Vec::new(), Vec::new());
-    for piece in input.chunks(piece_bytes) {
-        buffer.extend_from_slice(piece);
+    for chunk in input.chunks(chunk_bytes) {
+        buffer.extend_from_slice(chunk);
         loop {
             match parser.next(&mut buffer, &mut args) {
                 Ok(true) => all.push(args.clone()),

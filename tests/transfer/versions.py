@@ -14,7 +14,7 @@ SEED = int(sys.argv[2]) if sys.argv[2:] else 1
 
 
 def fill(source):
-    """Values in many pieces, in each large encoding."""
+    """Values in many chunks, in each large encoding."""
     source.ask("EVAL", """
         for n = 1, 20000 do
             redis.call('rpush', 'big:list', n, 'element ' .. n)

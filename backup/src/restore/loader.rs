@@ -91,7 +91,7 @@ fn staged(mut changes: Changes, count: &mut u64) -> Changes {
     let first = (!cleared.is_empty()).then(Bytes::new);
     for writes in first
         .into_iter()
-        .chain(pieces(&changes.writes).map(|it| it.1))
+        .chain(chunks(&changes.writes).map(|it| it.1))
     {
         let mut batch = Batch::default();
         (batch.cleared, batch.writes) = (std::mem::take(&mut cleared), writes);
@@ -248,7 +248,7 @@ impl Site<'_> {
 
     /// Reads the records with the keys of these writes, which are in key order and have no values.
     pub async fn get(self, keys: &[Write]) -> Result<Vec<Write>, Error> {
-        stream::iter(pieces(keys))
+        stream::iter(chunks(keys))
             .map(|(span, keys)| self.read_all(span, Kind::Get(keys)))
             .buffered(LOADS_MAX)
             .try_concat()
@@ -566,14 +566,14 @@ impl<'a> Loader<'a> {
             .map(|span| (span, Kind::Clear(scope.clone())));
         let clears = stream::iter(clears).map(load).buffer_unordered(LOADS_MAX);
         clears.try_collect::<()>().await?;
-        let puts = pieces(&changes.writes).map(|(span, writes)| (span, Kind::Put(writes)));
+        let puts = chunks(&changes.writes).map(|(span, writes)| (span, Kind::Put(writes)));
         let puts = stream::iter(puts).map(load);
         puts.buffer_unordered(LOADS_MAX).try_collect().await
     }
 }
 
 /// Cuts writes that are in key order into loads. A load visits its ranges in turn, so even a few writes make several.
-fn pieces(mut writes: &[Write]) -> impl Iterator<Item = (Span, Bytes)> + '_ {
+fn chunks(mut writes: &[Write]) -> impl Iterator<Item = (Span, Bytes)> + '_ {
     let records_max = (writes.len() / LOADS_MAX).clamp(64, RECORDS_MAX);
     std::iter::from_fn(move || {
         let (mut encoded, mut count) = (Vec::new(), 0);
@@ -581,9 +581,9 @@ fn pieces(mut writes: &[Write]) -> impl Iterator<Item = (Span, Bytes)> + '_ {
             writes::put(&mut encoded, &writes[count].0, writes[count].1.as_deref());
             count += 1;
         }
-        let (piece, rest) = writes.split_at(count);
+        let (chunk, rest) = writes.split_at(count);
         writes = rest;
-        let span = span(piece.first()?.0.clone(), successor(&piece.last()?.0));
+        let span = span(chunk.first()?.0.clone(), successor(&chunk.last()?.0));
         Some((span, encoded.into()))
     })
 }

@@ -66,7 +66,7 @@ fn main() {
             let key = Bytes::from_static(b"key:000000000001");
             let set = [Bytes::from_static(b"SET"), key.clone(), value.clone()];
             keyspace.run(&set);
-            // The first edit cuts a string in one record into pieces.
+            // The first edit cuts a string in one record into chunks.
             keyspace.run(&["SETBIT", "key:000000000001", "9", "1"].map(Bytes::from));
             let (mut took, mut written) = (Vec::new(), 0);
             for n in 0..TIMES {

@@ -1,4 +1,4 @@
-//! What an import evaluates: the pieces of a snapshot, and the commands that Redis sends to its replicas.
+//! What an import evaluates: the chunks of a snapshot, and the commands that Redis sends to its replicas.
 //!
 //! The importer is a replica of its source. It evaluates over records of its own, which are the whole keyspace, and sends the
 //! writes to the cluster. So no command needs a transaction across ranges, and none runs twice.
@@ -13,7 +13,7 @@ use crate::error::CommandError;
 use crate::internal::{sweep, Internal};
 use crate::layout::keys::{self, ClosedDatabases, Database, DatabaseSet, Layout};
 use crate::number::parse_int;
-use crate::rdb::file::Piece;
+use crate::rdb::file::Chunk;
 use crate::table::action::{Action, Broadcast, KeyspaceCommand, Local, NodeCommand, ServerCommand};
 use crate::table::plan::{Plan, Transfer};
 use crate::table::spec;
@@ -168,20 +168,20 @@ pub fn run_function(
     )
 }
 
-/// Stores a piece of a value in the database `db`. The first piece replaces whatever is there.
+/// Stores a chunk of a value in the database `db`. The first chunk replaces whatever is there.
 pub fn put(
     context: &Context<'_>,
     db: Database,
-    piece: Piece,
+    chunk: Chunk,
     txn: &mut Txn<'_>,
 ) -> Result<(), String> {
     evaluate((context, txn), (db, &[]), |call| {
-        let key = keys::record_key(call.db, &piece.name.key);
-        let data_type = types::of(piece.content.kind()).ok_or(BAD_CONTENT)?;
-        if piece.is_first {
-            data_type.restore(call, &key, piece.expires_at_ms, piece.content)?;
+        let key = keys::record_key(call.db, &chunk.name.key);
+        let data_type = types::of(chunk.content.kind()).ok_or(BAD_CONTENT)?;
+        if chunk.is_first {
+            data_type.restore(call, &key, chunk.expires_at_ms, chunk.content)?;
         } else {
-            data_type.extend(call, &key, piece.content)?;
+            data_type.extend(call, &key, chunk.content)?;
         }
         Ok(Bytes::new())
     })

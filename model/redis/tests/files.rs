@@ -1,4 +1,4 @@
-//! RDB files with values of many pieces. `tests/fuzz/rdb.rs` has damaged files, and `tests/transfer/` those of real servers.
+//! RDB files with values of many chunks. `tests/fuzz/rdb.rs` has damaged files, and `tests/transfer/` those of real servers.
 
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn};
@@ -47,19 +47,19 @@ impl Records {
         self.evaluate(|context, txn| import::run(context, Database::ZERO, &words(line), txn));
     }
 
-    /// Returns the number of pieces of each key.
+    /// Returns the number of chunks of each key.
     fn load(&mut self, mut bytes: &[u8]) -> BTreeMap<Bytes, usize> {
-        let mut pieces = BTreeMap::new();
+        let mut chunks = BTreeMap::new();
         let mut take = |entry| {
-            let Entry::Piece(piece) = entry else {
+            let Entry::Chunk(chunk) = entry else {
                 panic!("there are only keys")
             };
-            *pieces.entry(piece.name.key.clone()).or_default() += 1;
-            self.evaluate(|context, txn| import::put(context, Database::ZERO, piece, txn));
+            *chunks.entry(chunk.name.key.clone()).or_default() += 1;
+            self.evaluate(|context, txn| import::put(context, Database::ZERO, chunk, txn));
             Ok::<_, Fault>(())
         };
         file::read(&mut bytes, &mut take).unwrap();
-        pieces
+        chunks
     }
 
     fn write(&self, dialect: Dialect) -> Result<Vec<u8>, Fault> {
@@ -85,7 +85,7 @@ impl Records {
 }
 
 #[test]
-fn large_values_of_each_type_come_in_pieces_and_stay_the_same() {
+fn large_values_of_each_type_come_in_chunks_and_stay_the_same() {
     let mut records = Records::default();
     for n in 1..=30_000 {
         for line in [
@@ -116,10 +116,10 @@ fn large_values_of_each_type_come_in_pieces_and_stay_the_same() {
         records.write(Dialect::Redis8_8).unwrap(),
         Records::default(),
     );
-    let pieces = copy.load(&first);
+    let chunks = copy.load(&first);
     assert!(
-        pieces.len() == 7 && pieces.values().all(|count| *count > 2),
-        "{pieces:?}"
+        chunks.len() == 7 && chunks.values().all(|count| *count > 2),
+        "{chunks:?}"
     );
     assert!(copy.write(Dialect::Redis8_8).unwrap() == first);
 }

@@ -1,12 +1,12 @@
-//! Requests, whole and in pieces.
+//! Requests, whole and in read_sizes.
 
 use super::*;
 use proptest::prelude::*;
 
-/// Feeds `stream` in pieces of the given sizes (cycled), and returns what came out.
+/// Feeds `stream` in chunks of the given sizes (cycled), and returns what came out.
 fn feed(
     stream: &[u8],
-    pieces: &[usize],
+    read_sizes: &[usize],
     limits: Limits,
 ) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
     let mut parser = Parser::new(limits);
@@ -14,7 +14,7 @@ fn feed(
     let mut args = Vec::new();
     let mut commands = Vec::new();
     let mut rest = stream;
-    let mut sizes = pieces.iter().cycle();
+    let mut sizes = read_sizes.iter().cycle();
     loop {
         loop {
             match parser.next(&mut buffer, &mut args) {
@@ -172,17 +172,17 @@ fn stream() -> impl Strategy<Value = Vec<u8>> {
     let multibulk = prop::collection::vec(arg, 1..6).prop_map(|args| encode(&args));
     let inline = "[a-z]{1,8}( [a-z0-9]{1,8}){0,4}\r?\n".prop_map(String::into_bytes);
     let empty = prop_oneof![Just(b"*0\r\n".to_vec()), Just(b"\r\n".to_vec())];
-    let piece = prop_oneof![6 => multibulk, 3 => inline, 1 => empty];
-    prop::collection::vec(piece, 0..20).prop_map(|pieces| pieces.concat())
+    let request = prop_oneof![6 => multibulk, 3 => inline, 1 => empty];
+    prop::collection::vec(request, 0..20).prop_map(|requests| requests.concat())
 }
 
 proptest! {
     #[test]
     fn any_split_gives_the_same_commands(
         stream in stream(),
-        pieces in prop::collection::vec(1usize..30, 1..8),
+        read_sizes in prop::collection::vec(1usize..30, 1..8),
     ) {
-        prop_assert_eq!(whole(&stream), feed(&stream, &pieces, Limits::default()));
+        prop_assert_eq!(whole(&stream), feed(&stream, &read_sizes, Limits::default()));
     }
 
     #[test]
@@ -191,16 +191,16 @@ proptest! {
             prop_oneof![Just(b'*'), Just(b'$'), Just(b'\r'), Just(b'\n'), Just(b'"'),
                 Just(b'\''), Just(b'\\'), Just(b'1'), Just(b'3'), Just(b'-'), any::<u8>()],
             0..200),
-        pieces in prop::collection::vec(1usize..9, 1..8),
+        read_sizes in prop::collection::vec(1usize..9, 1..8),
     ) {
-        prop_assert_eq!(whole(&stream), feed(&stream, &pieces, Limits::default()));
+        prop_assert_eq!(whole(&stream), feed(&stream, &read_sizes, Limits::default()));
     }
 }
 
 /// As [`feed`], but takes an offered argument in chunks if `chunked` is true for its length.
 fn feed_chunks(
     stream: &[u8],
-    pieces: &[usize],
+    read_sizes: &[usize],
     chunked: fn(usize) -> bool,
 ) -> (Vec<Vec<Vec<u8>>>, usize) {
     let limits = Limits {
@@ -212,7 +212,7 @@ fn feed_chunks(
     let mut commands = Vec::new();
     let mut taken: Vec<(usize, Vec<u8>)> = Vec::new();
     let (mut rest, mut count) = (stream, 0);
-    let mut sizes = pieces.iter().cycle();
+    let mut sizes = read_sizes.iter().cycle();
     loop {
         match parser.step(&mut buffer, &mut args).unwrap() {
             Parsed::Command => {
@@ -281,12 +281,12 @@ proptest! {
     fn chunks_are_the_arguments(
         commands in proptest::collection::vec(
             proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..9), 1..6), 1..6),
-        pieces in proptest::collection::vec(1usize..20, 1..6),
+        read_sizes in proptest::collection::vec(1usize..20, 1..6),
     ) {
         let stream: Vec<u8> = commands.iter().flat_map(|args| encode(args)).collect();
         let large = commands.iter().flatten().filter(|arg| arg.len() > 3).count();
         let odd = commands.iter().flatten().filter(|arg| arg.len() > 3 && arg.len() % 2 == 1).count();
-        let with = |chunked| feed_chunks(&stream, &pieces, chunked);
+        let with = |chunked| feed_chunks(&stream, &read_sizes, chunked);
         prop_assert_eq!(with(|_| true), (commands.clone(), large));
         prop_assert_eq!(with(|length| length % 2 == 1), (commands.clone(), odd));
         prop_assert_eq!(with(|_| false), (commands.clone(), 0));

@@ -6,7 +6,7 @@ use crate::common;
 use bytes::{Bytes, BytesMut};
 use common::{Faults, Rng, World};
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::layout::text::PIECE_BYTES;
+use rangekv_model_redis::layout::text::CHUNK_BYTES;
 use rangekv_router_redis::resp::{Limits, Parser};
 use rangekv_router_redis::session::Config;
 use std::collections::{BTreeMap, VecDeque};
@@ -141,9 +141,9 @@ enum Typed {
 fn histories(seed: u64, faults: Faults) -> (u64, u64) {
     let mut rng = Rng::new(seed ^ 0x1057);
     let long = [1, 100, 9_000][rng.below(3) as usize];
-    let part = [5, PIECE_BYTES, 3 * PIECE_BYTES, 20_000][rng.below(4) as usize];
+    let part = [5, CHUNK_BYTES, 3 * CHUNK_BYTES, 20_000][rng.below(4) as usize];
     let part = if long == 1 {
-        part.max(PIECE_BYTES)
+        part.max(CHUNK_BYTES)
     } else {
         part.max(999)
     };
@@ -252,7 +252,7 @@ fn large_values_are_whole_whatever_happens_on_their_way() {
 
 #[test]
 fn what_is_too_long_is_refused_by_a_reply() {
-    let mut config = config(1_000, PIECE_BYTES);
+    let mut config = config(1_000, CHUNK_BYTES);
     config.limits.request_bytes_max = 20_000;
     let mut client = Client::new(1, Faults::default(), config);
     let value = filling(100_000, 1);
@@ -302,7 +302,7 @@ fn what_is_too_long_is_refused_by_a_reply() {
 
 #[test]
 fn a_large_string_that_is_written_all_the_time_is_read_as_it_was_at_a_moment() {
-    let mut client = Client::new(3, Faults::default(), config(1_000, PIECE_BYTES));
+    let mut client = Client::new(3, Faults::default(), config(1_000, CHUNK_BYTES));
     // Every write sets two numbers that are far apart.
     let length = 3 << 20;
     let offset = length - 8;
@@ -349,7 +349,7 @@ fn a_large_string_that_is_written_all_the_time_is_read_as_it_was_at_a_moment() {
 #[test]
 fn a_pipeline_of_large_strings_may_be_written_before_it_is_read() {
     const PAIRS: usize = 8;
-    let mut client = Client::new(7, Faults::default(), config(1_000, PIECE_BYTES));
+    let mut client = Client::new(7, Faults::default(), config(1_000, CHUNK_BYTES));
     let value = filling(600_000, 1);
     for _ in 0..PAIRS {
         client.send(&[b"SET", b"k", &value]);
@@ -388,7 +388,7 @@ fn a_write_behind_a_get_is_never_seen_by_it() {
     for (alone, write) in [(false, set), (true, set), (false, script), (true, script)] {
         let config = Config {
             whole_reply_bytes_max: if alone { 1 << 30 } else { 1_000 },
-            ..config(1_000, PIECE_BYTES)
+            ..config(1_000, CHUNK_BYTES)
         };
         let mut client = Client::new(5, Faults::default(), config);
         let value = filling(100_000, 1);
@@ -422,7 +422,7 @@ fn a_write_behind_a_get_is_never_seen_by_it() {
 fn answered_writes_to_other_keys_behind_a_get_do_not_disturb_it() {
     let config = Config {
         whole_reply_bytes_max: 1_000,
-        ..config(1_000, PIECE_BYTES)
+        ..config(1_000, CHUNK_BYTES)
     };
     // The other keys' range answers first in some of the seeds.
     for seed in 0..20 {
@@ -447,7 +447,7 @@ fn answered_writes_to_other_keys_behind_a_get_do_not_disturb_it() {
 
 #[test]
 fn a_refused_chunk_goes_to_the_new_leader_at_once() {
-    let config = config(1_000, PIECE_BYTES);
+    let config = config(1_000, CHUNK_BYTES);
     let mut client = Client::new(1, Faults::default(), config);
     client.ask(&[b"SET", b"k", b"short"]);
     client.world.fake.transfer(0, 2);

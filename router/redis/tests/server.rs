@@ -159,7 +159,7 @@ async fn rest(stream: &mut TcpStream) -> String {
 }
 
 #[tokio::test]
-async fn requests_in_any_pieces_are_answered_in_order() {
+async fn requests_in_any_chunks_are_answered_in_order() {
     let server = start(Config::default()).await;
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     exchange(&mut stream, b"PING\r\n", b"+PONG\r\n").await;

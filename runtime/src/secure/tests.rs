@@ -178,14 +178,14 @@ fn send_all(mut socket: &Socket, mut bytes: &[u8]) {
     let (poll, _waker) = Poll::new().unwrap();
     poll.add(socket, 0).unwrap();
     for size in [1, 17, 16_384, 70_001, 1 << 20].into_iter().cycle() {
-        let mut piece;
-        (piece, bytes) = bytes.split_at(size.min(bytes.len()));
-        while !piece.is_empty() {
-            match socket.write(piece) {
+        let mut chunk;
+        (chunk, bytes) = bytes.split_at(size.min(bytes.len()));
+        while !chunk.is_empty() {
+            match socket.write(chunk) {
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
                     next_event(&poll, &mut Readiness::default())
                 }
-                written => piece = &piece[written.unwrap()..],
+                written => chunk = &chunk[written.unwrap()..],
             }
         }
         if bytes.is_empty() {

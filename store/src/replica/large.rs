@@ -162,7 +162,7 @@ impl Chunks {
 
     fn encode(&mut self, writes: &Writes, limits: Limits) {
         let writes: Vec<_> = writes.iter().collect();
-        self.bodies = payload::encode_pieces(&writes, limits).into();
+        self.bodies = payload::encode_chunks(&writes, limits).into();
         self.bytes = self.bodies.iter().map(Vec::len).sum();
     }
 

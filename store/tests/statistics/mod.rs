@@ -17,7 +17,7 @@ use rangekv_store::engine::{StateEngine, WriteBatch};
 use rangekv_store::meta;
 use std::sync::Arc;
 
-/// `K` is a key, `N` a small number, `MANY` are 150 pairs, `BLOB` is about 1 KiB, and `LONG` is a string in pieces.
+/// `K` is a key, `N` a small number, `MANY` are 150 pairs, `BLOB` is about 1 KiB, and `LONG` is a string in chunks.
 const COMMANDS: [&str; 22] = [
     "SET K N",
     "SET K v PX N",

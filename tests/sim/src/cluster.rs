@@ -136,7 +136,7 @@ pub(crate) enum Event {
     Look { node: usize, incarnation: u64 },
     /// A flush that a store started in the background is complete.
     Flushed { node: usize },
-    /// The next piece of a snapshot arrives.
+    /// The next chunk of a snapshot arrives.
     Snapshot { id: u64 },
     /// Something happens for the backup.
     Backup(BackupEvent),

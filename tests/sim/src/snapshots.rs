@@ -1,4 +1,4 @@
-//! Snapshots in transfer. They are read piece by piece from the sender's state while the sender continues to write. A
+//! Snapshots in transfer. They are read chunk by chunk from the sender's state while the sender continues to write. A
 //! snapshot is delivered completely, or not at all. One whose connection breaks goes on later, while both processes live and its leader wants it.
 //! This models `runtime/src/snapshots/resume.rs`, and shares no code with it.
 
@@ -20,11 +20,11 @@ struct Transfer {
     to: usize,
     to_incarnation: u64,
     snapshot: SnapshotToSend,
-    /// First key of the next piece.
+    /// First key of the next chunk.
     next: Bytes,
     records: Vec<(Bytes, Bytes)>,
-    piece: usize,
-    /// Attempts to resume since the last piece.
+    chunk: usize,
+    /// Attempts to resume since the last chunk.
     attempts: u32,
 }
 
@@ -33,8 +33,8 @@ struct Transfer {
 pub struct Transfers {
     open: BTreeMap<u64, Transfer>,
     next_id: u64,
-    /// The time in which a store sends one piece, of all its snapshots together; `None` = bandwidth has no bound.
-    pub piece_time: Option<Time>,
+    /// The time in which a store sends one chunk, of all its snapshots together; `None` = bandwidth has no bound.
+    pub chunk_time: Option<Time>,
 }
 
 impl Cluster {
@@ -57,19 +57,19 @@ impl Cluster {
             snapshot,
             next: Bytes::new(),
             records: Vec::new(),
-            piece: self.rng.random_range(1..20),
+            chunk: self.rng.random_range(1..20),
             attempts: 0,
         };
         self.transfers.open.insert(id, transfer);
-        self.next_piece(id);
+        self.next_chunk(id);
     }
 
-    fn next_piece(&mut self, id: u64) {
+    fn next_chunk(&mut self, id: u64) {
         let mut delay = self.rng.random_range(100_000..20 * MS);
         if self.has(Class::SlowSnapshot) && !self.healed && self.rng.random_bool(0.3) {
             delay += self.rng.random_range(0..3_000 * MS);
         }
-        if let Some(time) = self.transfers.piece_time {
+        if let Some(time) = self.transfers.chunk_time {
             let open = &self.transfers.open;
             let sharing = open.values().filter(|other| other.from == open[&id].from);
             delay += time * sharing.count() as Time;
@@ -77,7 +77,7 @@ impl Cluster {
         self.schedule.after(delay, Event::Snapshot { id });
     }
 
-    /// Transfers one more piece, delivers the complete snapshot, or breaks the connection.
+    /// Transfers one more chunk, delivers the complete snapshot, or breaks the connection.
     pub(crate) fn snapshot(&mut self, id: u64) -> Result<(), String> {
         let Some(mut transfer) = self.transfers.open.remove(&id) else {
             return Ok(());
@@ -120,9 +120,9 @@ impl Cluster {
             return Ok(());
         }
         transfer.attempts = 0;
-        if !transfer.next_pieces() {
+        if !transfer.next_chunks() {
             self.transfers.open.insert(id, transfer);
-            self.next_piece(id);
+            self.next_chunk(id);
             return Ok(());
         }
         let staged = engine.stage().and_then(|mut stager| {
@@ -171,9 +171,9 @@ impl Cluster {
 }
 
 impl Transfer {
-    /// Reads one piece. Returns whether it was the last.
-    fn next_pieces(&mut self) -> bool {
-        let mut left = self.piece;
+    /// Reads one chunk. Returns whether it was the last.
+    fn next_chunks(&mut self) -> bool {
+        let mut left = self.chunk;
         let records = &mut self.records;
         let mut more = None;
         self.snapshot.scan(&self.next, &mut |key, value| {

@@ -43,7 +43,7 @@ pub struct Copier<'a> {
     follows: bool,
     policy: Policy,
     observer: &'a dyn Observer,
-    /// The key whose further pieces are dropped.
+    /// The key whose further chunks are dropped.
     failed: Option<Name>,
     /// Unwanted databases of which something is missing here. Their commands are not run.
     lost: BTreeSet<u64>,
@@ -124,19 +124,19 @@ impl<'a> Copier<'a> {
     /// Takes an entry of a snapshot. `shard` is that of a Redis Cluster.
     pub fn take(&mut self, entry: Entry, shard: Option<&Shard>) -> Result<()> {
         match entry {
-            Entry::Piece(piece) => {
-                let (name, is_wanted) = (piece.name.clone(), self.is_wanted(piece.name.db));
+            Entry::Chunk(chunk) => {
+                let (name, is_wanted) = (chunk.name.clone(), self.is_wanted(chunk.name.db));
                 let db = self.layout.database(name.db);
-                self.tally.excluded += u64::from(piece.is_first && !is_wanted);
+                self.tally.excluded += u64::from(chunk.is_first && !is_wanted);
                 match db {
-                    None if is_wanted && piece.is_first => self.no_database(&name)?,
+                    None if is_wanted && chunk.is_first => self.no_database(&name)?,
                     Some(db)
                         if (is_wanted || self.follows)
-                            && (piece.is_first || self.failed.as_ref() != Some(&name)) =>
+                            && (chunk.is_first || self.failed.as_ref() != Some(&name)) =>
                     {
                         check_slot(shard, || name.clone(), &name.key)?;
-                        self.tally.keys += u64::from(piece.is_first && is_wanted);
-                        if let Err(error) = self.replica.put(db, piece) {
+                        self.tally.keys += u64::from(chunk.is_first && is_wanted);
+                        if let Err(error) = self.replica.put(db, chunk) {
                             if is_wanted {
                                 self.fatal(format!(
                                     "{name} can't be stored: {}",
@@ -189,7 +189,7 @@ impl<'a> Copier<'a> {
     /// Takes an entry of a source that is only compared: it is not stored, unless it can't be.
     pub fn check(&mut self, entry: Entry) -> Result<()> {
         match &entry {
-            Entry::Piece(piece) if self.layout.database(piece.name.db).is_some() => Ok(()),
+            Entry::Chunk(chunk) if self.layout.database(chunk.name.db).is_some() => Ok(()),
             Entry::Library(_) => Ok(()),
             _ => self.take(entry, None),
         }

@@ -104,7 +104,7 @@ impl RedisTransfer<'_> {
                 process.observer,
             );
             let read = run.read(&mut opened, ("reading", process), &mut |_, _, entry| {
-                keys += u64::from(matches!(&entry, Entry::Piece(piece) if piece.is_first));
+                keys += u64::from(matches!(&entry, Entry::Chunk(chunk) if chunk.is_first));
                 summarizer.add(&entry);
                 copier
                     .check(entry)

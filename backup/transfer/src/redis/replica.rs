@@ -1,7 +1,7 @@
-//! The importer's own records. Pieces and commands are evaluated over them, and the writes go to the destination in batches.
+//! The importer's own records. Chunks and commands are evaluated over them, and the writes go to the destination in batches.
 //!
 //! An import that follows its source keeps all records in the scratch engine. Otherwise it keeps only those of the value that is being
-//! loaded in pieces.
+//! loaded in chunks.
 
 use crate::destination::{Destination, BATCH_BYTES, RECORD_BYTES};
 use crate::Result;
@@ -12,7 +12,7 @@ use rangekv_backup::spans::successor;
 use rangekv_model::eval::{merge_scan, Context, Txn, View, Visitor, SEED_STEP};
 use rangekv_model_redis::import;
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_model_redis::rdb::file::Piece;
+use rangekv_model_redis::rdb::file::Chunk;
 use rangekv_proto::ClusterVersion;
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ pub struct Replica<'a> {
     records: Records<'a>,
     pending_bytes: usize,
     keeps_all: bool,
-    /// Unless it keeps all: the record key of the value that lacks pieces, and of those that the engine still has.
+    /// Unless it keeps all: the record key of the value that lacks chunks, and of those that the engine still has.
     unfinished: Option<Bytes>,
     finished: Vec<Bytes>,
     seed: u64,
@@ -131,16 +131,16 @@ impl<'a> Replica<'a> {
         Ok(())
     }
 
-    /// Stores a piece of a value of the database `db`.
-    pub fn put(&mut self, db: Database, piece: Piece) -> Evaluated {
-        if !self.keeps_all && piece.is_first != piece.is_last {
-            let begins = piece
+    /// Stores a chunk of a value of the database `db`.
+    pub fn put(&mut self, db: Database, chunk: Chunk) -> Evaluated {
+        if !self.keeps_all && chunk.is_first != chunk.is_last {
+            let begins = chunk
                 .is_first
-                .then(|| keys::record_key(db, &piece.name.key));
+                .then(|| keys::record_key(db, &chunk.name.key));
             self.finished
                 .extend(std::mem::replace(&mut self.unfinished, begins));
         }
-        self.evaluate(0, |context, txn| import::put(context, db, piece, txn))
+        self.evaluate(0, |context, txn| import::put(context, db, chunk, txn))
     }
 
     /// Removes the record with this key, whether it is kept here or not.

@@ -29,7 +29,7 @@ pub struct Summarizer<'a> {
     layout: Layout,
     /// Fields that have expired at this time don't count, ms since the Unix epoch.
     now_ms: u64,
-    /// Of the value that lacks pieces.
+    /// Of the value that lacks chunks.
     digest: Digest,
 }
 
@@ -61,23 +61,23 @@ impl<'a> Summarizer<'a> {
 
     pub fn add(&mut self, entry: &Entry) {
         match entry {
-            Entry::Piece(piece) => {
-                if piece.is_first {
+            Entry::Chunk(chunk) => {
+                if chunk.is_first {
                     self.digest = Digest::default();
                 }
-                self.digest.add(piece, self.now_ms);
-                let digest = piece
+                self.digest.add(chunk, self.now_ms);
+                let digest = chunk
                     .is_last
                     .then(|| std::mem::take(&mut self.digest).finish())
                     .flatten();
                 let id = || {
-                    let db = self.layout.database(piece.name.db)?;
-                    self.mapping.key(keys::record_key(db, &piece.name.key))
+                    let db = self.layout.database(chunk.name.db)?;
+                    self.mapping.key(keys::record_key(db, &chunk.name.key))
                 };
                 if let Some((digest, id)) = digest.and_then(|digest| Some((digest, id()?))) {
                     let summary = Summary {
-                        kind: piece.type_name().into(),
-                        expires_at_ms: piece.expires_at_ms,
+                        kind: chunk.type_name().into(),
+                        expires_at_ms: chunk.expires_at_ms,
                         digest,
                     };
                     self.summaries.add(&id, &summary);

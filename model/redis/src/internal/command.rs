@@ -114,11 +114,11 @@ commands! {
 
     /// `GET` of a string that may be large, see [`download`].
     Get = b"\0GET", 3..=3, Keys::First, MayGrow::No, download::get;
-    /// Some pieces of a large string, see [`download`].
+    /// Some chunks of a large string, see [`download`].
     Page = b"\0PAGE", 3..=3, Keys::First, MayGrow::No, download::page;
     /// Says whether a large string is unchanged, see [`download`].
     Seal = b"\0SEAL", 3..=3, Keys::First, MayGrow::No, download::seal;
-    /// The pieces of a large string that have changed, see [`download`].
+    /// The chunks of a large string that have changed, see [`download`].
     Mend = b"\0MEND", 4..=4, Keys::First, MayGrow::No, download::mend;
     /// A chunk of a large value, see [`upload`].
     Upload = b"\0UPLOAD", 5..=5, Keys::First, MayGrow::Yes, upload::evaluate;

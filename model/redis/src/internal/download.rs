@@ -1,16 +1,16 @@
-//! Large strings on their way to a client: read in chunks that together show the string at one moment.
+//! Large strings on their way to a client: read in pages that together show the string at one moment.
 //!
 //! ```text
 //! \0GET key whole_max      as GET; for a string of more bytes than whole_max, its length and a stamp
-//! \0PAGE key number        pieces from that number on, and the number to continue with
+//! \0PAGE key number        chunks from that number on, and the number to continue with
 //! \0SEAL key stamp         whether the key was not written since the stamp
-//! \0MEND key whole_max known      as \0GET; for a large string, its length and the pieces that are not as known
+//! \0MEND key whole_max known      as \0GET; for a large string, its length and the chunks that are not as known
 //! ```
 //!
 //! Pages are read at different moments, as fast as any other reads. When the router has all pages, it asks for the
 //! seal. Usually the key was not written since the stamp: the pages are the string as it was at the stamp. If it was
-//! written, or another leader answers, the router sends [digests](digest) of its pieces, and one evaluation answers all
-//! pieces that differ. The pages are then the string as of this evaluation. So even a string that is written all the
+//! written, or another leader answers, the router sends [digests](digest) of its chunks, and one evaluation answers all
+//! chunks that differ. The pages are then the string as of this evaluation. So even a string that is written all the
 //! time can be read.
 //!
 //! A page that finds no string says so. The seal would not: a key that has expired by one reading of the clock is alive by
@@ -19,32 +19,32 @@
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::layout::text::{trimmed, Text, PIECE_BYTES};
+use crate::layout::text::{trimmed, Text, CHUNK_BYTES};
 use crate::layout::value::ValueKind;
 use crate::number::parse_int;
 use crate::reply;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// A page ends after so many bytes of pieces.
+/// A page ends after so many bytes of chunks.
 const PAGE_BYTES: usize = 1 << 20;
-/// The most bytes of pieces that are mended at once. If more bytes differ, it is a different string.
+/// The most bytes of chunks that are mended at once. If more bytes differ, it is a different string.
 const MENDED_BYTES_MAX: usize = 64 << 20;
 /// The cost of a digest, in [steps](rangekv_model::eval::Txn::spend).
 const DIGEST_STEPS: u64 = 4;
-/// Bytes of a piece's number and digest.
+/// Bytes of a chunk's number and digest.
 const KNOWN_BYTES: usize = 4 + 16;
 
 /// First byte of an [`Fetched`].
 pub(crate) const TAG: u8 = 0;
 
 const LONG: u8 = 1;
-const PIECES: u8 = 2;
+const CHUNKS: u8 = 2;
 const SEALED: u8 = 3;
 const CHANGED: u8 = 4;
 
-/// Pieces with their numbers, in order.
-pub type Pieces = Vec<(u32, Bytes)>;
+/// Chunks with their numbers, in order.
+pub type Chunks = Vec<(u32, Bytes)>;
 
 /// An answer for the router.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -56,13 +56,13 @@ pub enum Fetched {
         /// The stamp to send with `\0SEAL`.
         stamp: Bytes,
     },
-    /// Some pieces of the string.
-    Pieces {
-        /// In a page: the number of the piece where the next page begins, or 0 after the last page.
+    /// Some chunks of the string.
+    Chunks {
+        /// In a page: the number of the chunk where the next page begins, or 0 after the last page.
         /// In the answer to `\0MEND`: the string's length.
         next: u64,
-        /// Without the zeros at their ends. Missing pieces are zeros.
-        pieces: Pieces,
+        /// Without the zeros at their ends. Missing chunks are zeros.
+        chunks: Chunks,
     },
     /// The key was not written since the stamp.
     Sealed,
@@ -83,37 +83,37 @@ pub fn parse(reply: &Bytes) -> Option<Fetched> {
             length,
             stamp: reply.slice_ref(&rest[8..]),
         },
-        (PIECES, Some(next)) => {
-            let (mut pieces, mut rest) = (Pieces::new(), &rest[8..]);
+        (CHUNKS, Some(next)) => {
+            let (mut chunks, mut rest) = (Chunks::new(), &rest[8..]);
             while let Some((header, after)) = rest.split_first_chunk::<8>() {
                 let header = u64::from_be_bytes(*header);
-                let (piece, after) =
+                let (chunk, after) =
                     after.split_at_checked((header & u64::from(u32::MAX)) as usize)?;
-                pieces.push(((header >> 32) as u32, reply.slice_ref(piece)));
+                chunks.push(((header >> 32) as u32, reply.slice_ref(chunk)));
                 rest = after;
             }
-            Fetched::Pieces { next, pieces }
+            Fetched::Chunks { next, chunks }
         }
         (SEALED, _) => Fetched::Sealed,
         _ => Fetched::Changed,
     })
 }
 
-/// Identifies the bytes of a piece: 128 bits, safe against accidents, not against malice.
+/// Identifies the bytes of a chunk: 128 bits, safe against accidents, not against malice.
 ///
-/// Each step is a bijection of the state, so pieces that differ only in 16 aligned bytes never have the same digest.
-pub fn digest(piece: &[u8]) -> [u8; 16] {
+/// Each step is a bijection of the state, so chunks that differ only in 16 aligned bytes never have the same digest.
+pub fn digest(chunk: &[u8]) -> [u8; 16] {
     const FACTORS: [u128; 2] = [
         0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835,
         0xc2b2_ae3d_27d4_eb4f_1656_67b1_9e37_79f9,
     ];
-    let piece = &piece[..trimmed(piece)];
+    let chunk = &chunk[..trimmed(chunk)];
     let mix = |state: u128, word: u128| {
         let state = (state ^ word).wrapping_mul(FACTORS[0]);
         (state ^ state >> 64).wrapping_mul(FACTORS[1])
     };
-    let (words, rest) = piece.as_chunks::<16>();
-    let state = words.iter().fold(piece.len() as u128, |state, word| {
+    let (words, rest) = chunk.as_chunks::<16>();
+    let state = words.iter().fold(chunk.len() as u128, |state, word| {
         mix(state, u128::from_le_bytes(*word))
     });
     let mut last = [0; 16];
@@ -127,12 +127,12 @@ pub fn whole_max(bytes: usize) -> [u8; 4] {
     u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes()
 }
 
-/// The numbers and digests of the pieces that the router has, for `\0MEND`. The pieces must be in order.
-pub fn known<'a>(pieces: impl ExactSizeIterator<Item = (&'a u32, &'a Bytes)>) -> Bytes {
-    let mut known = Vec::with_capacity(pieces.len() * KNOWN_BYTES);
-    for (number, piece) in pieces {
+/// The numbers and digests of the chunks that the router has, for `\0MEND`. The chunks must be in order.
+pub fn known<'a>(chunks: impl ExactSizeIterator<Item = (&'a u32, &'a Bytes)>) -> Bytes {
+    let mut known = Vec::with_capacity(chunks.len() * KNOWN_BYTES);
+    for (number, chunk) in chunks {
         known.extend_from_slice(&number.to_be_bytes());
-        known.extend_from_slice(&digest(piece));
+        known.extend_from_slice(&digest(chunk));
     }
     known.into()
 }
@@ -160,10 +160,10 @@ fn answer(kind: u8, number: u64, share: usize) -> Vec<u8> {
     answer
 }
 
-fn push_piece(answer: &mut Vec<u8>, number: u32, piece: &[u8]) {
+fn push_chunk(answer: &mut Vec<u8>, number: u32, chunk: &[u8]) {
     answer.extend_from_slice(&number.to_be_bytes());
-    answer.extend_from_slice(&(piece.len() as u32).to_be_bytes());
-    answer.extend_from_slice(piece);
+    answer.extend_from_slice(&(chunk.len() as u32).to_be_bytes());
+    answer.extend_from_slice(chunk);
 }
 
 /// The string at `key`, or the reply if it is not large.
@@ -210,21 +210,21 @@ pub(super) fn page(call: &mut Call<'_, '_>) -> Outcome {
     let Ok(Some(text)) = call.read_string(&key) else {
         return Ok(Bytes::from_static(&[TAG, CHANGED]));
     };
-    let mut page = answer(PIECES, 0, PAGE_BYTES + PAGE_BYTES / 64);
+    let mut page = answer(CHUNKS, 0, PAGE_BYTES + PAGE_BYTES / 64);
     let mut next = 0;
     // Each page reads a string in one record as a whole, so there is only one page.
     let bytes_max = match text.whole() {
         Some(_) => usize::MAX,
         None => PAGE_BYTES,
     };
-    let from = from.saturating_mul(PIECE_BYTES as u64);
-    text.visit(&*call.txn, from, text.len(), &mut |at, piece| {
-        let number = at / PIECE_BYTES as u64;
+    let from = from.saturating_mul(CHUNK_BYTES as u64);
+    text.visit(&*call.txn, from, text.len(), &mut |at, chunk| {
+        let number = at / CHUNK_BYTES as u64;
         if page.len() > bytes_max {
             next = number;
             return ControlFlow::Break(());
         }
-        push_piece(&mut page, number as u32, &piece[..trimmed(piece)]);
+        push_chunk(&mut page, number as u32, &chunk[..trimmed(chunk)]);
         ControlFlow::Continue(())
     });
     page[2..10].copy_from_slice(&next.to_be_bytes());
@@ -248,23 +248,23 @@ pub(super) fn mend(call: &mut Call<'_, '_>) -> Outcome {
         )
     });
     let mut known = known.peekable();
-    let mut mended = answer(PIECES, text.len(), 0);
-    text.visit(&*call.txn, 0, text.len(), &mut |at, piece| {
+    let mut mended = answer(CHUNKS, text.len(), 0);
+    text.visit(&*call.txn, 0, text.len(), &mut |at, chunk| {
         call.txn.spend(DIGEST_STEPS);
-        let number = (at / PIECE_BYTES as u64) as u32;
+        let number = (at / CHUNK_BYTES as u64) as u32;
         while let Some((gone, _)) = known.next_if(|(known, _)| *known < number) {
-            push_piece(&mut mended, gone, &[]);
+            push_chunk(&mut mended, gone, &[]);
         }
         let known = known.next_if(|(known, _)| *known == number);
-        if known.is_none_or(|(_, known)| *known != digest(piece)) {
-            push_piece(&mut mended, number, &piece[..trimmed(piece)]);
+        if known.is_none_or(|(_, known)| *known != digest(chunk)) {
+            push_chunk(&mut mended, number, &chunk[..trimmed(chunk)]);
         }
         continue_if(mended.len() <= MENDED_BYTES_MAX)
     });
     if mended.len() > MENDED_BYTES_MAX {
         return Ok(Bytes::from_static(&[TAG, CHANGED]));
     }
-    known.for_each(|(gone, _)| push_piece(&mut mended, gone, &[]));
+    known.for_each(|(gone, _)| push_chunk(&mut mended, gone, &[]));
     Ok(mended.into())
 }
 
@@ -287,11 +287,11 @@ mod tests {
                 keyspace,
                 &[Internal::Page.name(), b"k", from.to_string().as_bytes()],
             );
-            assert!(page.len() < PAGE_BYTES + 2 * PIECE_BYTES);
-            let Some(Fetched::Pieces { next, pieces }) = parse(&page) else {
+            assert!(page.len() < PAGE_BYTES + 2 * CHUNK_BYTES);
+            let Some(Fetched::Chunks { next, chunks }) = parse(&page) else {
                 panic!("{page:?}");
             };
-            all.extend(pieces);
+            all.extend(chunks);
             if next == 0 {
                 return all;
             }
@@ -301,31 +301,31 @@ mod tests {
     }
 
     /// The reply of `GET`, assembled from chunks that were read before.
-    fn mended(keyspace: &mut Keyspace, mut pieces: BTreeMap<u32, Bytes>) -> (Bytes, usize) {
+    fn mended(keyspace: &mut Keyspace, mut chunks: BTreeMap<u32, Bytes>) -> (Bytes, usize) {
         let reply = run(
             keyspace,
             &[
                 Internal::Mend.name(),
                 b"k",
                 &whole_max(100),
-                &known(pieces.iter()),
+                &known(chunks.iter()),
             ],
         );
-        let Some(Fetched::Pieces {
+        let Some(Fetched::Chunks {
             next,
-            pieces: other,
+            chunks: other,
         }) = parse(&reply)
         else {
             return (reply, 0);
         };
         let count = other.len();
-        pieces.extend(other);
+        chunks.extend(other);
         let mut value = vec![0; next as usize];
-        for (number, piece) in pieces {
-            let at = number as usize * PIECE_BYTES;
+        for (number, chunk) in chunks {
+            let at = number as usize * CHUNK_BYTES;
             // Bytes beyond the end no longer exist.
-            if !piece.is_empty() {
-                value[at..at + piece.len()].copy_from_slice(&piece);
+            if !chunk.is_empty() {
+                value[at..at + chunk.len()].copy_from_slice(&chunk);
             }
         }
         (reply::bulk(&value), count)
@@ -381,10 +381,10 @@ mod tests {
                 .collect();
             run(&mut keyspace, &[b"SET", b"k", &value]);
             run(&mut keyspace, &[b"SET", b"other", &value[9..1 << 20]]);
-            let pieces = fetch(&mut keyspace);
-            assert_eq!(pieces.len(), value.len() / PIECE_BYTES);
+            let chunks = fetch(&mut keyspace);
+            assert_eq!(chunks.len(), value.len() / CHUNK_BYTES);
             keyspace.run(change);
-            let (reply, mended) = mended(&mut keyspace, pieces);
+            let (reply, mended) = mended(&mut keyspace, chunks);
             assert!(reply == run(&mut keyspace, &[b"GET", b"k"]), "{change}");
             assert!(
                 mended >= count && (count > 1 || mended == count),
@@ -406,14 +406,14 @@ mod tests {
 
     #[test]
     fn one_record_is_one_page() {
-        for length in [1, 9, 11, PIECE_BYTES, 3 << 20] {
+        for length in [1, 9, 11, CHUNK_BYTES, 3 << 20] {
             let mut keyspace = Keyspace::new();
             keyspace.set_whole("k", &vec![b'x'; length]);
             let page = parse(&run(&mut keyspace, &[Internal::Page.name(), b"k", b"0"]));
-            let Some(Fetched::Pieces { next: 0, pieces }) = page else {
+            let Some(Fetched::Chunks { next: 0, chunks }) = page else {
                 panic!("{page:?}");
             };
-            let bytes: usize = pieces.iter().map(|(_, piece)| piece.len()).sum();
+            let bytes: usize = chunks.iter().map(|(_, chunk)| chunk.len()).sum();
             assert_eq!(bytes, length);
         }
     }
@@ -437,16 +437,16 @@ mod tests {
     }
 
     #[test]
-    fn digests_tell_pieces_apart() {
+    fn digests_tell_chunks_apart() {
         let mut seen = std::collections::BTreeSet::new();
-        let mut piece = vec![0; PIECE_BYTES];
-        assert_eq!(digest(&piece), digest(b""));
-        for bit in 0..PIECE_BYTES * 8 {
-            piece[bit / 8] ^= 1 << (bit % 8);
-            assert!(seen.insert(digest(&piece)), "{bit}");
+        let mut chunk = vec![0; CHUNK_BYTES];
+        assert_eq!(digest(&chunk), digest(b""));
+        for bit in 0..CHUNK_BYTES * 8 {
+            chunk[bit / 8] ^= 1 << (bit % 8);
+            assert!(seen.insert(digest(&chunk)), "{bit}");
             // Every other time, two bits differ.
             if bit % 2 == 1 {
-                piece[bit / 8] ^= 1 << (bit % 8);
+                chunk[bit / 8] ^= 1 << (bit % 8);
             }
         }
     }

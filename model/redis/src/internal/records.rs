@@ -199,7 +199,7 @@ pub(crate) fn evaluate_named(call: &mut Call<'_, '_>) -> Outcome {
     records(&found, bytes)
 }
 
-/// The record at a key. A string in pieces is put together into one record.
+/// The record at a key. A string in chunks is put together into one record.
 fn metadata_record(
     call: &Call<'_, '_>,
     key: &Bytes,
@@ -283,7 +283,7 @@ mod tests {
         ] {
             keyspace.run(line);
         }
-        // A sketch in pieces, because it was edited.
+        // A sketch in chunks, because it was edited.
         let many: Vec<String> = (0..3000).map(|n| n.to_string()).collect();
         keyspace.run(&format!("PFADD edited {}", many.join(" ")));
         keyspace.run("SETBIT edited 0 0");

@@ -20,7 +20,7 @@
 //! length | the key's metadata record | (length | end of the key | length | record) × any number        a serialized value
 //! ```
 //!
-//! The other records are the elements of a collection, or the pieces of a string. Their keys are what follows the
+//! The other records are the elements of a collection, or the chunks of a string. Their keys are what follows the
 //! version; lengths have four bytes, big-endian.
 //!
 //! Invariant: the range that stores a value gives it a version of its own. So its elements are never mistaken for
@@ -192,7 +192,7 @@ pub(crate) fn digest(call: &mut Call<'_, '_>) -> Outcome {
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
     let is_short = |text: &Text<'_>| text.len() <= WHOLE_BYTES_MAX as u64;
     if let Some(text) = Text::new(&key, value.clone()).filter(is_short) {
-        // If it is in pieces, it is stored again as one record.
+        // If it is in chunks, it is stored again as one record.
         hash.update(&string(0, value.expires_at_ms, &[&text.all(&*call.txn)]));
         return Ok(reply::bulk(&hash.digest128().to_be_bytes()));
     }

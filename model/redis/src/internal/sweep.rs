@@ -1,4 +1,4 @@
-//! Garbage collection: expired keys, elements of deleted, replaced or trimmed collections, pieces of deleted
+//! Garbage collection: expired keys, elements of deleted, replaced or trimmed collections, chunks of deleted
 //! or replaced strings, and [uploads](super::upload) that no command has adopted.
 //!
 //! `\0SWEEP start limit [metadata record …]` goes through a range's records of its layout's databases from a record key on (empty = the start of

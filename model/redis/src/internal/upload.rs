@@ -12,17 +12,17 @@
 //! length so far, 8 bytes | time of its last chunk, 8 bytes, ms since epoch   the mark
 //! ```
 //!
-//! The chunks become [pieces](crate::layout::text) beside the key, under a fresh version that no key has. The command then
+//! The bytes are stored as [chunk records](crate::layout::text) beside the key, under a fresh version that no key has. The command then
 //! *adopts* them: it writes the key's metadata record with that version, and removes the mark.
 //!
 //! Invariants:
-//! - An upload is the pieces under a version that has a mark. It is not a value yet: no command sees it.
+//! - An upload is the chunk records under a version that has a mark. It is not a value yet: no command sees it.
 //! - A mark of length n says that exactly the first n bytes are stored. So a chunk that arrives twice changes nothing,
 //!   and a chunk that arrives too early is ignored: the answer says where to continue.
 //! - A version is adopted once, and only at the length of its mark: never with a gap, never after it was swept.
-//! - The mark precedes its pieces in key order, so a sweep meets the mark first and skips the whole upload. The sweep
-//!   removes an upload that got no new chunk for [`KEEP_MS`], and removes the mark no later than the pieces.
-//! - A `FLUSHDB` either skips an upload, or [clears](super::flush) its mark and all its pieces at once. The command then
+//! - The mark precedes its chunks in key order, so a sweep meets the mark first and skips the whole upload. The sweep
+//!   removes an upload that got no new chunk for [`KEEP_MS`], and removes the mark no later than the chunks.
+//! - A `FLUSHDB` either skips an upload, or [clears](super::flush) its mark and all its chunks at once. The command then
 //!   fails: the router no longer has the chunks, and to look for marks would take as long as to remove key by key.
 
 use crate::call::{Call, Outcome};
@@ -42,7 +42,7 @@ pub const KEEP_MS: u64 = 10 * 60 * 1000;
 /// The same while `maxmemory` refuses writes. The upload may be the cause.
 const KEEP_IF_FULL_MS: u64 = 30_000;
 
-/// The longest key, in bytes, whose value can be uploaded: every piece repeats the key.
+/// The longest key, in bytes, whose value can be uploaded: every chunk repeats the key.
 pub const KEY_BYTES_MAX: usize = 1 << 10;
 
 const GIVEN_UP: CommandError = CommandError::Of(
@@ -53,7 +53,7 @@ const GIVEN_UP: CommandError = CommandError::Of(
 /// An argument that stands in the place of an uploaded value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Reference {
-    /// The version in the sub-keys of its pieces.
+    /// The version in the sub-keys of its chunks.
     pub version: u64,
     /// Bytes stored so far.
     pub length: u64,
@@ -176,7 +176,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     if (offset..end).contains(&upload.length) {
         let fresh = &bytes[(upload.length - offset) as usize..];
         let Reference { version, length } = upload;
-        text::add_pieces(call, &key, Large { version, length }, fresh)?;
+        text::add_chunks(call, &key, Large { version, length }, fresh)?;
         upload.length = end;
         let now_ms = call.context.now_ms;
         let mark = [end.to_be_bytes(), now_ms.to_be_bytes()].concat();
@@ -227,7 +227,7 @@ impl Call<'_, '_> {
             return Err(GIVEN_UP);
         }
         self.txn.delete(mark_key(&key, version));
-        text::put_pieces(self, key, expires_at_ms, Large { version, length })
+        text::put_chunks(self, key, expires_at_ms, Large { version, length })
     }
 }
 
@@ -442,7 +442,7 @@ mod tests {
         run(&mut keyspace, &[b"SET", b"k", b""], 2, other);
         let left = keyspace.records.len();
         keyspace.now_ms += 1;
-        // Whatever their size, pages remove the mark no later than the pieces.
+        // Whatever their size, pages remove the mark no later than the chunks.
         loop {
             let start = Bytes::new();
             let args = [Internal::Sweep.arg(), start, Bytes::from("3")];

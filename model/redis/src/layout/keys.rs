@@ -12,7 +12,7 @@
 //!   `00 01`, no record key is a prefix of another key's record, and order is kept.
 //! - A record key that ends with the terminator is the user key's metadata record: a string, a small
 //!   collection with its elements ([`packed`](super::packed)), or the metadata of a larger value.
-//!   The elements or pieces of a larger value follow under non-empty sub-keys. All records of one
+//!   The elements or chunks of a larger value follow under non-empty sub-keys. All records of one
 //!   user key are therefore neighbours: they lie in `[prefix, after_user_key(prefix))`.
 //!
 //! Sub-keys of collections and large strings:
@@ -40,7 +40,7 @@
 //!   ([`score_bytes`]), then the member.
 //! - `41` and above: numbers of members from one place to another; see [`rank`](super::rank).
 //! - `4f`: the mark of a value that is still arriving; see [`upload`](crate::internal::upload).
-//! - `50`: pieces of a large string; see [`text`](super::text).
+//! - `50`: chunks of a large string; see [`text`](super::text).
 //! - `60` to `63`: entries, groups and producers of streams; see [`stream`](crate::types::stream).
 //! - `70`, `71`: when fields of hashes expire; see [`hash_expiry`](crate::types::hash::hash_expiry).
 //! - `80`: entries of suggestion dictionaries.
@@ -199,10 +199,10 @@ pub const SCORES: u8 = 0x30;
 pub const COUNTS: u8 = 0x40;
 /// The most levels of counts that a sorted set has.
 pub const LEVELS: u8 = 10;
-/// Sub-key of the mark of an upload, before those of its pieces.
+/// Sub-key of the mark of an upload, before those of its chunks.
 pub const UPLOADS: u8 = 0x4F;
-/// Sub-keys of the pieces of a string.
-pub const PIECES: u8 = 0x50;
+/// Sub-keys of the chunks of a string.
+pub const CHUNKS: u8 = 0x50;
 /// Sub-keys of a stream's entries.
 pub const ENTRIES: u8 = 0x60;
 /// Sub-keys of a stream's consumer groups, by name.

@@ -1,24 +1,24 @@
-//! Strings, in one record or in pieces.
+//! Strings, in one record or in chunks.
 //!
-//! A large string is stored in pieces of [`PIECE_BYTES`], so changing or reading a part costs as much as
+//! A large string is stored in chunks of [`CHUNK_BYTES`], so changing or reading a part costs as much as
 //! the part. Its metadata record holds version and length:
 //!
 //! ```text
 //! version, 8 bytes big-endian | length, 8 bytes big-endian      payload of the key's metadata record
-//! version, 8 bytes | 50 | number, 4 bytes big-endian            sub-key of a piece
+//! version, 8 bytes | 50 | number, 4 bytes big-endian            sub-key of a chunk
 //! ```
 //!
-//! Piece `n` holds the bytes from `n` × [`PIECE_BYTES`] on. Bytes of a missing piece, or beyond the end of
+//! Chunk `n` holds the bytes from `n` × [`CHUNK_BYTES`] on. Bytes of a missing chunk, or beyond the end of
 //! a short one, are zeros: parts that were never written take no space.
 //!
-//! A string that is written as a whole is cut into pieces if it is longer than [`WHOLE_BYTES_MAX`]. An
-//! edited string is cut as soon as it is longer than one piece, because it is likely to be edited again.
+//! A string that is written as a whole is cut into chunks if it is longer than [`WHOLE_BYTES_MAX`]. An
+//! edited string is cut as soon as it is longer than one chunk, because it is likely to be edited again.
 //! Strings in one record stay readable at any length, and the first edit cuts them.
 //!
 //! Invariants:
-//! - A string in pieces has a version that its key never had before, so it cannot mistake garbage for its
-//!   own pieces. Deleting or replacing it is one write; [`sweep`](crate::internal::sweep) collects the pieces.
-//! - No piece is empty, ends with a zero byte, or reaches beyond the string's length.
+//! - A string in chunks has a version that its key never had before, so it cannot mistake garbage for its
+//!   own chunks. Deleting or replacing it is one write; [`sweep`](crate::internal::sweep) collects the chunks.
+//! - No chunk is empty, ends with a zero byte, or reaches beyond the string's length.
 //! - A string never gets shorter under the same version. An edit keeps or extends its length; any other
 //!   write replaces it.
 
@@ -35,31 +35,31 @@ use rangekv_model::memory::make;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// Length of a piece; part of the format.
-pub const PIECE_BYTES: usize = 8 << 10;
+/// Length of a chunk; part of the format.
+pub const CHUNK_BYTES: usize = 8 << 10;
 
 /// The longest string that is written as one record when it is written as a whole.
 pub const WHOLE_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes that the key of a piece has beyond the record key.
+/// Bytes that the key of a chunk has beyond the record key.
 pub(crate) const SUB_KEY_BYTES: usize = keys::VERSION_BYTES + 5;
 
-static ZEROS: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
+static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
 /// Called with an offset and the bytes there, until it breaks.
-pub(crate) type PieceVisitor<'a> = &'a mut dyn FnMut(u64, &[u8]) -> ControlFlow<()>;
+pub(crate) type ChunkVisitor<'a> = &'a mut dyn FnMut(u64, &[u8]) -> ControlFlow<()>;
 
-/// The content of the metadata record of a string in pieces.
+/// The content of the metadata record of a string in chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Large {
-    /// The version in the sub-keys of its pieces.
+    /// The version in the sub-keys of its chunks.
     pub version: u64,
     /// Length of the string in bytes.
     pub length: u64,
 }
 
 impl Large {
-    /// `None` if the value is not a string in pieces.
+    /// `None` if the value is not a string in chunks.
     pub fn parse<B: AsRef<[u8]>>(value: &Value<B>) -> Option<Large> {
         if value.kind != ValueKind::LargeString {
             return None;
@@ -77,30 +77,30 @@ impl Large {
         value::large_string(expires_at_ms, &[&version, &length])
     }
 
-    /// The key of a piece.
-    fn piece_key(&self, key: &[u8], number: u32) -> Vec<u8> {
-        let mut piece = Vec::with_capacity(key.len() + SUB_KEY_BYTES);
-        piece.extend_from_slice(key);
-        piece.extend_from_slice(&self.version.to_be_bytes());
-        piece.push(keys::PIECES);
-        piece.extend_from_slice(&number.to_be_bytes());
-        piece
+    /// The key of a chunk.
+    fn chunk_key(&self, key: &[u8], number: u32) -> Vec<u8> {
+        let mut chunk = Vec::with_capacity(key.len() + SUB_KEY_BYTES);
+        chunk.extend_from_slice(key);
+        chunk.extend_from_slice(&self.version.to_be_bytes());
+        chunk.push(keys::CHUNKS);
+        chunk.extend_from_slice(&number.to_be_bytes());
+        chunk
     }
 }
 
-/// The piece in which a byte lies.
+/// The chunk in which a byte lies.
 fn number_of(offset: u64) -> u32 {
-    (offset / PIECE_BYTES as u64) as u32
+    (offset / CHUNK_BYTES as u64) as u32
 }
 
-/// Where a piece begins.
+/// Where a chunk begins.
 fn start_of(number: u32) -> u64 {
-    u64::from(number) * PIECE_BYTES as u64
+    u64::from(number) * CHUNK_BYTES as u64
 }
 
-/// The length of a piece without the zeros at its end.
-pub(crate) fn trimmed(piece: &[u8]) -> usize {
-    piece
+/// The length of a chunk without the zeros at its end.
+pub(crate) fn trimmed(chunk: &[u8]) -> usize {
+    chunk
         .iter()
         .rposition(|byte| *byte != 0)
         .map_or(0, |at| at + 1)
@@ -112,7 +112,7 @@ pub(crate) struct Text<'k> {
     /// The record key.
     key: &'k Bytes,
     value: Value<Bytes>,
-    /// Set if the string is in pieces.
+    /// Set if the string is in chunks.
     large: Option<Large>,
 }
 
@@ -142,7 +142,7 @@ impl<'k> Text<'k> {
         self.value
     }
 
-    /// The string if it is in one record. A string in pieces is too long to be a number, for example.
+    /// The string if it is in one record. A string in chunks is too long to be a number, for example.
     pub fn whole(&self) -> Option<&[u8]> {
         self.large.is_none().then(|| self.value.payload())
     }
@@ -196,48 +196,48 @@ impl<'k> Text<'k> {
         fill(out, to);
     }
 
-    /// Visits the stored bytes of `[from, to)` in order, piece by piece. All bytes between the visited ones are zeros.
-    pub fn visit(&self, view: &dyn View, from: u64, to: u64, each: PieceVisitor<'_>) {
+    /// Visits the stored bytes of `[from, to)` in order, chunk by chunk. All bytes between the visited ones are zeros.
+    pub fn visit(&self, view: &dyn View, from: u64, to: u64, each: ChunkVisitor<'_>) {
         let to = to.min(self.len());
         if from >= to {
             return;
         }
-        let mut clipped = |number, piece: &[u8]| {
+        let mut clipped = |number, chunk: &[u8]| {
             let start = start_of(number);
             let first = from.saturating_sub(start) as usize;
-            let end = ((to - start) as usize).min(piece.len());
+            let end = ((to - start) as usize).min(chunk.len());
             if first < end {
-                each(start + first as u64, &piece[first..end])
+                each(start + first as u64, &chunk[first..end])
             } else {
                 ControlFlow::Continue(())
             }
         };
         let (first, last) = (number_of(from), number_of(to - 1));
         let Some(large) = self.large else {
-            let pieces = self.value.payload().chunks(PIECE_BYTES).zip(0..);
-            let wanted = pieces
+            let chunks = self.value.payload().chunks(CHUNK_BYTES).zip(0..);
+            let wanted = chunks
                 .skip(first as usize)
                 .take((last - first) as usize + 1);
             let _ = wanted
                 .into_iter()
-                .try_for_each(|(piece, number)| clipped(number, piece));
+                .try_for_each(|(chunk, number)| clipped(number, chunk));
             return;
         };
         if first == last {
-            if let Some(piece) = view.get(&large.piece_key(self.key, first)) {
-                let _ = clipped(first, &piece);
+            if let Some(chunk) = view.get(&large.chunk_key(self.key, first)) {
+                let _ = clipped(first, &chunk);
             }
             return;
         }
         let (start, end) = (
-            large.piece_key(self.key, first),
-            large.piece_key(self.key, last + 1),
+            large.chunk_key(self.key, first),
+            large.chunk_key(self.key, last + 1),
         );
         view.scan(
             &start,
             &end,
-            &mut |key, piece| match key.last_chunk::<4>() {
-                Some(number) => clipped(u32::from_be_bytes(*number), piece),
+            &mut |key, chunk| match key.last_chunk::<4>() {
+                Some(number) => clipped(u32::from_be_bytes(*number), chunk),
                 None => ControlFlow::Continue(()),
             },
         );
@@ -253,18 +253,18 @@ impl<'k> Text<'k> {
             version: call.fresh_version(),
             ..from
         };
-        let (mut pieces, mut bytes) = (Vec::new(), 0);
-        self.visit(&*call.txn, 0, from.length, &mut |at, piece| {
-            let key = copy.piece_key(&to, number_of(at));
-            bytes += key.len() + piece.len();
-            pieces.push((key, Bytes::copy_from_slice(piece)));
+        let (mut chunks, mut bytes) = (Vec::new(), 0);
+        self.visit(&*call.txn, 0, from.length, &mut |at, chunk| {
+            let key = copy.chunk_key(&to, number_of(at));
+            bytes += key.len() + chunk.len();
+            chunks.push((key, Bytes::copy_from_slice(chunk)));
             continue_if(bytes <= WRITTEN_BYTES_MAX)
         });
         if bytes > WRITTEN_BYTES_MAX {
             return Err(CommandError::TooMuch);
         }
-        for (key, piece) in pieces {
-            call.txn.put(key, piece);
+        for (key, chunk) in chunks {
+            call.txn.put(key, chunk);
         }
         call.put(to, copy.record(self.value.expires_at_ms));
         Ok(())
@@ -276,12 +276,12 @@ impl<'k> Text<'k> {
 enum Source {
     /// The bytes of one record; empty if there was no such key.
     Whole(Bytes),
-    Pieces(Large),
+    Chunks(Large),
 }
 
-/// A piece of a string that is being edited.
+/// A chunk of a string that is being edited.
 #[derive(Default, Debug)]
-struct Piece {
+struct Chunk {
     /// The zeros at its end may be missing.
     bytes: Vec<u8>,
     changed: bool,
@@ -294,7 +294,7 @@ pub(crate) struct Edit {
     source: Source,
     expires_at_ms: Option<u64>,
     length: u64,
-    pieces: BTreeMap<u32, Piece>,
+    chunks: BTreeMap<u32, Chunk>,
 }
 
 impl Edit {
@@ -305,13 +305,13 @@ impl Edit {
             source: Source::Whole(Bytes::new()),
             expires_at_ms: None,
             length,
-            pieces: BTreeMap::new(),
+            chunks: BTreeMap::new(),
         };
         if let Some(found) = found {
             edit.length = length.max(found.len());
             edit.expires_at_ms = found.expires_at_ms();
             edit.source = match found.large {
-                Some(large) => Source::Pieces(large),
+                Some(large) => Source::Chunks(large),
                 None => Source::Whole(found.value.into_payload()),
             };
         }
@@ -323,25 +323,25 @@ impl Edit {
         self.length
     }
 
-    fn piece(&mut self, view: &dyn View, number: u32) -> &mut Piece {
+    fn chunk(&mut self, view: &dyn View, number: u32) -> &mut Chunk {
         let (key, source) = (&self.key, &self.source);
-        self.pieces.entry(number).or_insert_with(|| {
+        self.chunks.entry(number).or_insert_with(|| {
             let bytes = match source {
-                Source::Whole(bytes) => piece_of(bytes, number).to_vec(),
-                Source::Pieces(large) => {
-                    let piece = view.get(&large.piece_key(key, number));
-                    piece.map_or(Vec::new(), Vec::from)
+                Source::Whole(bytes) => chunk_of(bytes, number).to_vec(),
+                Source::Chunks(large) => {
+                    let chunk = view.get(&large.chunk_key(key, number));
+                    chunk.map_or(Vec::new(), Vec::from)
                 }
             };
             let changed = false;
-            Piece { bytes, changed }
+            Chunk { bytes, changed }
         })
     }
 
     /// Reads the bytes from `offset` on into `out`. Bytes beyond the end are zeros.
     pub fn read(&mut self, view: &dyn View, offset: u64, out: &mut [u8]) {
         each_part(offset, out.len(), |number, first, part| {
-            let kept = &self.piece(view, number).bytes;
+            let kept = &self.chunk(view, number).bytes;
             let kept = kept.get(first..).unwrap_or_default();
             let out = &mut out[part];
             let length = kept.len().min(out.len());
@@ -358,67 +358,67 @@ impl Edit {
             self.length
         );
         each_part(offset, bytes.len(), |number, first, part| {
-            let piece = match part.len() {
-                PIECE_BYTES => self.pieces.entry(number).or_default(),
-                _ => self.piece(view, number),
+            let chunk = match part.len() {
+                CHUNK_BYTES => self.chunks.entry(number).or_default(),
+                _ => self.chunk(view, number),
             };
             let end = first + part.len();
-            if piece.bytes.len() < end {
-                make(end - piece.bytes.len());
-                piece.bytes.resize(end, 0);
+            if chunk.bytes.len() < end {
+                make(end - chunk.bytes.len());
+                chunk.bytes.resize(end, 0);
             }
-            piece.bytes[first..end].copy_from_slice(&bytes[part]);
-            piece.changed = true;
+            chunk.bytes[first..end].copy_from_slice(&bytes[part]);
+            chunk.changed = true;
         });
     }
 
     /// Writes the changes. For `OBJECT ENCODING`, the string counts as edited.
     pub fn save(mut self, call: &mut Call<'_, '_>) -> Result<(), CommandError> {
-        self.pieces.retain(|_, piece| piece.changed);
+        self.chunks.retain(|_, chunk| chunk.changed);
         let before = match &self.source {
-            Source::Whole(bytes) if !self.is_cut(bytes, PIECE_BYTES) => {
+            Source::Whole(bytes) if !self.is_cut(bytes, CHUNK_BYTES) => {
                 let record = self.whole(bytes);
                 call.put(self.key, record);
                 return Ok(());
             }
             Source::Whole(_) => None,
-            Source::Pieces(large) => Some(*large),
+            Source::Chunks(large) => Some(*large),
         };
-        self.save_pieces(call, before)
+        self.save_chunks(call, before)
     }
 
     /// Whether to cut a string that was in one record, or a new one, if one record may have at most `whole_max` bytes.
     fn is_cut(&self, bytes: &Bytes, whole_max: usize) -> bool {
-        // The old string has to fit into one command's writes, together with the keys of its pieces and of
+        // The old string has to fit into one command's writes, together with the keys of its chunks and of
         // those that it replaces. It does not fit if its key is long, or if it grew too long in one record.
-        let keys = 2 * self.written_pieces() * self.key.len();
+        let keys = 2 * self.written_chunks() * self.key.len();
         self.length > whole_max as u64 && bytes.len() + keys <= WRITTEN_BYTES_MAX
     }
 
-    /// The most pieces that saving the string writes.
-    fn written_pieces(&self) -> usize {
+    /// The most chunks that saving the string writes.
+    fn written_chunks(&self) -> usize {
         let cut = match &self.source {
-            Source::Whole(bytes) => bytes.len().div_ceil(PIECE_BYTES),
-            Source::Pieces(_) => 0,
+            Source::Whole(bytes) => bytes.len().div_ceil(CHUNK_BYTES),
+            Source::Chunks(_) => 0,
         };
-        cut + self.pieces.len()
+        cut + self.chunks.len()
     }
 
     /// The record of the whole string.
     fn whole(&self, bytes: &Bytes) -> Bytes {
         let mut parts: Vec<&[u8]> = Vec::with_capacity(2);
-        for number in 0..self.length.div_ceil(PIECE_BYTES as u64) as u32 {
-            let piece = match self.pieces.get(&number) {
-                Some(piece) => &piece.bytes[..],
-                None => piece_of(bytes, number),
+        for number in 0..self.length.div_ceil(CHUNK_BYTES as u64) as u32 {
+            let chunk = match self.chunks.get(&number) {
+                Some(chunk) => &chunk.bytes[..],
+                None => chunk_of(bytes, number),
             };
-            let length = (self.length - start_of(number)).min(PIECE_BYTES as u64) as usize;
-            parts.extend([piece, &ZEROS[..length - piece.len()]]);
+            let length = (self.length - start_of(number)).min(CHUNK_BYTES as u64) as usize;
+            parts.extend([chunk, &ZEROS[..length - chunk.len()]]);
         }
         value::string(RAW, self.expires_at_ms, &parts)
     }
 
-    fn save_pieces(
+    fn save_chunks(
         self,
         call: &mut Call<'_, '_>,
         before: Option<Large>,
@@ -433,40 +433,40 @@ impl Edit {
             "{before:?} → {large:?}"
         );
         if let (Source::Whole(bytes), None) = (&self.source, before) {
-            for (start, number) in (0..bytes.len()).step_by(PIECE_BYTES).zip(0..) {
-                let length = trimmed(piece_of(bytes, number));
-                if length > 0 && !self.pieces.contains_key(&number) {
-                    let piece = bytes.slice(start..start + length);
-                    call.txn.put(large.piece_key(&self.key, number), piece);
+            for (start, number) in (0..bytes.len()).step_by(CHUNK_BYTES).zip(0..) {
+                let length = trimmed(chunk_of(bytes, number));
+                if length > 0 && !self.chunks.contains_key(&number) {
+                    let chunk = bytes.slice(start..start + length);
+                    call.txn.put(large.chunk_key(&self.key, number), chunk);
                 }
             }
         }
         let key = self.key.clone();
         let expires_at_ms = self.expires_at_ms;
-        self.write_pieces(call, large, before.is_some())?;
+        self.write_chunks(call, large, before.is_some())?;
         if before != Some(large) {
             call.put(key, large.record(expires_at_ms));
         }
         Ok(())
     }
 
-    /// Writes the edited pieces. With `removes`, it deletes pieces that have become zeros, because they may exist.
-    fn write_pieces(
+    /// Writes the edited chunks. With `removes`, it deletes chunks that have become zeros, because they may exist.
+    fn write_chunks(
         self,
         call: &mut Call<'_, '_>,
         large: Large,
         removes: bool,
     ) -> Result<(), CommandError> {
-        for (number, mut piece) in self.pieces {
-            let key = large.piece_key(&self.key, number);
-            piece.bytes.truncate(trimmed(&piece.bytes));
-            debug_assert!(start_of(number) + piece.bytes.len() as u64 <= large.length);
-            if !piece.bytes.is_empty() {
-                call.txn.put(key, piece.bytes);
+        for (number, mut chunk) in self.chunks {
+            let key = large.chunk_key(&self.key, number);
+            chunk.bytes.truncate(trimmed(&chunk.bytes));
+            debug_assert!(start_of(number) + chunk.bytes.len() as u64 <= large.length);
+            if !chunk.bytes.is_empty() {
+                call.txn.put(key, chunk.bytes);
             } else if removes {
                 call.txn.delete(key);
             }
-            // Each piece repeats the key, which may be long.
+            // Each chunk repeats the key, which may be long.
             if call.txn.size().1 > 2 * WRITTEN_BYTES_MAX {
                 call.txn.clear();
                 return Err(CommandError::TooMuch);
@@ -475,9 +475,9 @@ impl Edit {
         Ok(())
     }
 
-    /// Begins a string that was not in pieces, or is new.
+    /// Begins a string that was not in chunks, or is new.
     ///
-    /// If it replaces another string in pieces, it removes as many old pieces as it writes new ones. So a
+    /// If it replaces another string in chunks, it removes as many old chunks as it writes new ones. So a
     /// large value that is set again and again leaves nothing to the sweep.
     fn begin(&self, call: &mut Call<'_, '_>) -> Large {
         let (version, length) = (call.fresh_version(), self.length);
@@ -487,14 +487,14 @@ impl Edit {
             .and_then(|record| Large::parse(&Value::parse(record)));
         if let Some(replaced) = replaced {
             let removed_max = if replaced.version == version {
-                // `MSET` has named the key twice: no piece of the first value may stay.
+                // `MSET` has named the key twice: no chunk of the first value may stay.
                 usize::MAX
             } else {
-                self.written_pieces()
+                self.written_chunks()
             };
-            for number in (0..replaced.length.div_ceil(PIECE_BYTES as u64) as u32).take(removed_max)
+            for number in (0..replaced.length.div_ceil(CHUNK_BYTES as u64) as u32).take(removed_max)
             {
-                call.txn.delete(replaced.piece_key(&self.key, number));
+                call.txn.delete(replaced.chunk_key(&self.key, number));
             }
         }
         Large { version, length }
@@ -502,7 +502,7 @@ impl Edit {
 }
 
 /// Appends bytes to the first `large.length` ones of a version that no key has.
-pub(crate) fn add_pieces(
+pub(crate) fn add_chunks(
     call: &mut Call<'_, '_>,
     key: &Bytes,
     large: Large,
@@ -510,14 +510,14 @@ pub(crate) fn add_pieces(
 ) -> Result<(), CommandError> {
     let length = large.length + bytes.len() as u64;
     let mut edit = Edit::new(key, None, length);
-    edit.source = Source::Pieces(large);
+    edit.source = Source::Chunks(large);
     edit.write(&*call.txn, large.length, bytes);
-    edit.write_pieces(call, Large { length, ..large }, false)
+    edit.write_chunks(call, Large { length, ..large }, false)
 }
 
-/// Sets a key to a string whose pieces already exist, under a version that no key has. A short string becomes one
+/// Sets a key to a string whose chunks already exist, under a version that no key has. A short string becomes one
 /// record.
-pub(crate) fn put_pieces(
+pub(crate) fn put_chunks(
     call: &mut Call<'_, '_>,
     key: Bytes,
     expires_at_ms: Option<u64>,
@@ -534,26 +534,26 @@ pub(crate) fn put_pieces(
         large: Some(large),
     };
     let bytes = text.all(&*call.txn).into();
-    for number in 0..large.length.div_ceil(PIECE_BYTES as u64) as u32 {
-        call.txn.delete(large.piece_key(&key, number));
+    for number in 0..large.length.div_ceil(CHUNK_BYTES as u64) as u32 {
+        call.txn.delete(large.chunk_key(&key, number));
     }
     call.put_string(key, expires_at_ms, &bytes)
 }
 
-/// The bytes of piece `number` in a string that is in one record.
-fn piece_of(bytes: &[u8], number: u32) -> &[u8] {
+/// The bytes of chunk `number` in a string that is in one record.
+fn chunk_of(bytes: &[u8], number: u32) -> &[u8] {
     let rest = bytes.get(start_of(number) as usize..).unwrap_or_default();
-    &rest[..rest.len().min(PIECE_BYTES)]
+    &rest[..rest.len().min(CHUNK_BYTES)]
 }
 
-/// Calls `each` for every piece that the bytes of `[offset, offset + length)` touch, with the piece's number,
-/// the offset in the piece where they begin, and which of the bytes lie in it.
+/// Calls `each` for every chunk that the bytes of `[offset, offset + length)` touch, with the chunk's number,
+/// the offset in the chunk where they begin, and which of the bytes lie in it.
 fn each_part(offset: u64, length: usize, mut each: impl FnMut(u32, usize, std::ops::Range<usize>)) {
     let mut done = 0;
     while done < length {
         let at = offset + done as u64;
-        let first = (at % PIECE_BYTES as u64) as usize;
-        let end = length.min(done + PIECE_BYTES - first);
+        let first = (at % CHUNK_BYTES as u64) as usize;
+        let end = length.min(done + CHUNK_BYTES - first);
         each(number_of(at), first, done..end);
         done = end;
     }
@@ -573,7 +573,7 @@ impl Call<'_, '_> {
             edit.expires_at_ms = expires_at_ms;
             edit.source = Source::Whole(bytes.clone());
             if edit.is_cut(bytes, WHOLE_BYTES_MAX) {
-                return edit.save_pieces(self, None);
+                return edit.save_chunks(self, None);
             }
         }
         self.put(key, value::string(0, expires_at_ms, &[bytes]));
@@ -592,7 +592,7 @@ mod tests {
     use proptest::prelude::*;
     use rangekv_model::eval::{attempt, Evaluator};
 
-    const PIECE: usize = PIECE_BYTES;
+    const CHUNK: usize = CHUNK_BYTES;
 
     fn command(words: &[&[u8]]) -> Vec<Bytes> {
         words
@@ -618,9 +618,9 @@ mod tests {
         Large::parse(&Value::parse(keyspace.records.get(&key)?.clone()))
     }
 
-    /// The number of piece records that a string has.
-    fn pieces(keyspace: &Keyspace, user_key: &str) -> usize {
-        let large = large(keyspace, user_key).expect("a string in pieces");
+    /// The number of chunk records that a string has.
+    fn chunks(keyspace: &Keyspace, user_key: &str) -> usize {
+        let large = large(keyspace, user_key).expect("a string in chunks");
         let key = keys::record_key(Database::new(0), user_key.as_bytes());
         let start = keys::version_prefix(&key, large.version);
         let of_version = keyspace
@@ -628,15 +628,15 @@ mod tests {
             .iter()
             .filter(|(key, _)| key.starts_with(&start));
         of_version
-            .map(|(key, piece)| {
+            .map(|(key, chunk)| {
                 let number = u32::from_be_bytes(*key.last_chunk::<4>().unwrap());
-                assert_eq!(&key[..], large.piece_key(&key[..start.len() - 8], number));
-                assert!(piece.len() <= PIECE);
+                assert_eq!(&key[..], large.chunk_key(&key[..start.len() - 8], number));
+                assert!(chunk.len() <= CHUNK);
                 assert!(
-                    piece.last().is_some_and(|byte| *byte != 0),
+                    chunk.last().is_some_and(|byte| *byte != 0),
                     "ends with a zero"
                 );
-                assert!(start_of(number) + piece.len() as u64 <= large.length);
+                assert!(start_of(number) + chunk.len() as u64 <= large.length);
             })
             .count()
     }
@@ -667,10 +667,10 @@ mod tests {
     }
 
     #[test]
-    fn a_bit_far_out_costs_one_piece() {
+    fn a_bit_far_out_costs_one_chunk() {
         let mut keyspace = Keyspace::new();
         assert_eq!(keyspace.run("SETBIT b 4294967295 1"), ":0 ");
-        assert_eq!((keyspace.writes, pieces(&keyspace, "b")), (2, 1));
+        assert_eq!((keyspace.writes, chunks(&keyspace, "b")), (2, 1));
         for (line, reply) in [
             ("SETBIT b 4294967295 1", ":1 "),
             ("GETBIT b 4294967295", ":1 "),
@@ -711,23 +711,23 @@ mod tests {
             assert!(keyspace.writes <= 5, "{line}: {}", keyspace.writes);
         }
         assert!(keyspace.run("BITOP NOT f c").starts_with("-ERR"));
-        assert_eq!([pieces(&keyspace, "c"), pieces(&keyspace, "f")], [2, 2]);
+        assert_eq!([chunks(&keyspace, "c"), chunks(&keyspace, "f")], [2, 2]);
         let bytes: usize = keyspace.records.values().map(Bytes::len).sum();
-        assert!(bytes < 20 * PIECE, "{bytes}");
+        assert!(bytes < 20 * CHUNK, "{bytes}");
     }
 
     #[test]
     fn a_string_that_is_deleted_or_replaced_is_garbage() {
         let mut keyspace = Keyspace::new();
         let value = filling(WHOLE_BYTES_MAX + 1, 0);
-        let count = value.len().div_ceil(PIECE);
+        let count = value.len().div_ceil(CHUNK);
         for replace in ["DEL k", "SET k v", "SADD k m", "SETBIT k 99999999 1"] {
             keyspace.run("DEL k");
             sweep(&mut keyspace);
             keyspace.run_args(&command(&[b"SET", b"k", &value]));
             assert_eq!((keyspace.reads, keyspace.writes), (1, count + 1));
             assert_eq!(sweep(&mut keyspace), 0);
-            assert_eq!(pieces(&keyspace, "k"), count);
+            assert_eq!(chunks(&keyspace, "k"), count);
             if replace.starts_with("SADD") {
                 keyspace.run("DEL k");
             }
@@ -737,25 +737,25 @@ mod tests {
             let garbage = if replies { count } else { 0 };
             assert_eq!(sweep(&mut keyspace), garbage, "{replace}");
         }
-        // Replacing a large string by another one leaves at most the pieces by which the new one is shorter.
+        // Replacing a large string by another one leaves at most the chunks by which the new one is shorter.
         keyspace.run_args(&command(&[b"SET", b"k", &value]));
         sweep(&mut keyspace);
         keyspace.run_args(&command(&[b"SET", b"k", &value]));
         assert_eq!(sweep(&mut keyspace), 0);
-        // A key that one command sets twice has the last value, and no piece of the first.
+        // A key that one command sets twice has the last value, and no chunk of the first.
         keyspace.run("DEL k");
         sweep(&mut keyspace);
         let mut shorter = vec![0; WHOLE_BYTES_MAX + 1];
         shorter[0] = 1;
         keyspace.run_args(&command(&[b"MSET", b"k", &value, b"k", &shorter]));
-        assert_eq!(pieces(&keyspace, "k"), 1);
+        assert_eq!(chunks(&keyspace, "k"), 1);
         assert_eq!(bulk(&keyspace.run_args(&command(&[b"GET", b"k"]))), shorter);
     }
 
     #[test]
-    fn a_sweep_jumps_over_pieces_that_live() {
+    fn a_sweep_jumps_over_chunks_that_live() {
         let mut keyspace = Keyspace::new();
-        keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * PIECE, 1)]));
+        keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * CHUNK, 1)]));
         let page = keyspace.run_args(&command(&[Internal::Sweep.name(), b"", b"2"]));
         let page = Page::parse(&page).unwrap();
         assert_eq!((page.next.len(), page.removed), (0, 0));
@@ -773,8 +773,8 @@ mod tests {
         assert_eq!(bulk(&keyspace.run_args(&command(&[b"GET", b"k"]))), value);
         keyspace.run("SETBIT k 7 1");
         keyspace.run("SETBIT l 7 1");
-        assert_eq!(pieces(&keyspace, "k"), value.len().div_ceil(PIECE));
-        assert_eq!(pieces(&keyspace, "l"), 2);
+        assert_eq!(chunks(&keyspace, "k"), value.len().div_ceil(CHUNK));
+        assert_eq!(chunks(&keyspace, "l"), 2);
         assert_eq!(bulk(&keyspace.run_args(&command(&[b"GET", b"k"]))), value);
     }
 
@@ -786,7 +786,7 @@ mod tests {
         assert_eq!(keyspace.writes, 1);
         keyspace.run_args(&command(&[b"SETRANGE", &key[1..], b"0", &value]));
         assert_eq!(keyspace.writes, 1);
-        // A string that is already in pieces can't take many more.
+        // A string that is already in chunks can't take many more.
         keyspace.run_args(&command(&[b"SETRANGE", &key[2..], b"100000000", b"x"]));
         assert_eq!(keyspace.writes, 2);
         let reply = keyspace.run_args(&command(&[b"SETRANGE", &key[2..], b"0", &value]));
@@ -797,7 +797,7 @@ mod tests {
     #[test]
     fn a_split_never_separates_them() {
         let mut keyspace = Keyspace::new();
-        keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * PIECE, 1)]));
+        keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * CHUNK, 1)]));
         let slot = keys::slot(b"k");
         let (start, end) = (keys::slot_start(slot), keys::slot_start(slot + 1));
         for near in keyspace.records.keys() {
@@ -810,8 +810,8 @@ mod tests {
     /// An edit: its kind, its place in the string, and its number of bytes.
     fn edit() -> impl Strategy<Value = (u8, usize, usize)> {
         let near = |max: usize| {
-            let edge = (0..=max, 0..5usize).prop_map(|(n, by)| (n * PIECE + by).saturating_sub(2));
-            prop_oneof![edge, 0..max * PIECE]
+            let edge = (0..=max, 0..5usize).prop_map(|(n, by)| (n * CHUNK + by).saturating_sub(2));
+            prop_oneof![edge, 0..max * CHUNK]
         };
         (0..7u8, near(12), prop_oneof![1..20usize, near(10)])
     }
@@ -862,7 +862,7 @@ mod tests {
                     _ => {}
                 }
                 if large(&keyspace, "k").is_some() {
-                    pieces(&keyspace, "k");
+                    chunks(&keyspace, "k");
                 }
                 let to = (offset + length).to_string();
                 let range = [b"GETRANGE", &b"k"[..], at.as_bytes(), to.as_bytes()];

@@ -6,7 +6,7 @@
 //!
 //! - Type:
 //!   - `01`: string; the payload is the string.
-//!   - `21`: string in pieces, which are records of their own; see [`text`](super::text).
+//!   - `21`: string in chunks, which are records of their own; see [`text`](super::text).
 //!   - `02` hash, `03` list, `04` set, `05` sorted set: the payload is in [`meta`](super::meta), and the
 //!     elements are records of their own.
 //!   - `06` stream: the payload is in [`stream`](crate::types::stream).
@@ -62,7 +62,7 @@ const MARK: usize = 8;
 pub enum ValueKind {
     /// A byte string.
     String,
-    /// A byte string in pieces.
+    /// A byte string in chunks.
     LargeString,
     /// Fields with values.
     Hash,
@@ -262,7 +262,7 @@ pub fn string(flags: u8, expires_at_ms: Option<u64>, parts: &[&[u8]]) -> Bytes {
     encode(STRING, flags, expires_at_ms, parts)
 }
 
-/// The metadata record of a string in pieces, whose payload is the concatenation of `parts`.
+/// The metadata record of a string in chunks, whose payload is the concatenation of `parts`.
 pub(crate) fn large_string(expires_at_ms: Option<u64>, parts: &[&[u8]]) -> Bytes {
     encode(LARGE_STRING, 0, expires_at_ms, parts)
 }

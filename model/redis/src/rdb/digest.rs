@@ -1,10 +1,10 @@
-//! Digests of values that come in pieces. Equal values have equal digests, whichever server has written them.
+//! Digests of values that come in chunks. Equal values have equal digests, whichever server has written them.
 //!
 //! A digest leaves out what Redis does not replicate exactly. These are the statistics of streams: their counters, the times of
 //! consumers, consumers without pending entries, and when and how often a pending entry was delivered. The order of the
 //! members of a JSON object is left out, too: Redis may change it when it removes one.
 
-use super::file::Piece;
+use super::file::Chunk;
 use super::Content;
 use sha1::{Digest as _, Sha1};
 
@@ -35,9 +35,9 @@ impl Digest {
         number(Sha1::new_with_prefix(text))
     }
 
-    /// Adds the next piece of the value. Fields that have expired at `now_ms` don't count.
-    pub fn add(&mut self, piece: &Piece, now_ms: u64) {
-        match &piece.content {
+    /// Adds the next chunk of the value. Fields that have expired at `now_ms` don't count.
+    pub fn add(&mut self, chunk: &Chunk, now_ms: u64) {
+        match &chunk.content {
             Content::String(bytes) => {
                 self.has_elements = true;
                 self.ordered.update(bytes);

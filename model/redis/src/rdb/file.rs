@@ -1,4 +1,4 @@
-//! Redis's snapshot files. They are read and written in pieces, so neither a file nor a value has to fit into memory.
+//! Redis's snapshot files. They are read and written in chunks, so neither a file nor a value has to fit into memory.
 //!
 //! ```text
 //! REDIS and 4 digits, or VALKEY and 3 | entry × any number | FF | checksum, 8 bytes; 0 = none
@@ -43,13 +43,13 @@ const HEADER_BYTES: usize = 9;
 /// The version of Redis 5.0 to 6.2. No older one is written.
 const VERSION_MIN: u16 = 9;
 
-/// A piece has about so many bytes. Each record repeats its key, so the pieces of a long key are smaller.
-const PIECE_BYTES: usize = 256 << 10;
+/// A chunk has about so many bytes. Each record repeats its key, so the chunks of a long key are smaller.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// A part of a file.
 pub enum Entry {
-    /// A piece of a value. The pieces of a key follow each other.
-    Piece(Piece),
+    /// A chunk of a value. The chunks of a key follow each other.
+    Chunk(Chunk),
     /// The text of a library of functions.
     Library(Bytes),
     /// The database that is selected where the replication stream goes on behind this file.
@@ -89,7 +89,7 @@ impl std::fmt::Display for Name {
 }
 
 /// Some elements of a value, or some bytes of a string.
-pub struct Piece {
+pub struct Chunk {
     /// The value's key.
     pub name: Name,
     /// When the key expires, ms since the Unix epoch.
@@ -101,7 +101,7 @@ pub struct Piece {
     pub(crate) content: Content,
 }
 
-impl Piece {
+impl Chunk {
     /// What `TYPE` answers for its key.
     pub fn type_name(&self) -> &'static str {
         self.content.kind().name()
@@ -241,7 +241,7 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
         let (mut db, mut expires_at_ms) = (0, None);
         loop {
             let reader = &mut self.reader;
-            reader.begin_piece(PIECE_BYTES);
+            reader.begin_chunk(CHUNK_BYTES);
             match reader.byte()? {
                 END => return Ok(()),
                 SELECT => db = reader.number()?,
@@ -267,7 +267,7 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
                     self.emit(Entry::Library(code))?;
                 }
                 MODULE_DATA => {
-                    if let Some(id) = module::pass_keyless(reader, PIECE_BYTES)? {
+                    if let Some(id) = module::pass_keyless(reader, CHUNK_BYTES)? {
                         let what = format!("data of the module {id}");
                         self.emit(Entry::Unsupported { key: None, what })?;
                     }
@@ -287,9 +287,9 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
 
     fn value(&mut self, kind: u8, name: Name, expires_at_ms: Option<u64>) -> Parsed<()> {
         self.last = Some((name.clone(), true));
-        let piece = |content, is_first, is_last| {
+        let chunk = |content, is_first, is_last| {
             let name = name.clone();
-            Entry::Piece(Piece {
+            Entry::Chunk(Chunk {
                 name,
                 expires_at_ms,
                 is_first,
@@ -305,7 +305,7 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
                     None
                 }
                 id => {
-                    module::pass(&mut self.reader, Some(PIECE_BYTES))?;
+                    module::pass(&mut self.reader, Some(CHUNK_BYTES))?;
                     Some(format!("a value of the module {id}"))
                 }
             },
@@ -316,13 +316,13 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
             let key = Some(name.clone());
             Some(Entry::Unsupported { key, what })
         } else {
-            // A piece waits until it is known whether another one follows.
+            // A chunk waits until it is known whether another one follows.
             let (mut held, mut is_first) = (None, true);
             self.reader
-                .begin_piece((PIECE_BYTES / (1 + name.key.len() / 128)).max(1));
+                .begin_chunk((CHUNK_BYTES / (1 + name.key.len() / 128)).max(1));
             let mut emit = |content| {
                 if let Some(earlier) = held.replace(content) {
-                    let earlier = piece(earlier, std::mem::take(&mut is_first), false);
+                    let earlier = chunk(earlier, std::mem::take(&mut is_first), false);
                     self.refusal = (self.take)(earlier).err();
                 }
                 self.refusal.is_none().then_some(()).ok_or(BAD)
@@ -331,7 +331,7 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
                 Some(id) => module::read(id, &mut self.reader, &mut emit)?,
                 None => self.reader.value(kind, self.is_of_valkey, &mut emit)?,
             }
-            held.map(|content| piece(content, is_first, true))
+            held.map(|content| chunk(content, is_first, true))
         };
         self.last = Some((name, false));
         last.map_or(Ok(()), |entry| self.emit(entry))
@@ -344,7 +344,7 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
             self.reader.number()?;
         }
         for _ in 0..count {
-            self.reader.begin_piece(PIECE_BYTES);
+            self.reader.begin_chunk(CHUNK_BYTES);
             match (self.reader.number()?, self.reader.number()?) {
                 (_, 0 | 3) => self.reader.value(kind::STRING, false, &mut |_| Ok(()))?,
                 (_, 1 | 2) => drop(self.reader.take(8)?),
@@ -528,9 +528,9 @@ pub fn lower_version(file: &mut (impl Read + Write + Seek), version: u16) -> io:
     file.rewind()?;
     file.write_all(header(version).as_bytes())?;
     file.rewind()?;
-    let (mut sum, mut buffer) = (0, vec![0; PIECE_BYTES]);
+    let (mut sum, mut buffer) = (0, vec![0; CHUNK_BYTES]);
     while left > 0 {
-        let chunk = &mut buffer[..left.min(PIECE_BYTES as u64) as usize];
+        let chunk = &mut buffer[..left.min(CHUNK_BYTES as u64) as usize];
         file.read_exact(chunk)?;
         (sum, left) = (checksum::extend(sum, chunk), left - chunk.len() as u64);
     }

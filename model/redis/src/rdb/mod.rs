@@ -7,7 +7,7 @@
 //! Redis writes small collections as `listpack` and the like. This module reads all of these forms, those of older
 //! versions included ([`read`]), and writes the plain ones. It compresses nothing.
 //!
-//! A whole snapshot is a [`mod@file`], whose values are read and written in pieces. [`digest`] compares them.
+//! A whole snapshot is a [`mod@file`], whose values are read and written in chunks. [`digest`] compares them.
 //!
 //! The version rises with many releases of Redis, while most types stay as they are. So a payload is read whatever its
 //! version. Redis refuses versions above its own, so a payload is written with the first version that had its type.

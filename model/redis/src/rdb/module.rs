@@ -143,24 +143,24 @@ fn terminated(reader: &mut Reader<'_>) -> Read<Bytes> {
 }
 
 /// Passes over data that belongs to no key. Returns its module, unless the data only says that there are no indexes.
-pub(super) fn pass_keyless(reader: &mut Reader<'_>, piece_bytes: usize) -> Read<Option<Id>> {
+pub(super) fn pass_keyless(reader: &mut Reader<'_>, chunk_bytes: usize) -> Read<Option<Id>> {
     let id = Id(reader.number()?);
     // This says whether the data stands before or behind the keys.
     if reader.number()? != UNSIGNED {
         return Err(BAD);
     }
     reader.number()?;
-    let is_empty = pass(reader, Some(piece_bytes))? && INDEXING.contains(&&id.name()[..]);
+    let is_empty = pass(reader, Some(chunk_bytes))? && INDEXING.contains(&&id.name()[..]);
     Ok((!is_empty).then_some(id))
 }
 
 /// Passes over the rest of a module's data. Returns whether it has nothing but zeros. In a file, each string is read in
-/// pieces of `piece_bytes`.
-pub(super) fn pass(reader: &mut Reader<'_>, piece_bytes: Option<usize>) -> Read<bool> {
+/// chunks of `chunk_bytes`.
+pub(super) fn pass(reader: &mut Reader<'_>, chunk_bytes: Option<usize>) -> Read<bool> {
     let mut is_empty = true;
     loop {
-        if let Some(bytes) = piece_bytes {
-            reader.begin_piece(bytes);
+        if let Some(bytes) = chunk_bytes {
+            reader.begin_chunk(bytes);
         }
         let tag = reader.number()?;
         match tag {

@@ -1,6 +1,6 @@
 //! Reads values in all forms that Redis has written since its first version.
 //!
-//! A value comes in *pieces*. Each is a [`Content`] with some of its elements, or of a string's bytes. A payload is one piece.
+//! A value comes in *chunks*. Each is a [`Content`] with some of its elements, or of a string's bytes. A payload is one chunk.
 
 use super::input::Input;
 use super::{compact, expiries, lzf, module, Field};
@@ -10,7 +10,7 @@ use crate::layout::value::ValueKind;
 use crate::types::stream::dump as stream;
 use bytes::Bytes;
 
-/// A value that was read, or a piece of one.
+/// A value that was read, or a chunk of one.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Content {
     String(Bytes),
@@ -85,7 +85,7 @@ const ELEMENT_BYTES: usize = 40;
 /// The most bytes of one element in a file.
 const TEXT_BYTES_MAX: usize = 64 << 20;
 
-/// Takes the next piece of a value. An error ends the reading.
+/// Takes the next chunk of a value. An error ends the reading.
 pub(crate) type Emit<'a> = &'a mut dyn FnMut(Content) -> Read<()>;
 
 /// Called with a number of bytes before they are worked on.
@@ -95,8 +95,8 @@ pub(crate) type Spend<'a> = &'a dyn Fn(usize);
 pub(super) struct Elements<'a> {
     found: Vec<Bytes>,
     budget_bytes: usize,
-    /// The piece is full after so many more bytes.
-    piece_bytes: usize,
+    /// The chunk is full after so many more bytes.
+    chunk_bytes: usize,
     spend: Spend<'a>,
 }
 
@@ -110,7 +110,7 @@ impl Elements<'_> {
     fn count_memory(&mut self, bytes: usize) -> Read<()> {
         (self.spend)(bytes);
         rangekv_model::memory::make(bytes);
-        self.piece_bytes = self.piece_bytes.saturating_sub(bytes);
+        self.chunk_bytes = self.chunk_bytes.saturating_sub(bytes);
         self.budget_bytes = self
             .budget_bytes
             .checked_sub(bytes)
@@ -124,8 +124,8 @@ pub(crate) struct Reader<'a> {
     pub(super) rest: Bytes,
     /// The bytes behind `rest`.
     pub(super) input: Option<Input<'a>>,
-    /// A piece ends with the element that exceeds so many bytes.
-    piece_bytes: usize,
+    /// A chunk ends with the element that exceeds so many bytes.
+    chunk_bytes: usize,
     elements: Elements<'a>,
 }
 
@@ -144,13 +144,13 @@ impl<'a> Reader<'a> {
         let elements = Elements {
             found: Vec::new(),
             budget_bytes: BUDGET_BYTES,
-            piece_bytes: usize::MAX,
+            chunk_bytes: usize::MAX,
             spend,
         };
         Reader {
             rest: payload,
             input: None,
-            piece_bytes: usize::MAX,
+            chunk_bytes: usize::MAX,
             elements,
         }
     }
@@ -163,17 +163,17 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Begins a piece. It and the following ones have about so many bytes, and each has a budget of its own.
-    pub(super) fn begin_piece(&mut self, bytes: usize) {
-        (self.piece_bytes, self.elements.piece_bytes) = (bytes, bytes);
+    /// Begins a chunk. It and the following ones have about so many bytes, and each has a budget of its own.
+    pub(super) fn begin_chunk(&mut self, bytes: usize) {
+        (self.chunk_bytes, self.elements.chunk_bytes) = (bytes, bytes);
         self.elements.budget_bytes = BUDGET_BYTES;
     }
 
-    /// Whether the piece is full. If so, the next one begins.
-    pub fn ends_piece(&mut self) -> bool {
-        let is_full = self.elements.piece_bytes == 0;
+    /// Whether the chunk is full. If so, the next one begins.
+    pub fn ends_chunk(&mut self) -> bool {
+        let is_full = self.elements.chunk_bytes == 0;
         if is_full {
-            self.begin_piece(self.piece_bytes);
+            self.begin_chunk(self.chunk_bytes);
         }
         is_full
     }
@@ -188,7 +188,7 @@ impl<'a> Reader<'a> {
         if count > self.rest.len() {
             self.refill(count)?;
         }
-        self.elements.piece_bytes = self.elements.piece_bytes.saturating_sub(count);
+        self.elements.chunk_bytes = self.elements.chunk_bytes.saturating_sub(count);
         Ok(self.rest.split_to(count))
     }
 
@@ -291,16 +291,16 @@ impl<'a> Reader<'a> {
     /// A string of any length.
     fn string(&mut self, emit: Emit<'_>) -> Read<()> {
         match self.prefix()? {
-            Prefix::Length(mut left) if left > self.piece_bytes as u64 => {
+            Prefix::Length(mut left) if left > self.chunk_bytes as u64 => {
                 while left > 0 {
-                    let piece = self.take(left.min(self.piece_bytes as u64) as usize)?;
-                    left -= piece.len() as u64;
-                    emit(Content::String(piece))?;
+                    let chunk = self.take(left.min(self.chunk_bytes as u64) as usize)?;
+                    left -= chunk.len() as u64;
+                    emit(Content::String(chunk))?;
                 }
                 Ok(())
             }
             Prefix::Special(COMPRESSED) => match (self.length()?, self.length()?) {
-                (from, to) if to > self.piece_bytes => self.decompress_in_pieces(from, to, emit),
+                (from, to) if to > self.chunk_bytes => self.decompress_in_chunks(from, to, emit),
                 (from, to) => emit(Content::String(self.decompress(from, to)?)),
             },
             prefix => emit(Content::String(self.text_after(prefix)?)),
@@ -308,7 +308,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Makes `to` bytes of `from` bytes.
-    fn decompress_in_pieces(&mut self, mut from: usize, mut to: usize, emit: Emit<'_>) -> Read<()> {
+    fn decompress_in_chunks(&mut self, mut from: usize, mut to: usize, emit: Emit<'_>) -> Read<()> {
         let (mut compressed, mut output) = (Vec::new(), Vec::new());
         while from > 0 {
             let more = self.take(from.min(lzf::WINDOW_BYTES))?;
@@ -320,11 +320,11 @@ impl<'a> Reader<'a> {
                 lzf::step(&mut input, &mut output).ok_or(BAD)?;
             }
             compressed = input.to_vec();
-            while output.len() >= self.piece_bytes + lzf::WINDOW_BYTES {
-                let later = output.split_off(self.piece_bytes);
-                let piece = std::mem::replace(&mut output, later);
-                to = to.checked_sub(piece.len()).ok_or(BAD)?;
-                emit(Content::String(piece.into()))?;
+            while output.len() >= self.chunk_bytes + lzf::WINDOW_BYTES {
+                let later = output.split_off(self.chunk_bytes);
+                let chunk = std::mem::replace(&mut output, later);
+                to = to.checked_sub(chunk.len()).ok_or(BAD)?;
+                emit(Content::String(chunk.into()))?;
             }
         }
         if output.len() != to {
@@ -342,7 +342,7 @@ impl<'a> Reader<'a> {
         let mut elements = Vec::new();
         for left in (0..self.number()?).rev() {
             part(self, &mut elements)?;
-            if (self.ends_piece() || left == 0) && !elements.is_empty() {
+            if (self.ends_chunk() || left == 0) && !elements.is_empty() {
                 emit(content(std::mem::take(&mut elements)))?;
             }
         }
@@ -361,7 +361,7 @@ impl<'a> Reader<'a> {
         Ok(std::mem::take(&mut self.elements.found))
     }
 
-    /// The value after the type byte `kind`. A collection without elements has no piece.
+    /// The value after the type byte `kind`. A collection without elements has no chunk.
     pub(super) fn value(&mut self, kind: u8, is_of_valkey: bool, emit: Emit<'_>) -> Read<()> {
         let element = |this: &mut Self, all: &mut Vec<Bytes>| this.element().map(|it| all.push(it));
         let whole = match kind {

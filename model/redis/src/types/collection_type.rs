@@ -65,9 +65,9 @@ impl<T: CollectionType> DataType for T {
         Ok(())
     }
 
-    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, piece: Content) -> Checked {
-        let mut to = call.open(key, piece.kind())?.ok_or(WrongType)?;
-        T::fill(call, &mut to, piece)?;
+    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, chunk: Content) -> Checked {
+        let mut to = call.open(key, chunk.kind())?.ok_or(WrongType)?;
+        T::fill(call, &mut to, chunk)?;
         call.save(&to);
         Ok(())
     }

@@ -48,8 +48,8 @@ pub(crate) trait DataType {
         content: Content,
     ) -> Checked;
 
-    /// Adds a later piece of a value whose first piece was [restored](Self::restore).
-    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, piece: Content) -> Checked;
+    /// Adds a later chunk of a value whose first chunk was [restored](Self::restore).
+    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, chunk: Content) -> Checked;
 
     /// The version of the element records; `None` if the value is one record, or can't be read.
     fn version(&self, key: &Bytes, value: &Value<Bytes>) -> Option<u64>;

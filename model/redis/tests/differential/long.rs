@@ -1,8 +1,8 @@
-//! Random commands on large strings. Lengths and offsets lie around the places where strings are cut into pieces.
+//! Random commands on large strings. Lengths and offsets lie around the places where strings are cut into chunks.
 
 use super::grammar::Rng;
 use bytes::Bytes;
-use rangekv_model_redis::layout::text::{PIECE_BYTES, WHOLE_BYTES_MAX};
+use rangekv_model_redis::layout::text::{CHUNK_BYTES, WHOLE_BYTES_MAX};
 
 const KEYS: &[&str] = &["long", "long", "long", "other", "other", "third", "none"];
 
@@ -78,7 +78,7 @@ fn place(rng: &mut Rng) -> usize {
         0 => return rng.below(40),
         1 => return rng.below(2 * WHOLE_BYTES_MAX),
         2 => WHOLE_BYTES_MAX,
-        _ => PIECE_BYTES * rng.below(12),
+        _ => CHUNK_BYTES * rng.below(12),
     };
     (edge + rng.below(5)).saturating_sub(2)
 }

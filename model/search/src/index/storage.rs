@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-/// A larger segment goes to a file, in pieces of about this size.
+/// A larger segment goes to a file, in chunks of about this size.
 const BUFFER_BYTES: usize = 128 << 10;
 
 /// More steps than a thread that others wait for allows. So no such thread writes a file.
@@ -135,11 +135,11 @@ impl Output {
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        for piece in bytes.chunks(BUFFER_BYTES) {
+        for chunk in bytes.chunks(BUFFER_BYTES) {
             if self.file.is_none() {
-                memory::make(2 * piece.len());
+                memory::make(2 * chunk.len());
             }
-            self.buffer.extend_from_slice(piece);
+            self.buffer.extend_from_slice(chunk);
             if self.buffer.len() > BUFFER_BYTES {
                 self.flush()?;
             }

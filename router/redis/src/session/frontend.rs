@@ -51,7 +51,7 @@ pub struct Config {
     pub replies_bytes: usize,
     /// Most bytes of one reply of `KEYS`.
     pub keys_reply_bytes_max: usize,
-    /// Bytes of a large value in one request to its range: a few [pieces](rangekv_model_redis::layout::text::PIECE_BYTES),
+    /// Bytes of a large value in one request to its range: a few [chunks](rangekv_model_redis::layout::text::CHUNK_BYTES),
     /// which fit into one entry of the log.
     pub upload_chunk_bytes: usize,
     /// The longest string that is fetched in one answer if commands follow its `GET`, in bytes. If none follow, the

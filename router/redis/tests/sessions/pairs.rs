@@ -61,7 +61,7 @@ fn world(seed: u64, leader: u64) -> World {
     assert!(TAGS.is_sorted_by_key(|tag| slot(tag.as_bytes())));
     world.fake.split_at(&slot_start(slot(b"a")));
     (0..2).for_each(|range| world.fake.transfer(range, leader));
-    // A string that has grown this way is stored in pieces.
+    // A string that has grown this way is stored in chunks.
     assert_eq!(world.ask("SETRANGE {c}long 70000 end"), ":70003\r\n");
     // The fake's scans meet only the locks of keys that exist.
     for tag in TAGS {

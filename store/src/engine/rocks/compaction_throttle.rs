@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// A compaction asks for its turn for so many bytes at a time.
-const PIECE_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 /// The least rate while level 0 is empty, bytes per second.
 const RATE_MIN: u64 = 2 << 20;
 /// The least rate while garbage collection is overdue, bytes per second.
@@ -60,14 +60,14 @@ impl CompactionThrottle {
     /// Sleeps if so many more bytes exceed the rate.
     pub fn count(&self, bytes: u64) {
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        for _ in before / PIECE_BYTES..(before + bytes) / PIECE_BYTES {
+        for _ in before / CHUNK_BYTES..(before + bytes) / CHUNK_BYTES {
             let files = self.level0_files.load(Ordering::Relaxed);
             if files >= BEHIND_FILES || self.is_released.load(Ordering::Relaxed) {
                 return;
             }
             let least = RATE_OVERDUE * u64::from(self.is_overdue.load(Ordering::Relaxed));
             if let Some(throttle) = self.limiter.get() {
-                throttle(PIECE_BYTES, least.max(RATE_MIN << (files / 2)));
+                throttle(CHUNK_BYTES, least.max(RATE_MIN << (files / 2)));
             }
         }
     }
@@ -89,11 +89,11 @@ mod tests {
             count.fetch_add(bytes, Ordering::Relaxed);
         }));
         let noise = |n: u64| xxhash_rust::xxh3::xxh3_64(&n.to_be_bytes()).to_be_bytes();
-        let value = Vec::from_iter((0..PIECE_BYTES / 8).flat_map(noise));
+        let value = Vec::from_iter((0..CHUNK_BYTES / 8).flat_map(noise));
         for (files, writes_blobs, expected) in [
-            (0, false, 4 * PIECE_BYTES),
+            (0, false, 4 * CHUNK_BYTES),
             (BEHIND_FILES, false, 0),
-            (0, true, 4 * PIECE_BYTES),
+            (0, true, 4 * CHUNK_BYTES),
         ] {
             for _ in 0..2 {
                 let mut batch = WriteBatch::default();

@@ -158,7 +158,7 @@ enum Waiting {
     /// The log waits.
     Yes,
     /// The log goes on. Its own syncs should not wait behind many zeros, so the file is synced
-    /// piece by piece. Measured: the 99.9th percentile of syncs while a new segment begins falls
+    /// chunk by chunk. Measured: the 99.9th percentile of syncs while a new segment begins falls
     /// from 5–17 ms to 3–11 ms.
     No,
 }

@@ -8,8 +8,8 @@ use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
 
-/// A store sends one piece of a snapshot in this time, of all its snapshots together.
-const PIECE: Time = 2 * SEC;
+/// A store sends one chunk of a snapshot in this time, of all its snapshots together.
+const CHUNK: Time = 2 * SEC;
 /// Time limit for the drain.
 const DRAIN_MAX: Time = 600 * SEC;
 /// Half an election timeout. No command waits so long, and no store is unheard for three times as long.
@@ -28,7 +28,7 @@ pub fn drain_slowly(seed: u64) -> Result<Time, String> {
         connection.pipeline(1);
     }
     cluster.run_until(12 * SEC)?;
-    cluster.transfers.piece_time = Some(PIECE);
+    cluster.transfers.chunk_time = Some(CHUNK);
     (cluster.waits, cluster.keeps_pace) = (Some(Vec::new()), true);
     cluster.drain();
     let store = cluster.draining.expect("one of four stores");

@@ -210,10 +210,10 @@ fn files_have_documents_and_data_of_modules() {
         let mut found = Vec::new();
         let mut take = |entry| {
             found.push(match entry {
-                Entry::Piece(piece) => {
+                Entry::Chunk(chunk) => {
                     let mut digest = Digest::default();
-                    digest.add(&piece, 0);
-                    format!("{} {:?}", piece.type_name(), digest.finish())
+                    digest.add(&chunk, 0);
+                    format!("{} {:?}", chunk.type_name(), digest.finish())
                 }
                 Entry::Unsupported { what, .. } => what,
                 _ => unreachable!(),

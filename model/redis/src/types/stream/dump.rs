@@ -222,8 +222,8 @@ impl Node {
 
 // ---- Reading
 
-/// A stream that was read, or a piece of one. The ids of its entries ascend. Groups follow the entries, and
-/// one with many pending entries is in several pieces.
+/// A stream that was read, or a chunk of one. The ids of its entries ascend. Groups follow the entries, and
+/// one with many pending entries is in several chunks.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub(crate) struct Saved {
     /// Each with its fields and values.
@@ -233,7 +233,7 @@ pub(crate) struct Saved {
     added: u64,
     groups: Vec<SavedGroup>,
     producers: SavedProducers,
-    /// More pieces follow.
+    /// More chunks follow.
     is_partial: bool,
 }
 
@@ -245,7 +245,7 @@ struct SavedGroup {
     consumers: Vec<SavedConsumer>,
     /// In the order of their release, each with its number of deliveries.
     released: Vec<(Id, u64)>,
-    /// An earlier piece has begun the group.
+    /// An earlier chunk has begun the group.
     is_continued: bool,
 }
 
@@ -265,9 +265,9 @@ pub(crate) fn read(kind: u8, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()
         let first = id_of(&reader.text()?)?;
         let elements = reader.listpack()?;
         saved.add_node(first, &elements)?;
-        if reader.ends_piece() {
+        if reader.ends_chunk() {
             length += saved.entries.len() as u64;
-            emit(saved.take_piece())?;
+            emit(saved.take_chunk())?;
         }
     }
     length += saved.entries.len() as u64;
@@ -291,7 +291,7 @@ pub(crate) fn read(kind: u8, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()
         reader.note_element()?;
         let mut emit_with = |group| {
             saved.groups.push(group);
-            emit(saved.take_piece())
+            emit(saved.take_chunk())
         };
         let group = read_group(kind, reader, &mut emit_with)?;
         if !names.insert(group.name.clone()) {
@@ -336,8 +336,8 @@ impl Items<'_> {
 }
 
 impl Saved {
-    /// Takes the entries and groups so far, as a piece that others follow.
-    fn take_piece(&mut self) -> Content {
+    /// Takes the entries and groups so far, as a chunk that others follow.
+    fn take_chunk(&mut self) -> Content {
         Content::Stream(Saved {
             entries: std::mem::take(&mut self.entries),
             groups: std::mem::take(&mut self.groups),
@@ -409,7 +409,7 @@ impl Saved {
         }
     }
 
-    /// Adds it to a stream that has only the entries of earlier pieces, and saves that stream.
+    /// Adds it to a stream that has only the entries of earlier chunks, and saves that stream.
     pub fn store(self, call: &mut Call<'_, '_>, mut stream: Stream) -> Read<()> {
         self.producers.store(call, &mut stream);
         if stream.length == 0 {
@@ -429,7 +429,7 @@ impl Saved {
     }
 }
 
-/// Returns the last part of a group. `emit` takes the earlier ones, if pieces end within it. The list of pending entries comes before their
+/// Returns the last part of a group. `emit` takes the earlier ones, if chunks end within it. The list of pending entries comes before their
 /// consumers, so it is held whole: 40 bytes for each.
 fn read_group(
     kind: u8,
@@ -444,7 +444,7 @@ fn read_group(
     let mut pending = Vec::new();
     for _ in 0..reader.length()? {
         reader.note_element()?;
-        reader.ends_piece();
+        reader.ends_chunk();
         let id = id_of(&reader.take(ID_BYTES)?)?;
         pending.push((id, Some((reader.time()?, reader.number()?))));
     }
@@ -488,7 +488,7 @@ fn read_group(
         let mut own = Vec::new();
         for _ in 0..reader.length()? {
             own.push(take_pending(reader)?);
-            if reader.ends_piece() {
+            if reader.ends_chunk() {
                 group.consumers.push(consumer(std::mem::take(&mut own)));
                 emit(std::mem::replace(&mut group, part(true)))?;
             }

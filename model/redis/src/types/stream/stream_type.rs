@@ -56,8 +56,8 @@ impl DataType for Streams {
         saved.store(call, stream)
     }
 
-    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, piece: Content) -> Checked {
-        let (Some(stream), Content::Stream(saved)) = (call.stream(key)?, piece) else {
+    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, chunk: Content) -> Checked {
+        let (Some(stream), Content::Stream(saved)) = (call.stream(key)?, chunk) else {
             return Err(BAD_CONTENT);
         };
         saved.store(call, stream)

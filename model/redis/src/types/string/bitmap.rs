@@ -8,7 +8,7 @@ use super::STRING_BYTES_MAX;
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::events::Classes;
-use crate::layout::text::{Edit, Text, PIECE_BYTES};
+use crate::layout::text::{Edit, Text, CHUNK_BYTES};
 use crate::number::{integer, parse_int};
 use crate::reply;
 use crate::WRITTEN_BYTES_MAX;
@@ -277,21 +277,21 @@ pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
     let (mut edit, mut written) = (Edit::new(&destination, None, length), 0);
     for from in (0..length).step_by(BITOP_STEP_BYTES) {
         let to = length.min(from + BITOP_STEP_BYTES as u64);
-        let parts = sources.iter().map(|source| pieces(call, source, from, to));
+        let parts = sources.iter().map(|source| chunks(call, source, from, to));
         let mut result = operation.of(parts);
         if matches!(operation, Operation::Not) {
             // Also of zeros that are stored nowhere.
             call.txn.spend((to - from) / BYTES_PER_STEP as u64);
-            for start in (from..to).step_by(PIECE_BYTES) {
-                let piece = result.entry(start).or_default();
-                piece.resize(PIECE_BYTES.min((to - start) as usize), 0);
-                piece.iter_mut().for_each(|byte| *byte = !*byte);
+            for start in (from..to).step_by(CHUNK_BYTES) {
+                let chunk = result.entry(start).or_default();
+                chunk.resize(CHUNK_BYTES.min((to - start) as usize), 0);
+                chunk.iter_mut().for_each(|byte| *byte = !*byte);
             }
         }
-        result.retain(|_, piece| piece.iter().any(|byte| *byte != 0));
-        for (start, piece) in result {
-            written += piece.len();
-            edit.write(&*call.txn, start, &piece);
+        result.retain(|_, chunk| chunk.iter().any(|byte| *byte != 0));
+        for (start, chunk) in result {
+            written += chunk.len();
+            edit.write(&*call.txn, start, &chunk);
         }
         if written > WRITTEN_BYTES_MAX {
             return Err(CommandError::TooMuch);
@@ -304,29 +304,29 @@ pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
     Ok(reply::int(length as i64))
 }
 
-/// The bytes of each source that are processed at a time: a multiple of [`PIECE_BYTES`].
-const BITOP_STEP_BYTES: usize = 512 * PIECE_BYTES;
+/// The bytes of each source that are processed at a time: a multiple of [`CHUNK_BYTES`].
+const BITOP_STEP_BYTES: usize = 512 * CHUNK_BYTES;
 
-/// Chunks of a string by their offsets. Bytes that no piece covers are zeros.
+/// Chunks of a string by their offsets. Bytes that no chunk covers are zeros.
 type Chunks = BTreeMap<u64, Vec<u8>>;
 
-fn pieces(call: &Call<'_, '_>, source: &Option<Text<'_>>, from: u64, to: u64) -> Chunks {
-    let mut pieces = Chunks::new();
+fn chunks(call: &Call<'_, '_>, source: &Option<Text<'_>>, from: u64, to: u64) -> Chunks {
+    let mut chunks = Chunks::new();
     if let Some(text) = source {
         text.visit(&*call.txn, from, to, &mut |at, bytes| {
-            pieces.insert(at, bytes.to_vec());
+            chunks.insert(at, bytes.to_vec());
             ControlFlow::Continue(())
         });
     }
-    pieces
+    chunks
 }
 
 fn combine(operation: fn(u8, u8) -> u8, mut sum: Chunks, mut other: Chunks) -> Chunks {
-    for (start, piece) in &mut sum {
+    for (start, chunk) in &mut sum {
         let other = other.remove(start).unwrap_or_default();
-        piece.resize(piece.len().max(other.len()), 0);
+        chunk.resize(chunk.len().max(other.len()), 0);
         let others = other.into_iter().chain(std::iter::repeat(0));
-        for (byte, other) in piece.iter_mut().zip(others) {
+        for (byte, other) in chunk.iter_mut().zip(others) {
             *byte = operation(*byte, other);
         }
     }

@@ -1,11 +1,11 @@
-//! Strings as a [`DataType`]. The element records of a large string are its [pieces](crate::layout::text).
+//! Strings as a [`DataType`]. The element records of a large string are its [chunks](crate::layout::text).
 
 use super::string_edit;
 use crate::call::Call;
 use crate::continue_if;
 use crate::error::CommandError::WrongType;
 use crate::layout::keys;
-use crate::layout::text::{self, Large, Text, PIECE_BYTES, SUB_KEY_BYTES};
+use crate::layout::text::{self, Large, Text, CHUNK_BYTES, SUB_KEY_BYTES};
 use crate::layout::value::{Value, ValueKind, RAW, TEXT};
 use crate::number::parse_int;
 use crate::rdb::kind;
@@ -37,7 +37,7 @@ impl DataType for Strings {
     }
 
     fn size(&self, view: &dyn View, key: &Bytes, value: &Value<Bytes>, samples: u64) -> u64 {
-        Text::new(key, value.clone()).map_or(0, |text| pieces(view, key, &text, samples))
+        Text::new(key, value.clone()).map_or(0, |text| chunks(view, key, &text, samples))
     }
 
     fn dump(
@@ -55,14 +55,14 @@ impl DataType for Strings {
         }
         out.expect(text.len()).number(text.len());
         let mut written = 0;
-        let mut write = |at: u64, piece: &[u8]| {
+        let mut write = |at: u64, chunk: &[u8]| {
             while written < at && out.goes_on() {
-                let zeros = (at - written).min(PIECE_BYTES as u64);
-                out.raw(&[0; PIECE_BYTES][..zeros as usize]);
+                let zeros = (at - written).min(CHUNK_BYTES as u64);
+                out.raw(&[0; CHUNK_BYTES][..zeros as usize]);
                 written += zeros;
             }
-            written += piece.len() as u64;
-            continue_if(out.raw(piece).goes_on())
+            written += chunk.len() as u64;
+            continue_if(out.raw(chunk).goes_on())
         };
         text.visit(view, 0, text.len(), &mut write);
         let _ = write(text.len(), &[]);
@@ -82,8 +82,8 @@ impl DataType for Strings {
         call.put_string(key.clone(), expires_at_ms, &text)
     }
 
-    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, piece: Content) -> Checked {
-        let (Some(text), Content::String(addition)) = (call.read_string(key)?, piece) else {
+    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, chunk: Content) -> Checked {
+        let (Some(text), Content::String(addition)) = (call.read_string(key)?, chunk) else {
             return Err(BAD_CONTENT);
         };
         string_edit::add(call, key, text, &addition).map(drop)
@@ -108,8 +108,8 @@ impl DataType for Strings {
             keys::version_prefix(key, version),
             keys::version_prefix(key, version + 1),
         );
-        view.scan(&start, &end, &mut |piece, record| {
-            visit(&piece[start.len()..], record)
+        view.scan(&start, &end, &mut |chunk, record| {
+            visit(&chunk[start.len()..], record)
         });
         Ok(())
     }
@@ -122,7 +122,7 @@ impl DataType for Strings {
         version: u64,
     ) -> Checked {
         let large = Large::parse(value).ok_or(WrongType)?;
-        text::put_pieces(
+        text::put_chunks(
             call,
             key.clone(),
             value.expires_at_ms,
@@ -148,7 +148,7 @@ impl DataType for Strings {
         let Some(Large { version, .. }) = Large::parse(value) else {
             return Owner::Unknown(Bytes::copy_from_slice(key));
         };
-        // All pieces of this version are live, and need not be read.
+        // All chunks of this version are live, and need not be read.
         let end = Bytes::from(keys::version_prefix(key, version + 1));
         Owner::ElementRecords {
             prefix: keys::version_prefix(key, version),
@@ -157,19 +157,19 @@ impl DataType for Strings {
     }
 }
 
-/// Bytes of the records of a string's pieces.
-fn pieces(view: &dyn View, key: &[u8], text: &Text<'_>, samples: u64) -> u64 {
+/// Bytes of the records of a string's chunks.
+fn chunks(view: &dyn View, key: &[u8], text: &Text<'_>, samples: u64) -> u64 {
     if text.whole().is_some() {
         return 0;
     }
     let (mut read, mut bytes, mut seen) = (0, 0, text.len());
-    text.visit(view, 0, text.len(), &mut |at, piece| {
+    text.visit(view, 0, text.len(), &mut |at, chunk| {
         if read == samples {
             seen = at;
             return ControlFlow::Break(());
         }
         read += 1;
-        bytes += (key.len() + SUB_KEY_BYTES + piece.len()) as u64;
+        bytes += (key.len() + SUB_KEY_BYTES + chunk.len()) as u64;
         ControlFlow::Continue(())
     });
     let estimate = u128::from(bytes) * u128::from(text.len()) / u128::from(seen.max(1));

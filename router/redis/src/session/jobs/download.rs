@@ -1,4 +1,4 @@
-//! Large strings on their way out: fetched in chunks that together show the string as it was at one moment, see
+//! Large strings on their way out: fetched in pages that together show the string as it was at one moment, see
 //! [`download`].
 //!
 //! If a string is large, the range's answer to `GET` says only that. When all earlier replies have gone out, the string
@@ -22,7 +22,7 @@ use rangekv_model_redis::codec::{encode_slices, Protocol};
 use rangekv_model_redis::internal::download::{self, Fetched};
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_model_redis::layout::text::PIECE_BYTES;
+use rangekv_model_redis::layout::text::CHUNK_BYTES;
 use rangekv_model_redis::reply;
 use rangekv_proto::reservation::{FixedPool, Reservation};
 use rangekv_proto::EvaluatorId;
@@ -70,8 +70,8 @@ impl Downloading {
 pub(crate) struct Download {
     length: u64,
     stamp: Bytes,
-    /// Pieces by number. A missing piece consists of zeros.
-    pieces: BTreeMap<u32, Bytes>,
+    /// Chunks by number. A missing chunk consists of zeros.
+    chunks: BTreeMap<u32, Bytes>,
     next: Next,
     /// A command behind the `GET` has read the key.
     overtaken: bool,
@@ -85,7 +85,7 @@ pub(crate) struct Download {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
-    /// Fetches a page that begins with this piece.
+    /// Fetches a page that begins with this chunk.
     Page(u64),
     Seal,
     Mend,
@@ -101,7 +101,7 @@ impl Download {
         Stage::running(Download {
             length,
             stamp,
-            pieces: BTreeMap::new(),
+            chunks: BTreeMap::new(),
             next: Next::Page(0),
             overtaken,
             beginnings: 1,
@@ -130,13 +130,13 @@ impl Download {
             Next::Page(from) => encode(&[Internal::Page.name(), key, from.to_string().as_bytes()]),
             Next::Seal => encode(&[Internal::Seal.name(), key, &self.stamp]),
             Next::Mend => {
-                let known = download::known(self.pieces.iter());
+                let known = download::known(self.chunks.iter());
                 encode(&[Internal::Mend.name(), key, whole_max, &known])
             }
         }
     }
 
-    /// Requests the next chunk of the string, if there is memory for it.
+    /// Requests the next page of the string, if there is memory for it.
     fn ask_for_chunk(&mut self, cx: &mut JobContext<'_>) -> Step {
         let busy = |why: &str| Step::Reply(router_error(&RouterError::Busy(why.into())));
         let (frontend, now_ms) = (cx.frontend, cx.now_ms);
@@ -177,7 +177,7 @@ impl Download {
         Step::Stream(Box::new(Streamed {
             length: self.length,
             at: None,
-            pieces: std::mem::take(&mut self.pieces),
+            chunks: std::mem::take(&mut self.chunks),
             _reservation: self.reservation.take(),
         }))
     }
@@ -188,8 +188,8 @@ impl Download {
             return Step::Reply(answer.into_reply().1);
         };
         match (self.next, answer) {
-            (Next::Page(_), Fetched::Pieces { next, pieces }) => {
-                self.pieces.extend(pieces);
+            (Next::Page(_), Fetched::Chunks { next, chunks }) => {
+                self.chunks.extend(chunks);
                 self.next = match next {
                     0 if self.stamp.is_empty() => Next::Mend,
                     0 => Next::Seal,
@@ -201,14 +201,14 @@ impl Download {
                 return Step::Reply(reply::error(OVERTAKEN))
             }
             (Next::Page(_) | Next::Seal, _) => self.next = Next::Mend,
-            (_, Fetched::Pieces { next, pieces }) => {
-                self.pieces.extend(pieces);
+            (_, Fetched::Chunks { next, chunks }) => {
+                self.chunks.extend(chunks);
                 self.length = next;
                 return self.complete();
             }
             _ if self.beginnings < BEGINNINGS_MAX => {
                 self.beginnings += 1;
-                self.pieces.clear();
+                self.chunks.clear();
                 self.stamp = Bytes::new();
                 self.next = Next::Page(0);
             }
@@ -247,7 +247,7 @@ impl Job for Download {
         self.due_ms.filter(|_| is_first)
     }
 
-    /// Requests chunks until a request is unanswered, the string is complete, or other connections are due.
+    /// Requests pages until a request is unanswered, the string is complete, or other connections are due.
     fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
         for _ in 0..PAGES_PER_TURN {
             if self
@@ -270,8 +270,8 @@ pub(crate) struct Streamed {
     length: u64,
     /// Bytes of the string that were sent; `None` before its length was sent.
     at: Option<u64>,
-    pieces: BTreeMap<u32, Bytes>,
-    /// Keeps the memory reserved as long as the pieces exist.
+    chunks: BTreeMap<u32, Bytes>,
+    /// Keeps the memory reserved as long as the chunks exist.
     _reservation: Option<Reservation>,
 }
 
@@ -283,11 +283,11 @@ impl Streamed {
             0
         });
         while at < self.length && out.len() < out_bytes_max {
-            let number = (at / PIECE_BYTES as u64) as u32;
-            let piece = self.pieces.remove(&number).unwrap_or_default();
-            let length = (self.length - at).min(PIECE_BYTES as u64) as usize;
+            let number = (at / CHUNK_BYTES as u64) as u32;
+            let chunk = self.chunks.remove(&number).unwrap_or_default();
+            let length = (self.length - at).min(CHUNK_BYTES as u64) as usize;
             let end = out.len() + length;
-            out.extend_from_slice(&piece[..piece.len().min(length)]);
+            out.extend_from_slice(&chunk[..chunk.len().min(length)]);
             out.resize(end, 0);
             at += length as u64;
         }

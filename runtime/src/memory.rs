@@ -55,7 +55,7 @@ pub struct Budget {
     pub replies: u64,
     /// The variables of one script.
     pub script: u64,
-    /// The shards of search indexes. They take nothing unless there are indexes, and give way when memory is short.
+    /// The shards of search indexes. They take nothing unless there are indexes, and yield when memory is short.
     pub search: u64,
 }
 

@@ -272,7 +272,7 @@ async fn open_within(
 }
 
 /// Opens the data. A store that has stopped for lack of disk space is to start, so that it can be emptied: its ballast
-/// gives way.
+/// yields.
 fn open(membership: &Membership, memory: Budget, reserve: u64) -> anyhow::Result<Opened> {
     let ballast = Ballast::of(membership.path(), reserve);
     let balanced = disk::free_bytes(membership.path()).and_then(|f| ballast.balance(f, reserve));

@@ -187,7 +187,7 @@ pub fn checkpoint() -> bool {
     })
 }
 
-/// Reserves `bytes` by `take`, for this thread's work if it has any. Users with more memory give way until the bytes fit.
+/// Reserves `bytes` by `take`, for this thread's work if it has any. Users with more memory yield until the bytes fit.
 pub fn reserve(bytes: usize, take: impl Fn() -> bool) -> bool {
     let Some(work) = CURRENT.with_borrow(Option::clone) else {
         return take();
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn released_memory_is_no_reason_to_give_way() {
+    fn released_memory_is_no_reason_to_yield() {
         let shares = Shares::new(1);
         register(&shares, "a").run(|| {
             assert!(reserve(100, || true));
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn only_another_user_with_more_memory_gives_way() {
+    fn only_another_user_with_more_memory_yields() {
         let shares = Shares::new(1);
         let (large, small) = (register(&shares, "a"), register(&shares, "a"));
         large.0.reserved_bytes.store(70, Relaxed);

@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn journals_may_overlap_and_the_largest_gives_way() {
+    fn journals_may_overlap_and_the_largest_yields() {
         let mut open = Open::default();
         for (id, start, end) in [(1, "a", "z"), (2, "a", "m"), (3, "b", "c")] {
             let entry = Entry {

@@ -9,7 +9,7 @@ use rangekv_proto::internal::{DatabaseUsage, RangeUsage};
 use rangekv_proto::settings::{Values, MEMORY_MAX};
 use std::collections::BTreeMap;
 
-/// After this time a report gives way to any other, since `ctl recover` may have taken its range back.
+/// After this time a report yields to any other, since `ctl recover` may have taken its range back.
 const STALE_AFTER_MS: u64 = 3_000;
 
 /// A range counts for so long without a report. The bounds then hold for the other ranges alone, which can't evict in its place.

@@ -214,7 +214,7 @@ fn in_the_way<'a>(leader: &'a Leader, wanted: &ManualOperator) -> Option<&'a Ope
     }
 }
 
-/// What an operator waits for; `None` if it gave way to another one, and is to be ordered again. An error if
+/// What an operator waits for; `None` if it yielded to another one, and is to be ordered again. An error if
 /// it failed, or a person stopped it.
 ///
 /// A merge takes several operators. The placement driver begins the next one by itself, also if one has failed.

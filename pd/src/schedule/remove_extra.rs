@@ -59,7 +59,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             continue;
         }
         if let Some(voters) = is_moving.then(|| chooser.finish_move(range)).flatten() {
-            // As the balancer's operator, it gives way to a repair.
+            // As the balancer's operator, it yields to a repair.
             let (goal, reason) = (
                 Goal::only_voters(voters),
                 "a move was left half done".into(),

@@ -11,7 +11,7 @@
 //!
 //! A run has three parts with a state of their own: its [`retries`], its current [`attempt`], and the [`round`] of requests that it waits for.
 //!
-//! This file has the course of a try, [`participants`] what it sends to each range, [`setbacks`] what follows when it fails,
+//! This file has the course of a try, [`participants`] what it sends to each range, [`failures`] what follows when it fails,
 //! [`voting`] how it is decided, [`speculative_runs`] what a batch sends, [`forwarding`] how it is left to a sequencer,
 //! [`offload`] what another thread computes for it, [`nodes`] what it asks other nodes, and [`reply_memory`] the memory that it needs.
 
@@ -23,7 +23,7 @@ mod participants;
 mod reply_memory;
 mod retries;
 mod round;
-mod setbacks;
+mod failures;
 mod speculative_runs;
 mod voting;
 
@@ -79,7 +79,7 @@ pub enum Failure {
 
 impl Failure {
     /// The transaction has had no effect, and its caller goes on in another way.
-    pub const GAVE_WAY: Failure = Failure::Conflict(Bytes::new());
+    pub const YIELDED: Failure = Failure::Conflict(Bytes::new());
 }
 
 /// Where effects go, and the time.
@@ -345,7 +345,7 @@ impl TxnRun {
                 }
                 Flow::Again(pause_ms) => pause_ms,
             };
-            self.let_go(io);
+            self.release_attempt(io);
             self.reply_memory = ReplyMemory::default();
             self.stage = Stage::Paused;
             if !self.retries.may_begin(io.now_ms + pause_ms) {
@@ -407,7 +407,7 @@ impl TxnRun {
                 return Flow::End(Ok(reply.clone()));
             }
             Next::GiveUp(reply) => return Flow::End(Ok(reply.clone())),
-            Next::GiveWay => return Flow::End(Err(Failure::GAVE_WAY)),
+            Next::Yield => return Flow::End(Err(Failure::YIELDED)),
             Next::Again => {
                 count(&self.shared.metrics.reads_repeated);
                 return self.retries.after_conflict(None);
@@ -438,7 +438,7 @@ impl TxnRun {
             Next::SpeculativeRun { .. } | Next::CommitSpeculativeRun(_) => true,
         };
         let contended = |lock_key: &Bytes| self.is_contended(lock_key, io);
-        let may_wait = holds && self.attempt.id.is_none() && !self.work.gives_way();
+        let may_wait = holds && self.attempt.id.is_none() && !self.work.yields();
         if may_wait && (self.retries.conflicts > 0 || self.lock_keys.keys().any(contended)) {
             return self
                 .forward(io)
@@ -476,7 +476,7 @@ impl TxnRun {
             }
             Next::Reply(_)
             | Next::GiveUp(_)
-            | Next::GiveWay
+            | Next::Yield
             | Next::Again
             | Next::Offload
             | Next::Inquire(_) => return self.carry_out(next, io),
@@ -656,7 +656,7 @@ impl TxnRun {
                 }
                 Ok(Answer::No(answer)) => {
                     self.round.note(call, answer.replies, Vote::No);
-                    self.let_go(io);
+                    self.release_attempt(io);
                     self.refused(io)
                 }
                 Ok(Answer::Tried(answer))
@@ -721,13 +721,13 @@ impl TxnRun {
 
     /// Ends without an answer. Whoever keeps a request of the run hears of it.
     pub fn abandon(&mut self, io: Io<'_>) {
-        self.let_go(io);
+        self.release_attempt(io);
         self.stage = Stage::Paused;
         self.timer_ms = u64::MAX;
     }
 
     /// Ends an attempt that will not commit, since nothing is prepared, or a participant has refused for good.
-    fn let_go(&mut self, io: Io<'_>) {
+    fn release_attempt(&mut self, io: Io<'_>) {
         self.forget_calls(io);
         self.attempt.abort(&self.shared, io);
     }

@@ -122,7 +122,7 @@ impl SnapshotRead {
     pub fn on_timer(&mut self, shared: &Transactions, io: Io<'_>) -> Option<Replies> {
         match self.rounds {
             0 => self.begin_round(shared, io),
-            _ => (io.now_ms >= self.timer_ms).then_some(Err(Failure::GAVE_WAY)),
+            _ => (io.now_ms >= self.timer_ms).then_some(Err(Failure::YIELDED)),
         }
     }
 
@@ -144,7 +144,7 @@ impl SnapshotRead {
 
     fn begin_round(&mut self, shared: &Transactions, io: Io<'_>) -> Option<Replies> {
         if self.rounds == OPTIMISTIC_READS_MAX {
-            return Some(Err(Failure::GAVE_WAY));
+            return Some(Err(Failure::YIELDED));
         }
         (self.rounds, self.timer_ms) = (self.rounds + 1, io.now_ms + ANSWERS_MS);
         self.first_token = shared.take_tokens(self.shares.len() as u64);
@@ -176,7 +176,7 @@ impl SnapshotRead {
         let is_first = self.shares.len() == 1 || self.shares[at].store == io.stores.local();
         let share = &mut self.shares[at];
         let Some(reply) = reply.filter(|it| it.replies.len() == share.of.len()) else {
-            return Some(Err(Failure::GAVE_WAY));
+            return Some(Err(Failure::YIELDED));
         };
         let heard = (reply.boot, reply.began);
         shared.stamps.lock().insert(share.store, heard);

@@ -48,7 +48,7 @@ pub enum Next {
     /// The transaction must not take effect, whatever it has done so far. The client gets this.
     GiveUp(Bytes),
     /// The transaction must not take effect. It ends as a conflict, and its caller goes on in another way.
-    GiveWay,
+    Yield,
     /// Begin anew: what was read is not of one moment, or the ranges have changed.
     Again,
     /// The next step is slow. Another thread asks for it, without replies.
@@ -83,7 +83,7 @@ pub struct Forwarded {
 /// Work that can be part of a [batch](super::batch).
 pub trait Member: Work {
     /// As [`Work::begin`], for a run in a batch. Replies may be predictions then, so the run must have no effect but its answers, and
-    /// must be short. It [gives way](Next::GiveWay) if it needs more than steps and a commit.
+    /// must be short. It [yields](Next::Yield) if it needs more than steps and a commit.
     fn begin_in_batch(&mut self);
 
     /// Begins to read the replies to `sub_requests` as of one moment, without holding anything; `None` if it can't. [`Work::next`] goes on,
@@ -167,7 +167,7 @@ pub trait Work: Any + Send {
     }
 
     /// Whether the transaction ends at the first lock key that another one holds, instead of waiting for it.
-    fn gives_way(&self) -> bool {
+    fn yields(&self) -> bool {
         false
     }
 

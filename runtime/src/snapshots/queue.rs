@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urgent_items_come_first_and_the_others_give_way() {
+    fn urgent_items_come_first_and_the_others_yield() {
         let queue = Queue::new(3);
         let pushed = [
             (1, false),

@@ -183,7 +183,7 @@ impl Scheduler {
         };
         self.single_use.retain(|thread| !thread.is_finished());
         let started = self.single_use.len();
-        // Reservations don't count, since they give way. A user's first job leaves memory only for the first ones of others.
+        // Reservations don't count, since they yield. A user's first job leaves memory only for the first ones of others.
         let jobs = match own {
             0 => started.min(threads.len() - 1),
             _ => started + 1,

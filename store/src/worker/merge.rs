@@ -480,7 +480,7 @@ impl Worker {
         for (sink, token, response) in completions {
             sink.complete(token, response);
         }
-        self.let_go(merged, &union);
+        self.release_merged(merged, &union);
         true
     }
 
@@ -497,7 +497,7 @@ impl Worker {
     }
 
     /// Removes an absorbed replica. Its log is kept until the merge is durable.
-    fn let_go(&mut self, merged: MergedInto, union: &RangeDescriptor) {
+    fn release_merged(&mut self, merged: MergedInto, union: &RangeDescriptor) {
         let source = merged.source.id;
         let mut s = self.replicas.remove(&source).expect("it was taken out");
         s.refuse_waiting(&RequestError::EpochNotMatch {
@@ -541,7 +541,7 @@ impl Worker {
                     "range {source} became an obstacle to a snapshot of range {target}"
                 );
                 let merged = self.take_out(target, source);
-                self.let_go(merged.clone(), &snapshot.descriptor);
+                self.release_merged(merged.clone(), &snapshot.descriptor);
                 let t = self.replicas.get_mut(&target).expect("seen above");
                 t.merges.absorbed_by_snapshot.push(merged);
             }

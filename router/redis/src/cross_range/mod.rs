@@ -111,9 +111,9 @@ enum SentAs {
 /// Where the scripts of a [pipeline](Commands::pipeline) run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Scripts {
-    /// There are none. The transaction [gives way](Work::gives_way) to all obstacles.
+    /// There are none. The transaction [yields](Work::yields) to all obstacles.
     None,
-    /// Whole, in the ranges of their declared keys. The transaction gives way as well.
+    /// Whole, in the ranges of their declared keys. The transaction yields as well.
     InRanges,
     /// At the coordinator, on predicted replies. The commands must be the member of a batch.
     Predicted,
@@ -443,7 +443,7 @@ impl Commands {
             }
             Round::Inquire(protocol, db, args) => {
                 let frontend = self.frontend.as_ref().filter(|_| !self.is_member);
-                let inquiry = Inquiry::new(frontend.ok_or(Next::GiveWay)?, db, &args, protocol);
+                let inquiry = Inquiry::new(frontend.ok_or(Next::Yield)?, db, &args, protocol);
                 Next::Inquire(self.inquiry.insert(inquiry).question())
             }
             Round::Last(sub_requests) if self.is_optimistic && sub_requests.iter().any(SubRequest::writes) => {
@@ -456,7 +456,7 @@ impl Commands {
                 return Ok(true);
             }
             // What a scan finds can't be predicted.
-            Round::More(_) if self.is_member && one.scans_keyspace() => Next::GiveWay,
+            Round::More(_) if self.is_member && one.scans_keyspace() => Next::Yield,
             Round::More(_) if self.is_optimistic && one.scans_keyspace() => {
                 self.reads = false;
                 Next::Again
@@ -581,8 +581,8 @@ impl Commands {
 
     /// What follows if a sub-request has used a key outside its range.
     fn reached_out(&self) -> Next {
-        if self.gives_way() {
-            Next::GiveWay
+        if self.yields() {
+            Next::Yield
         } else {
             Next::Again
         }
@@ -707,7 +707,7 @@ impl Work for Commands {
         }
     }
 
-    fn gives_way(&self) -> bool {
+    fn yields(&self) -> bool {
         matches!(
             self.sent_as,
             SentAs::Pipeline(Scripts::None | Scripts::InRanges)
@@ -726,7 +726,7 @@ impl Work for Commands {
 
     fn refused(&mut self, votes: Vec<Vote>) -> Next {
         if matches!(self.sent_as, SentAs::Pipeline(_)) {
-            return Next::GiveWay;
+            return Next::Yield;
         }
         let reply = votes.into_iter().find_map(|vote| match vote {
             Vote::No(reply) => Some(reply),

@@ -261,13 +261,13 @@ impl Work for Batch {
                 next => return next,
             };
             let Some(read) = read else {
-                return Next::GiveWay;
+                return Next::Yield;
             };
             self.tried(read.into_iter().map(Vote::Yes).collect());
         }
         let is_settled = self.run_members(routes);
         if self.included().next().is_none() {
-            Next::GiveWay
+            Next::Yield
         } else if self.included().all(|entry| entry.run.calls.is_empty()) {
             Next::GiveUp(self.reply())
         } else if is_settled {

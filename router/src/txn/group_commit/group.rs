@@ -133,7 +133,7 @@ impl Group {
                     coordinator.queue.push_front(member);
                     break;
                 }
-                coordinator.answer(member, Err(Failure::GAVE_WAY));
+                coordinator.answer(member, Err(Failure::YIELDED));
                 continue;
             };
             let mut needs = 0;
@@ -449,14 +449,14 @@ impl Entry {
                             coordinator.shared.conflicts.note(lock_key, now_ms);
                             Some(Failure::Conflict(lock_key.clone()))
                         }
-                        Refusal::Lasting => Some(Failure::GAVE_WAY),
+                        Refusal::Lasting => Some(Failure::YIELDED),
                         Refusal::At(_) | Refusal::Passing => None,
                     }
                 });
                 if own.is_none() && member.tries < TRIES_MAX {
                     return coordinator.queue.push_back(member);
                 }
-                Err(own.unwrap_or(Failure::GAVE_WAY))
+                Err(own.unwrap_or(Failure::YIELDED))
             }
         };
         coordinator.answer(member, answer);

@@ -226,7 +226,7 @@ impl TxnRun {
     fn returned(&mut self) -> Flow {
         count(&self.shared.metrics.returned);
         if !matches!(self.retries.why, Failure::Conflict(_)) {
-            self.retries.why = Failure::GAVE_WAY;
+            self.retries.why = Failure::YIELDED;
         }
         Flow::Again(0)
     }

@@ -86,7 +86,7 @@ impl TxnRun {
             return Flow::Wait;
         }
         if is_refused {
-            self.let_go(io);
+            self.release_attempt(io);
             return self.refused(io);
         }
         let (id, participants) = (self.id(), self.attempt.addresses(|_| true));

@@ -170,7 +170,7 @@ impl Known {
         }
     }
 
-    /// Whether the memory budget allows so many bytes. Now and then the neighbours of `key` give way.
+    /// Whether the memory budget allows so many bytes. Now and then the neighbours of `key` yield.
     fn make_room(&mut self, bytes: usize, key: &[u8]) -> bool {
         let is_full = |known: &Known| known.bytes + bytes > BYTES_MAX;
         self.refused += u64::from(is_full(self));

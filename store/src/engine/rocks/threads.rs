@@ -38,7 +38,7 @@ pub fn lower_priority(by: i32) {
         .map(|now| (now + by).min(NICENESS_MAX))
         .and_then(|nice| rustix::process::setpriority_process(None, nice).map(|()| nice));
     match lowered {
-        Ok(nice) => give_way_at_once(nice),
+        Ok(nice) => yield_at_once(nice),
         Err(error) => {
             tracing::warn!(%error, "background work runs at the priority of all other work")
         }
@@ -48,7 +48,7 @@ pub fn lower_priority(by: i32) {
 /// Asks for longer time slices than other threads have. From Linux 6.12 on, a thread that wakes interrupts one with a longer
 /// slice at once. Otherwise it waits for the end of that slice, whatever their priorities (sched_setattr(2)).
 #[allow(unsafe_code)]
-fn give_way_at_once(nice: i32) {
+fn yield_at_once(nice: i32) {
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
         sched_policy: libc::SCHED_OTHER as u32,

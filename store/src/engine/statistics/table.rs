@@ -130,7 +130,7 @@ impl Bucket {
         self.accuracy == Accuracy::Exact && self.deferred.is_empty()
     }
 
-    /// Leaves it to a recount, and lets go of its snapshots.
+    /// Leaves it to a recount, and releases its snapshots.
     pub fn invalidate(&mut self) {
         self.accuracy = Accuracy::Estimated;
         self.deferred.clear();

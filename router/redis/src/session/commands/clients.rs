@@ -355,7 +355,7 @@ impl Clients {
         Some(client)
     }
 
-    /// Notes whether a client must log in. Such a client gives way if there are too many.
+    /// Notes whether a client must log in. Such a client yields if there are too many.
     pub(crate) fn set_unauthenticated(&self, id: u64, is_unauthenticated: bool) {
         let mut unauthenticated_set = self.unauthenticated_set.lock();
         if is_unauthenticated {

@@ -22,9 +22,9 @@ impl TxnRun {
     /// Asks who leads ranges, and for ranges that are not known at all.
     pub(super) fn seek(&mut self, unknown: Vec<Unknown>, io: Io<'_>) -> Flow {
         // Nothing is prepared, and all begins anew when the leaders are known.
-        self.let_go(io);
-        let gives_way = self.holds_up_others() && self.retries.disturbed >= DISTURBED_MAX;
-        if let Some((lock_key, _)) = unknown.first().filter(|_| gives_way) {
+        self.release_attempt(io);
+        let yields = self.holds_up_others() && self.retries.disturbed >= DISTURBED_MAX;
+        if let Some((lock_key, _)) = unknown.first().filter(|_| yields) {
             return Flow::End(Err(Failure::Conflict(lock_key.clone())));
         }
         let mut routes: Vec<Arc<Route>> = Vec::new();
@@ -97,7 +97,7 @@ impl TxnRun {
         }
         // A leader refuses to let it wait only if the holder is stuck.
         let is_stuck = matches!(self.stage, Stage::Reserving { .. });
-        if self.work.gives_way() || is_stuck && self.sequenced().is_some() {
+        if self.work.yields() || is_stuck && self.sequenced().is_some() {
             return Flow::End(Err(Failure::Conflict(lock_key)));
         }
         if is_stuck {

@@ -7,7 +7,7 @@
 //! or a thread of the Redis frontend. Tasks of the runtime only open and watch links.
 //!
 //! Both ends send something twice a second, and give up an end that is silent. So a store that hangs is noticed
-//! within [`SILENCE_MAX`], and sooner if the caller doubts it already.
+//! within [`SILENCE_MAX`], and sooner if the caller suspects it already.
 
 use super::dial::{Dialer, CONNECT_TIME_MAX};
 use super::frame::{Frame, FRAME_BYTES, MAGIC, MAGIC_RELAY};
@@ -34,8 +34,8 @@ pub const SILENCE_MAX: Duration = Duration::from_millis(2500);
 /// How often an end looks whether it has heard something; every second time it says something.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// [`SILENCE_MAX`] for an end that is doubted.
-const DOUBTED_SILENCE_MAX: Duration = Duration::from_millis(750);
+/// [`SILENCE_MAX`] for an end that is suspected.
+const SUSPECTED_SILENCE_MAX: Duration = Duration::from_millis(750);
 
 /// A thread that reads links looks at them at least this often, unless it is busy.
 const READER_LOOKS_EVERY: Duration = Duration::from_millis(500);
@@ -159,13 +159,13 @@ pub struct Open {
 }
 
 /// Runs a link until it ends, and says why: the thread behind `entrance` reads it with `reader`, and hands
-/// frames to `take`. `is_doubted` says whether there are other signs that the other end is gone.
+/// frames to `take`. `is_suspected` says whether there are other signs that the other end is gone.
 pub async fn run(
     link: Open,
     entrance: &Entrance,
     reader: Reader,
     take: impl FnMut(Frame) + Send + 'static,
-    is_doubted: impl Fn() -> bool,
+    is_suspected: impl Fn() -> bool,
 ) -> io::Error {
     let (ended, end) = oneshot::channel();
     // However this ends: the port hears it.
@@ -203,7 +203,7 @@ pub async fn run(
             if now != heard {
                 (heard, silent, uncounted) = (now, Duration::ZERO, Duration::ZERO);
             }
-            if silent >= SILENCE_MAX || silent >= DOUBTED_SILENCE_MAX && is_doubted() {
+            if silent >= SILENCE_MAX || silent >= SUSPECTED_SILENCE_MAX && is_suspected() {
                 break;
             }
         }

@@ -27,7 +27,7 @@ pub struct Undo {
     /// Since when transactions across ranges have been most of the work.
     crossing_since_ms: Option<u64>,
     /// Until when merges for such transactions are remembered: for `range-merge-after` beyond the last requests on several keys.
-    gathered_until_ms: u64,
+    colocated_until_ms: u64,
 }
 
 #[derive(Debug)]
@@ -56,14 +56,14 @@ impl Undo {
         }
         self.affinity
             .observe(now_ms, view, self.is_crossing(now_ms));
-        let is_gathering = view
+        let is_colocating = view
             .data_ranges()
             .any(|r| self.is_crossed(now_ms, r) && r.goal_of == Some(Scheduler::MergeRanges));
-        if is_gathering
-            || now_ms < self.gathered_until_ms
+        if is_colocating
+            || now_ms < self.colocated_until_ms
                 && view.sum(RangeView::multi_key_qps) >= CROSSING_QPS_MIN
         {
-            self.gathered_until_ms = now_ms + view.config.range_merge_after_ms;
+            self.colocated_until_ms = now_ms + view.config.range_merge_after_ms;
         }
         let qps = view.sum(RangeView::local_qps)
             + view.sum(|r| r.transactions.cross_range_per_minute) / 60;
@@ -107,7 +107,7 @@ impl Undo {
             range.is_kept_whole = is_crossed || failed.is_some();
             range.is_split_failed = failed.is_some_and(|it| it.has_made(range));
             range.is_split_harmful = range.is_split_failed || is_left_crossed && is_crossed;
-            range.was_gathered = now_ms < self.gathered_until_ms;
+            range.was_colocated = now_ms < self.colocated_until_ms;
             is_left_crossed = is_crossed;
         }
     }

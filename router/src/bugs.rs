@@ -21,7 +21,7 @@ rangekv_proto::declare_bugs! {
         /// Pipelined commands that a split has refused are sent to their new ranges all at once.
         OrderLostInSplit = "order_lost_in_split",
         /// A batch commits what its members have made of predicted replies.
-        GuessTrusted = "guess_trusted",
+        PredictionTrusted = "prediction_trusted",
         /// A member of a batch that one range has refused keeps its writes in the others.
         RefusedMemberWrites = "refused_member_writes",
         /// A gateway that has lost its sequencer runs the transaction itself, without a fence.
@@ -42,7 +42,7 @@ impl Bug {
         Bug::StampsNotCompared,
         Bug::ScriptGoesOn,
         Bug::OrderLostInSplit,
-        Bug::GuessTrusted,
+        Bug::PredictionTrusted,
         Bug::ForwardedTwice,
     ];
 }

@@ -81,11 +81,11 @@ rangekv_proto::declare_bugs! {
         /// Others create keys where a transaction has scanned, before it is over.
         GapsOpen = "gaps_open",
         /// A speculative run leaves the writes of the commands that it replaces.
-        TrialKeepsWrites = "trial_keeps_writes",
+        SpeculativeRunKeepsWrites = "speculative_run_keeps_writes",
         /// A `WATCH` in a batch does not see the writes of earlier members.
         WatchMissesMembers = "watch_misses_members",
         /// A sequencer's idempotency record is written over a fence.
-        ReceiptNotCompared = "receipt_not_compared",
+        IdempotencyRecordNotCompared = "idempotency_record_not_compared",
         /// A split leaves packed locks with their anchor.
         LocksNotUnpacked = "locks_not_unpacked",
         /// The `Commit` of a group also writes the values of members that another participant has refused.
@@ -163,9 +163,9 @@ impl Bug {
         Bug::ProbeOfUnapplied,
         Bug::ProbeWithoutFence,
         Bug::GapsOpen,
-        Bug::TrialKeepsWrites,
+        Bug::SpeculativeRunKeepsWrites,
         Bug::WatchMissesMembers,
-        Bug::ReceiptNotCompared,
+        Bug::IdempotencyRecordNotCompared,
         Bug::LocksNotUnpacked,
         Bug::GroupCommitsAll,
         Bug::RequestStreamOvertaken,

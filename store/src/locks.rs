@@ -202,7 +202,7 @@ mod tests {
             records_max in 1usize..6,
             bytes_max in 1usize..80,
         ) {
-            let lock_key = Bytes::from_static(b"lock key");
+            let lock_key = Bytes::from_static(b"lock");
             let all: Vec<_> = values.iter().collect();
             let limits = Limits { records_max, bytes_max };
             let (record, more) = lock(&lock_key, (attempt, 0), &all, limits);

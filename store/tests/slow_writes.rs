@@ -266,7 +266,7 @@ fn a_keyspace_scan_sees_all_of_a_large_write_or_nothing() {
                 store.end_evaluation();
             }
             store.round();
-            let count = counted(store.take_reply(count).expect("a walk does not wait"));
+            let count = counted(store.take_reply(count).expect("a keyspace scan does not wait"));
             assert!(
                 count == 20 || count == 0 && !is_written,
                 "{count} of 20 keys"

@@ -133,7 +133,7 @@ impl Run {
                 "" => self.tell(&format!("{verb} T1 {anchor}")),
                 lock_keys => self.tell(&format!("{verb} T1 {anchor}: {lock_keys}")),
             };
-            if let Some(lock_keys) = said.strip_prefix("done, apart: [") {
+            if let Some(lock_keys) = said.strip_prefix("done, remote: [") {
                 let lock_keys = lock_keys.trim_end_matches(']').split(", ");
                 remote_lock_keys.extend(lock_keys.map(str::to_owned));
             }

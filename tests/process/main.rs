@@ -27,7 +27,7 @@ mod reshaping;
 
 mod placing;
 
-mod gathering;
+mod colocation;
 
 mod steering;
 

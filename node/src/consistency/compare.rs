@@ -100,7 +100,7 @@ pub(super) struct Comparison {
     /// Where the next span begins, in hex; `None` = the comparison is over.
     pub next: Option<String>,
     /// The differences that were open in this range before.
-    doubts: Vec<Finding>,
+    suspicions: Vec<Finding>,
     /// The store whose replica a person has declared right.
     pub trusted: Option<StoreId>,
     /// Each span was decided, up to the range's end.
@@ -128,7 +128,7 @@ impl Comparison {
     pub fn refutes(&self, finding: &Finding) -> bool {
         let store = StoreId(finding.store);
         let is_gone = self.range.replica_on(store).is_none() || self.is_sound(store);
-        // doubts-last
+        // suspects-last
         let all_agree = self.is_whole && self.wrong.is_empty() && self.silent.is_empty();
         let is_decided = self.is_whole && self.trusted.is_some();
         is_gone && (!finding.is_difference() || all_agree || is_decided)
@@ -155,16 +155,16 @@ impl Comparison {
         };
         let all_agree = sums.windows(2).all(|two| two[0].1 == two[1].1);
         let sum_of = |store| answers.get(&store)?.sum.as_ref();
-        // doubts-last: a majority may be made of copies of a wrong replica, also of one that has left or is silent.
-        let is_doubted = |sum: &Sum| {
-            self.doubts.iter().any(|it| {
+        // suspects-last: a majority may be made of copies of a wrong replica, also of one that has left or is silent.
+        let is_suspected = |sum: &Sum| {
+            self.suspicions.iter().any(|it| {
                 let own = answers.get(&StoreId(it.store)).map(|it| it.sum.as_ref());
                 it.kind == FindingKind::NoMajority || own.is_none_or(|it| it == Some(sum))
             })
         };
         let is_one_missed = self.silent.keys().any(|it| self.wrong.contains_key(it));
         let overrules_none = all_agree && sums.len() == answers.len() && !is_one_missed;
-        let decides = |sum: &&Sum| 2 * votes(sum) > voters && (overrules_none || !is_doubted(sum));
+        let decides = |sum: &&Sum| 2 * votes(sum) > voters && (overrules_none || !is_suspected(sum));
         let (right, who) = match self.trusted {
             Some(store) => (sum_of(store), "the trusted replica"),
             None => (sums.iter().map(|it| it.1).find(decides), "the majority"),
@@ -211,13 +211,13 @@ pub(super) async fn range(
         (range.epoch.conf_version, range.epoch.version),
         RANGE_TIME_MIN,
     );
-    let doubts = record::update(node, |record| record.doubts(&range)).await?;
+    let suspicions = record::update(node, |record| record.suspicions(&range)).await?;
     // Another sweep may have found a difference in the spans that are done.
     let is_known = |store| {
         comparison.wrong.contains_key(&StoreId(store))
-            || comparison.doubts.iter().any(|it| it.store == store)
+            || comparison.suspicions.iter().any(|it| it.store == store)
     };
-    if comparison.range != range || !doubts.iter().all(|it| is_known(it.store)) {
+    if comparison.range != range || !suspicions.iter().all(|it| is_known(it.store)) {
         *comparison = Comparison {
             next: Some(hex(&range.start)),
             trusted: sweep
@@ -228,7 +228,7 @@ pub(super) async fn range(
             ..Comparison::default()
         };
     }
-    comparison.doubts = doubts;
+    comparison.suspicions = suspicions;
     while let Some(from) = comparison.next.clone() {
         let (config, turn) = super::turn(node).await?;
         if turn.is_none_or(|it| it.id != sweep.id) {
@@ -308,7 +308,7 @@ mod tests {
     use rangekv_proto::{Replica, ReplicaId};
 
     /// A span has a letter for each voter's checksum, `!` for a damaged file, and `-` for silence.
-    fn compare(spans: &[&str], doubts: Vec<Finding>, trusted: Option<StoreId>) -> Comparison {
+    fn compare(spans: &[&str], suspicions: Vec<Finding>, trusted: Option<StoreId>) -> Comparison {
         let stores = || (0..spans[0].len() as u64).map(StoreId);
         let voter = |store: StoreId| Replica {
             id: ReplicaId(store.0),
@@ -316,7 +316,7 @@ mod tests {
             role: ReplicaRole::Voter,
         };
         let mut comparison = Comparison {
-            doubts,
+            suspicions,
             trusted,
             ..Comparison::default()
         };
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_a_doubted_replica_overrule_nobody_until_a_person_trusts_one() {
+    fn copies_of_a_suspected_replica_overrule_nobody_until_a_person_trusts_one() {
         use FindingKind::{Differs, NoMajority};
         // The open finding and its store, the trusted store, the span, the verdict, and whether the finding closes.
         for (kind, store, trusted, span, expected, closes) in [

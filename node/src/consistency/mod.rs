@@ -363,7 +363,7 @@ async fn mend(node: &Node, comparison: &Comparison, config: &Config) -> Result<b
         settings(node).await?;
         let amend = |it: &mut Finding| match &outcome {
             _ if it.store != store.0 => {}
-            // doubts-last: the source may itself have got a snapshot from this replica since it was compared.
+            // suspects-last: the source may itself have got a snapshot from this replica since it was compared.
             Ok(()) if it.is_difference() => it.waits_for = REPLACED.into(),
             Ok(()) => it.close(FindingState::Replaced, node.time_ms()),
             Err(why) => it.waits_for = why.to_string(),

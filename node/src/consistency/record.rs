@@ -146,7 +146,7 @@ pub(super) struct Record {
     /// Oldest first.
     sweeps: Vec<Sweep>,
     findings: Vec<Finding>,
-    /// The last difference for which `findings` had no room. It is the doubt of each range that has no other, until a whole sweep has dropped none.
+    /// The last difference for which `findings` had no room. It makes each range suspect that has no difference of its own, until a whole sweep has dropped none.
     dropped: Option<Finding>,
     /// When the last background sweep over all ranges began, and when the last one of any kind ended.
     began_ms: u64,
@@ -159,7 +159,7 @@ fn add(findings: &mut Vec<Finding>, new: &Finding) -> Option<bool> {
     let is_same =
         |it: &&mut Finding| it.is_open() && it.store == new.store && place(it) == place(new);
     if let Some(known) = findings.iter_mut().find(is_same) {
-        // doubts-last: damage must not hide a difference.
+        // suspects-last: damage must not hide a difference.
         if new.is_difference() || known.kind == FindingKind::Damaged {
             *known = Finding {
                 found_ms: known.found_ms,
@@ -302,14 +302,14 @@ impl Record {
     }
 
     /// The open differences in `range`. One that reaches beyond it, since a split, is cut first, so that each part closes by itself.
-    pub fn doubts(&mut self, range: &RangeDescriptor) -> Vec<Finding> {
-        let is_doubt = |it: &Finding| it.is_open() && it.is_difference();
+    pub fn suspicions(&mut self, range: &RangeDescriptor) -> Vec<Finding> {
+        let is_suspicion = |it: &Finding| it.is_open() && it.is_difference();
         for key in [hex(&range.start), hex(&range.end)] {
             let holds = |it: &Finding| it.start < key && (it.end.is_empty() || key < it.end);
             let cut = self
                 .findings
                 .iter_mut()
-                .filter(|it| is_doubt(it) && holds(it));
+                .filter(|it| is_suspicion(it) && holds(it));
             let rests = Vec::from_iter(cut.map(|it| Finding {
                 start: key.clone(),
                 end: std::mem::replace(&mut it.end, key.clone()),
@@ -318,7 +318,7 @@ impl Record {
             self.findings.extend(rests);
         }
         let own = self.findings.iter().filter(|it| it.begins_in(range));
-        let mut own = own.filter(|it| is_doubt(it));
+        let mut own = own.filter(|it| is_suspicion(it));
         let first = own.next().or(self.dropped.as_ref());
         first.into_iter().chain(own).cloned().collect()
     }
@@ -413,25 +413,25 @@ pub(super) mod tests {
                 (expected, &differs)
             );
         }
-        assert_eq!(record.doubts(&range("a", "m")).len(), 1);
+        assert_eq!(record.suspicions(&range("a", "m")).len(), 1);
         record.amend(&range("a", "m"), |it| it.close(FindingState::Gone, 0));
-        assert_eq!(record.doubts(&range("a", "m")), []);
+        assert_eq!(record.suspicions(&range("a", "m")), []);
         assert_eq!(
-            record.doubts(&range("m", "")),
+            record.suspicions(&range("m", "")),
             [finding(FindingKind::Differs, 1, "6d", "")]
         );
     }
 
     #[test]
-    fn a_dropped_difference_is_a_doubt_until_a_whole_sweep_has_dropped_none() {
+    fn a_dropped_difference_is_a_suspicion_until_a_whole_sweep_has_dropped_none() {
         let (mut record, config) = (Record::default(), Config::default());
         for n in 0..=FINDINGS_MAX as u8 {
             let differs = finding(FindingKind::Differs, 1, &hex(&[n]), &hex(&[n + 1]));
             record.add(BACKGROUND, &differs);
         }
-        for (now_ms, doubts) in [(DAY_MS, 1), (2 * DAY_MS, 0)] {
+        for (now_ms, suspicions) in [(DAY_MS, 1), (2 * DAY_MS, 0)] {
             let sweep = record.next(&config, now_ms, LONG).expect("it is due");
-            assert_eq!(record.doubts(&range("2", "3")).len(), doubts);
+            assert_eq!(record.suspicions(&range("2", "3")).len(), suspicions);
             record.pass(&sweep, (&range("", ""), 1), "", now_ms);
         }
     }

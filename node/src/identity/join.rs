@@ -189,7 +189,7 @@ async fn register(node: &Node) -> Result<ClusterVersion, String> {
                 return Ok(ClusterVersion(version));
             }
             // Perhaps its address is another store's that has moved as well.
-            Ok(_) if !address_proven && is_at_home(world, membership).await => {
+            Ok(_) if !address_proven && reaches_itself(world, membership).await => {
                 address_proven = true;
                 continue;
             }
@@ -206,7 +206,7 @@ async fn register(node: &Node) -> Result<ClusterVersion, String> {
 }
 
 /// Whether this store reaches itself at the address that it tells others.
-async fn is_at_home(world: &dyn World, membership: &Membership) -> bool {
+async fn reaches_itself(world: &dyn World, membership: &Membership) -> bool {
     let answer = Peer::at(&membership.addresses().grpc)
         .identify(world, None)
         .await;

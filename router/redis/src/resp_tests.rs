@@ -1,4 +1,4 @@
-//! Requests, whole and in read_sizes.
+//! Requests, whole and in chunks.
 
 use super::*;
 use proptest::prelude::*;

@@ -139,7 +139,7 @@ struct PendingRequest {
     id: AttemptId,
     round: u64,
     participant: usize,
-    /// Lock keys apart from their anchor; empty = the message is for the anchor.
+    /// Lock keys in another range than their anchor; empty = the message is for the anchor.
     lock_keys: Vec<Bytes>,
     /// It is a `Release`, for the leader that has the reservations.
     release: Option<Place>,
@@ -741,9 +741,9 @@ impl Turn<'_> {
                 ending.open -= 1;
                 self.told(id, pending.participant, state);
             }
-            (Stage::Asking | Stage::Committing | Stage::Aborting, Ok(Answer::Done(apart))) => {
+            (Stage::Asking | Stage::Committing | Stage::Aborting, Ok(Answer::Done(remote))) => {
                 ending.open -= 1;
-                self.participant_done(&pending, apart.lock_keys);
+                self.participant_done(&pending, remote.lock_keys);
                 self.end_if_done(id);
             }
             (Stage::Forgetting, Ok(_)) => {
@@ -878,9 +878,9 @@ impl Turn<'_> {
     }
 
     /// A range has committed or aborted its lock keys. Those that lie elsewhere come next.
-    fn participant_done(&mut self, pending: &PendingRequest, apart: Vec<Bytes>) {
+    fn participant_done(&mut self, pending: &PendingRequest, remote: Vec<Bytes>) {
         let ending = self.inner.endings.get_mut(&pending.id).expect("just seen");
-        let mut lock_keys = apart;
+        let mut lock_keys = remote;
         if pending.lock_keys.is_empty() {
             lock_keys.append(&mut ending.participants[pending.participant].lock_keys);
         }

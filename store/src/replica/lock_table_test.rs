@@ -152,11 +152,11 @@ fn keyspace_scans_wait_for_the_locks_that_they_find_and_hold_nobody_up() {
         spans: vec![(lock_key("a"), lock_key("m"))],
         ..Touched::default()
     };
-    assert!(!table.ask("walk", Who::Command, keyspace_scan));
+    assert!(!table.ask("scan", Who::Command, keyspace_scan));
     table.lock("d", 4, Hold::Exclusive);
     assert!(table.ask("set e", Who::Command, touched(&[("e", Write)])));
     table.unlock("b", 1);
-    assert_eq!(table.turns(), ["walk"]);
+    assert_eq!(table.turns(), ["scan"]);
 }
 
 #[test]

@@ -75,7 +75,7 @@ pub fn show(reply: Bytes) -> String {
         Answer::Overtaken(by) => format!("overtaken by G{by}"),
         Answer::Gone(why) => format!("gone: {why}"),
         Answer::Done(remote_lock_keys) if remote_lock_keys.lock_keys.is_empty() => "done".into(),
-        Answer::Done(remote_lock_keys) => format!("done, apart: {}", list(&remote_lock_keys.lock_keys)),
+        Answer::Done(remote_lock_keys) => format!("done, remote: {}", list(&remote_lock_keys.lock_keys)),
         Answer::State(state) => show_state(&state),
     }
 }

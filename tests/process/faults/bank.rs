@@ -106,16 +106,16 @@ impl<T: Send + 'static> Clients<T> {
         );
         let client = |n: usize| {
             let (stop, done, each, end) = (stop.clone(), done.clone(), each.clone(), end.clone());
-            let home = addresses[n % addresses.len()];
+            let address = addresses[n % addresses.len()];
             thread::spawn(move || {
                 let mut random = SmallRng::seed_from_u64(n as u64);
                 let mut state = S::default();
-                let mut client = RedisClient::new(home, TIME_BUDGET);
+                let mut client = RedisClient::new(address, TIME_BUDGET);
                 while !stop.load(Ordering::Relaxed) {
                     if each(&mut client, &mut random, &mut state) {
                         done.fetch_add(1, Ordering::Relaxed);
                     } else {
-                        client = RedisClient::new(home, TIME_BUDGET);
+                        client = RedisClient::new(address, TIME_BUDGET);
                         thread::sleep(Duration::from_millis(5));
                     }
                 }

@@ -39,7 +39,7 @@ const RECOVERERS_MAX: usize = 2;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct State {
     /// The range of each lock key. Range n began with the anchor of participant n.
-    home: [u8; LOCK_KEYS],
+    range_of: [u8; LOCK_KEYS],
     ranges: [Range; LOCK_KEYS],
     lock_keys: [LockKeyState; LOCK_KEYS],
     attempts: [Attempt; ATTEMPTS],
@@ -130,7 +130,7 @@ impl Commit {
 
     fn begin(&self, state: &mut State, attempt: usize) {
         let sent = std::array::from_fn(|participant| {
-            let range = state.home[participant];
+            let range = state.range_of[participant];
             let Range { version, term, .. } = state.ranges[usize::from(range)];
             (range, version, term)
         });
@@ -183,7 +183,7 @@ impl Commit {
                     && (a.yes | a.no) & 1 << participant != 0
                 {
                     let mut again = state.clone();
-                    let range = again.home[participant];
+                    let range = again.range_of[participant];
                     let r = again.ranges[usize::from(range)];
                     again.attempts[n].sent[participant] = (range, r.version, r.term);
                     again.attempts[n].no &= !(1 << participant);
@@ -218,12 +218,12 @@ impl Commit {
         for (n, a) in state.attempts.iter().enumerate().filter(|(_, a)| a.begun) {
             let id = self.id(n);
             for participant in 0..self.participants {
-                let here = state.home[participant];
+                let here = state.range_of[participant];
                 let busy = state.ranges[usize::from(here)].proposed.is_some();
                 if a.commit && !busy {
                     let mut done = state.clone();
                     for lock_key in self.lock_keys(participant) {
-                        if state.home[lock_key] == here {
+                        if state.range_of[lock_key] == here {
                             done.attempts[n].done |= 1 << lock_key;
                             if state.lock_keys[lock_key].lock == Some(id) {
                                 done.lock_keys[lock_key].lock = None;
@@ -257,7 +257,7 @@ impl Commit {
                 }
             }
             // A lock key that lies in another range than its anchor is named by the answer to the anchor's Commit.
-            let remote_lock_keys = state.home[EXTRA] != state.home[0] && self.reshapes > 0;
+            let remote_lock_keys = state.range_of[EXTRA] != state.range_of[0] && self.reshapes > 0;
             if a.commit && remote_lock_keys && a.done & 1 != 0 && a.done & 1 << EXTRA == 0 {
                 let mut done = state.clone();
                 done.attempts[n].done |= 1 << EXTRA;
@@ -287,7 +287,7 @@ impl Commit {
             for participant in (0..self.participants)
                 .filter(|participant| recoverer.prepared & 1 << participant == 0)
             {
-                let here = usize::from(state.home[participant]);
+                let here = usize::from(state.range_of[participant]);
                 let r = &state.ranges[here];
                 if r.proposed.is_some() && self.without != Without::AppliedState {
                     continue;
@@ -325,7 +325,7 @@ impl Commit {
     /// Elections, splits and merges.
     fn disturb(&self, state: &State, next: &mut dyn FnMut(String, State)) {
         for range in 0..LOCK_KEYS {
-            if !state.home.contains(&(range as u8)) {
+            if !state.range_of.contains(&(range as u8)) {
                 continue;
             }
             let r = &state.ranges[range];
@@ -360,25 +360,25 @@ impl Commit {
         let idle = |range: u8| state.ranges[usize::from(range)].proposed.is_none();
         let mut reshaped = state.clone();
         reshaped.reshapes_left -= 1;
-        if state.home[EXTRA] == state.home[0] && idle(state.home[0]) {
+        if state.range_of[EXTRA] == state.range_of[0] && idle(state.range_of[0]) {
             let mut split = reshaped.clone();
-            let left = &mut split.ranges[usize::from(state.home[0])];
+            let left = &mut split.ranges[usize::from(state.range_of[0])];
             (left.version, left.fences) = (left.version + 1, 0);
             split.ranges[EXTRA] = Range {
                 version: left.version,
                 ..Range::default()
             };
-            split.home[EXTRA] = EXTRA as u8;
+            split.range_of[EXTRA] = EXTRA as u8;
             next("the first range splits".into(), split);
         }
-        let (left, right) = (state.home[0], state.home[1]);
+        let (left, right) = (state.range_of[0], state.range_of[1]);
         if left != right && idle(left) && idle(right) {
             let mut merged = reshaped;
             let version = |range: u8| state.ranges[usize::from(range)].version;
             let union = &mut merged.ranges[usize::from(left)];
             (union.version, union.fences) = (version(left).max(version(right)) + 1, 0);
-            for home in merged.home.iter_mut().filter(|home| **home == right) {
-                *home = left;
+            for range_of in merged.range_of.iter_mut().filter(|range_of| **range_of == right) {
+                *range_of = left;
             }
             // Nobody is there who would accept a late message.
             merged.ranges[usize::from(right)].version = u8::MAX;
@@ -392,7 +392,7 @@ impl Model for Commit {
 
     fn start(&self) -> State {
         let mut state = State {
-            home: std::array::from_fn(|lock_key| if lock_key == EXTRA { 0 } else { lock_key as u8 }),
+            range_of: std::array::from_fn(|lock_key| if lock_key == EXTRA { 0 } else { lock_key as u8 }),
             ranges: Default::default(),
             lock_keys: Default::default(),
             attempts: Default::default(),

@@ -154,7 +154,7 @@ fn fixed_seeds() {
         ("groups quiesced", sum(|r| r.counts.quiesced), 250),
         ("replicas woken", sum(|r| r.counts.woken), 250),
         (
-            "walks over all ranges",
+            "keyspace scans over all ranges",
             sum(|r| r.counts.keyspace_scans),
             1_000,
         ),

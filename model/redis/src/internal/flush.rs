@@ -171,7 +171,7 @@ mod tests {
             assert!(next > at, "a page makes progress");
             at = next;
         }
-        unreachable!("a walk ends")
+        unreachable!("a keyspace scan ends")
     }
 
     fn of_others(records: &Records, db: u8) -> Records {

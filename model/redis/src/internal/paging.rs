@@ -415,7 +415,7 @@ mod tests {
             if next.is_empty() {
                 return found;
             }
-            assert!(next > start, "a walk goes forward");
+            assert!(next > start, "a keyspace scan goes forward");
             start = next;
         }
     }

@@ -418,7 +418,7 @@ impl Execution {
 
     // ---- KEYS, SCAN, DBSIZE, RANDOMKEY, FLUSHDB, FLUSHALL
 
-    /// Asks the range that holds the walk's position for its next page.
+    /// Asks the range that holds the keyspace scan's position for its next page.
     fn ask_for_page(&mut self, keyspace_scan: Box<KeyspaceScan>) -> Round {
         let sub_request = SubRequest {
             lock_keys: vec![(keyspace_scan.at().clone(), false)],

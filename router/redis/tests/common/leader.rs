@@ -438,7 +438,7 @@ impl Inner {
         } else {
             lock_keys.clone()
         };
-        let (here, apart): (Vec<Bytes>, Vec<Bytes>) = wanted
+        let (here, remote): (Vec<Bytes>, Vec<Bytes>) = wanted
             .into_iter()
             .partition(|lock_key| descriptor.contains(lock_key));
         self.seeds += 1;
@@ -460,12 +460,12 @@ impl Inner {
             match self.locks.anchors.get_mut(&key) {
                 Some(record) if commits => {
                     record.is_committed = true;
-                    record.lock_keys = apart.clone();
+                    record.lock_keys = remote.clone();
                 }
                 _ => drop(self.locks.anchors.remove(&key)),
             }
         }
-        Answer::Done(LockKeys { lock_keys: apart })
+        Answer::Done(LockKeys { lock_keys: remote })
     }
 }
 

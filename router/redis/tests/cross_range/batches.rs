@@ -102,9 +102,9 @@ fn a_wrong_prediction_costs_a_round_trip_and_leaves_nothing() {
 fn what_a_script_does_on_wrong_predictions_has_no_effect() {
     for misdeed in [
         "while true do end",
-        "error('guessed')",
+        "error('predicted')",
         "redis.call('flushall')",
-        "redis.call('publish', 'channel', 'guessed')",
+        "redis.call('publish', 'channel', 'predicted')",
         "while true do redis.call('incr', 'c') end",
         "redis.call('set', 'c', string.rep('x', 5000000))",
     ] {

@@ -143,7 +143,7 @@ impl Speculation {
         known: &Predictions,
         routes: &Routes,
     ) -> Rerun {
-        let is_right = |call: &Call| call.assumed == call.real || bugs::active(Bug::GuessTrusted);
+        let is_right = |call: &Call| call.assumed == call.real || bugs::active(Bug::PredictionTrusted);
         if self.is_tried && self.reply.is_some() && self.calls.iter().all(is_right) {
             return Rerun::Same;
         }

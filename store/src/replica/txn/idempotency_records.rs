@@ -45,7 +45,7 @@ impl Replica {
                 address.is_some_and(|it| it.anchor == prepare.anchor && self.compare(it).is_eq());
             let txns = &mut self.lead.as_mut().expect("only a leader votes").txns;
             let is_open = |it: &Attempt| {
-                is_here && !txns.fences.has(*it) || bugs::active(Bug::ReceiptNotCompared)
+                is_here && !txns.fences.has(*it) || bugs::active(Bug::IdempotencyRecordNotCompared)
             };
             let Some(member) = member(record).filter(is_open) else {
                 return Bytes::from_static(b"fenced");

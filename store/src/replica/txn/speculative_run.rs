@@ -58,12 +58,12 @@ impl Task {
     ) -> Outcome {
         let now_ms = self.before.now_ms.unwrap_or(context.now_ms);
         let Some(kept) = self.before.effects.get(..speculative_run.keep as usize) else {
-            let why = "a trial keeps commands that were never sent";
+            let why = "a speculative run keeps commands that were never sent";
             return Outcome::of(Change::Impossible(why.into()), now_ms);
         };
         let mut effects = kept.to_vec();
         let mut all =
-            if kept.len() == self.before.effects.len() || bugs::active(Bug::TrialKeepsWrites) {
+            if kept.len() == self.before.effects.len() || bugs::active(Bug::SpeculativeRunKeepsWrites) {
                 (*self.before.writes).clone()
             } else {
                 kept.iter().flat_map(|it| it.writes.clone()).collect()
@@ -90,7 +90,7 @@ impl Task {
             let reply = model.evaluate(&context, command, &mut txn);
             reply_bytes += reply.len();
             if reply_bytes > REPLIES_BYTES_MAX {
-                let why = format!("the replies to a trial exceed {REPLIES_BYTES_MAX} bytes");
+                let why = format!("the replies to a speculative run exceed {REPLIES_BYTES_MAX} bytes");
                 return Outcome::of(Change::Impossible(why), now_ms);
             }
             outcome.replies.push(reply);

@@ -65,7 +65,7 @@ pub fn change_records(seed: u64) -> Result<Time, String> {
         let is_closed = |it: &Finding| it.kind == FindingKind::Differs && it.closed_ms.is_some();
         all.iter().all(is_closed) && BTreeSet::from_iter(all.iter().map(|it| it.store)) == victims
     };
-    // A crash between two replacements may leave the second one to a person (doubts-last).
+    // A crash between two replacements may leave the second one to a person (suspects-last).
     if cluster.rng.random() || victims.len() > 1 {
         let sweep = cluster.check(None, None)?;
         if !is_mended(&sweep.findings) {

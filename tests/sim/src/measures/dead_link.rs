@@ -16,7 +16,7 @@ const WAIT_MAX: Time = SEC;
 
 // As in net/src/link.rs: when a store gives up a silent link.
 const LOOK: Time = 250 * MS;
-const DOUBTED_SILENCE_MAX: Time = 750 * MS;
+const SUSPECTED_SILENCE_MAX: Time = 750 * MS;
 const SILENCE_MAX: Time = 2_500 * MS;
 /// The pause before the next attempt to connect, and the head start of the direct way (net/src/relay.rs).
 const RELAYED_AFTER: Time = 150 * MS;
@@ -84,7 +84,7 @@ impl Cluster {
                 let other = self.nodes[to].store;
                 let presence = self.nodes[from].process().node.shared.presence(other);
                 let silence_max = match presence {
-                    Some(Presence::Silent) => DOUBTED_SILENCE_MAX,
+                    Some(Presence::Silent) => SUSPECTED_SILENCE_MAX,
                     _ => SILENCE_MAX,
                 };
                 if now < began + silence_max {

@@ -193,7 +193,7 @@ fn collect(reply: &Bytes, found: &mut BTreeSet<Bytes>, once: bool) -> Option<Res
     for element in reply::array(reply)? {
         let key = reply::bulk(&element)??;
         if !found.insert(key.clone()) && once {
-            return Some(Err(format!("a walk found {key:?} twice")));
+            return Some(Err(format!("a keyspace scan found {key:?} twice")));
         }
     }
     Some(Ok(()))
@@ -210,14 +210,14 @@ fn judge(
         .find(|(name, at)| **at <= began && !found.contains(*name))
     {
         return Err(format!(
-            "a walk over {} keys missed {missed:?}, which was there all the time",
+            "a keyspace scan over {} keys missed {missed:?}, which was there all the time",
             found.len()
         ));
     }
     let wanted =
         |name: &Bytes| may.contains(name) && (!kept_only || name.starts_with(KEPT.as_bytes()));
     match found.iter().find(|name| !wanted(name)) {
-        Some(unknown) => Err(format!("a walk found {unknown:?}, which is not there")),
+        Some(unknown) => Err(format!("a keyspace scan found {unknown:?}, which is not there")),
         None => Ok(()),
     }
 }

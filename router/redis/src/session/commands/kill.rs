@@ -4,7 +4,7 @@
 
 use super::client_filter::{Filter, Purpose};
 use super::clients::{may_own, owners, Clients};
-use super::pubsub::Shape;
+use super::pubsub::ReplyFormat;
 use crate::pubsub::Ask;
 use crate::session::jobs::keyspace_scan::integer;
 use crate::session::Session;
@@ -58,7 +58,7 @@ impl Session {
         args: &[Bytes],
         others: &mut Vec<StoreId>,
         now_ms: u64,
-    ) -> Result<(Ask, Shape), Bytes> {
+    ) -> Result<(Ask, ReplyFormat), Bytes> {
         let is_old_form = args.len() == 3;
         let options = if is_old_form {
             vec!["addr".into(), args[2].clone(), "skipme".into(), "no".into()]
@@ -79,13 +79,13 @@ impl Session {
         if let Some(ids) = filter.ids() {
             others.retain(|store| ids.iter().any(|id| may_own(*store, *id as u64)));
         }
-        let shape = Shape::KillCount(KillCount {
+        let reply_format = ReplyFormat::KillCount(KillCount {
             is_own,
             is_single: filter.is_single(),
             is_old_form,
         });
         let (asker, filter) = (self.client.id, options);
-        Ok((Ask::Kill { asker, filter }, shape))
+        Ok((Ask::Kill { asker, filter }, reply_format))
     }
 }
 
@@ -93,7 +93,7 @@ impl Session {
 pub(crate) fn unblock_question(
     args: &[Bytes],
     others: &mut Vec<StoreId>,
-) -> Result<(Ask, Shape), Bytes> {
+) -> Result<(Ask, ReplyFormat), Bytes> {
     let with_error = match &args[3..] {
         [] => false,
         [how] if how.eq_ignore_ascii_case(b"timeout") => false,
@@ -107,10 +107,10 @@ pub(crate) fn unblock_question(
     // No connection has the id 0.
     let client = u64::try_from(integer(&args[2])?).unwrap_or(0);
     *others = owners(client, std::mem::take(others));
-    let shape = Shape::KillCount(KillCount {
+    let reply_format = ReplyFormat::KillCount(KillCount {
         is_own: false,
         is_single: true,
         is_old_form: false,
     });
-    Ok((Ask::Unblock { client, with_error }, shape))
+    Ok((Ask::Unblock { client, with_error }, reply_format))
 }

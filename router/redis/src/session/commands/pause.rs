@@ -5,7 +5,7 @@
 //! a pause of `ALL`. In Redis they wait too, so that not even `CLIENT UNPAUSE` gets through.
 
 use super::clients::HangUp;
-use super::pubsub::Shape;
+use super::pubsub::ReplyFormat;
 use crate::functions::Functions;
 use crate::pubsub::Ask;
 use crate::session::jobs::cross_range::is_exec;
@@ -127,9 +127,9 @@ impl Session {
     }
 
     /// What `CLIENT PAUSE` or `CLIENT UNPAUSE` asks of all nodes. `Err` is the reply if it is wrong.
-    pub(crate) fn pause_question(&self, args: &[Bytes]) -> Result<(Ask, Shape), Bytes> {
+    pub(crate) fn pause_question(&self, args: &[Bytes]) -> Result<(Ask, ReplyFormat), Bytes> {
         let Some(timeout) = args.get(2) else {
-            return Ok((Ask::Unpause, Shape::Flushed));
+            return Ok((Ask::Unpause, ReplyFormat::Flushed));
         };
         let all = match &args[3..] {
             [] => true,
@@ -147,7 +147,7 @@ impl Session {
             until_unix_ms: now_unix_ms.saturating_add(pause_ms(timeout)?),
             all,
         };
-        Ok((ask, Shape::Flushed))
+        Ok((ask, ReplyFormat::Flushed))
     }
 }
 

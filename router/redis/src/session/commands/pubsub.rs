@@ -79,11 +79,11 @@ pub(crate) struct Asking {
     has_failed: bool,
     /// The reply is made without the missing nodes at this time.
     pub until_ms: u64,
-    shape: Shape,
+    reply_format: ReplyFormat,
 }
 
 /// How the reply is made from an answer.
-pub(crate) enum Shape {
+pub(crate) enum ReplyFormat {
     Published,
     /// The hash of a script.
     Loaded(Bytes),
@@ -236,7 +236,7 @@ impl Session {
         let protocol = self.state.protocol;
         let hub = &self.pubsub.hub.clone();
         let mut others = stores.others();
-        let (ask, shape) = match action {
+        let (ask, reply_format) = match action {
             Broadcast::Publish(_) if args[1] == crate::pubsub::SWITCH_MASTER => {
                 return Ok(reply::error(
                     "ERR only sentinels publish to '+switch-master'",
@@ -250,9 +250,9 @@ impl Session {
                     channel,
                     payload,
                 };
-                (ask, Shape::Published)
+                (ask, ReplyFormat::Published)
             }
-            Broadcast::KillFunction => (Ask::KillScripts, Shape::Killed),
+            Broadcast::KillFunction => (Ask::KillScripts, ReplyFormat::Killed),
             Broadcast::Clients => {
                 let asked = match &args[1].to_ascii_lowercase()[..] {
                     b"kill" => self.kill_question(args, &mut others, now_ms),
@@ -269,7 +269,7 @@ impl Session {
                 if parse::is_error(&reply) {
                     return Ok(reply);
                 }
-                (self.frontend.pubsub.greeting(), Shape::Told(reply))
+                (self.frontend.pubsub.greeting(), ReplyFormat::Told(reply))
             }
             Broadcast::Scripts => match scripting::question(hub, args, protocol) {
                 Ok(asked) => asked,
@@ -289,7 +289,7 @@ impl Session {
             ask => hub.answer(ask),
         };
         if others.is_empty() {
-            return Ok(shape.reply(&answer, protocol));
+            return Ok(reply_format.reply(&answer, protocol));
         }
         let ask = ask.encode();
         let asking = Asking {
@@ -297,7 +297,7 @@ impl Session {
             missing: others.len(),
             has_failed: false,
             until_ms: now_ms + self.frontend.config.others_ms,
-            shape,
+            reply_format,
         };
         for store in others {
             let message = PeerCall::PubSub(ask.clone());
@@ -426,8 +426,8 @@ impl Session {
 impl Job for Asking {
     /// The commands behind a `MONITOR` or `CLIENT TRACKING` may rely on the other nodes knowing of it.
     fn holds(&self) -> Holds {
-        match self.shape {
-            Shape::Told(_) => Holds::AllCommands,
+        match self.reply_format {
+            ReplyFormat::Told(_) => Holds::AllCommands,
             _ => Holds::Nothing,
         }
     }
@@ -511,44 +511,44 @@ impl Asking {
 
     /// Counts `nodes` that did not answer for a message.
     fn unheard(&self, nodes: usize, hub: &Hub) {
-        if matches!(self.shape, Shape::Published) {
+        if matches!(self.reply_format, ReplyFormat::Published) {
             (0..nodes).for_each(|_| hub.unreached());
         }
     }
 
     fn reply(&self, protocol: Protocol) -> Bytes {
-        match (&self.shape, &self.answer) {
-            (Shape::KillCount(reached), Answer::Count(count)) => {
+        match (&self.reply_format, &self.answer) {
+            (ReplyFormat::KillCount(reached), Answer::Count(count)) => {
                 reached.reply(*count, self.missing == 0 && !self.has_failed)
             }
-            (shape, answer) => shape.reply(answer, protocol),
+            (reply_format, answer) => reply_format.reply(answer, protocol),
         }
     }
 }
 
-impl Shape {
+impl ReplyFormat {
     pub(crate) fn reply(&self, answer: &Answer, protocol: Protocol) -> Bytes {
         let mut out = Reply::new(protocol);
         match (self, answer) {
-            (Shape::Published, Answer::Count(count)) => return reply::int(*count as i64),
-            (Shape::Loaded(name), _) => return reply::bulk(name),
-            (Shape::KillCount(reached), Answer::Count(count)) => {
+            (ReplyFormat::Published, Answer::Count(count)) => return reply::int(*count as i64),
+            (ReplyFormat::Loaded(name), _) => return reply::bulk(name),
+            (ReplyFormat::KillCount(reached), Answer::Count(count)) => {
                 return reached.reply(*count, true)
             }
-            (Shape::Flushed, _) => return reply::ok(),
-            (Shape::Told(reply), _) => return reply.clone(),
-            (Shape::Killed, Answer::Count(0)) => {
+            (ReplyFormat::Flushed, _) => return reply::ok(),
+            (ReplyFormat::Told(reply), _) => return reply.clone(),
+            (ReplyFormat::Killed, Answer::Count(0)) => {
                 return reply::error("NOTBUSY No scripts in execution right now.");
             }
-            (Shape::Killed, _) => return reply::ok(),
-            (Shape::HowManyNames, Answer::Names(names)) => return reply::int(names.len() as i64),
-            (Shape::Names, Answer::Names(names)) => {
+            (ReplyFormat::Killed, _) => return reply::ok(),
+            (ReplyFormat::HowManyNames, Answer::Names(names)) => return reply::int(names.len() as i64),
+            (ReplyFormat::Names, Answer::Names(names)) => {
                 out.array(names.len());
                 for name in names {
                     out.bulk(name);
                 }
             }
-            (Shape::Counts(channels), Answer::Counts(counts)) => {
+            (ReplyFormat::Counts(channels), Answer::Counts(counts)) => {
                 out.array(channels.len() * 2);
                 for (channel, count) in channels.iter().zip(counts) {
                     out.bulk(channel).int(*count as i64);
@@ -562,23 +562,23 @@ impl Shape {
 }
 
 /// The question of a `PUBSUB` command to other nodes, or its reply if it asks none.
-pub(crate) fn introspection(args: &[Bytes], protocol: Protocol) -> Result<(Ask, Shape), Bytes> {
+pub(crate) fn introspection(args: &[Bytes], protocol: Protocol) -> Result<(Ask, ReplyFormat), Bytes> {
     let lower = args[1].to_ascii_lowercase();
     let shard = lower.starts_with(b"shard");
     match (&lower[..], &args[2..]) {
         (b"channels" | b"shardchannels", [] | [_]) => {
             let pattern = args.get(2).cloned();
-            Ok((Ask::Channels { shard, pattern }, Shape::Names))
+            Ok((Ask::Channels { shard, pattern }, ReplyFormat::Names))
         }
         (b"channels" | b"shardchannels", _) => {
             Err(CommandError::subcommand_syntax("PUBSUB", &args[1]).to_reply())
         }
         (b"numsub" | b"shardnumsub", channels) => {
             let channels = channels.to_vec();
-            let shape = Shape::Counts(channels.clone());
-            Ok((Ask::Subscribers { shard, channels }, shape))
+            let reply_format = ReplyFormat::Counts(channels.clone());
+            Ok((Ask::Subscribers { shard, channels }, reply_format))
         }
-        (b"numpat", _) => Ok((Ask::Patterns, Shape::HowManyNames)),
+        (b"numpat", _) => Ok((Ask::Patterns, ReplyFormat::HowManyNames)),
         _ => Err(reply::lines(protocol, HELP)),
     }
 }

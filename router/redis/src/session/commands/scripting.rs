@@ -2,7 +2,7 @@
 
 use super::connection::{arity, unknown_subcommand};
 use super::info;
-use super::pubsub::{introspection, Shape};
+use super::pubsub::{introspection, ReplyFormat};
 use crate::pubsub::{Answer, Ask, Hub};
 use crate::session::{token, RedisFrontend, Session};
 use bytes::Bytes;
@@ -71,14 +71,14 @@ pub(crate) fn question(
     hub: &Hub,
     args: &[Bytes],
     protocol: Protocol,
-) -> Result<(Ask, Shape), Bytes> {
+) -> Result<(Ask, ReplyFormat), Bytes> {
     let lower = args[1].to_ascii_lowercase();
     match (&lower[..], &args[2..]) {
         (b"load", [text]) => {
             let source = Source::new(text.clone())?;
             source.check()?;
             let name = Bytes::from(source.name());
-            Ok((Ask::LoadScript(text.clone()), Shape::Loaded(name)))
+            Ok((Ask::LoadScript(text.clone()), ReplyFormat::Loaded(name)))
         }
         (b"exists", names @ [_, ..]) => {
             let mut known = Reply::new(protocol);
@@ -92,18 +92,18 @@ pub(crate) fn question(
             Some(text) => reply::bulk(&text),
             None => reply::error("NOSCRIPT No matching script."),
         }),
-        (b"flush", []) => Ok((Ask::FlushScripts, Shape::Flushed)),
+        (b"flush", []) => Ok((Ask::FlushScripts, ReplyFormat::Flushed)),
         (b"flush", [mode]) => {
             let is = |word: &str| mode.eq_ignore_ascii_case(word.as_bytes());
             if is("async") || is("sync") {
-                Ok((Ask::FlushScripts, Shape::Flushed))
+                Ok((Ask::FlushScripts, ReplyFormat::Flushed))
             } else {
                 Err(reply::error(
                     "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
                 ))
             }
         }
-        (b"kill", []) => Ok((Ask::KillScripts, Shape::Killed)),
+        (b"kill", []) => Ok((Ask::KillScripts, ReplyFormat::Killed)),
         // There is no debugger to switch off.
         (b"debug", [mode]) if mode.eq_ignore_ascii_case(b"no") => Err(reply::ok()),
         (b"debug", [_]) => Err(reply::error(
@@ -123,7 +123,7 @@ pub(crate) enum Inquiry {
     Open {
         ask: Ask,
         answer: Answer,
-        shape: Shape,
+        reply_format: ReplyFormat,
         protocol: Protocol,
     },
 }
@@ -139,13 +139,13 @@ impl Inquiry {
             b"pubsub" => introspection(args, protocol),
             publish => {
                 let (shard, channel) = (publish == b"spublish", args[1].clone());
-                Ok((Ask::Receivers { shard, channel }, Shape::Published))
+                Ok((Ask::Receivers { shard, channel }, ReplyFormat::Published))
             }
         };
-        asked.map_or_else(Inquiry::Answered, |(ask, shape)| Inquiry::Open {
+        asked.map_or_else(Inquiry::Answered, |(ask, reply_format)| Inquiry::Open {
             answer: frontend.pubsub.answer(&ask),
             ask,
-            shape,
+            reply_format,
             protocol,
         })
     }
@@ -164,14 +164,14 @@ impl Inquiry {
             Inquiry::Answered(reply) => reply,
             Inquiry::Open {
                 mut answer,
-                shape,
+                reply_format,
                 protocol,
                 ..
             } => {
                 for other in others.iter().filter_map(Answer::decode) {
                     answer.add(other);
                 }
-                shape.reply(&answer, protocol)
+                reply_format.reply(&answer, protocol)
             }
         }
     }

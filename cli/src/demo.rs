@@ -29,7 +29,7 @@ const START_MAX: Duration = Duration::from_secs(30);
 const STOP_GRACE: Duration = Duration::from_secs(2);
 /// and killed after this.
 const STOP_MAX: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// One question to a store that starts takes no longer.
 const PROBE_MAX: Duration = Duration::from_secs(7);
 /// The directory of `--secure`, within that of the demo.
@@ -129,7 +129,7 @@ async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<Store>) -> anyhow::
                 );
             }
             check_all(stores)?;
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     print_endpoints(args, dir, stores, began.elapsed());
@@ -520,7 +520,7 @@ async fn stop(stores: &mut [Store]) {
             hurried = true;
             ask_to_stop(stores);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

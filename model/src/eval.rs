@@ -55,10 +55,10 @@ pub trait View {
     /// The value of `key`.
     fn get(&self, key: &[u8]) -> Option<Bytes>;
 
-    /// As [`get`](Self::get), but it lends the value to `look`, if there is one. That saves a cache an allocation.
-    fn peek(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) {
+    /// As [`get`](Self::get), but it lends the value to `visit`, if there is one. That saves a cache an allocation.
+    fn peek(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) {
         if let Some(value) = self.get(key) {
-            look(&value);
+            visit(&value);
         }
     }
 
@@ -231,14 +231,14 @@ pub const REPLY_BYTES_MAX: usize = 200 << 20;
 pub const BYTES_PER_STEP: usize = 1 << 12;
 
 /// The [clock](time_budget) is read once in so many steps.
-const STEPS_PER_LOOK: u64 = 32;
+const STEPS_PER_CHECK: u64 = 32;
 
 fn spend_of(left: &Cell<u64>, steps: u64) {
     let Some(rest) = left.get().checked_sub(steps) else {
         give_up();
     };
-    if left.replace(rest) / STEPS_PER_LOOK != rest / STEPS_PER_LOOK {
-        time_budget::look();
+    if left.replace(rest) / STEPS_PER_CHECK != rest / STEPS_PER_CHECK {
+        time_budget::check();
     }
 }
 
@@ -409,7 +409,7 @@ impl<'a> Txn<'a> {
     /// Runs `evaluation`, and ends it as soon as this transaction or a nested one exceeds both numbers of
     /// `size_max`, which is a [size](Self::size). Returns `None` then, and the caller must [clear](Self::clear) the writes.
     ///
-    /// A look at the size afterwards would come too late. Each record repeats its key, so a short command can fill gigabytes.
+    /// A check of the size afterwards would come too late. Each record repeats its key, so a short command can fill gigabytes.
     pub fn bounded<T>(
         &mut self,
         size_max: (usize, usize),
@@ -851,11 +851,11 @@ impl View for Txn<'_> {
     }
 
     /// Takes no steps. A caller that uses the value [spends](Txn::spend) them.
-    fn peek(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) {
+    fn peek(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) {
         match self.writes.get(key) {
-            Some(written) => written.iter().for_each(|value| look(value)),
+            Some(written) => written.iter().for_each(|value| visit(value)),
             None if self.are_new(key, key) => {}
-            None => self.view.peek(key, look),
+            None => self.view.peek(key, visit),
         }
     }
 

@@ -15,7 +15,7 @@ use std::cell::Cell;
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 
 /// The limits are checked once in so many steps.
-const STEPS_PER_LOOK: u64 = 32;
+const STEPS_PER_CHECK: u64 = 32;
 
 /// The error reply to work that is late, as in Redis.
 pub const TIMED_OUT: &str = "Timeout limit was reached";
@@ -41,13 +41,13 @@ thread_local! {
 pub fn spend(steps: u64) {
     lower_quota(steps);
     let after = SPENT.get().saturating_add(steps);
-    if SPENT.replace(after) / STEPS_PER_LOOK != after / STEPS_PER_LOOK || after == u64::MAX {
-        look();
+    if SPENT.replace(after) / STEPS_PER_CHECK != after / STEPS_PER_CHECK || after == u64::MAX {
+        check();
     }
 }
 
-fn look() {
-    time_budget::look();
+fn check() {
+    time_budget::check();
     if DEADLINE_NS
         .get()
         .is_some_and(|it| time_budget::now_ns() >= it)
@@ -69,7 +69,7 @@ pub fn limited<T>(
     let outer_deadline = DEADLINE_NS.replace(Some(deadline_ns));
     let (outer_steps, outer_max) = (SPENT.take(), STEPS_MAX.replace(steps_max));
     let ended = catch_unwind(AssertUnwindSafe(|| {
-        look();
+        check();
         contained(u64::MAX, work)
     }));
     DEADLINE_NS.set(outer_deadline);

@@ -66,7 +66,7 @@ pub enum Extent {
     Empty,
     /// A version, with the first and the last position in it.
     Positions(u64, u64, u64),
-    /// Only a look at the element records tells which are live.
+    /// Only a check of the element records tells which are live.
     Unknown,
 }
 

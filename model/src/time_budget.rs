@@ -11,10 +11,10 @@ use std::sync::OnceLock;
 
 /// The time that an evaluation may take, ns.
 const BUDGET_NS: u64 = 5_000_000;
-/// The most that counts of the time between two looks, ns. The thread may only have waited for a processor.
+/// The most that counts of the time between two checks, ns. The thread may only have waited for a processor.
 const GAP_MAX_NS: u64 = 2_000_000;
-/// Bytes that are compared or copied between two looks.
-const LOOK_EVERY_BYTES: usize = 128 << 10;
+/// Bytes that are compared or copied between two checks.
+const CHECK_EVERY_BYTES: usize = 128 << 10;
 
 static CLOCK: OnceLock<fn() -> u64> = OnceLock::new();
 
@@ -28,7 +28,7 @@ pub fn now_ns() -> u64 {
     CLOCK.get().map_or(0, |clock| clock())
 }
 
-/// The time of one evaluation. It begins at the first look, so a short evaluation reads no clock.
+/// The time of one evaluation. It begins at the first check, so a short evaluation reads no clock.
 #[derive(Clone, Copy, Default)]
 pub struct Stopwatch {
     looked_ns: Option<u64>,
@@ -37,7 +37,7 @@ pub struct Stopwatch {
 
 impl Stopwatch {
     /// Gives the evaluation up if its time is over.
-    pub fn look(self) -> Self {
+    pub fn check(self) -> Self {
         match CLOCK.get() {
             Some(clock) => self.at(clock()).unwrap_or_else(|| give_up()),
             None => self,
@@ -70,16 +70,16 @@ pub(crate) fn is_running() -> bool {
     RUNNING.get().is_some()
 }
 
-/// The time that the thread's brief evaluation has taken between its looks so far, ns. It reads no clock, and is 0 for a short one.
+/// The time that the thread's brief evaluation has taken between its checks so far, ns. It reads no clock, and is 0 for a short one.
 #[inline]
 pub fn used_ns() -> u64 {
     RUNNING.get().map_or(0, |stopwatch| stopwatch.used_ns)
 }
 
 /// Gives a brief evaluation up if its time is over. For a slow one, this is a [checkpoint](crate::memory::checkpoint).
-pub(crate) fn look() {
+pub(crate) fn check() {
     match RUNNING.get() {
-        Some(stopwatch) => RUNNING.set(Some(stopwatch.look())),
+        Some(stopwatch) => RUNNING.set(Some(stopwatch.check())),
         None => crate::memory::checkpoint(),
     }
 }
@@ -88,9 +88,9 @@ pub(crate) fn look() {
 #[inline]
 pub fn go_through(bytes: usize) {
     let unseen = UNSEEN_BYTES.get() + bytes;
-    UNSEEN_BYTES.set(unseen % LOOK_EVERY_BYTES);
-    if unseen >= LOOK_EVERY_BYTES {
-        look();
+    UNSEEN_BYTES.set(unseen % CHECK_EVERY_BYTES);
+    if unseen >= CHECK_EVERY_BYTES {
+        check();
     }
 }
 
@@ -98,9 +98,9 @@ pub fn go_through(bytes: usize) {
 mod tests {
     use super::*;
 
-    fn lasts(looks_us: impl IntoIterator<Item = u64>) -> bool {
-        let mut looks = looks_us.into_iter();
-        let last = looks.try_fold(Stopwatch::default(), |watch, us| watch.at(us * 1000));
+    fn lasts(checks_us: impl IntoIterator<Item = u64>) -> bool {
+        let mut checks = checks_us.into_iter();
+        let last = checks.try_fold(Stopwatch::default(), |watch, us| watch.at(us * 1000));
         last.is_some()
     }
 

@@ -32,13 +32,13 @@ use tokio::sync::oneshot;
 /// An end of which nothing is heard for this long hangs, or is gone.
 pub const SILENCE_MAX: Duration = Duration::from_millis(2500);
 /// How often an end looks whether it has heard something; every second time it says something.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// [`SILENCE_MAX`] for an end that is suspected.
 const SUSPECTED_SILENCE_MAX: Duration = Duration::from_millis(750);
 
 /// A thread that reads links looks at them at least this often, unless it is busy.
-const READER_LOOKS_EVERY: Duration = Duration::from_millis(500);
+const READER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes of a reason to refuse a link.
 const WHY_BYTES_MAX: u32 = 64 << 10;
 
@@ -186,17 +186,17 @@ pub async fn run(
     }));
     let watching = async {
         let (mut silent, mut uncounted) = (Duration::ZERO, Duration::ZERO);
-        let (mut heard, mut looked) = (0, entrance.looks());
-        for look in 0u64.. {
-            if look.is_multiple_of(2) {
+        let (mut heard, mut last_polls) = (0, entrance.polls());
+        for tick in 0u64.. {
+            if tick.is_multiple_of(2) {
                 sending.show_life();
             }
-            tokio::time::sleep(LOOK).await;
-            // Counted in looks, not by the clock: if this process was paused, one look passes.
+            tokio::time::sleep(POLL_INTERVAL).await;
+            // Counted in checks, not by the clock: if this process was paused, one check passes.
             // If the thread that reads is busy elsewhere, none does.
-            uncounted = READER_LOOKS_EVERY.min(uncounted + LOOK);
-            if entrance.looks() != looked {
-                looked = entrance.looks();
+            uncounted = READER_POLL_INTERVAL.min(uncounted + POLL_INTERVAL);
+            if entrance.polls() != last_polls {
+                last_polls = entrance.polls();
                 silent += std::mem::take(&mut uncounted);
             }
             let now = reads.load(Ordering::Relaxed);

@@ -57,7 +57,7 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// A requested restore point is waited for so long, and looked for this often.
 const POINT_TIME_MAX: Duration = Duration::from_secs(20);
-const POINT_LOOK: Duration = Duration::from_millis(50);
+const POINT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// See the module's documentation.
 pub struct Backups {
@@ -230,7 +230,7 @@ pub async fn restore_point(node: &Node) -> Result<Option<u64>, RouterError> {
     let number = before.requested + 1;
     replace(&node.client, REQUESTED, old, Some(&number)).await?;
     loop {
-        node.world.sleep(POINT_LOOK).await;
+        node.world.sleep(POINT_POLL_INTERVAL).await;
         match read_status(node).await?.continuous {
             None => return Ok(None),
             Some(it) if it.served >= number => return Ok(it.points.map(|points| points.newest_ms)),

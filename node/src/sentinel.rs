@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-const UNUSED_LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const UNUSED_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A node that is cut off keeps its clients for so long, since the others may not name another node yet.
 const CUT_OFF_FOR: Duration = Duration::from_millis(1_500);
@@ -88,9 +88,9 @@ pub async fn watch(node: Arc<Node>, frontend: Arc<RedisFrontend>) {
         }
         node.world
             .sleep(if is_used {
-                LOOK_EVERY
+                POLL_INTERVAL
             } else {
-                UNUSED_LOOK_EVERY
+                UNUSED_POLL_INTERVAL
             })
             .await;
     }

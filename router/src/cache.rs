@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// A request that is unanswered for so long may be lost, in a store that is silent or [deposed](SentTo::is_deposed), ms.
 pub(crate) const LOST_AFTER_MS: u64 = 1_000;
 /// From then on its sender looks at this interval whether it is, ms.
-pub(crate) const LOST_LOOK_MS: u64 = 250;
+pub(crate) const LOST_CHECK_MS: u64 = 250;
 
 /// Where a request was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -34,7 +34,7 @@ pub(crate) use request_stream::PROBE_TERM;
 pub use single::{Destination, RangeCommand, SingleCall};
 
 use crate::ambiguous_result::Names;
-use crate::cache::{Routes, SentTo, SharedCache, Snapshot, LOST_AFTER_MS, LOST_LOOK_MS};
+use crate::cache::{Routes, SentTo, SharedCache, Snapshot, LOST_AFTER_MS, LOST_CHECK_MS};
 use crate::retry::{Action, Ask, Attempt, Backpressure, RouterError, Policy};
 use crate::stores::Stores;
 use crate::trace::{self, Open};
@@ -67,7 +67,7 @@ pub struct Dispatcher {
     /// Calls in flight by token. The first has the token `first_token`.
     in_flight: VecDeque<Option<Call>>,
     first_token: u64,
-    /// No call in flight needs a look before this.
+    /// No call in flight needs a check before this.
     expiry_ms: u64,
     /// Requests that [`flush`](Self::flush) sends, by store.
     outbox: Vec<(StoreId, Vec<(Request, u64)>)>,
@@ -294,8 +294,8 @@ impl Dispatcher {
             Some(try_ms) => call.deadline_ms.min(now_ms + try_ms),
             None => call.deadline_ms,
         };
-        let look_ms = attempts.try_until_ms.min(now_ms + LOST_AFTER_MS);
-        self.expiry_ms = self.expiry_ms.min(look_ms);
+        let check_ms = attempts.try_until_ms.min(now_ms + LOST_AFTER_MS);
+        self.expiry_ms = self.expiry_ms.min(check_ms);
         (attempts.named, attempts.is_extended) = (None, false);
         let body = match &mut self.names {
             // Somebody must lead in this term.
@@ -430,8 +430,8 @@ impl Dispatcher {
                 let is_lost =
                     asked.is_some_and(|it| deposed.contains(&it) || stores.is_silent(it.store));
                 if attempts.try_until_ms > now_ms && !is_lost {
-                    let look_ms = attempts.try_until_ms.min(now_ms + LOST_LOOK_MS);
-                    self.expiry_ms = self.expiry_ms.min(look_ms);
+                    let check_ms = attempts.try_until_ms.min(now_ms + LOST_CHECK_MS);
+                    self.expiry_ms = self.expiry_ms.min(check_ms);
                     continue;
                 }
                 if let Some(call) = self.in_flight[i].take() {

@@ -19,7 +19,7 @@ const FILE: &str = "dump.rdb";
 const LOG: &str = "log";
 
 /// The node looks after the process this often.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// See the module's documentation.
 pub struct Exports {
@@ -86,7 +86,7 @@ impl Exports {
         is_wanted: &mut dyn FnMut() -> bool,
     ) -> Result<(Json, Option<File>), String> {
         let directory = loop {
-            match self.directory.try_lock_for(LOOK_EVERY) {
+            match self.directory.try_lock_for(POLL_INTERVAL) {
                 Some(directory) => break directory,
                 None if is_wanted() => {}
                 None => return Err("nobody waits for it".into()),
@@ -136,7 +136,7 @@ impl Exports {
                     "it would fill this node's disk. Run `rangekv export` on another machine",
                 ));
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         };
         if status.success() {
             return Ok(serde_json::from_slice(&fs::read(result)?)?);

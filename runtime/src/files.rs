@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a caller that waits looks whether the worker is stuck, and how often at most.
-const LOOK: Duration = Duration::from_millis(100);
-const LOOKS_MAX: usize = 50;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLLS_MAX: usize = 50;
 
 /// Whether the worker is stuck; `None` = the node is still starting, and waits for its disk.
 type IsStuck = Box<dyn Fn() -> Option<bool> + Send + Sync>;
@@ -60,8 +60,8 @@ impl Files for TimedFiles {
         let (done, result) = bounded(1);
         let write = move || drop(done.send(files.write(&name, &contents)));
         super::spawn_thread("file", write)?;
-        for _ in 0..LOOKS_MAX {
-            match result.recv_timeout(LOOK) {
+        for _ in 0..POLLS_MAX {
+            match result.recv_timeout(POLL_INTERVAL) {
                 Ok(written) => return written,
                 Err(RecvTimeoutError::Timeout) if (self.is_stuck)() != Some(true) => {}
                 Err(_) => break,

@@ -114,7 +114,7 @@ pub fn warn_of_small_cache(asked: Option<u64>, get: u64) {
 }
 
 /// How often the memory is measured at least.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Requests make the process grow by no more than this, bytes per ns. They have it measured before it could be short.
 const GROWTH_MAX: u64 = 4;
 /// The oldest measurement that counts for work that is growing, ns.
@@ -168,7 +168,7 @@ impl MemoryWatch {
     #[inline]
     pub fn is_short_at(&self, now_ns: u64) -> bool {
         if now_ns >= self.due_ns.load(Ordering::Relaxed) {
-            self.look(now_ns, SHORT_PERCENT);
+            self.poll(now_ns, SHORT_PERCENT);
         }
         self.is_short()
     }
@@ -214,7 +214,7 @@ impl MemoryWatch {
         fits.then(|| Reservation::new(self.clone()))
     }
 
-    /// Returns this thread's freed memory to the system beyond [`ENOUGH_PERCENT`], at most once in a [`LOOK`]. Each thread that
+    /// Returns this thread's freed memory to the system beyond [`ENOUGH_PERCENT`], at most once in a [`POLL_INTERVAL`]. Each thread that
     /// makes large values for others must call this now and then, see [`give_back`].
     #[inline]
     pub fn give_back_if_scarce(&self) {
@@ -222,7 +222,7 @@ impl MemoryWatch {
         let is_scarce = self.used_bytes.load(Ordering::Relaxed) > self.part(ENOUGH_PERCENT);
         if is_scarce && clock::mono_ns() >= DUE_NS.get() {
             give_back();
-            DUE_NS.set(clock::mono_ns() + LOOK.as_nanos() as u64);
+            DUE_NS.set(clock::mono_ns() + POLL_INTERVAL.as_nanos() as u64);
         }
     }
 
@@ -297,16 +297,16 @@ impl MemoryWatch {
     /// Measures until dropped.
     pub async fn run(self: Arc<Self>) {
         loop {
-            self.look(clock::mono_ns(), ENOUGH_PERCENT);
-            tokio::time::sleep(LOOK).await;
+            self.poll(clock::mono_ns(), ENOUGH_PERCENT);
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Measures, and decides whether memory is short. Above `percent` the allocator first gives back what is free.
     #[cold]
-    fn look(&self, now_ns: u64, percent: u64) {
+    fn poll(&self, now_ns: u64, percent: u64) {
         // The task comes first, unless it gets no processor.
-        let latest_ns = 2 * LOOK.as_nanos() as u64;
+        let latest_ns = 2 * POLL_INTERVAL.as_nanos() as u64;
         self.due_ns.store(now_ns + FRESH_NS, Ordering::Relaxed);
         let mut used_bytes = self.measure();
         if used_bytes > self.part(percent) {

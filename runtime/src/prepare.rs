@@ -61,7 +61,7 @@ use tokio::task::JoinSet;
 const MEET_MAX: Duration = Duration::from_secs(1);
 
 /// How often the thread that reads the answers to heartbeats looks at its links, whatever comes on them.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A store with everything but its worker's thread.
 pub struct Prepared {
@@ -423,7 +423,7 @@ fn transports(
 /// Reads the answers to heartbeats until the process ends.
 fn read_reports(mut ports: Ports) -> std::io::Result<()> {
     let read = move || loop {
-        let waited = ports.wait(Some(LOOK));
+        let waited = ports.wait(Some(POLL_INTERVAL));
         waited.expect("waiting on an epoll of our own");
         ports.turns(|_, _| {});
     };

@@ -29,7 +29,7 @@ use tokio::sync::Semaphore;
 const SEARCHES_PER_USER: usize = 128;
 
 /// How often a search looks whether its client has left, ms. A shorter search always has its reply.
-const LOOK_MS: u64 = 100;
+const POLL_INTERVAL_MS: u64 = 100;
 
 /// The pause between two rounds of each thread.
 const TICK: Duration = Duration::from_millis(100);
@@ -86,7 +86,7 @@ pub async fn answer(
     user: UserTag,
     reader: Option<Weak<()>>,
 ) -> Bytes {
-    let slow_at_ms = clock::now_ms() + LOOK_MS;
+    let slow_at_ms = clock::now_ms() + POLL_INTERVAL_MS;
     let is_waiting = Arc::new(move || {
         reader.as_ref().is_none_or(|it| it.strong_count() > 0) || clock::now_ms() < slow_at_ms
     });
@@ -106,7 +106,7 @@ pub async fn answer(
     };
     let left = async {
         while is_waiting() {
-            tokio::time::sleep(Duration::from_millis(LOOK_MS)).await;
+            tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
         }
     };
     // Dropping the search cancels its reads in all ranges.

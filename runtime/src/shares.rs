@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Work runs for so long between two looks at its share, ns.
+/// Work runs for so long between two checks of its share, ns.
 const SLICE_NS: u64 = 2_000_000;
 /// The most that a slice counts, since its thread may have waited for a lock or the disk. Also the longest sleep, ns.
 const SLICE_MAX_NS: u64 = 10_000_000;

@@ -116,14 +116,14 @@ impl Marks {
 
     /// Whether a lock key, or another one with its mark, is held.
     pub(crate) fn is_held(&self, lock_key: &[u8]) -> bool {
-        self.look(Marks::of(lock_key)) & HELD_BITS != 0
+        self.load(Marks::of(lock_key)) & HELD_BITS != 0
     }
 
     pub(crate) fn is_any_held(&self) -> bool {
         self.holds.load(Ordering::Acquire) & HELD_BITS != 0
     }
 
-    fn look(&self, mark: u16) -> u64 {
+    fn load(&self, mark: u16) -> u64 {
         self.marks[usize::from(mark)].state.load(Ordering::Acquire)
     }
 }
@@ -221,7 +221,7 @@ impl<'a> Moment<'a> {
 
     /// A stamp since which all that was read so far has been as it was read; `u64::MAX` if there is none.
     pub fn true_since(&self) -> u64 {
-        let written = |(mark, _): &(u16, u64)| match self.marks.look(*mark) & (WRITING | HELD_BITS)
+        let written = |(mark, _): &(u16, u64)| match self.marks.load(*mark) & (WRITING | HELD_BITS)
         {
             0 => self.marks.marks[usize::from(*mark)]
                 .written
@@ -274,7 +274,7 @@ impl<'a> Moment<'a> {
         if noted.all().any(|(known, _)| *known == mark) {
             return true;
         }
-        let is = self.marks.look(mark);
+        let is = self.marks.load(mark);
         if is & HELD_BITS != 0 {
             give_up();
         }
@@ -299,7 +299,7 @@ impl<'a> Moment<'a> {
             give_up();
         }
         let unchanged =
-            |(mark, was): &(u16, u64)| was & WRITING == 0 && self.marks.look(*mark) == *was;
+            |(mark, was): &(u16, u64)| was & WRITING == 0 && self.marks.load(*mark) == *was;
         if !self.noted.borrow().all().all(unchanged) {
             self.give_up_for_snapshot();
         }
@@ -361,13 +361,13 @@ impl View for Moment<'_> {
         value
     }
 
-    fn peek(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) {
+    fn peek(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) {
         // Only the first record needs no check before it is looked at.
         if self.snapshot.get().is_some() || self.noted.borrow().first.is_some() {
-            return self.get(key).iter().for_each(|value| look(value));
+            return self.get(key).iter().for_each(|value| visit(value));
         }
         self.note(self.model.lock_key(key));
-        self.engine.peek(key, look);
+        self.engine.peek(key, visit);
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {

@@ -220,11 +220,11 @@ impl View for PendingWritesView<'_> {
         }
     }
 
-    fn peek(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) {
+    fn peek(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) {
         if self.pending_writes.batch.contains_key(key) || self.pending_writes.proposed.contains_key(key) {
-            return self.get(key).iter().for_each(|value| look(value));
+            return self.get(key).iter().for_each(|value| visit(value));
         }
-        self.below.peek(key, look);
+        self.below.peek(key, visit);
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {

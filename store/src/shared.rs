@@ -1,7 +1,7 @@
 //! State that a worker publishes to threads that read without asking it.
 //!
 //! There is one [`RangeCell`] per range: a generation, a lease, the epoch version. A reader reads
-//! the state between two looks at the cell (read-then-validate, see [`crate::reader`]).
+//! the state between two checks of the cell (read-then-validate, see [`crate::reader`]).
 //!
 //! Invariant lease-ends-first (I8): the worker clears a lease *before* any message leaves that may end it.
 

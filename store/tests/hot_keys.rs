@@ -75,8 +75,8 @@ fn estimates_are_right_for_keys_that_share_a_request_with_a_large_one() {
     let replies = [small.clone(), medium, small, both, reply::int(2)];
     let carried = |args: Vec<Bytes>| [encode_command(Protocol::Resp2, Database::new(0), &args)];
     let multi = carried(exec::arguments(&[], commands.to_vec()));
-    let look = carried(exec::optimistic_read_arguments(&[], commands.to_vec()));
-    let (of_multi, of_look) = (
+    let optimistic_read = carried(exec::optimistic_read_arguments(&[], commands.to_vec()));
+    let (of_multi, of_read) = (
         [array(&replies)],
         [array(&[reply::bulk(b"stamp"), array(&replies)])],
     );
@@ -86,7 +86,7 @@ fn estimates_are_right_for_keys_that_share_a_request_with_a_large_one() {
         alone,
         vec![(&commands[..], &replies[..])],
         vec![(&multi[..], &of_multi[..])],
-        vec![(&look[..], &of_look[..])],
+        vec![(&optimistic_read[..], &of_read[..])],
     ] {
         const ROUNDS: u64 = 40_000;
         let (activity, mut sums, mut seed) = (Activity::default(), BTreeMap::new(), 0u64);

@@ -336,7 +336,7 @@ fn prepared_after(store: &mut Store, steps: u32, line: &str) -> txn::Kind {
     })
 }
 
-/// A store with 60 keys, in which the look at the first 20 is slow.
+/// A store with 60 keys, in which the check of the first 20 is slow.
 fn slow_to_clear() -> Store {
     let mut store = Store::new(|config| {
         config.evaluation_steps_max = 15;

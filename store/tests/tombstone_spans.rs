@@ -650,7 +650,7 @@ mod rocks {
         let seen: [AtomicU64; WANDERERS] = Default::default();
         let over = AtomicBool::new(false);
         let scans = AtomicU64::new(0);
-        let look = |rng: &mut Rng| {
+        let check_scan = |rng: &mut Rng| {
             let least: Vec<u64> = seen
                 .iter()
                 .map(|moves| moves.load(Ordering::SeqCst))
@@ -681,14 +681,14 @@ mod rocks {
             }
             scans.fetch_add(1, Ordering::Relaxed);
         };
-        let (over, look) = (&over, &look);
+        let (over, check_scan) = (&over, &check_scan);
         std::thread::scope(|scope| {
             let readers: Vec<_> = (0..3)
                 .map(|seed| {
                     scope.spawn(move || {
                         let mut rng = Rng::new(seed);
                         while !over.load(Ordering::Relaxed) {
-                            look(&mut rng);
+                            check_scan(&mut rng);
                         }
                     })
                 })
@@ -732,7 +732,7 @@ mod rocks {
                 engine.write(&batch);
                 // Sometimes gives scans time to learn.
                 if rng.below(4) == 0 {
-                    look(&mut rng);
+                    check_scan(&mut rng);
                 }
             }
             over.store(true, Ordering::Relaxed);

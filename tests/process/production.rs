@@ -1,4 +1,4 @@
-//! What a team needs in its first month: clients that fail over, a cache that evicts, zones, a look at its load, and search. The scripts in
+//! What a team needs in its first month: clients that fail over, a cache that evicts, zones, a view of its load, and search. The scripts in
 //! tests/production start their own nodes.
 
 use crate::cluster::{until, Cluster, Node};

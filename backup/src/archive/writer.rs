@@ -282,7 +282,7 @@ impl Writer {
         };
         let (target, number) = (&self.archive.target, self.open.number - 1);
         let name = name_of(number);
-        // Otherwise points that nobody can restore would count as stored until the next look at all objects.
+        // Otherwise points that nobody can restore would count as stored until the next check of all objects.
         if target.get(MARKER).await.map_err(Error::Target)?.is_none() {
             return Err(Error::Refused(format!(
                 "{} was emptied, or is no longer mounted",

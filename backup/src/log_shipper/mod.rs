@@ -75,7 +75,7 @@ pub struct Settings {
     pub point_every_us: u64,
     /// Time between two objects, unless they are full sooner.
     pub store_every_us: u64,
-    /// The least time between two looks at the list of objects, for old and for bad ones.
+    /// The least time between two checks of the list of objects, for old and for bad ones.
     pub tidy_every_us: u64,
     /// The least and the greatest time between two verifications of one full backup; `None` = there are no verifications.
     pub verify_every_us: Option<(u64, u64)>,

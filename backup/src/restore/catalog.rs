@@ -82,7 +82,7 @@ pub(super) fn make_plan(table: &mut TableRecord) {
 
 /// Waits until clients can use these tables. The leader of range 1 publishes their plans.
 pub(super) async fn published(site: Site<'_>, ids: &[u32]) -> Result<(), Error> {
-    let look = || async {
+    let read_catalog = || async {
         let mut tables = tables(site).await?.into_iter();
         match tables.find(|it| it.creating && !it.deleting && ids.contains(&it.id)) {
             Some(table) => Err(Error::Cluster(format!(
@@ -92,7 +92,7 @@ pub(super) async fn published(site: Site<'_>, ids: &[u32]) -> Result<(), Error> 
             None => Ok(()),
         }
     };
-    site.persist(look).await
+    site.persist(read_catalog).await
 }
 
 /// A stream with the settings of `stream` that begins with the first plan of a loaded table.

@@ -84,8 +84,8 @@ pub async fn follow(
         |it: &Restore| it.is_loaded || it.is_promoted && it.is_whole && it.loaded.is_none();
     while !is_opening(&loader.record) {
         loader.apply_staged().await?;
-        let is_last_look = loader.record.is_promoted;
-        seen.take_if(|_| is_last_look);
+        let is_last_poll = loader.record.is_promoted;
+        seen.take_if(|_| is_last_poll);
         let looked = match &archive {
             Ok(archive) => catch_up(site, archive, &mut loader, &mut seen, observer).await,
             Err(error) => Err(error.clone()),
@@ -113,7 +113,7 @@ pub async fn follow(
             _ if failed_us.is_some_and(|us| now_us < us + TRY_FOR_US) => {}
             Err(error) if gave_up_at.swap(point_ms, Relaxed) != point_ms => return Err(error),
             Err(error) if !can_open || has_remedy => return Err(error),
-            _ if can_open && is_last_look => break,
+            _ if can_open && is_last_poll => break,
             _ => {}
         }
         site.world.sleep(FOLLOW_EVERY_US).await;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An import that is done.
 pub struct Done {
@@ -85,7 +85,7 @@ pub fn cut_over(
             .min_by_key(|it| it.1)
         {
             None => break all,
-            Some((_, true)) if waits => std::thread::sleep(5 * LOOK_EVERY),
+            Some((_, true)) if waits => std::thread::sleep(5 * POLL_INTERVAL),
             Some((why, _)) => return Err(Error::Refused(why)),
         }
         process.stop.check()?;
@@ -152,7 +152,7 @@ fn await_all(
                     .map_or(record.cutover.take(), |it| it.cutover);
             }
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
         let all = cluster.wait(cluster.site.records()).map_err(unknown)?;
         let before_ms = std::mem::replace(&mut now_ms, time_ms()?);
         waiting.retain(|name, earlier| {

@@ -26,7 +26,7 @@ pub const RECORD_BYTES: usize = 100;
 /// The record is written this often,
 const NOTE_EVERY: Duration = Duration::from_secs(1);
 /// and read this often while the import is ready for its cut-over.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// In an attempt to [cut over](Destination::cut_over): the value of a result. Its error refuses the cut-over, and the import goes on.
 macro_rules! or_refuse {
@@ -268,7 +268,7 @@ impl Server<'_, '_> {
     /// Ends when the work has ended.
     fn run(&mut self, queue: Receiver<(Request, Sender<Page>)>) -> Result<()> {
         loop {
-            match queue.recv_timeout(LOOK_EVERY / 4) {
+            match queue.recv_timeout(POLL_INTERVAL / 4) {
                 // Nobody waits if the work has failed meanwhile.
                 Ok((request, answer)) => drop(answer.send(self.persist(&request)?)),
                 Err(RecvTimeoutError::Timeout) => {}
@@ -342,7 +342,7 @@ impl Server<'_, '_> {
                 table.ok_or_else(|| Error::Refused("its table was deleted".into()))?;
             }
         }
-        if is_ready && self.looked.elapsed() >= LOOK_EVERY {
+        if is_ready && self.looked.elapsed() >= POLL_INTERVAL {
             self.looked = Instant::now();
             let record = process.wait(site.record(&name))?;
             self.shared.lock().cutover = record.and_then(|it| it.cutover);

@@ -22,8 +22,8 @@ use tonic::{Code, Status};
 /// Pause after all endpoints were asked in vain; doubles up to `RETRY_PAUSE_MAX`.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// How often one looks at what is under way.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How often one checks at what is under way.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why there is nothing to print.
 #[derive(Debug)]
@@ -163,7 +163,7 @@ async fn pursue(
             // So the audit log has the order once.
             command = CtlCommand::UpgradeStatus;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -501,7 +501,7 @@ mod tests {
         }
     }
 
-    /// Few steps may take hours, as with `s + 0` for a large string. Here each look at the clock finds a second gone.
+    /// Few steps may take hours, as with `s + 0` for a large string. Here each check of the clock finds a second gone.
     #[test]
     fn a_library_whose_steps_are_slow_is_refused() {
         use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -93,7 +93,7 @@ impl SearchModel {
             });
         }
         let task = Task::try_from(request.task).map_err(|_| malformed)?;
-        if let Task::Look | Task::Change = task {
+        if let Task::Read | Task::Change = task {
             return catalog(context, (task, db), &request, txn);
         }
         if task == Task::Mark {
@@ -159,8 +159,8 @@ fn catalog(
     };
     let mut catalog = Catalog::read(txn, db)?;
     match (task, &request.args[..]) {
-        (Task::Look, []) => Ok(found(catalog.entries)),
-        (Task::Look, [name, ..]) => Ok(found(vec![catalog
+        (Task::Read, []) => Ok(found(catalog.entries)),
+        (Task::Read, [name, ..]) => Ok(found(vec![catalog
             .entries
             .swap_remove(catalog.find(name)?)])),
         _ => {

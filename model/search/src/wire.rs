@@ -11,7 +11,7 @@ use rangekv_model_redis::layout::keys::{self, Database, Layout};
 #[repr(i32)]
 pub(crate) enum Task {
     /// Answer the entry with the name or alias in `args`; without one, all entries.
-    Look = 0,
+    Read = 0,
     /// Carry out the command in `args`, which changes the catalog.
     Change = 1,
     /// Begin to build the shard, and answer at once.

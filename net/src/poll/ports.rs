@@ -46,7 +46,7 @@ pub enum Next {
 pub struct Entrance {
     new: Mutex<Vec<Box<dyn Port>>>,
     waker: Arc<Waker>,
-    looks: AtomicU64,
+    polls: AtomicU64,
     owner: Weak<Poll>,
 }
 
@@ -64,8 +64,8 @@ impl Entrance {
 
     /// Grows whenever the thread looks at its ports. If it has not grown, the thread was busy
     /// elsewhere, and a missing message does not prove that its sender is silent.
-    pub fn looks(&self) -> u64 {
-        self.looks.load(Ordering::Relaxed)
+    pub fn polls(&self) -> u64 {
+        self.polls.load(Ordering::Relaxed)
     }
 }
 
@@ -90,7 +90,7 @@ impl Ports {
             owner: Arc::downgrade(&poll),
             new: Mutex::default(),
             waker,
-            looks: AtomicU64::new(0),
+            polls: AtomicU64::new(0),
         });
         Ok(Ports {
             poll,
@@ -133,7 +133,7 @@ impl Ports {
     /// Called after a wait: gives ports their turns, and passes events of the thread's own sockets
     /// to `own`.
     pub fn turns(&mut self, mut own: impl FnMut(u64, Readiness)) {
-        self.entrance.looks.fetch_add(1, Ordering::Relaxed);
+        self.entrance.polls.fetch_add(1, Ordering::Relaxed);
         for id in std::mem::take(&mut self.again) {
             self.turn(id, Readiness::default());
         }

@@ -49,7 +49,7 @@ struct Recent {
     columns: VecDeque<Column>,
     /// By lock key. Its periods are the columns.
     keys: LastMinute<Bytes, KeyLoad>,
-    /// This store's replicas at the last look.
+    /// This store's replicas at the last check.
     ranges: BTreeMap<RangeId, RangeDescriptor>,
 }
 

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The holder looks at the records this often, for requests of a restore point. The others look once a second.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The holder writes its record at least this often.
 const RENEW_EVERY: Duration = Duration::from_secs(2);
@@ -128,7 +128,7 @@ impl Continuous {
     ) {
         let mut renewed = node.world.uptime();
         loop {
-            node.world.sleep(LOOK_EVERY).await;
+            node.world.sleep(POLL_INTERVAL).await;
             let Ok(status) = read_status(node).await else {
                 continue;
             };
@@ -227,7 +227,7 @@ impl Continuous {
                 }
                 Err(error @ Error::Cluster(_)) => {
                     note_failure(next, Some(error.to_string()));
-                    node.world.sleep(LOOK_EVERY).await;
+                    node.world.sleep(POLL_INTERVAL).await;
                 }
                 Err(error @ Error::Target(_)) => {
                     note_failure(next, Some(error.to_string()));

@@ -31,7 +31,7 @@ use std::time::Duration;
 /// What the finding of a difference waits for when its replica has been replaced.
 const REPLACED: &str = "a check in which all replicas agree with its new records";
 /// How often a node looks for work.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A range is left out after so many attempts in a row have got no further: if none of it is compared, and if a part is.
 const ATTEMPTS_MAX: (u32, u32) = (3, 30);
 /// A store with a damaged file asks for the next sweep after a pause, which doubles from the first of these to the second.
@@ -154,7 +154,7 @@ pub async fn follow(node: &Node, id: u64) -> Result<Sweep, Failure> {
 pub async fn watch_engine(node: Arc<Node>) {
     let (mut id, mut due, mut pause) = (None, Duration::ZERO, ASK_AGAIN.0);
     loop {
-        node.world.sleep(LOOK).await;
+        node.world.sleep(POLL_INTERVAL).await;
         node.shared.checksums.expire(node.world.now().mono_ns);
         let Some(damage) = node.engine.damage() else {
             (id, due, pause) = (None, Duration::ZERO, ASK_AGAIN.0);
@@ -198,7 +198,7 @@ pub async fn run(node: Arc<Node>) {
             Ok(false) => {}
             Err(error) => tracing::trace!(%error, "this store compares no replicas now"),
         }
-        node.world.sleep(LOOK).await;
+        node.world.sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -4,7 +4,7 @@ use super::counts::Count;
 use super::histogram::{share, Histogram};
 use super::usage::Pool;
 use super::victims::{Search, Victim};
-use super::{LOOK_EVERY, URGENT_DIVISOR, REPORT_EVERY_MS};
+use super::{POLL_INTERVAL, URGENT_DIVISOR, REPORT_EVERY_MS};
 use crate::{sweep, Node};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
@@ -50,7 +50,7 @@ pub(super) async fn run(node: &Arc<Node>, pool: Pool) {
             evicted_at = world.uptime();
             evict(node, pool).await;
         }
-        world.sleep(LOOK_EVERY).await;
+        world.sleep(POLL_INTERVAL).await;
     }
 }
 

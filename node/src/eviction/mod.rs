@@ -37,8 +37,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use usage::{Limits, Pool, Usage};
 
-/// The time between two looks at the counts.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The time between two checks of the counts.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A store reports, and evicts, this often. It does so at once for one part in [`URGENT_DIVISOR`] of a bound.
 const REPORT_EVERY_MS: u64 = 200;
@@ -74,7 +74,7 @@ struct State {
     revision: u64,
     /// The access statistics of the time before this process are here, or are not needed.
     has_statistics: bool,
-    /// Of the last look.
+    /// Of the last check.
     now_ms: u64,
     /// The time of the last report, and this store's bytes of each database then.
     reported: (u64, BTreeMap<u8, u64>),
@@ -398,7 +398,7 @@ async fn keep_reporting(node: Arc<Node>) {
         if eviction.is_report_due(world.now_ms()) {
             eviction.report(&node);
         }
-        world.sleep(LOOK_EVERY).await;
+        world.sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -436,7 +436,7 @@ async fn copy_from(node: &Node, store: StoreId) -> Option<()> {
         let page = Accesses::decode(node.client.ask(store, call).await.ok()?).ok()?;
         node.eviction.statistics.merge(&page);
         asked.wanted_page = behind(&page);
-        node.world.sleep(LOOK_EVERY).await;
+        node.world.sleep(POLL_INTERVAL).await;
     }
     Some(())
 }

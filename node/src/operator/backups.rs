@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::stores::store_name;
 use super::wire::{BackupInfo, ImportInfo, Promotion, RestoreInfo};
-use super::{placement_state, Cluster, CALL_TIME_MAX, LOOK};
+use super::{placement_state, Cluster, CALL_TIME_MAX, POLL_INTERVAL};
 use crate::backups;
 use crate::bugs::is_planted;
 use crate::client::{request, Target};
@@ -265,7 +265,7 @@ impl Cluster<'_> {
                     Err(_) => {}
                 }
             }
-            node.world.sleep(LOOK).await;
+            node.world.sleep(POLL_INTERVAL).await;
             // An empty read finds the leader.
             node.stores.want_route(&start);
             self.read(&Load {

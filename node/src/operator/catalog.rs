@@ -138,7 +138,7 @@ impl Catalog {
 
 async fn publish(node: &Node, published: &mut Option<Published>) -> Result<Table, NotHere> {
     for _ in 0..TRIES_MAX {
-        let seen = node.placement.inspect(look).await;
+        let seen = node.placement.inspect(read_table).await;
         let (term, table) = seen.map_err(NotHere::Leads)??;
         let ranges: Vec<RangeDescriptor> = table.entries.iter().map(|e| e.range.clone()).collect();
         let known = published
@@ -161,7 +161,7 @@ async fn publish(node: &Node, published: &mut Option<Published>) -> Result<Table
 }
 
 /// The table as the leader knows it, with the version of the replicated state.
-fn look(leader: &mut Leader, term: u64, state: &PlacementState) -> Result<(u64, Table), Failure> {
+fn read_table(leader: &mut Leader, term: u64, state: &PlacementState) -> Result<(u64, Table), Failure> {
     let entry = |route: &rangekv_proto::Route| {
         let status = leader.range(route.range.id);
         Entry {

@@ -7,7 +7,7 @@ use super::failure::Failure;
 use super::groups::{leader_status, replica_status};
 use super::ranges::{check_same_stores, no_range, right_neighbour};
 use super::stores::store_name;
-use super::{CALL_TIME_MAX, LOOK};
+use super::{CALL_TIME_MAX, POLL_INTERVAL};
 use crate::client::Target;
 use crate::Node;
 use rangekv_proto::internal::admin_command::{self, Merge, TransferLeader};
@@ -73,7 +73,7 @@ pub(super) async fn transfer_leader(
     }
     let transfer = admin_command::Kind::TransferLeader(TransferLeader { store: store.0 });
     match node.client.admin(range, transfer, CALL_TIME_MAX).await {
-        // A transfer may be asked for again: the look below says what came of it.
+        // A transfer may be asked for again: the check below says what came of it.
         Ok(_) | Err(RouterError::OutcomeUnknown(_)) => {}
         Err(error) => return Err(error.into()),
     }
@@ -91,7 +91,7 @@ pub(super) async fn transfer_leader(
             Ok(_) => {}
             Err(error) => last = error.to_string(),
         }
-        node.world.sleep(LOOK).await;
+        node.world.sleep(POLL_INTERVAL).await;
     }
     Err(Failure::Unavailable(format!(
         "store {name} does not lead range {range} after {CALL_TIME_MAX:?}: {last}"

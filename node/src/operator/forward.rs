@@ -47,10 +47,10 @@ impl From<Failure> for NotHere {
 /// Looks at what the placement driver's leader knows, if this store is the leader.
 pub async fn inspect<T>(
     node: &Node,
-    look: impl FnOnce(&mut Leader, &PlacementState) -> Result<T, Failure>,
+    inspector: impl FnOnce(&mut Leader, &PlacementState) -> Result<T, Failure>,
 ) -> Result<T, NotHere> {
     let placement = &node.placement;
-    let seen = placement.inspect(|leader, _, state| look(leader, state));
+    let seen = placement.inspect(|leader, _, state| inspector(leader, state));
     Ok(seen.await.map_err(NotHere::Leads)??)
 }
 
@@ -110,9 +110,9 @@ impl Cluster<'_> {
     pub(super) async fn inspect<T: DeserializeOwned>(
         self,
         command: CtlCommand,
-        look: impl Fn(&mut Leader, &PlacementState) -> Result<T, Failure>,
+        inspector: impl Fn(&mut Leader, &PlacementState) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        self.of_leader(command, || inspect(self.node, &look)).await
+        self.of_leader(command, || inspect(self.node, &inspector)).await
     }
 
     /// The answer of another store to a question about itself.

@@ -2,7 +2,7 @@
 
 use super::failure::Failure;
 use super::stores::store_name;
-use super::{CALL_TIME_MAX, LOOK};
+use super::{CALL_TIME_MAX, POLL_INTERVAL};
 use crate::client::{request, Target};
 use crate::Node;
 use prost::Message;
@@ -107,7 +107,7 @@ pub async fn leader_status(
             break;
         }
         if told.is_none() || turn > 4 {
-            node.world.sleep(LOOK).await;
+            node.world.sleep(POLL_INTERVAL).await;
         }
     }
     Err(Failure::Unavailable(format!(
@@ -209,7 +209,7 @@ pub async fn truncate_log(node: &Node, range: RangeId) -> Result<u64, Failure> {
         if now.truncated > before.truncated || node.world.uptime() >= until {
             return Ok(now.truncated);
         }
-        node.world.sleep(LOOK).await;
+        node.world.sleep(POLL_INTERVAL).await;
     }
 }
 

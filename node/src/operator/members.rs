@@ -6,9 +6,9 @@
 
 use super::failure::Failure;
 use super::groups::{known_leader, leader_status};
-use super::look::range_info;
+use super::overview::range_info;
 use super::wire::{Change, ManualChange, OperatorInfo};
-use super::{Cluster, CALL_TIME_MAX, LOOK};
+use super::{Cluster, CALL_TIME_MAX, POLL_INTERVAL};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use std::time::Duration;
 
@@ -201,7 +201,7 @@ impl Cluster<'_> {
             if self.node.world.uptime() >= until {
                 return Ok(ChangeProgress::UnderWay(problem));
             }
-            self.node.world.sleep(LOOK).await;
+            self.node.world.sleep(POLL_INTERVAL).await;
         }
     }
 }

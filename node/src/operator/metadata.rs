@@ -1,7 +1,7 @@
 //! Changes of the cluster's [metadata](crate::metadata).
 
 use super::failure::Failure;
-use super::{placement_state, Cluster, CALL_TIME_MAX, LOOK};
+use super::{placement_state, Cluster, CALL_TIME_MAX, POLL_INTERVAL};
 use bytes::Bytes;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::MetadataSet;
@@ -50,7 +50,7 @@ impl Cluster<'_> {
             if node.world.since(began) > CALL_TIME_MAX {
                 return Err(unknown("no majority of the stores has confirmed it"));
             }
-            node.world.sleep(LOOK).await;
+            node.world.sleep(POLL_INTERVAL).await;
         }
         Ok(edited)
     }

@@ -3,7 +3,7 @@
 //! A frontend makes a [`Cluster`] from its own store, and calls its methods. The answers are the types of [`wire`].
 //! Any store can be asked: [`forward`] passes a request on if only the placement driver's leader can answer it.
 //!
-//! - To ask: [`look`] shows the whole cluster, [`placement`] what the placement driver does and why,
+//! - To ask: [`overview`] shows the whole cluster, [`placement`] what the placement driver does and why,
 //!   [`groups`] one range as its replicas see it, [`catalog`] the table of all ranges and its version,
 //!   [`history`] the load of the last hours, [`hot_keys`] the keys that cause it, [`clients`] the clients that do.
 //! - To order: [`ranges`] splits and merges ranges and moves their leaders, [`members`] changes who holds
@@ -26,7 +26,7 @@ pub mod clients;
 pub mod groups;
 pub mod history;
 pub mod hot_keys;
-pub mod look;
+pub mod overview;
 mod names;
 pub mod placement;
 
@@ -51,7 +51,7 @@ use std::time::Duration;
 pub const CALL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// How often a change is looked for that is under way.
-pub const LOOK: Duration = Duration::from_millis(50);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The cluster, as operators reach it through one of its stores.
 #[derive(Clone, Copy)]

@@ -10,7 +10,7 @@
 use super::failure::Failure;
 use super::forward::{inspect, NotHere};
 use super::groups::known_leader;
-use super::look::{range_info, route_of};
+use super::overview::{range_info, route_of};
 use super::placement::{self, by_hand};
 use super::stores::store_name;
 use super::wire::{CtlCommand, RangeInfo, SplitDone, TransferDone};

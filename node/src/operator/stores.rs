@@ -2,7 +2,7 @@
 
 use super::failure::Failure;
 use super::forward::{inspect, NotHere};
-use super::look::of_leader;
+use super::overview::of_leader;
 use super::wire::{CtlCommand, Drain, Overview, ReplicaInfo, Stopping, StoreDetail, StoreInfo};
 use super::{placement_state, Cluster};
 use crate::Node;

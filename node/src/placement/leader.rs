@@ -66,12 +66,12 @@ impl Placement {
     /// Looks at the soft state, if this store leads range 1 now; with the replicated state.
     pub async fn inspect<T>(
         &self,
-        look: impl FnOnce(&mut Leader, u64, &PlacementState) -> T,
+        inspector: impl FnOnce(&mut Leader, u64, &PlacementState) -> T,
     ) -> Result<T, RequestError> {
         let (term, state) = self.command(Kind::ReadState(ReadState {})).await?;
         let mut leader = self.leader.lock();
         leader.enter(self.world.now_ms(), term);
-        Ok(look(&mut leader, term, &state))
+        Ok(inspector(&mut leader, term, &state))
     }
 
     /// Ends when a heartbeat has changed the soft state after this call, or at `deadline`. A store that no longer leads gets none, so

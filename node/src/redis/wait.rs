@@ -17,9 +17,9 @@ use std::time::Duration;
 
 /// One attempt to reach a leader takes no longer.
 const ASK_TIME_MAX: Duration = Duration::from_secs(1);
-/// The leader is asked again after this, then after twice as long, up to [`LOOK_MAX`].
-const LOOK_MIN: Duration = Duration::from_millis(2);
-const LOOK_MAX: Duration = Duration::from_millis(50);
+/// The leader is asked again after this, then after twice as long, up to [`POLL_INTERVAL_MAX`].
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
 /// When waiting is over.
 #[derive(Clone, Copy)]
@@ -72,7 +72,7 @@ pub async fn wait(
     let key = key.unwrap_or_else(|| keys::slot_start(0));
     let mut target: Option<(RangeId, u64)> = None;
     let mut held = Held::default();
-    let mut look = LOOK_MIN;
+    let mut interval = POLL_INTERVAL_MIN;
     loop {
         if let Some(now) = count(node, &key, &mut target).await {
             held = now;
@@ -83,9 +83,9 @@ pub async fn wait(
             return held;
         }
         node.world
-            .sleep(left.map_or(look, |left| left.min(look)))
+            .sleep(left.map_or(interval, |left| left.min(interval)))
             .await;
-        look = (look * 2).min(LOOK_MAX);
+        interval = (interval * 2).min(POLL_INTERVAL_MAX);
     }
 }
 

@@ -327,7 +327,7 @@ impl Session {
                 self.end_lap(began_us, args);
                 return self.push_reply(command.context, reply);
             }
-            // It has taken no time worth a look at the clock.
+            // It has taken no time worth a check of the clock.
             Stage::OneRange(_) if spec.action == Action::Get => self.telemetry.lap_us = began_us,
             _ => {}
         }

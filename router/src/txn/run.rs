@@ -295,10 +295,10 @@ impl TxnRun {
     /// When [`on_timer`](Self::on_timer) has something to do.
     pub fn next_timer(&self) -> u64 {
         let stay_ms = self.attempt.id.map(|_| self.attempt.stay_ms);
-        let look_ms = (self.round.open > 0).then_some(self.round.look_ms);
+        let check_ms = (self.round.open > 0).then_some(self.round.check_ms);
         stay_ms
             .into_iter()
-            .chain(look_ms)
+            .chain(check_ms)
             .fold(self.timer_ms, u64::min)
     }
 

@@ -315,7 +315,7 @@ async fn a_faulty_file_keeps_neither_the_node_from_serving_nor_a_token_valid() {
     dir.write(REVOKED, "hush\n# a comment\n\nreader/monitor\n")
         .unwrap();
     std::fs::remove_file(dir.path("token.operator.admin")).unwrap();
-    let faults = watch.look();
+    let faults = watch.poll();
     assert_eq!(faults.len(), 4, "{faults:?}");
     assert!(!format!("{faults:?}").contains("hush"), "{faults:?}");
     assert_eq!(admitted().await, [false, false]);
@@ -333,7 +333,7 @@ fn a_node_knows_when_its_certificate_or_the_authority_ends() {
     assert_eq!(days_left(&watch), 2);
     let n1 = "store/n1".parse().unwrap();
     issue::create_certificate(&ours.dir, &ours.dir, &n1, &[], 20 * 365).unwrap();
-    assert!(watch.look().is_empty());
+    assert!(watch.poll().is_empty());
     assert_eq!(days_left(&watch) / 365, 10);
 }
 

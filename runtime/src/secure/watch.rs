@@ -15,7 +15,7 @@ use tokio::signal::unix::{signal, SignalKind};
 const EVERY: Duration = Duration::from_secs(1);
 /// The node warns once an hour if its certificate ends within this time.
 const WARN_BEFORE: Duration = Duration::from_secs(30 * 86_400);
-const LOOKS_PER_HOUR: u64 = 3_600;
+const POLLS_PER_HOUR: u64 = 3_600;
 /// A shorter token could be guessed.
 const TOKEN_BYTES_MIN: usize = 20;
 
@@ -48,7 +48,7 @@ impl Watch {
             me,
             pem,
         };
-        match watch.look().into_iter().next() {
+        match watch.poll().into_iter().next() {
             Some(fault) => Err(fault),
             None => Ok(watch),
         }
@@ -58,8 +58,8 @@ impl Watch {
     pub async fn run(mut self) -> anyhow::Result<()> {
         let mut hangup = signal(SignalKind::hangup())?;
         let mut logged = Vec::new();
-        for look in 0u64.. {
-            if look.is_multiple_of(LOOKS_PER_HOUR) {
+        for poll in 0u64.. {
+            if poll.is_multiple_of(POLLS_PER_HOUR) {
                 logged.clear();
                 if self.tls.certificates().check_in(WARN_BEFORE).is_err() {
                     tracing::warn!("this node's certificate has less than 30 days left: renew it with `rangekv cert create-node`");
@@ -67,7 +67,7 @@ impl Watch {
             }
             let is_asked = tokio::time::timeout(EVERY, hangup.recv()).await.is_ok();
             let faults;
-            (faults, self) = tokio::task::spawn_blocking(move || (self.look(), self)).await?;
+            (faults, self) = tokio::task::spawn_blocking(move || (self.poll(), self)).await?;
             if is_asked {
                 logged.clear();
                 tracing::info!(
@@ -75,7 +75,7 @@ impl Watch {
                     "SIGHUP: the directory of --secure was read again"
                 );
             }
-            // Causes may name the time, and so differ at each look.
+            // Causes may name the time, and so differ at each check.
             for fault in faults
                 .iter()
                 .filter(|fault| !logged.contains(&fault.to_string()))
@@ -91,7 +91,7 @@ impl Watch {
     }
 
     /// Uses all that is right in the files, and returns the faults. Blocks on the disk.
-    pub(super) fn look(&mut self) -> Vec<Error> {
+    pub(super) fn poll(&mut self) -> Vec<Error> {
         let mut faults = Vec::new();
         let parts = [
             self.read_certificates(),

@@ -46,8 +46,8 @@ const TURN_MAX: Duration = Duration::from_secs(10);
 const RATE_WITH_BACKLOG: f64 = (1 << 20) as f64;
 
 /// After a large snapshot, its thread looks this often whether it is compacted, for an hour at most.
-const COMPACTION_LOOK: Duration = Duration::from_secs(10);
-const COMPACTION_LOOKS_MAX: u32 = 360;
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_secs(10);
+const COMPACTION_POLLS_MAX: u32 = 360;
 
 /// Name of the threads. A panic there ends the snapshot, not the process.
 pub const THREADS: &str = "snapshot-in";
@@ -168,8 +168,8 @@ impl SnapshotReceiver {
             done.send_replace(Some(staged.map_or_else(refused, |_| accepted)));
             drop((slot, done));
             // The rest of the reservation is for the compaction that follows.
-            for _ in (0..COMPACTION_LOOKS_MAX).filter(|_| is_rewritten) {
-                std::thread::sleep(COMPACTION_LOOK);
+            for _ in (0..COMPACTION_POLLS_MAX).filter(|_| is_rewritten) {
+                std::thread::sleep(COMPACTION_POLL_INTERVAL);
                 if !this.engine.has_backlog() {
                     break;
                 }

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-const LOOK: Duration = Duration::from_secs(1);
-/// The directory's own size is counted every so many looks.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The directory's own size is counted every so many checks.
 const COUNT_EVERY: u32 = 10;
-/// While the disk is full, space is reclaimed every so many looks.
+/// While the disk is full, space is reclaimed every so many checks.
 const RECLAIM_EVERY: u32 = 5;
-/// A full disk that has had its reserve for so many looks in a row has space again.
-const SETTLED_LOOKS: u32 = 10;
+/// A full disk that has had its reserve for so many checks in a row has space again.
+const SETTLED_POLLS: u32 = 10;
 
 /// The share of the free space that old entries of the raft log may take.
 const LOG_SHARE: u64 = 8;
@@ -65,7 +65,7 @@ impl DiskWatch {
         self.used_percent.load(Ordering::Relaxed)
     }
 
-    /// As [`StateEngine::write_stop`], at the last look.
+    /// As [`StateEngine::write_stop`], at the last check.
     pub fn write_stop(&self) -> Option<&'static str> {
         *self.write_stop.lock()
     }
@@ -107,7 +107,7 @@ impl DiskWatch {
         let mut told_bytes = u64::MAX;
         let mut detector = FullDiskDetector::default();
         let ballast = Ballast::of(&self.path, reserve);
-        for look in 0u32.. {
+        for poll in 0u32.. {
             match space(&self.path) {
                 Ok((free, used_percent)) => {
                     self.free_bytes.store(free, Ordering::Relaxed);
@@ -115,7 +115,7 @@ impl DiskWatch {
                 }
                 Err(error) => tracing::error!(%error, "the free space of the disk is unknown"),
             }
-            if look % COUNT_EVERY == 0 {
+            if poll % COUNT_EVERY == 0 {
                 let this = self.clone();
                 let count = move || {
                     let used = directory_bytes(&this.path);
@@ -132,7 +132,7 @@ impl DiskWatch {
                 }
                 Err(error) => tracing::warn!(%error, "no room can be kept for deletions"),
             }
-            let full = detector.look(self.free_bytes(), reserve);
+            let full = detector.poll(self.free_bytes(), reserve);
             if full != self.is_full() {
                 self.full.store(full, Ordering::Relaxed);
                 mailbox.push(Event::DiskFull(full));
@@ -170,13 +170,13 @@ impl DiskWatch {
                 reclaiming = Some(tokio::task::spawn_blocking(move || {
                     engine.compact_cleared()
                 }));
-            } else if is_idle && look % RECLAIM_EVERY == 0 {
+            } else if is_idle && poll % RECLAIM_EVERY == 0 {
                 let (engine, path) = (engine.clone(), self.path.clone());
                 reclaiming = Some(tokio::task::spawn_blocking(move || {
                     engine.reclaim(&|| free_bytes(&path).unwrap_or(0), enough(reserve));
                 }));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -190,20 +190,20 @@ fn enough(reserve: u64) -> u64 {
 #[derive(Default)]
 struct FullDiskDetector {
     /// Looks for which the disk still counts as full, unless [`enough`] is free. A small disk may never have that much.
-    looks_left: u32,
+    polls_left: u32,
 }
 
 impl FullDiskDetector {
     /// Whether the disk counts as full now.
-    fn look(&mut self, free: u64, reserve: u64) -> bool {
-        self.looks_left = if free < reserve {
-            SETTLED_LOOKS
+    fn poll(&mut self, free: u64, reserve: u64) -> bool {
+        self.polls_left = if free < reserve {
+            SETTLED_POLLS
         } else if free < enough(reserve) {
-            self.looks_left.saturating_sub(1)
+            self.polls_left.saturating_sub(1)
         } else {
             0
         };
-        self.looks_left > 0
+        self.polls_left > 0
     }
 }
 
@@ -240,18 +240,18 @@ mod tests {
     #[test]
     fn full_begins_at_the_reserve_and_ends_a_quarter_above() {
         let mut detector = FullDiskDetector::default();
-        let looks = [100, 99, 124, 125, 100].map(|free| detector.look(free, 100));
-        assert_eq!(looks, [false, true, true, false, false]);
+        let polls = [100, 99, 124, 125, 100].map(|free| detector.poll(free, 100));
+        assert_eq!(polls, [false, true, true, false, false]);
     }
 
     #[test]
     fn a_disk_that_keeps_its_reserve_does_not_stay_full() {
         let mut detector = FullDiskDetector::default();
         for _ in 0..2 {
-            assert!(detector.look(99, 100));
-            assert!((1..SETTLED_LOOKS).all(|_| detector.look(100, 100)));
+            assert!(detector.poll(99, 100));
+            assert!((1..SETTLED_POLLS).all(|_| detector.poll(100, 100)));
         }
-        assert!(!detector.look(100, 100));
+        assert!(!detector.poll(100, 100));
     }
 
     #[test]

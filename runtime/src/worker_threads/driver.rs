@@ -22,7 +22,7 @@ use std::time::Duration;
 const PARK_MAX: Duration = Duration::from_secs(1);
 
 /// How long a loop looks whether the records of requests are in memory, ns.
-const LOOKS_MAX_NS: u64 = 5_000_000;
+const CHECKS_MAX_NS: u64 = 5_000_000;
 
 /// Where the worker's events come from.
 pub struct Sources {
@@ -77,8 +77,8 @@ pub fn run(
         arrived = events.len();
         let began_ns = clock::mono_ns();
         let is_cold = rounds.disk_waits.is_cold(began_ns);
-        let looks = || is_cold && clock::mono_ns() < began_ns + LOOKS_MAX_NS;
-        warming.hold(&mut events, std::mem::take(&mut late), looks, began_ns);
+        let may_check = || is_cold && clock::mono_ns() < began_ns + CHECKS_MAX_NS;
+        warming.hold(&mut events, std::mem::take(&mut late), may_check, began_ns);
         let now = clock::now();
         if is_closed {
             warming.release_all(&mut events);

@@ -31,7 +31,7 @@ const NICENESS: i32 = 5;
 /// After this time an idle thread ends, if it is not always there.
 const TIDY_AFTER: Duration = Duration::from_secs(10);
 /// An idle thread frees this often what it keeps of ended scripts, and looks whether memory is short.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What one of the threads does.
 pub type Job = Box<dyn FnOnce() + Send>;
@@ -227,7 +227,7 @@ fn run(jobs: &Receiver<Job>, memory: &MemoryWatch, stays: bool) {
     lower_priority(NICENESS);
     let mut idle_since = Instant::now();
     loop {
-        match jobs.recv_timeout(LOOK) {
+        match jobs.recv_timeout(POLL_INTERVAL) {
             Ok(job) => {
                 job();
                 idle_since = Instant::now();

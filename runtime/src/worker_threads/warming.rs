@@ -165,15 +165,15 @@ impl Warming {
     }
 
     /// Takes the requests out of `events` that must wait, and adds those that may go on. The first `passed` requests have
-    /// been here before. `looks` says whether to look for the records of the next one.
+    /// been here before. `may_check` says whether to look for the records of the next one.
     pub fn hold(
         &mut self,
         events: &mut Vec<Event>,
         mut passed: usize,
-        looks: impl Fn() -> bool,
+        may_check: impl Fn() -> bool,
         now_ns: u64,
     ) {
-        if self.held.is_empty() && !looks() {
+        if self.held.is_empty() && !may_check() {
             return;
         }
         for event in std::mem::take(events) {
@@ -186,7 +186,7 @@ impl Warming {
                 events.push(event);
                 continue;
             }
-            let warm = looks().then(|| (self.fetch)(request)).flatten();
+            let warm = may_check().then(|| (self.fetch)(request)).flatten();
             if warm.is_none() && !self.held.contains_key(&request.range) {
                 events.push(event);
                 continue;

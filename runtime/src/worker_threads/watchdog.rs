@@ -8,7 +8,7 @@
 //!
 //! Frontends read records, too. Nobody can stand in for a frontend that hangs in such a read, so that ends the process.
 //!
-//! The watchdog counts its own looks, not the clock. If the whole machine was paused, one look passes, not a minute.
+//! The watchdog counts its own checks, not the clock. If the whole machine was paused, one check passes, not a minute.
 
 use super::mailbox::Mailbox;
 use super::pace::try_disk;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// How often the watchdog looks.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A worker that goes on waits so long at most for its links.
 const READ_MAX: Duration = Duration::from_millis(20);
@@ -31,7 +31,7 @@ const READ_MAX: Duration = Duration::from_millis(20);
 const STUCK_MAX: Duration = Duration::from_secs(10);
 
 /// How often the frontends are watched.
-const FRONTENDS_LOOK: Duration = Duration::from_secs(2);
+const FRONTENDS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Counts the worker's steps. The count is odd while the worker is busy.
 #[derive(Default)]
@@ -57,16 +57,16 @@ impl Pulse {
 #[derive(Default)]
 struct Watch {
     step: u64,
-    looks: u32,
+    polls: u32,
 }
 
 impl Watch {
     /// For how long the worker has been at `step`, at least; zero if it rests.
-    fn look(&mut self, step: u64) -> Duration {
+    fn poll(&mut self, step: u64) -> Duration {
         let is_same = step % 2 == 1 && step == self.step;
-        self.looks = if is_same { self.looks + 1 } else { 0 };
+        self.polls = if is_same { self.polls + 1 } else { 0 };
         self.step = step;
-        LOOK * self.looks
+        POLL_INTERVAL * self.polls
     }
 }
 
@@ -86,8 +86,8 @@ impl Watchdog {
         let mut watch = Watch::default();
         crate::spawn_thread("watchdog-api", move || watch_frontends(&frontends, &runtime))?;
         crate::spawn_thread("watchdog", move || loop {
-            std::thread::sleep(LOOK);
-            if watch.look(self.pulse.step()) >= Duration::from_nanos(STUCK_NS) {
+            std::thread::sleep(POLL_INTERVAL);
+            if watch.poll(self.pulse.step()) >= Duration::from_nanos(STUCK_NS) {
                 self.stand_in(watch.step);
             }
         })
@@ -114,8 +114,8 @@ impl Watchdog {
     /// Ends the process if waiting for the worker makes no sense.
     fn judge(&self, step: u64) {
         let stays = || {
-            (0..STUCK_MAX.div_duration_f64(LOOK) as u64).all(|_| {
-                std::thread::sleep(LOOK);
+            (0..STUCK_MAX.div_duration_f64(POLL_INTERVAL) as u64).all(|_| {
+                std::thread::sleep(POLL_INTERVAL);
                 self.pulse.step() == step
             })
         };
@@ -135,17 +135,17 @@ impl Watchdog {
 /// Ends the process if a frontend does nothing for twice [`STUCK_MAX`].
 fn watch_frontends(frontends: &[Arc<Entrance>], runtime: &Handle) {
     loop {
-        let before = Vec::from_iter(frontends.iter().map(|frontend| (frontend, frontend.looks())));
+        let before = Vec::from_iter(frontends.iter().map(|frontend| (frontend, frontend.polls())));
         let task = runtime.spawn(async {});
         let hangs = |_| {
-            std::thread::sleep(FRONTENDS_LOOK);
+            std::thread::sleep(FRONTENDS_POLL_INTERVAL);
             // A frontend looks at its ports even when idle, unless it has yet to begin or has ended.
-            let is_stuck = |(frontend, looks): &(&Arc<Entrance>, u64)| {
-                *looks > 0 && frontend.is_polled() && frontend.looks() == *looks
+            let is_stuck = |(frontend, polls): &(&Arc<Entrance>, u64)| {
+                *polls > 0 && frontend.is_polled() && frontend.polls() == *polls
             };
             !task.is_finished() || before.iter().any(is_stuck)
         };
-        if (0..2 * STUCK_MAX.as_secs() / FRONTENDS_LOOK.as_secs()).all(hangs) {
+        if (0..2 * STUCK_MAX.as_secs() / FRONTENDS_POLL_INTERVAL.as_secs()).all(hangs) {
             eprintln!(
                 "a thread that serves clients hangs, most likely in a read from the disk; aborting"
             );
@@ -161,15 +161,15 @@ mod tests {
     #[test]
     fn only_looks_at_the_same_busy_step_count() {
         let (pulse, mut watch) = (Pulse::default(), Watch::default());
-        let mut look = |pulse: &Pulse| watch.look(pulse.step()).div_duration_f64(LOOK) as u32;
-        assert_eq!([look(&pulse), look(&pulse)], [0, 0], "not started");
+        let mut poll = |pulse: &Pulse| watch.poll(pulse.step()).div_duration_f64(POLL_INTERVAL) as u32;
+        assert_eq!([poll(&pulse), poll(&pulse)], [0, 0], "not started");
         pulse.begin();
-        assert_eq!([look(&pulse), look(&pulse), look(&pulse)], [0, 1, 2]);
+        assert_eq!([poll(&pulse), poll(&pulse), poll(&pulse)], [0, 1, 2]);
         pulse.begin();
-        assert_eq!([look(&pulse), look(&pulse)], [0, 1], "a new step");
+        assert_eq!([poll(&pulse), poll(&pulse)], [0, 1], "a new step");
         pulse.rest();
-        assert_eq!([look(&pulse), look(&pulse)], [0, 0], "rest may last");
+        assert_eq!([poll(&pulse), poll(&pulse)], [0, 0], "rest may last");
         pulse.begin();
-        assert_eq!(look(&pulse), 0);
+        assert_eq!(poll(&pulse), 0);
     }
 }

@@ -338,10 +338,10 @@ impl<E: StateEngine> View for Cached<E> {
         }
     }
 
-    fn peek(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) {
+    fn peek(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) {
         match self.known(key) {
-            Some(known) => known.iter().for_each(|value| look(value.as_ref())),
-            None => self.fetch(key).iter().for_each(|value| look(value)),
+            Some(known) => known.iter().for_each(|value| visit(value.as_ref())),
+            None => self.fetch(key).iter().for_each(|value| visit(value)),
         }
     }
 

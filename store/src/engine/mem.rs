@@ -160,10 +160,10 @@ impl StateEngine for MemEngine {
     }
 
     /// A record that was flushed counts as not cached.
-    fn peek_in_memory(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) -> bool {
+    fn peek_in_memory(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) -> bool {
         let value = self.get(key);
         let is_cached = value.is_none() || value != self.get_durable(key);
-        value.iter().filter(|_| is_cached).for_each(|it| look(it));
+        value.iter().filter(|_| is_cached).for_each(|it| visit(it));
         is_cached
     }
 

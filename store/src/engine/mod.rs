@@ -122,19 +122,19 @@ pub trait StateEngine: View + Send + Sync {
     /// Applies a batch atomically. It is not durable until the next flush.
     fn write(&self, batch: &WriteBatch);
 
-    /// Whether `key` can be read now without a look at a file.
+    /// Whether `key` can be read now without reading a file.
     fn is_in_memory(&self, key: &[u8]) -> bool {
         self.below().is_none_or(|it| it.is_in_memory(key))
     }
 
     /// As [`View::peek`], unless that would read a file. Returns false then.
-    fn peek_in_memory(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) -> bool {
+    fn peek_in_memory(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) -> bool {
         self.is_in_memory(key)
-            .then(|| self.peek(key, look))
+            .then(|| self.peek(key, visit))
             .is_some()
     }
 
-    /// Whether a scan of `[start, end)` finds its first record now without a look at a file.
+    /// Whether a scan of `[start, end)` finds its first record now without reading a file.
     fn begins_in_memory(&self, bounds: (&[u8], &[u8]), reverse: bool) -> bool {
         self.below()
             .is_none_or(|it| it.begins_in_memory(bounds, reverse))

@@ -289,10 +289,10 @@ impl StateEngine for RocksEngine {
         self.db.get_pinned_opt(key, &self.memory_options).is_ok()
     }
 
-    fn peek_in_memory(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) -> bool {
+    fn peek_in_memory(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) -> bool {
         let found = self.db.get_pinned_opt(key, &self.memory_options);
         found
-            .map(|it| it.iter().for_each(|value| look(value)))
+            .map(|it| it.iter().for_each(|value| visit(value)))
             .is_ok()
     }
 

@@ -1,7 +1,7 @@
 //! Clears spans: one log entry removes all records of a span, whatever lies there.
 //!
 //! Evaluate: the model names the spans instead of writes ([`Txn::clear_span`]). No lock key in them is held, nobody waits for
-//!   one, and no transaction has scanned there. So only-the-holder-writes and no-overtaking hold without a look at
+//!   one, and no transaction has scanned there. So only-the-holder-writes and no-overtaking hold without a check of
 //!   what the spans contain.
 //! Propose: after this round's batch. Nothing else is proposed or evaluated until the entry is applied
 //!   (nothing-behind-a-split), because the pending writes can't show that records of the state engine are gone. Clears and chunks

@@ -380,7 +380,7 @@ impl Lead {
             let lines = self.parked.promises.range(lines_of(watch::hash(&lock_key)));
             let places = Vec::from_iter(lines.map(|(place, _)| *place));
             let record = places.first().map(|_| view.get(&lock_key));
-            // A mere look at an empty lock key is not the woken client's turn.
+            // A mere read of an empty lock key is not the woken client's turn.
             let record = record.filter(|it| it.is_some() || !writes.is_empty());
             let change = record.map(|it| model.change(command, &lock_key, [it.clone(), it]));
             if change == Some(LockKeyChange::Other) {

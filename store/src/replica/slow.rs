@@ -24,7 +24,7 @@
 //!   come back, whichever time later commands go by (expired-means-removed).
 //! - The writes of a slow evaluation raise the range's clock to the time by which they were evaluated, even if the store's
 //!   time has run back since (clock-covers-writes).
-//! - A slow command may [clear](super::clear) spans, since a slow disk makes each look at them slow. The spans count only if
+//! - A slow command may [clear](super::clear) spans, since a slow disk makes each check of them slow. The spans count only if
 //!   nobody holds a lock key in them at the end. Otherwise the command begins again, and then only the worker may clear for it.
 //! - Nothing is proposed before the evaluation has ended. If the leadership is lost before, nothing was written.
 //! - Slow commands that write can't keep a range from changing for ever. A request to change its bounds waits for those

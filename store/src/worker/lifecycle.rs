@@ -12,7 +12,7 @@
 //! notice that its range was merged and this store need not absorb it. Such messages are repeated, so
 //! one that comes too early is dropped.
 
-use super::quiesce::ASK_EVERY_LOOKS;
+use super::quiesce::ASK_EVERY_CHECKS;
 use super::{ctx, Worker};
 use crate::bugs::{self, Bug};
 use crate::engine::{Staged, WriteBatch};
@@ -431,12 +431,12 @@ impl Worker {
     /// may have been removed while they were away.
     pub(super) fn ask_whether_members(&mut self, now: Now) {
         let mut known: Option<BTreeSet<StoreId>> = None;
-        let looks = self.ticks / 20;
+        let checks = self.ticks / 20;
         for r in self.replicas.values() {
             // A quiesced replica is told nothing, so it asks now and then. Replicas take turns. Leaders ask too: if a store stands
             // still, its leaders can be deposed and removed without noticing it. Only an awake leader misses its quorum.
             let ask = if r.is_quiesced() {
-                (looks + r.range.0).is_multiple_of(ASK_EVERY_LOOKS)
+                (checks + r.range.0).is_multiple_of(ASK_EVERY_CHECKS)
             } else {
                 !r.is_leader() && now.mono_ns >= r.last_contact_ns() + ASK_AFTER_NS
             };

@@ -374,7 +374,7 @@ impl Worker {
                 pinned_bytes,
             } => self.log.lock().keep_truncated(history_bytes, pinned_bytes),
             Event::Drain => self.leave(now),
-            Event::Inspect(look) => look(self),
+            Event::Inspect(inspector) => inspector(self),
         }
     }
 

@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A quiesced replica asks only this rarely whether it is still a member, in calls of
 /// [`Worker::ask_whether_members`].
-pub(super) const ASK_EVERY_LOOKS: u64 = 15;
+pub(super) const ASK_EVERY_CHECKS: u64 = 15;
 
 /// This store's view of another store.
 #[derive(Default)]

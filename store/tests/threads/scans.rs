@@ -100,7 +100,7 @@ fn a_scan_finds_a_record_that_moves() {
             engine.scan_snapshot();
         },
     ];
-    for look in scans {
+    for run_scan in scans {
         explore(move || {
             let engine = Arc::<Engine>::default();
             engine.move_to(3);
@@ -110,7 +110,7 @@ fn a_scan_finds_a_record_that_moves() {
                 worker.scan(false);
                 worker.move_to(2);
             });
-            look(&engine);
+            run_scan(&engine);
             worker.join().unwrap();
             engine.scan(false);
         });

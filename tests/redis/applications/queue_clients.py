@@ -28,7 +28,7 @@ TIME_BUDGET = 120
 NEVER = 86_400
 # Producers pause while this many jobs wait.
 BACKLOG_MAX = 12
-# Seconds between two looks at a condition, and after an error.
+# Seconds between two checks of a condition, and after an error.
 PAUSE = 0.02
 PRODUCERS, CONSUMERS = 4, 4
 ACKNOWLEDGED, REFUSED, UNKNOWN = "acknowledged", "refused", "unknown"

@@ -133,7 +133,7 @@ pub(crate) enum Event {
         sender: RpcSender,
     },
     /// A process looks at its links.
-    Look { node: usize, incarnation: u64 },
+    Poll { node: usize, incarnation: u64 },
     /// A flush that a store started in the background is complete.
     Flushed { node: usize },
     /// The next chunk of a snapshot arrives.
@@ -660,7 +660,7 @@ impl Cluster {
                 ..
             } => self.on_session_timer(connection, generation)?,
             Event::Stream { from, to, stream } => self.turn(from, to, stream),
-            Event::Look { node, incarnation } => self.look(node, incarnation)?,
+            Event::Poll { node, incarnation } => self.poll_process(node, incarnation)?,
             Event::Alarm { node } => self.run_program(node)?,
             Event::Rpc {
                 from,
@@ -693,7 +693,7 @@ impl Cluster {
         if self.is_traced() {
             self.trace_frame(from, to, &envelopes);
         }
-        // A store may run only for a moment between two looks of the other.
+        // A store may run only for a moment between two checks of the other.
         if let Some(process) = &mut self.nodes[to].process {
             if self.net.is_open(to, from) {
                 process.reached_others_at = self.schedule.now();
@@ -792,7 +792,7 @@ fn event_node(event: &Event) -> Option<usize> {
         | Event::SessionTimer { node, .. }
         | Event::Alarm { node }
         | Event::Backup(BackupEvent::Question { node, .. })
-        | Event::Look { node, .. } => Some(*node),
+        | Event::Poll { node, .. } => Some(*node),
         Event::Response {
             caller: Caller::Store(call),
             ..

@@ -27,7 +27,7 @@ const QUIET: Time = 5 * SEC;
 /// Clients continue for this long after the faults have ended.
 const CLIENTS_GO_ON: Time = 1_500 * MS;
 /// How often the cluster is checked and repaired.
-const LOOK_EVERY: Time = 200 * MS;
+const POLL_INTERVAL: Time = 200 * MS;
 
 impl Cluster {
     /// Runs the whole simulation. An error is a bug that was found.
@@ -36,7 +36,7 @@ impl Cluster {
         self.heal()?;
         self.set_all_again();
         let healed_at = self.schedule.now();
-        self.schedule.after(LOOK_EVERY, Event::Ending);
+        self.schedule.after(POLL_INTERVAL, Event::Ending);
         // A paused process may still hold an older command that would undo the settings.
         let processes = self.nodes.iter().filter_map(|n| n.process.as_ref());
         let awake_at = processes.map(|p| p.paused_until).max().unwrap_or(0);
@@ -46,7 +46,7 @@ impl Cluster {
             if self.schedule.now() >= healed_at + WELL_WITHIN {
                 return Err("all was healed, and no node becomes a member".into());
             }
-            self.run_until(self.schedule.now() + LOOK_EVERY)?;
+            self.run_until(self.schedule.now() + POLL_INTERVAL)?;
         }
         self.set_all_again();
         self.clients_stopped = true;
@@ -102,7 +102,7 @@ impl Cluster {
 
     /// Repairs ranges in place of the placement driver, if the run has none.
     pub(crate) fn repair(&mut self) {
-        self.schedule.after(LOOK_EVERY, Event::Ending);
+        self.schedule.after(POLL_INTERVAL, Event::Ending);
         if self.has_placement() {
             return;
         }
@@ -117,7 +117,7 @@ impl Cluster {
         let deadline = self.schedule.now() + WELL_WITHIN;
         let mut well_since = None;
         loop {
-            let (next, last_token) = (self.schedule.now() + LOOK_EVERY, self.next_token);
+            let (next, last_token) = (self.schedule.now() + POLL_INTERVAL, self.next_token);
             self.run_until(next)?;
             match self.ailment(last_token) {
                 // With a placement driver, the cluster must also stay in this state.

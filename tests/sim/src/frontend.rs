@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a process learns which links are up, and wakes its sessions.
-const LOOK: Time = 50 * MS;
+const POLL_INTERVAL: Time = 50 * MS;
 
 /// A session with a due timer has a turn every 10 µs. One that has done so many in a row is spinning.
 const BUSY_TURNS_MAX: u32 = 2_000;
@@ -353,11 +353,11 @@ impl Cluster {
     }
 
     /// A process learns which of its links are up, and wakes the sessions that others have asked for.
-    pub(crate) fn look(&mut self, node: usize, incarnation: u64) -> Result<(), String> {
+    pub(crate) fn poll_process(&mut self, node: usize, incarnation: u64) -> Result<(), String> {
         if self.running(node, incarnation).is_none() {
             return Ok(());
         }
-        self.schedule.after(LOOK, Event::Look { node, incarnation });
+        self.schedule.after(POLL_INTERVAL, Event::Poll { node, incarnation });
         self.watch_worker(node)?;
         self.check_version(node)?;
         self.check_metadata(node)?;

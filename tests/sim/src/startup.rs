@@ -263,7 +263,7 @@ impl Cluster {
         if has_placement && self.commands.is_empty() {
             self.begin_placement();
         }
-        self.look(node, incarnation)
+        self.poll_process(node, incarnation)
     }
 
     /// Handles a process that has ended itself with an error.

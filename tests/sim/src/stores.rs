@@ -125,7 +125,7 @@ impl Cluster {
         hangs + 20_000 + exponential(&mut self.rng, node.sync_mean)
     }
 
-    /// A look of the watchdog. It stands for the refusals between two looks, too.
+    /// A check of the watchdog. It stands for the refusals between two checks, too.
     pub(crate) fn watch_worker(&mut self, node: usize) -> Result<(), String> {
         let now = self.schedule.now();
         if self.nodes[node].process().watch_worker(now) {

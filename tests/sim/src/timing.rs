@@ -15,7 +15,7 @@ use rangekv_store::event::Event as StoreEvent;
 /// The bounds of `election-timeout`, ms.
 const TIMEOUT_MS_MIN: u64 = 150;
 const TIMEOUT_MS_MAX: u64 = 10_000;
-/// Mean time between two looks for links that end.
+/// Mean time between two checks for links that end.
 const LINKS_EVERY: Time = 60 * MS;
 
 /// The cluster's `election-timeout`, and the random stream of this module.

@@ -7,7 +7,7 @@ use rangekv_runtime::running::Running;
 use std::collections::BTreeMap;
 
 /// The checks as this node sees them. It waits for the placement driver's leader for 2.5 seconds at most.
-pub async fn look(node: &Running) -> Option<Family> {
+pub async fn collect(node: &Running) -> Option<Family> {
     match Cluster::of(node).status().await {
         Ok(status) => Some(of(&status.checks)),
         Err(error) => {

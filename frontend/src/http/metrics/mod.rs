@@ -38,8 +38,8 @@ use tokio::task::JoinError;
 pub async fn gather(site: &Arc<Site>, with_names: bool) -> Result<Vec<Family>, JoinError> {
     let (placement, health, load) = match site.running() {
         Some(node) => tokio::join!(
-            placement::look(node),
-            health::look(node),
+            placement::collect(node),
+            health::collect(node),
             Tenants::totals(node, with_names)
         ),
         None => (None, None, Tenants::default()),

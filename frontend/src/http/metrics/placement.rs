@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 /// Time limit, so that a stuck worker does not delay a scrape.
-const LOOK_TIME_MAX: Duration = Duration::from_secs(1);
+const COLLECT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The state of the placement driver at one moment.
 #[derive(Debug, Default)]
@@ -32,11 +32,11 @@ pub(super) struct Facts {
 }
 
 /// The metrics, if this store leads the placement driver.
-pub async fn look(node: &Running) -> Option<Vec<Family>> {
+pub async fn collect(node: &Running) -> Option<Vec<Family>> {
     let seen = node
         .placement
         .inspect(|leader, _, state| Facts::of(leader, state));
-    let seen = tokio::time::timeout(LOOK_TIME_MAX, seen).await.ok()?;
+    let seen = tokio::time::timeout(COLLECT_TIME_MAX, seen).await.ok()?;
     Some(of(&seen.ok()?))
 }
 

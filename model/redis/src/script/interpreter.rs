@@ -47,12 +47,12 @@ const PASSED_BYTES_MAX: usize = 256 << 20;
 /// `redis.log` writes so many bytes, as in Redis.
 const LOGGED_MAX: usize = 1024;
 
-/// Instructions between two looks at the steps that are left. They count as one [step](rangekv_model::eval::Txn::with_steps).
+/// Instructions between two checks of the steps that are left. They count as one [step](rangekv_model::eval::Txn::with_steps).
 const INSTRUCTIONS: u32 = 100;
 /// So many units of [`work`] are one step. A unit takes about as long as an instruction.
 pub const WORK_PER_STEP: u64 = INSTRUCTIONS as u64;
 /// The clock is read once in so many steps, and after each [`INSTRUCTIONS`].
-const STEPS_PER_LOOK: u64 = 16;
+const STEPS_PER_CHECK: u64 = 16;
 /// The time that `os.clock` counts for a step, in seconds.
 const STEP_SECONDS: f64 = 5e-7;
 /// So many bytes of a script's text cost one step.
@@ -362,9 +362,9 @@ impl Now {
         let Some(left) = self.steps.get().checked_sub(steps) else {
             give_up();
         };
-        let passes_mark = self.steps.replace(left) / STEPS_PER_LOOK != left / STEPS_PER_LOOK;
+        let passes_mark = self.steps.replace(left) / STEPS_PER_CHECK != left / STEPS_PER_CHECK;
         if passes_mark && left <= super::STEPS_BESIDE_OTHERS {
-            self.stopwatch.set(self.stopwatch.get().look());
+            self.stopwatch.set(self.stopwatch.get().check());
         } else if passes_mark {
             rangekv_model::memory::checkpoint();
         }
@@ -439,7 +439,7 @@ impl Interpreter {
                 if used > large {
                     give_up();
                 }
-                meter.stopwatch.set(meter.stopwatch.get().look());
+                meter.stopwatch.set(meter.stopwatch.get().check());
             }
             make(used.saturating_sub(most.replace(used.max(most.get()))));
             Ok(VmState::Continue)

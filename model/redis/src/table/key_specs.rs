@@ -14,7 +14,7 @@ pub(crate) type Use = &'static str;
 /// Answers the value, or a part of it.
 pub(crate) const READS: Use = "RO access";
 /// Answers only facts about the value, such as its length.
-pub(crate) const LOOKS: Use = "RO";
+pub(crate) const READS_METADATA: Use = "RO";
 /// Answers from the value, and may store what it has computed there.
 pub(crate) const CACHES: Use = "RW access";
 /// Changes the value, and answers from it.
@@ -229,7 +229,7 @@ pub fn read_keys(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
         return Vec::new();
     }
     let is_read = |n: usize| match use_of(spec, args, n) {
-        LOOKS => !spec.flags.contains(Flags::CONTAINER),
+        READS_METADATA => !spec.flags.contains(Flags::CONTAINER),
         other => matches!(other, READS | CACHES | MERGES),
     };
     let keys = spec::record_keys(spec, db, args).into_iter().enumerate();

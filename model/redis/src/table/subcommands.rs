@@ -6,7 +6,7 @@
 //! Invariant: the rows are sorted by name, lower case.
 
 use super::action::{Action, Broadcast, Local, NodeCommand};
-use super::key_specs::{Use, DELETES, INSERTS, LOOKS, READS, UPDATES};
+use super::key_specs::{Use, DELETES, INSERTS, READS_METADATA, READS, UPDATES};
 use super::row::{in_router, NONE};
 use super::spec::{Flags, Group, Spec};
 use crate::error::CommandError;
@@ -273,7 +273,7 @@ static TABLE: &[Subcommand] = &[
         "Gives unused memory back to the system."),
     of("memory|stats", 2, Flags::NONE, "4.0.0",
         "Answers what this node's memory is used for."),
-    on_key("memory|usage", -3, Flags::READONLY, LOOKS, "4.0.0",
+    on_key("memory|usage", -3, Flags::READONLY, READS_METADATA, "4.0.0",
         "Answers how many bytes the records of a key have."),
     of("module|help", 2, HELP, "5.0.0",
         "Answers the subcommands."),
@@ -285,15 +285,15 @@ static TABLE: &[Subcommand] = &[
         "Refused: modules are built in."),
     of("module|unload", 3, Flags::ADMIN.and(Flags::NOSCRIPT), "4.0.0",
         "Refused: modules are built in."),
-    on_key("object|encoding", 3, Flags::READONLY, LOOKS, "2.2.3",
+    on_key("object|encoding", 3, Flags::READONLY, READS_METADATA, "2.2.3",
         "Answers how a value is represented."),
-    on_key("object|freq", 3, Flags::READONLY, LOOKS, "4.0.0",
+    on_key("object|freq", 3, Flags::READONLY, READS_METADATA, "4.0.0",
         "Answers how often a key is used, if that is recorded."),
     of("object|help", 2, HELP, "6.2.0",
         "Answers the subcommands."),
-    on_key("object|idletime", 3, Flags::READONLY, LOOKS, "2.2.3",
+    on_key("object|idletime", 3, Flags::READONLY, READS_METADATA, "2.2.3",
         "Answers for how long a key was not used."),
-    on_key("object|refcount", 3, Flags::READONLY, LOOKS, "2.2.3",
+    on_key("object|refcount", 3, Flags::READONLY, READS_METADATA, "2.2.3",
         "Answers how many references to a value there are."),
     of("pubsub|channels", -2, MESSAGES.and(Flags::ALL_DATABASES), "2.8.0",
         "Answers the channels that have subscribers."),

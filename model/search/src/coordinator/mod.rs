@@ -137,7 +137,7 @@ impl SearchCoordinator {
 
 /// The entry with the name or alias in `args`; without one, all entries. No rights are checked.
 async fn catalog(cluster: &impl SearchNode, db: Database, args: &[Bytes]) -> Result<Vec<Entry>> {
-    let request = Request::to_catalog(Task::Look, db, args);
+    let request = Request::to_catalog(Task::Read, db, args);
     Ok(ask(cluster, &request).await?.entries)
 }
 

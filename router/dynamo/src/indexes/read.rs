@@ -29,7 +29,7 @@ pub async fn find<B: Backend>(
     record: &mut Arc<TableRecord>,
     name: &str,
 ) -> Result<IndexRecord> {
-    let look = |record: &TableRecord| {
+    let find_index = |record: &TableRecord| {
         let found = record
             .indexes
             .iter()
@@ -40,13 +40,13 @@ pub async fn find<B: Backend>(
             None => format!("The table does not have the specified index: {name}"),
         }))
     };
-    if let Ok(index) = look(record) {
+    if let Ok(index) = find_index(record) {
         return Ok(index);
     }
     if let Some(current) = current(backend, record.id).await? {
         *record = current.into();
     }
-    look(record)
+    find_index(record)
 }
 
 /// The attributes of `paths` that the index does not project, as a list; `None` if it projects all.

@@ -405,7 +405,7 @@ async fn generation_of<B: Backend>(
     let is_it = |g: &&Generation| {
         g.id == cursor.shard.generation && u32::from(cursor.shard.number) < g.shards
     };
-    let look = |record: TableRecord| {
+    let find_stream = |record: TableRecord| {
         let mut streams = record
             .streams
             .iter()
@@ -418,10 +418,10 @@ async fn generation_of<B: Backend>(
         })
     };
     let known = backend.table(cursor.table).await?;
-    if let Some(found) = known.map(Arc::unwrap_or_clone).and_then(look) {
+    if let Some(found) = known.map(Arc::unwrap_or_clone).and_then(find_stream) {
         return Ok(found);
     }
-    let found = backend.tables().await?.into_iter().find_map(look);
+    let found = backend.tables().await?.into_iter().find_map(find_stream);
     found.ok_or_else(|| not_found("Shard", &cursor.text()))
 }
 

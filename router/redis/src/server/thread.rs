@@ -24,7 +24,7 @@ const READ_BYTES_MAX: usize = 64 << 10;
 /// A thread looks at its ports at least this often: see [`Entrance::looks`].
 ///
 /// [`Entrance::looks`]: rangekv_net::poll::ports::Entrance::looks
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Thread {
     ports: Ports,
@@ -101,7 +101,7 @@ impl Thread {
                 return;
             }
             let timeout = if self.queue.is_empty() && self.inbox.fall_asleep() {
-                Some(self.until_timer().map_or(LOOK, |timer| timer.min(LOOK)))
+                Some(self.until_timer().map_or(POLL_INTERVAL, |timer| timer.min(POLL_INTERVAL)))
             } else {
                 Some(Duration::ZERO)
             };

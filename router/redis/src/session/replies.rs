@@ -7,7 +7,7 @@ use rangekv_model_redis::reply;
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 
-/// The buffer of replies grows to so many bytes without a look at the memory.
+/// The buffer of replies grows to so many bytes without a check of the memory.
 const SMALL_BUFFER_BYTES: usize = 1 << 20;
 /// Bytes of replies that a connection makes in one turn.
 const TURN_BYTES: usize = 16 << 20;

@@ -4,7 +4,7 @@ use super::forwarding::FORWARDS_MAX;
 use super::offload::Held;
 use super::round::Call;
 use super::{candidate, Ended, Failure, Flow, Io, Role, Stage, TxnRun, Unknown};
-use crate::cache::{SentTo, LOST_LOOK_MS};
+use crate::cache::{SentTo, LOST_CHECK_MS};
 use crate::dispatch::PROBE_TERM;
 use crate::retry::RouterError;
 use crate::txn::expiring_set::hash;
@@ -192,7 +192,7 @@ impl TxnRun {
     /// Goes on as if the connection had broken, if a call's store is silent or [deposed](SentTo::is_deposed). The stage's timer does not
     /// do for that: any leader that is at work puts it off.
     pub(super) fn give_up_lost_call(&mut self, io: Io<'_>) -> Option<Flow> {
-        if self.round.open == 0 || io.now_ms < self.round.look_ms {
+        if self.round.open == 0 || io.now_ms < self.round.check_ms {
             return None;
         }
         // The run's own routes do not change during a try.
@@ -210,7 +210,7 @@ impl TxnRun {
             .iter()
             .position(|it| it.is_open && is_lost(it))
         else {
-            self.round.look_ms = io.now_ms + LOST_LOOK_MS;
+            self.round.check_ms = io.now_ms + LOST_CHECK_MS;
             return None;
         };
         let (asked, why) = (

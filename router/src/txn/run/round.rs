@@ -19,7 +19,7 @@ pub(super) struct Round {
     /// How many calls have no response yet.
     pub open: usize,
     /// When to look whether one of those is lost.
-    pub look_ms: u64,
+    pub check_ms: u64,
     /// One for each command.
     pub replies: Vec<Vote>,
     /// Of the transaction's trace, which also hears what all rounds have asked.
@@ -67,7 +67,7 @@ impl Round {
             is_open: true,
         });
         self.open += 1;
-        self.look_ms = io.now_ms + LOST_AFTER_MS;
+        self.check_ms = io.now_ms + LOST_AFTER_MS;
         self.asked.note(place.range, place.store);
         place.send(body, self.mark, io.stores, io.sink, token);
     }

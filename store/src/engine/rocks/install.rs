@@ -247,7 +247,7 @@ impl RocksEngine {
     }
 
     fn has_records(&self, start: &[u8], end: &[u8]) -> bool {
-        // A look could meet the damaged file.
+        // A check could meet the damaged file.
         self.damaged.is_known() || self.first_key(start, end).is_some()
     }
 
@@ -352,7 +352,7 @@ mod tests {
         stale.put("m", "stale");
         engine.write(&stale);
         let mut stager = Box::new(engine.new_stager());
-        // Their compaction takes far longer than a look at the engine.
+        // Their compaction takes far longer than a check of the engine.
         for n in 0..60 * 4_000u32 {
             stager
                 .add(&[&b"m"[..], &n.to_be_bytes()].concat(), &[7; 900])

@@ -26,7 +26,7 @@ const STEP_BYTES: u64 = 4 << 20;
 const PAUSE: Duration = Duration::from_millis(20);
 const BACKLOG_BYTES: u64 = 1 << 30;
 /// How often the directory is read.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Files that are kept open: the newest ones, which compactions remove soonest, and the oldest, which garbage collection does.
 const FILES_MAX: usize = 256;
 /// With less free space, files are freed at once.
@@ -61,12 +61,12 @@ pub(super) fn files_by_age(dir: &Path, extensions: &[&str]) -> io::Result<Vec<Pa
 }
 
 fn run(dir: &Path, end: &Receiver<()>) {
-    let (mut held, mut pause) = (Held::default(), LOOK);
+    let (mut held, mut pause) = (Held::default(), POLL_INTERVAL);
     while end.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         pause = held.go_on(dir).unwrap_or_else(|error| {
             tracing::debug!(%error, "removed files are freed at once");
             held = Held::default();
-            LOOK
+            POLL_INTERVAL
         });
     }
 }
@@ -87,14 +87,14 @@ impl Held {
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.steps += 1;
-        if self.removed.is_empty() || self.steps * PAUSE >= LOOK {
+        if self.removed.is_empty() || self.steps * PAUSE >= POLL_INTERVAL {
             self.steps = 0;
-            self.look(dir)?;
+            self.poll(dir)?;
         }
         self.step()
     }
 
-    fn look(&mut self, dir: &Path) -> io::Result<()> {
+    fn poll(&mut self, dir: &Path) -> io::Result<()> {
         for (path, file) in std::mem::take(&mut self.named) {
             let found = file.metadata()?;
             if found.nlink() > 0 {
@@ -123,7 +123,7 @@ impl Held {
 
     fn step(&mut self) -> io::Result<Duration> {
         let Some((file, length)) = self.removed.last_mut() else {
-            return Ok(LOOK);
+            return Ok(POLL_INTERVAL);
         };
         *length = length.saturating_sub(STEP_BYTES);
         file.set_len(*length)?;
@@ -152,11 +152,11 @@ mod tests {
             .iter()
             .for_each(|file| file.set_len(3 * STEP_BYTES).unwrap());
         let mut held = Held::default();
-        held.look(dir.path()).unwrap();
+        held.poll(dir.path()).unwrap();
         fs::hard_link(path("2.sst"), path("backup")).unwrap();
         fs::remove_file(path("2.sst")).unwrap();
         fs::remove_file(path("3.blob")).unwrap();
-        held.look(dir.path()).unwrap();
+        held.poll(dir.path()).unwrap();
         for left in [2, 1, 0, 0] {
             held.step().unwrap();
             let steps = files

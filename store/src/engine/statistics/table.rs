@@ -65,8 +65,8 @@ pub(super) fn successor(id: u64) -> u64 {
     id + (1 << (64 - 8 * lengths(id).0))
 }
 
-pub(super) fn with_prefix<T>(id: u64, look: impl FnOnce(&[u8]) -> T) -> T {
-    look(&id.to_be_bytes()[..lengths(id).0])
+pub(super) fn with_prefix<T>(id: u64, visit: impl FnOnce(&[u8]) -> T) -> T {
+    visit(&id.to_be_bytes()[..lengths(id).0])
 }
 
 pub(super) fn prefix(id: u64) -> Bytes {

@@ -13,7 +13,7 @@ use rangekv_proto::backup::ContinuousBackup;
 use rangekv_proto::StoreId;
 
 /// The status is read so often at most, twice a second.
-const LOOKS_MAX: usize = 80;
+const POLLS_MAX: usize = 80;
 
 impl Cluster {
     /// Whether this run unmounts the target of its continuous backup.
@@ -63,7 +63,7 @@ impl Cluster {
     /// Waits until the backup runs without a failure, and has stored the object with this number.
     fn await_object(&mut self, number: u64) -> Result<ContinuousBackup, String> {
         let mut record = ContinuousBackup::default();
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..POLLS_MAX {
             let mut running = self.nodes.iter().filter_map(|it| it.process.as_ref());
             let known = running.find_map(|it| it.node.backups.status().continuous);
             record = known.unwrap_or_default();
@@ -79,7 +79,7 @@ impl Cluster {
     /// Waits until the check `backup-failing` has these words.
     fn await_failing(&mut self, words: &str) -> Result<(), String> {
         let mut checks: Vec<Check> = Vec::new();
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..POLLS_MAX {
             self.run_until(self.schedule.now() + 500 * MS)?;
             if let Some(node) = self.nodes.iter().position(|it| it.process.is_some()) {
                 checks = self.checks_at(node)?;

@@ -25,7 +25,7 @@ pub struct Use {
     /// What it adds: queues and elements.
     pub adds: Vec<(u8, u32)>,
     /// The queues from which it takes an element: from the first that has one.
-    pub looks: Vec<u8>,
+    pub sources: Vec<u8>,
     /// The queue that gets what it takes; `None`: the client gets it.
     pub to: Option<u8>,
     /// What it has taken, and where.
@@ -206,7 +206,7 @@ fn nothing_lost(
         let same = missing.iter().filter(|(of, _)| of.is_subset(places));
         let may = open
             .iter()
-            .filter(|c| c.looks.iter().any(|q| places.contains(q)));
+            .filter(|c| c.sources.iter().any(|q| places.contains(q)));
         let (same, may) = (same.count(), may.count());
         if same > may {
             return Err(format!(
@@ -225,7 +225,7 @@ fn places(history: &[Use], queue: u8, element: u32) -> BTreeSet<u8> {
     if let Some(to) = history.iter().find(moved).and_then(|command| command.to) {
         return BTreeSet::from([to]);
     }
-    let may_move = |c: &&Use| c.outcome == Ended::Unknown && c.looks.contains(&queue);
+    let may_move = |c: &&Use| c.outcome == Ended::Unknown && c.sources.contains(&queue);
     let to = history.iter().filter(may_move).filter_map(|c| c.to);
     to.chain([queue]).collect()
 }
@@ -288,7 +288,7 @@ fn nobody_sent_away(history: &[Use], queue: u8, of: &BTreeMap<u32, Stay>) -> Res
     }
     for command in history.iter().filter(|c| c.outcome == Ended::Yes) {
         let from = command.taken.map(|(from, _)| from);
-        let mut passed = command.looks.iter().take_while(|q| Some(**q) != from);
+        let mut passed = command.sources.iter().take_while(|q| Some(**q) != from);
         if !passed.any(|passed| *passed == queue) {
             continue;
         }
@@ -324,7 +324,7 @@ mod tests {
         ended: u64::MAX,
         outcome: Ended::Yes,
         adds: Vec::new(),
-        looks: Vec::new(),
+        sources: Vec::new(),
         to: None,
         taken: None,
     };
@@ -339,12 +339,12 @@ mod tests {
         }
     }
 
-    fn take(began: u64, ended: u64, looks: &[u8], taken: Option<(u8, u32)>) -> Use {
-        let looks = looks.to_vec();
+    fn take(began: u64, ended: u64, sources: &[u8], taken: Option<(u8, u32)>) -> Use {
+        let sources = sources.to_vec();
         Use {
             began,
             ended,
-            looks,
+            sources,
             taken,
             ..ADDS
         }

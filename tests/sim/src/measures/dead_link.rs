@@ -15,7 +15,7 @@ const WATCHED: Time = 4 * SEC;
 const WAIT_MAX: Time = SEC;
 
 // As in net/src/link.rs: when a store gives up a silent link.
-const LOOK: Time = 250 * MS;
+const POLL_INTERVAL: Time = 250 * MS;
 const SUSPECTED_SILENCE_MAX: Time = 750 * MS;
 const SILENCE_MAX: Time = 2_500 * MS;
 /// The pause before the next attempt to connect, and the head start of the direct way (net/src/relay.rs).
@@ -78,7 +78,7 @@ impl Cluster {
         let (began, mut open) = (self.schedule.now(), vec![(a, b), (b, a)]);
         open.iter().for_each(|(from, to)| self.net.clog(*from, *to));
         while !open.is_empty() {
-            self.run_until(self.schedule.now() + LOOK)?;
+            self.run_until(self.schedule.now() + POLL_INTERVAL)?;
             let now = self.schedule.now();
             for (from, to) in std::mem::take(&mut open) {
                 let other = self.nodes[to].store;

@@ -130,26 +130,26 @@ impl Queues {
             ("BZPOPMIN", self.lists..self.names.len() as u8)
         };
         let count = rng.random_range(1..=2);
-        let looks = all.choose_multiple(rng, count);
+        let sources = all.choose_multiple(rng, count);
         let mut command = vec![name.into()];
-        command.extend(looks.iter().map(|queue| self.name(*queue)));
+        command.extend(sources.iter().map(|queue| self.name(*queue)));
         command.push(timeout);
-        (looks, None, command)
+        (sources, None, command)
     }
 
     /// Takes in the reply to a command that was carried out.
     fn replied(&mut self, n: usize, reply: &Bytes, at: u64) -> Option<()> {
         let is_nothing = matches!(&reply[..], b"*-1\r\n" | b"$-1\r\n");
         let command = &self.history[n];
-        let taken = match (&command.looks[..], command.to) {
+        let taken = match (&command.sources[..], command.to) {
             ([], _) if reply.starts_with(b"-") || is_nothing => return None,
             ([], _) => None,
             _ if is_nothing => None,
             ([from], Some(_)) => Some((*from, number(reply)?)),
-            (looks, _) => {
+            (sources, _) => {
                 let parts = reply::array(reply)?;
                 let key = reply::bulk(parts.first()?)??;
-                let from = looks.iter().find(|queue| self.name(**queue) == key)?;
+                let from = sources.iter().find(|queue| self.name(**queue) == key)?;
                 Some((*from, number(parts.get(1)?)?))
             }
         };
@@ -179,7 +179,7 @@ impl Cluster {
             ended: u64::MAX,
             outcome: Ended::Unknown,
             adds: Vec::new(),
-            looks: Vec::new(),
+            sources: Vec::new(),
             to: None,
             taken: None,
         };
@@ -188,8 +188,8 @@ impl Cluster {
             new.adds = adds;
             commands
         } else {
-            let (looks, to, command) = queues.take(rng);
-            (new.looks, new.to) = (looks, to);
+            let (sources, to, command) = queues.take(rng);
+            (new.sources, new.to) = (sources, to);
             vec![command]
         };
         let asked = Expected::Queues(Asked::Use(queues.history.len()));

@@ -213,8 +213,8 @@ impl Moving<'_> {
         // A slow evaluation begins to watch its lock keys only when it ends, so its stamp would be too old for them.
         let watch = exec::optimistic_read_arguments(&lock_keys, commands[1..].to_vec());
         self.evaluate(key, true, &watch).await?;
-        let look = exec::optimistic_read_arguments(&lock_keys, commands.to_vec());
-        let seen = self.evaluate(key, true, &look).await?;
+        let optimistic_read = exec::optimistic_read_arguments(&lock_keys, commands.to_vec());
+        let seen = self.evaluate(key, true, &optimistic_read).await?;
         let unreadable = || {
             let text = "ERR a range answered with a reply that can't be read";
             Refusal::Key(reply::error(text))

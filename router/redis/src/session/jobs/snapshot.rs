@@ -14,7 +14,7 @@ use std::sync::mpsc::{Receiver, TryRecvError};
 /// The job fills the buffer of replies up to so many bytes,
 const BUFFERED_BYTES: usize = 4 << 20;
 /// and looks for more after so many ms.
-const LOOK_MS: u64 = 5;
+const POLL_INTERVAL_MS: u64 = 5;
 
 pub(crate) const NO_STREAM: &str = "is not supported: a cluster has many ranges, and no single stream of writes that a replica of \
                                     Redis could follow. `redis-cli --rdb` and `rangekv export` write an RDB file";
@@ -95,7 +95,7 @@ impl Job for SnapshotJob {
     }
 
     fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
-        self.due_ms = cx.now_ms + LOOK_MS;
+        self.due_ms = cx.now_ms + POLL_INTERVAL_MS;
         while cx.is_first && cx.replies.len() < BUFFERED_BYTES {
             match self.chunks.try_recv() {
                 Ok(chunk) => cx.replies.extend_from_slice(&chunk),

@@ -66,7 +66,7 @@ struct Seen {
 impl Cluster<'_> {
     /// All that there is to see.
     pub async fn overview(self) -> Result<Overview, Failure> {
-        let mut overview = self.look(CtlCommand::Overview, without_old_stores).await?;
+        let mut overview = self.overview_part(CtlCommand::Overview, without_old_stores).await?;
         facts::complete(self.node, &mut overview.status);
         overview.status.upgrade = Some(Upgrade::at(self.node, &overview.status));
         Ok(overview)
@@ -75,7 +75,7 @@ impl Cluster<'_> {
     /// The cluster at a glance.
     pub async fn status(self) -> Result<Status, Failure> {
         let status = |overview| without_old_stores(overview).status;
-        let mut status = self.look(CtlCommand::Status, status).await?;
+        let mut status = self.overview_part(CtlCommand::Status, status).await?;
         facts::complete(self.node, &mut status);
         status.upgrade = Some(Upgrade::at(self.node, &status));
         Ok(status)
@@ -83,18 +83,18 @@ impl Cluster<'_> {
 
     /// All stores, by id, also those that were removed long ago.
     pub async fn stores(self) -> Result<Vec<StoreInfo>, Failure> {
-        self.look(CtlCommand::StoreList, |overview| overview.status.stores)
+        self.overview_part(CtlCommand::StoreList, |overview| overview.status.stores)
             .await
     }
 
     /// All ranges, in key order.
     pub async fn ranges(self) -> Result<Vec<RangeInfo>, Failure> {
-        self.look(CtlCommand::RangeList, |overview| overview.ranges)
+        self.overview_part(CtlCommand::RangeList, |overview| overview.ranges)
             .await
     }
 
     /// A part of what the placement driver's leader sees; without a leader, of what this store sees.
-    async fn look<T: DeserializeOwned>(
+    async fn overview_part<T: DeserializeOwned>(
         self,
         command: CtlCommand,
         part: fn(Overview) -> T,

@@ -107,7 +107,7 @@ impl Undo {
             range.is_kept_whole = is_crossed || failed.is_some();
             range.is_split_failed = failed.is_some_and(|it| it.has_made(range));
             range.is_split_harmful = range.is_split_failed || is_left_crossed && is_crossed;
-            range.was_colocated = now_ms < self.colocated_until_ms;
+            range.was_merged_for_load = now_ms < self.colocated_until_ms;
             is_left_crossed = is_crossed;
         }
     }

@@ -141,7 +141,7 @@ pub struct RangeView {
     /// The boundary at the range's start [slows the load down](crate::undo).
     pub is_split_harmful: bool,
     /// Ranges were merged for the sake of a load that may come back.
-    pub was_colocated: bool,
+    pub was_merged_for_load: bool,
     /// A trial has made that boundary, and has failed.
     pub is_split_failed: bool,
     /// Its leader belongs on [one store with others](crate::affinity).

@@ -434,7 +434,7 @@ impl<E: StateEngine> Subject for Engine<E> {
             "snapshot" => {
                 self.snapshots.insert(words[1].into(), engine.snapshot());
             }
-            "look" => return scan(&*self.snapshots[words[1]], bounds(words[2]), false),
+            "scan_snapshot" => return scan(&*self.snapshots[words[1]], bounds(words[2]), false),
             "install" => {
                 // install a..c a..c: staged records: puts
                 let mut parts = words[1..].split(|word| *word == ":");

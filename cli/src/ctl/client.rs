@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 /// Pause after all endpoints were asked in vain; doubles up to `RETRY_PAUSE_MAX`.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// How often one checks at what is under way.
+/// How often the command polls what is under way.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why there is nothing to print.

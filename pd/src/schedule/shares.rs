@@ -157,7 +157,7 @@ impl Shares {
 /// Whether a split of `range` is likely to slow its load down.
 fn would_suffer(range: &RangeView) -> bool {
     range.is_kept_whole
-        || range.was_colocated
+        || range.was_merged_for_load
         || range.divided_percent > DIVIDED_PERCENT_MAX
         || range.load_key.is_empty() && range.multi_key_qps() >= CROSSING_QPS_MIN
 }

@@ -377,8 +377,8 @@ impl Commit {
             let version = |range: u8| state.ranges[usize::from(range)].version;
             let union = &mut merged.ranges[usize::from(left)];
             (union.version, union.fences) = (version(left).max(version(right)) + 1, 0);
-            for range_of in merged.range_of.iter_mut().filter(|range_of| **range_of == right) {
-                *range_of = left;
+            for range in merged.range_of.iter_mut().filter(|range| **range == right) {
+                *range = left;
             }
             // Nobody is there who would accept a late message.
             merged.ranges[usize::from(right)].version = u8::MAX;

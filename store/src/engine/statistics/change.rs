@@ -54,7 +54,7 @@ impl Statistics {
         result
     }
 
-    /// The summary of the present record of `key`; `None` = that takes reading a file.
+    /// The summary of the present record of `key`; `None` = a file must be read for it.
     fn peek_summary(&self, key: &[u8], bucket: &Bucket) -> Option<Summary> {
         let mut found = None;
         if self

@@ -5,7 +5,7 @@
 //! 00 FE | bucket, 8 bytes | time, 8 bytes | key | 00         it may be due at that time
 //! ```
 //!
-//! An entry may be stale. So whoever finds one checks at the records, and removes it if it is.
+//! An entry may be stale. So whoever finds one looks at the records, and removes it if it is.
 
 use super::table::{self, Bucket, END};
 use super::{summaries, summary_at, Statistics};

@@ -12,7 +12,7 @@ use rangekv_runtime::with_causes;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// See the module's documentation. A placement node opens `grpc` and `http` alone.
+/// The listening ports of a node, and the addresses that it advertises. A placement node opens `grpc` and `http` alone.
 pub struct OpenPorts {
     /// Other stores and operators.
     pub grpc: Gate,

@@ -57,7 +57,7 @@ const STUCK_END_MAX: Duration = Duration::from_secs(10);
 /// The last spans have this long to reach their collector.
 const SPANS_MAX: Duration = Duration::from_secs(1);
 
-/// Whether to stop, and how.
+/// The requested way to stop, if any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stop {
     /// Run.

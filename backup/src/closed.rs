@@ -239,7 +239,7 @@ pub fn next_part(scope: &Scope, key: &[u8]) -> Option<Bytes> {
         .find(|start| &start[..] > key)
 }
 
-/// What one store heeds. The default has nothing closed.
+/// The scopes that restores and imports have closed, as one store knows them. The default has nothing closed.
 #[derive(Default)]
 pub struct Closed {
     /// Whether `loading` has anything. Commands take no lock otherwise.

@@ -3,7 +3,7 @@
 use crate::archive::{ENCRYPTED, NEWER};
 use chrono::{DateTime, SecondsFormat};
 
-/// See the module's documentation.
+/// The cause of a failed backup, restore or check.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The target does not answer, or refuses. Another try may succeed.

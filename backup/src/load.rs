@@ -130,7 +130,7 @@ fn count(loaded: &mut Loaded, key: &[u8], record: &[u8], now_ms: u64) -> Option<
     keys::next_user_key_prefix(key).filter(|_| !is_own)
 }
 
-/// Is given a record. It returns the bytes that it keeps of the value, and may name a later key at which to go on.
+/// A callback for each record. It returns the bytes that it keeps of the value, and may name a later key at which to go on.
 type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> (usize, Option<Bytes>);
 
 /// Visits the first records of `scope` in `span`. Returns the key up to which that is done.

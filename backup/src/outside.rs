@@ -13,7 +13,7 @@ use std::future::Future;
 /// The result of a call, later.
 pub type Call<T> = LocalBoxFuture<'static, Result<T, String>>;
 
-/// Time and chance.
+/// The clock and the random numbers of a backup or restore.
 pub trait World {
     /// Monotonic microseconds.
     fn now_us(&self) -> u64;
@@ -74,5 +74,5 @@ pub trait Target {
     fn delete(&self, name: &str) -> Call<()>;
 }
 
-/// Is told how many bytes of some long work are done, and about how many there are in all.
+/// A callback that gets the bytes done, and about how many there are in all.
 pub type Progress<'a> = &'a dyn Fn(u64, u64);

@@ -24,7 +24,7 @@ pub(crate) const BYTES_MAX: usize = 6 << 20;
 /// Objects that are fetched ahead.
 const AHEAD: usize = 4;
 
-/// Which records are replayed, and under which keys.
+/// The selection of records to replay, and their new keys.
 #[derive(Clone, Debug)]
 pub enum Mapping {
     /// All data of clients, under its own keys.
@@ -125,7 +125,7 @@ impl Mapping {
     }
 }
 
-/// What some batches do together: first the spans are cleared, then the writes follow, in any order.
+/// The combined effect of some batches: first the spans are cleared, then the writes follow, in any order.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Only the records of the mapping's scope go.
@@ -173,7 +173,7 @@ pub fn order(position: ArchivePosition) -> (u64, u32) {
     (position.object, position.batches)
 }
 
-/// See the module's documentation.
+/// Reads a part of an archive back, as changes of a cluster, a database or a table.
 pub struct Replay<'a> {
     archive: &'a Archive,
     mapping: &'a Mapping,

@@ -25,7 +25,7 @@ use rangekv_store::engine::{StateEngine, WriteBatch};
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, RangeBounds};
 
-/// What a deep check has seen.
+/// The result of a deep check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
     /// The time of the restore point, ms since the Unix epoch.
@@ -44,7 +44,7 @@ pub struct Checked {
     pub checksums_ms: Option<u64>,
 }
 
-/// How a table and its complete indexes are laid out.
+/// The key schema of a table, and its complete indexes.
 pub type Layout = (KeySchema, Vec<Index>);
 
 /// Reads a table's record. The error says what is wrong with it.
@@ -218,7 +218,7 @@ pub fn apply(changes: Changes, engine: &dyn StateEngine) {
     engine.write(&batch);
 }
 
-/// See the module's documentation. `scratch` is overwritten.
+/// Replays the newest restore point into a scratch engine, and checks its records there. `scratch` is overwritten.
 pub async fn verify_deep(
     archive: &Archive,
     contents: &Contents,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-/// When a run ends.
+/// The condition that ends a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
     /// This long after the warm-up.

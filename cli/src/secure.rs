@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 const HEADING: &str = "Security";
 
-/// See the module's documentation.
+/// The flags for a node's security, which `rangekv start` and `rangekv pd` share.
 #[derive(Args, Debug, Clone, Default)]
 pub struct SecureArgs {
     /// Ask for TLS and credentials on every port, with the certificates and secrets in this directory.

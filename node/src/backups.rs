@@ -36,7 +36,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const STATUS: &str = "status/";
-/// The names of the records, as in the module's documentation.
+/// The names of the records in range 1.
 const CONTINUOUS: &str = "status/continuous";
 const SINGLE: &str = "status/single";
 const REQUESTED: &str = "status/requested";
@@ -59,7 +59,7 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(3);
 const POINT_TIME_MAX: Duration = Duration::from_secs(20);
 const POINT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// See the module's documentation.
+/// A node's state for backups: the scopes that restores have closed, the backups' status, and the barriers.
 pub struct Backups {
     pub closed: Arc<Closed>,
     /// The targets of `--dynamo-bucket`, by name.

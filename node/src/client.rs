@@ -33,7 +33,7 @@ pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// One store has this long to answer one of the node's own calls.
 const TRY_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// See the module's documentation.
+/// The node's [`ClusterClient`], which sends commands and transactions to ranges.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) world: Arc<dyn World>,

@@ -41,10 +41,10 @@ const FORMAT: u32 = 1;
 /// How often range 1 is read, and how long it or another node may take to answer.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Is told of each new copy, and whether the copy is confirmed.
+/// A callback that gets each new copy, and whether the copy is confirmed.
 type Watcher = Box<dyn Fn(&MetadataSet, bool) + Send>;
 
-/// See the module's documentation.
+/// This node's copy of the cluster metadata: Redis's users and settings, access keys, and closed scopes.
 pub struct Metadata {
     files: Arc<dyn Files>,
     /// Whether copies are written to `files`.

@@ -43,7 +43,7 @@ use tokio::sync::Notify;
 /// Work that runs as long as the process. If it ends, the process must end with this error.
 pub type Task = BoxFuture<'static, anyhow::Error>;
 
-/// What a [`Node`] is made of. Fields without a comment are as in that.
+/// The parts that a [`Node`] is made of. Fields without a comment are as in that.
 pub struct NodeParts {
     pub world: Arc<dyn World>,
     pub machine: Arc<dyn Machine>,
@@ -68,7 +68,7 @@ pub struct NodeParts {
     pub has_own_keys: bool,
 }
 
-/// See the module's documentation.
+/// A store that is a member of a cluster: the state that its tasks and frontends share.
 pub struct Node {
     pub world: Arc<dyn World>,
     pub machine: Arc<dyn Machine>,

@@ -54,7 +54,7 @@ impl ReplySink for SequencerMailbox {
     }
 }
 
-/// See the module's documentation.
+/// Passes mail to the node's [`Sequencer`] and its [`GroupCommit`].
 pub struct SequencerDriver {
     node: Arc<Node>,
     sequencer: Sequencer,

@@ -89,7 +89,7 @@ async fn recount(node: &Arc<Node>) {
     }
 }
 
-/// What a pass may remove.
+/// The records that a pass may remove.
 struct Scope {
     /// The ranges that this store leads, in key order, with their terms.
     led: Vec<(RangeDescriptor, u64)>,

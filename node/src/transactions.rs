@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use rangekv_proto::{Orphan, ReplySink};
 use std::sync::Arc;
 
-/// What waits for the task.
+/// The orphaned transactions and the responses that wait for the recovery task.
 #[derive(Default)]
 pub struct RecoveryQueue {
     orphans: Mutex<Vec<Orphan>>,

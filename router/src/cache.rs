@@ -25,7 +25,7 @@ pub(crate) const LOST_AFTER_MS: u64 = 1_000;
 /// From then on its sender looks at this interval whether it is, ms.
 pub(crate) const LOST_CHECK_MS: u64 = 250;
 
-/// Where a request was sent.
+/// The range and store that a request was sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SentTo {
     /// The range that the request was for.

@@ -49,7 +49,7 @@ use std::hash::BuildHasherDefault;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-/// See the module documentation. One per connection.
+/// Sends one caller's calls to the leaders of their ranges, retries them, and keeps their order. One per connection.
 pub struct Dispatcher {
     shared: Arc<SharedCache>,
     sink: Arc<dyn ReplySink>,

@@ -14,7 +14,7 @@ const PERIODS: usize = 6;
 /// So many keys are kept for each period.
 const KEYS_MAX: usize = 4_096;
 
-/// What is summed.
+/// A value that can be summed.
 pub trait Sum: Default {
     /// Adds `more` to this.
     fn add(&mut self, more: &Self);
@@ -23,7 +23,7 @@ pub trait Sum: Default {
     fn weight(&self) -> u64;
 }
 
-/// See the module's documentation.
+/// Sums by key over the last minute, in bounded memory.
 pub struct LastMinute<K, V> {
     present: BTreeMap<K, V>,
     /// The latest first.

@@ -115,7 +115,7 @@ pub struct Attempt {
     pub routes_changed: bool,
 }
 
-/// What to do next.
+/// The decision after a failed attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Send it again at `when_ms`.

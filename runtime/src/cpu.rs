@@ -10,7 +10,7 @@ use std::path::Path;
 /// The use is averaged over at least this long, µs. A small quota has only a few clock ticks in a second.
 const AVERAGE_US: u64 = 1_900_000;
 
-/// See the module's documentation.
+/// Measures the share of its cores or of its processor quota that the process uses.
 #[derive(Default)]
 pub struct CpuUse {
     last: Option<Reading>,

@@ -21,7 +21,7 @@ const LOG: &str = "log";
 /// The node looks after the process this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// See the module's documentation.
+/// Runs `rangekv export` as a child process, for a client of this node.
 pub struct Exports {
     /// One export at a time uses it.
     directory: Mutex<PathBuf>,

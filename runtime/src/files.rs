@@ -20,7 +20,7 @@ const POLLS_MAX: usize = 50;
 /// Whether the worker is stuck; `None` = the node is still starting, and waits for its disk.
 type IsStuck = Box<dyn Fn() -> Option<bool> + Send + Sync>;
 
-/// See the module's documentation.
+/// The small files of the data directory, with writes that time out when the disk hangs.
 pub struct TimedFiles {
     files: Arc<dyn Files>,
     is_stuck: IsStuck,

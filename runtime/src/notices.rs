@@ -30,7 +30,7 @@ enum Heard {
     Answer(u64, Response),
 }
 
-/// What the worker and the thread share.
+/// The size of the queue between the worker and the thread.
 #[derive(Default)]
 struct Load {
     bytes: AtomicUsize,

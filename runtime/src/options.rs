@@ -101,7 +101,7 @@ pub struct NodeOptions {
     pub buckets: BTreeMap<String, String>,
 }
 
-/// Where a continuous backup goes.
+/// The target and the options of a continuous backup.
 #[derive(Clone, Debug)]
 pub struct BackupOptions {
     /// A directory, or `s3://bucket/prefix`.

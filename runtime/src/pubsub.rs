@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// Messages handed out before their senders are told.
 const BATCH_MAX: usize = 256;
 
-/// See the module's documentation.
+/// The queue of a thread that hands other nodes' Pub/Sub messages to this node's subscribers.
 pub struct Inbound {
     messages: Sender<Message>,
     /// The number of each store's newest link.

@@ -36,7 +36,7 @@ pub fn least_rate(may_wait: bool) -> u64 {
     }
 }
 
-/// See the module's documentation.
+/// Limits the bytes per second of background work, at a rate that follows the clients' load.
 pub struct RateLimiter {
     pace: Mutex<Pace>,
     mailbox: Arc<Mailbox>,

@@ -22,7 +22,7 @@ use tonic::Status;
 /// Gathers all metrics of the process, as text for Prometheus.
 pub type Metrics = Box<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
 
-/// See the module's documentation.
+/// A [`Node`] in a real process, with the threads and links that its services share.
 pub struct Running {
     pub node: Arc<Node>,
     /// The node's world.

@@ -50,7 +50,7 @@ const KEEPERS: [Keeper; 3] = [
     ("graphs", 15, Indexes::build_graphs),
 ];
 
-/// See the module's documentation.
+/// This node's part in search: its shards of the indexes, and the entry point of `FT.*` commands.
 pub struct Search {
     /// The shards of this store's replicas.
     pub indexes: Arc<Indexes>,

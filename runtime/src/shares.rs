@@ -20,7 +20,7 @@ const SLICE_MAX_NS: u64 = 10_000_000;
 /// So long work waits for the memory of work that it has preempted, ns.
 const PREEMPTION_NS: u64 = 2_000_000_000;
 
-/// Whose work it is.
+/// The user who owns some slow work.
 #[derive(Clone)]
 pub struct Owner {
     pub user: UserTag,
@@ -36,7 +36,7 @@ impl Owner {
     }
 }
 
-/// See the module's documentation.
+/// Shares processors and memory fairly between the users who have slow work on this node.
 pub struct Shares {
     processors: usize,
     /// Only users with running work. Each thread locks it once in a slice.

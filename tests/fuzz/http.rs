@@ -16,7 +16,7 @@ use std::convert::Infallible;
 /// 2026-01-01, in seconds since the Unix epoch. The corpus has signatures of this time.
 const NOW_S: i64 = 1_767_225_600;
 
-/// See the module's documentation.
+/// Feeds the input to the parsers of HTTP/1 requests, and checks that no signature is accepted.
 pub fn check(input: &[u8]) -> bool {
     let has_any = &Cell::new(false);
     let service = hyper::service::service_fn(|request: Request<Incoming>| async move {

@@ -7,7 +7,7 @@ use rangekv_model_redis::table::spec;
 use rangekv_router_redis::resp::{Limits, Parser};
 use rangekv_router_redis::users::{PasswordHash, Records, Users};
 
-/// See the module's documentation.
+/// Feeds the input to the Redis port's parser, and checks that the commands don't depend on how it is split.
 pub fn check(input: &[u8]) -> bool {
     let whole = commands(input, usize::MAX);
     assert_eq!(whole, commands(input, 1 + input.len() % 7));

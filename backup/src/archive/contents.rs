@@ -16,7 +16,7 @@ use std::rc::Rc;
 /// Objects that are removed at the same time.
 const DELETES_MAX: usize = 16;
 
-/// What an archive has.
+/// The restore points and the faults of an archive.
 #[derive(Clone)]
 pub struct Contents {
     /// The newest object that can be read.

@@ -56,7 +56,7 @@ pub struct Stored {
     pub bytes: u64,
 }
 
-/// See the module's documentation.
+/// An archive in its directory or bucket, from which single objects are read.
 pub struct Archive {
     target: Rc<dyn Target>,
     keys: Keys,

@@ -25,7 +25,7 @@ const MARKER_TEXT: &str =
 /// Points that are further apart have a gap between them, and lie in different windows, ms.
 pub const GAP_MS: u64 = 30_000;
 
-/// See the module's documentation.
+/// Appends objects to an archive, in the order of their numbers.
 pub struct Writer {
     archive: Rc<Archive>,
     world: Rc<dyn World>,

@@ -20,7 +20,7 @@ use rangekv_store::bugs::{self, Bug};
 use rangekv_store::recover::has_quorum;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module's documentation. The default has no range.
+/// The applied indexes that all ranges had at one instant. The default has no range.
 #[derive(Default)]
 pub(crate) struct ConsistentPoint {
     /// The id of its barriers.

@@ -44,7 +44,7 @@ pub(crate) trait WriteSink {
     fn clear(&mut self, span: Span);
 }
 
-/// See the module's documentation.
+/// Reads the logs of all ranges from one consistent point to the next.
 pub(crate) struct Logs<'a> {
     consistent_point: &'a ConsistentPoint,
     /// The ranges of the new consistent point, by id. A range is removed when its log is taken up.

@@ -55,7 +55,7 @@ pub(super) struct Tasks {
     pub is_paused: bool,
 }
 
-/// See the module's documentation. Times are monotonic.
+/// The background work on an archive: finding damage, removing old objects and verifying points. Times are monotonic.
 #[derive(Default)]
 pub(super) struct ArchiveMaintenance {
     pub tasks: Rc<RefCell<Tasks>>,
@@ -80,7 +80,7 @@ pub(super) struct ArchiveMaintenance {
     pub incident: Option<String>,
 }
 
-/// What a listing has shown.
+/// The result of listing and pruning an archive.
 struct Tidied {
     objects: u64,
     oldest: u64,

@@ -132,7 +132,7 @@ pub struct LogShipperMetrics {
     pub read_backs: u64,
 }
 
-/// When things are next due, monotonic µs.
+/// The times at which the periodic steps are next due, monotonic µs.
 #[derive(Default)]
 struct Due {
     point_us: u64,
@@ -142,7 +142,7 @@ struct Due {
     describe_us: u64,
 }
 
-/// See the module's documentation.
+/// Reads a running cluster into an archive.
 pub struct LogShipper {
     source: Rc<dyn Source>,
     world: Rc<dyn World>,

@@ -25,7 +25,7 @@ use rangekv_store::meta::{LOCKS_START, USER_END, USER_START};
 use rangekv_store::payload;
 use std::collections::BTreeMap;
 
-/// See the module's documentation.
+/// Sends clients' writes to the archive, and keeps locks and range 1 in memory.
 pub(super) struct Sink {
     pub writer: Writer,
     /// The records of [`in_memory`].

@@ -48,7 +48,7 @@ pub enum KeyState {
     Failed(String),
 }
 
-/// See the module's documentation.
+/// A restore of some keys into a Redis database that goes on serving.
 pub struct KeyRestore<'a> {
     /// The cluster.
     pub site: Site<'a>,

@@ -28,7 +28,7 @@ use crate::{log_shipper, time_text, Error};
 use rangekv_model_redis::layout::keys::DATABASES_DEFAULT;
 use std::rc::Rc;
 
-/// What is restored.
+/// The data to restore: a cluster or one database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// All databases, functions and tables.
@@ -45,7 +45,7 @@ pub enum Part {
     },
 }
 
-/// Which restore point is wanted.
+/// The choice of a restore point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
     /// The newest one, or that of the restore which is taken up.
@@ -54,7 +54,7 @@ pub enum When {
     At(u64),
 }
 
-/// Hears how a restore goes.
+/// A receiver of a restore's progress and warnings.
 pub trait Observer {
     /// The restore has chosen this point, ms since the Unix epoch. `resumes`: an earlier run has loaded a part of it.
     fn chosen(&self, time_ms: u64, resumes: bool);
@@ -64,7 +64,7 @@ pub trait Observer {
     fn warning(&self, _text: &str) {}
 }
 
-/// What a restore has done.
+/// The result of a finished restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restored {
     /// The time of its restore point, ms since the Unix epoch.
@@ -181,7 +181,7 @@ pub fn check_layout(destination: &Description, mapping: &Mapping) -> Result<(), 
     }
 }
 
-/// Restores a cluster or a database. See the module's documentation.
+/// Restores a cluster or a database from a restore point of the archive.
 pub async fn restore(
     site: Site<'_>,
     archive: &Archive,

@@ -24,7 +24,7 @@ pub enum Side {
     Destination = 0xF2,
 }
 
-/// What is compared of a value.
+/// The properties of a value that are compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// Its type, for people.
@@ -135,7 +135,7 @@ pub struct Pair {
     pub destination: Option<Summary>,
 }
 
-/// How exact the sides are.
+/// The allowed difference between the expiry times of the two sides.
 #[derive(Clone, Copy, Default)]
 pub struct Tolerance {
     /// Expiry times may differ by so much, ms.

@@ -60,7 +60,7 @@ struct Shared {
     cutover: Option<Cutover>,
 }
 
-/// See the module's documentation.
+/// The handle through which an import's thread reads and writes its closed scope in the cluster.
 pub struct Destination<'a> {
     /// Its `stop` is set when the cluster fails, too.
     pub process: Process<'a>,

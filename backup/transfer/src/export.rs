@@ -72,7 +72,7 @@ pub struct Export<'a> {
     process: &'a Process<'a>,
 }
 
-/// What an RDB file holds.
+/// The data that an RDB file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// All databases, and the libraries of functions.
@@ -83,7 +83,7 @@ pub enum Part {
     Functions,
 }
 
-/// What the files of a table hold.
+/// The manifest and the totals of a table's exported files.
 #[derive(Clone, Debug, Default)]
 pub struct TableFiles {
     /// The key of `manifest-summary.json`.

@@ -101,7 +101,7 @@ pub enum Unit {
     Keys,
 }
 
-/// Hears how the work goes.
+/// A receiver of the progress and events of an import or export.
 pub trait Observer: Sync {
     /// So much of the step `doing` is done, of about `total`; 0 = the total is not known.
     fn progress(&self, doing: &'static str, unit: Unit, done: u64, total: u64);
@@ -157,7 +157,7 @@ impl Stop {
     }
 }
 
-/// What the process gives to all threads of the work.
+/// The context that all threads of an import or export share.
 #[derive(Clone)]
 pub struct Process<'a> {
     /// Drives connections and timers, on threads of its own.

@@ -20,7 +20,7 @@ const FILE_BYTES: u64 = 64 << 20;
 
 const HEADER_BYTES: usize = 12;
 
-/// See the module's documentation. One thread writes.
+/// A queue of bytes on the disk, between a thread that receives them and one that applies them. One thread writes.
 pub struct Spool {
     directory: PathBuf,
     state: Mutex<State>,
@@ -41,7 +41,7 @@ struct State {
     end: Option<Result<()>>,
 }
 
-/// What has arrived, and is not applied.
+/// The data that has arrived, and is not applied yet.
 pub struct Lag {
     pub bytes: u64,
     /// The age of the oldest byte.

@@ -16,7 +16,7 @@ const KEYS_TEMPLATE: &str = "{msg} {wide_bar} {human_pos} of {human_len}, {eta} 
 /// Without a terminal, a line is written this often.
 const LINE_EVERY: Duration = Duration::from_secs(5);
 
-/// See the module's documentation. The bar goes when this is dropped.
+/// Shows progress on standard error, as a bar or as occasional lines. The bar goes when this is dropped.
 pub struct Display {
     bar: ProgressBar,
     pub doing: &'static str,

@@ -12,7 +12,7 @@ use tonic::metadata::AsciiMetadataValue;
 /// Holds a token. No flag does: everybody on a machine can read command lines.
 const TOKEN: &str = "RANGEKV_TOKEN";
 
-/// See the module's documentation.
+/// The flags with which a command authenticates itself to a cluster.
 #[derive(Args, Debug, Clone)]
 pub struct LoginArgs {
     /// Use TLS, with ca.crt and a certificate from this directory.

@@ -25,7 +25,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'~');
 
-/// What a request says about its signature. Nothing of it is verified yet.
+/// The signature that a request states. Nothing of it is verified yet.
 pub struct Claim<'a> {
     /// The id of the access key.
     pub id: &'a str,

@@ -39,7 +39,7 @@ struct Key {
     grants: Arc<[Grant]>,
 }
 
-/// See the module's documentation.
+/// Checks the signatures of requests against the access keys of the cluster and of this node's file.
 pub struct Verifier {
     of_file: Keys,
     /// All keys, and the revision of the metadata that they were made of. Never locked while waiting.

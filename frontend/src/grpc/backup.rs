@@ -11,7 +11,7 @@ use rangekv_runtime::running::{Here, Running};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// See the module's documentation.
+/// The gRPC service for backups and restores.
 pub struct BackupService(pub Here);
 
 impl BackupService {

@@ -30,7 +30,7 @@ const WATCH_EVERY: Duration = Duration::from_millis(200);
 /// Events that a watcher may be behind before it is waited for.
 const WATCH_BEHIND_MAX: usize = 16;
 
-/// See the module's documentation.
+/// The gRPC service `Distribution`, which forwards its calls to the placement driver's leader.
 pub struct DistributionService {
     here: Here,
     catalog: Arc<Catalog>,
@@ -44,7 +44,7 @@ type Answer<T> = Result<Response<T>, Status>;
 /// What a watcher gets.
 type Events = Pin<Box<dyn Stream<Item = Result<pb::WatchCatalogEvent, Status>> + Send>>;
 
-/// Whether a call changes anything. A question may be asked again if the leader did not answer.
+/// The kind of a call: a question, or an order that changes something. A question may be asked again if the leader did not answer.
 #[derive(Clone, Copy, PartialEq)]
 enum Call {
     Question,

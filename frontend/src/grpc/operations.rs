@@ -13,7 +13,7 @@ const KEPT_MAX: usize = 1_024;
 /// What came of an operation; `None` = it goes on.
 type Outcome = Option<Result<u64, Failure>>;
 
-/// See the module's documentation.
+/// The operations that callers have begun, by token.
 #[derive(Default)]
 pub struct Operations {
     /// Held to look at, never across a wait.

@@ -27,7 +27,7 @@ const TIME_BUDGET: Duration = Duration::from_secs(8);
 /// A membership change is looked after for so long, catching up included.
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// See the module's documentation.
+/// The gRPC service `RaftAdmin`, whose calls each concern one Raft group.
 pub struct Groups {
     here: Here,
     operations: Operations,

@@ -36,7 +36,7 @@ use rangekv_runtime::world::PASSED_ON;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
 
-/// See the module's documentation.
+/// The gRPC service that answers the calls of other stores.
 #[derive(Clone)]
 pub struct Service {
     pub here: Here,

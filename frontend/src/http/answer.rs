@@ -12,7 +12,7 @@ use serde_json::{json, Value};
 
 const JSON: &str = "application/json; charset=utf-8";
 
-/// Why a request failed.
+/// The cause of a failed request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Failure {
     /// 400: the request is malformed. The text quotes the malformed part.

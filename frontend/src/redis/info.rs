@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// See the module's documentation.
+/// The node's answers to Redis commands such as `INFO`, `TIME` and `CLUSTER`.
 pub struct NodeInfo {
     node: Arc<Running>,
     runtime: Handle,

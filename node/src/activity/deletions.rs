@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(PAUSE_MS);
 /// The kind, the object and the user of a [`Deletion`].
 pub type Series = (Kind, String, String);
 
-/// See the module's documentation. All times are uptimes.
+/// Lists the deletions by this node's clients, and finds the bursts among them. All times are uptimes.
 #[derive(Default)]
 pub(super) struct Recorder {
     /// Each with the time of its announcement, newest first.

@@ -41,7 +41,7 @@ pub fn band_of(key: &[u8]) -> Option<String> {
     }
 }
 
-/// What clients were answered.
+/// Counts and latencies of the answers to clients.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answered {
     pub requests: u64,
@@ -132,7 +132,7 @@ impl Column {
     }
 }
 
-/// See the module's documentation.
+/// The cluster's load over the last twelve hours, as one column for each interval.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     /// By their starts.

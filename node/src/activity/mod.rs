@@ -24,7 +24,7 @@ use std::sync::{OnceLock, Weak};
 /// Other nodes can fetch so many of this store's columns.
 const OWN_COLUMNS: usize = 60;
 
-/// See the module's documentation.
+/// This store's recent load, and its most used and largest keys.
 #[derive(Default)]
 pub struct Activity {
     recent: Mutex<Recent>,

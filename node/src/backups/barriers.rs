@@ -31,7 +31,7 @@ const PINS_MAX: usize = 4;
 /// When it was last used, as an uptime, and the states by their ranges.
 type Pinned = (Duration, BTreeMap<u64, AppliedState>);
 
-/// See the module's documentation.
+/// The barriers at which this store's worker pauses, so that a backup gets a consistent point.
 pub struct Barriers {
     /// By the ids of barriers. The worker holds the lock while it pins, so only threads that may block wait for it.
     pins: Mutex<BTreeMap<u64, Pinned>>,

@@ -33,7 +33,7 @@ const READ_TIME_MAX: Duration = Duration::from_millis(1_500);
 /// The pause before a store is asked again doubles from the first of these to the second.
 const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 
-/// What a replica says of a span.
+/// A replica's checksum of a span.
 #[derive(Serialize, Deserialize, Clone, Debug, Default)]
 pub struct Answer {
     /// `conf_version` and `version` of the range at the checksum entry.
@@ -85,7 +85,7 @@ pub async fn answer(node: &Arc<Node>, range: RangeId, index: u64, sweep: u64) ->
     Some(Answer { epoch, sum, damage })
 }
 
-/// What the spans of a range have shown so far.
+/// The result of comparing a range's spans so far.
 #[derive(Default)]
 pub(super) struct Comparison {
     /// How often the present span was repeated for a silent store.

@@ -37,7 +37,7 @@ const ATTEMPTS_MAX: (u32, u32) = (3, 30);
 /// A store with a damaged file asks for the next sweep after a pause, which doubles from the first of these to the second.
 const ASK_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3_600));
 
-/// See the module's documentation.
+/// The state of the consistency checker, which compares the replicas of each range.
 #[derive(Default)]
 pub struct Consistency {
     /// As this node has last read them. The leader of range 1 reads them every second, except while it waits for a replacement.

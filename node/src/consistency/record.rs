@@ -139,7 +139,7 @@ impl Sweep {
     }
 }
 
-/// See the module's documentation.
+/// The record in range 1 with the running consistency checks and their findings.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(default)]
 pub(super) struct Record {

@@ -27,7 +27,7 @@ const ENTRIES_MAX: usize = 1 << 16;
 /// A page covers at most so many entries, used or not.
 const PAGE_ENTRIES: usize = 1 << 22;
 
-/// See the module's documentation.
+/// A hash table of when and how often keys were used, for LRU and LFU eviction.
 #[derive(Default)]
 pub(super) struct AccessStatistics {
     /// A hash has so many bits more than an index into the table.

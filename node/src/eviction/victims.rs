@@ -55,7 +55,7 @@ impl Victim {
     }
 }
 
-/// What a hand looks for.
+/// The parameters of a search for keys to evict.
 pub(super) struct Search<'a> {
     pub view: &'a dyn View,
     pub statistics: &'a AccessStatistics,
@@ -150,7 +150,7 @@ impl Page {
     }
 }
 
-/// See the module's documentation.
+/// The hand of the clock algorithm, which goes round one database's keys in one range and picks those to evict.
 #[derive(Clone, Default)]
 pub(super) struct Hand {
     lap: Lap,
@@ -162,7 +162,7 @@ pub(super) struct Hand {
     kept_bytes: Option<u64>,
 }
 
-/// What a hand has seen since it was at the start of its range.
+/// The keys that a hand has passed since it was at the start of its range.
 #[derive(Clone, Default)]
 struct Lap {
     /// Empty at the start.

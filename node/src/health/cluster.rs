@@ -26,7 +26,7 @@ const ABANDONED_AFTER_MS: u64 = 60_000;
 /// A replaced replica is shown for so long.
 const REPLACED_SHOWN_MS: u64 = 86_400_000;
 
-/// What the judging store knows, beside the [`Status`].
+/// The facts by which a store judges the cluster, beside the [`Status`].
 #[derive(Debug, Default)]
 pub(super) struct Facts {
     /// The name of the store whose own view this is; `None` = it is the placement driver's.
@@ -41,7 +41,7 @@ pub(super) struct Facts {
     pub time_ms: u64,
 }
 
-/// What it knows of one range.
+/// The facts by which a store judges one range.
 #[derive(Debug)]
 pub(super) struct RangeFacts {
     pub descriptor: RangeDescriptor,

@@ -12,7 +12,7 @@ const HOUR_MS: u64 = 3_600_000;
 const HOURS_MIN: usize = 6;
 const HOURS_MAX: usize = 3 * 24 + 1;
 
-/// See the module's documentation.
+/// Predicts when the disk will be full, from the trend of its free space.
 #[derive(Default)]
 pub(super) struct Forecast {
     /// Oldest first. The last one has not ended.

@@ -33,7 +33,7 @@ const HEARD_WITHIN_MS: u64 = 3_000;
 /// The text of a finding of `no-link`, without the other store's name.
 const UNHEARD: &str = "it does not hear ";
 
-/// How soon a person must act.
+/// The urgency of a failing check.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {

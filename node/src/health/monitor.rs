@@ -39,7 +39,7 @@ const UNAVAILABLE: [&str; 5] = [
 /// Errors that ask a client to come again. A busy cluster has a few. All other errors are the client's own.
 const REFUSED: [&str; 4] = ["TRYAGAIN", "BUSY", "OOM", "ThrottlingException"];
 
-/// What only the process can measure. Counters run from its start.
+/// Measurements that only the process can take. Counters run from its start.
 #[derive(Clone, Debug, Default)]
 pub struct Readings {
     /// The store carries out deletions only.
@@ -199,7 +199,7 @@ impl Timings {
     }
 }
 
-/// When a sign makes its check fail.
+/// The times for which a sign must recur before its check fails, and stay away before it passes.
 #[derive(Clone, Copy)]
 struct Hysteresis {
     /// It has recurred for so long,
@@ -229,7 +229,7 @@ struct Streak {
     texts: Vec<String>,
 }
 
-/// See the module's documentation.
+/// Turns the measurements of this store into health findings, once a second.
 #[derive(Default)]
 pub(super) struct Monitor {
     now_ms: u64,

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 const FORMAT: u32 = 1;
 
-/// How to reach a store. Empty addresses are unknown yet.
+/// The addresses of a store. Empty addresses are unknown yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreEntry {
     /// The operator's name for it.

@@ -39,7 +39,7 @@ const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
 /// The pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Why no cluster is made.
+/// The reason why no cluster is founded.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundError {
     /// One of the members belongs to a cluster already.
@@ -75,7 +75,7 @@ pub enum FoundError {
     Membership(String),
 }
 
-/// What the founder remembers, in BOOTSTRAP.
+/// The founder's record, in the file BOOTSTRAP.
 #[derive(Clone, Serialize, Deserialize)]
 struct Record {
     cluster: u64,
@@ -94,7 +94,7 @@ struct Invited {
     has_joined: bool,
 }
 
-/// What asking around has shown.
+/// The result of asking the other members for a cluster.
 enum ProbeResult {
     /// Nobody else makes a cluster.
     Nobody,

@@ -101,7 +101,7 @@ pub struct DataDir {
     incarnation: u64,
 }
 
-/// What the directory says of the cluster's version.
+/// The cluster versions that the directory records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Versions {
     /// The cluster's, as last heard; never above
@@ -110,7 +110,7 @@ pub struct Versions {
     pub sealed: ClusterVersion,
 }
 
-/// IDENTITY.
+/// The contents of the file IDENTITY.
 #[derive(Serialize, Deserialize)]
 struct Owner {
     #[serde(flatten)]

@@ -35,7 +35,7 @@ pub struct Addresses {
     pub zone: String,
 }
 
-/// What an empty store is about to do; the values of `Identity.founding` on the wire.
+/// An empty store's progress towards founding a cluster; the values of `Identity.founding` on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Founding {
     /// Waits for its place.
@@ -46,7 +46,7 @@ pub enum Founding {
     Decided = 2,
 }
 
-/// See the module's documentation.
+/// A store's membership in its cluster, which it may still be waiting for.
 pub struct Membership {
     /// Held while files are written: memberships are taken one at a time.
     data: Mutex<DataDir>,

@@ -28,7 +28,7 @@ use std::time::Duration;
 /// A founder's port is open for so long before it decides. The stores of a running cluster call a missing store at least once a second.
 const LISTEN: Duration = Duration::from_millis(1_500);
 
-/// How an empty store finds its cluster.
+/// The way in which an empty store finds its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FirstStart {
     /// Makes a cluster of one.
@@ -46,7 +46,7 @@ pub enum FirstStart {
     Peers(Vec<String>),
 }
 
-/// Where the command line says that other members of the cluster are.
+/// The addresses of other members, from the command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contacts {
     /// gRPC addresses, `host:port`.

@@ -59,7 +59,7 @@ impl Introduction {
     }
 }
 
-/// What the answers of all peers mean for this node.
+/// This node's next step, given the answers of all peers.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     /// Ask again; why.

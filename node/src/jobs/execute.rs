@@ -34,7 +34,7 @@ pub(super) fn can_run(node: &Node, job: &ExternalJob) -> bool {
     }
 }
 
-/// See the module's documentation.
+/// One attempt of an [external job](super::external), on a thread of its own.
 pub(super) struct JobAttempt {
     pub node: Arc<Node>,
     pub storage: Arc<dyn ExternalStorage>,

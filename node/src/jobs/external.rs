@@ -30,14 +30,15 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// See the module's documentation. It also gives a job time to clean up after it has replaced its record.
+/// An execution stops if no owner asks about it for this long.
+/// It also gives a job time to clean up after it has replaced its record.
 const LEASE: Duration = Duration::from_secs(20);
 /// A store waits so long for the end of an execution before it answers with the progress.
 const WATCH_TIME: Duration = Duration::from_secs(1);
 /// Once a store has offered to run a job that has not failed there, each further store has this long to answer.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 
-/// See the module's documentation.
+/// A background job that needs an archive, a bucket or a thread.
 #[derive(Clone)]
 pub enum ExternalJob {
     /// Copies a table from the cluster's archive to an archive of its own.
@@ -51,7 +52,7 @@ pub enum ExternalJob {
     Standby,
 }
 
-/// Where an execution notes how far it is.
+/// The cell in which an execution notes its progress.
 pub type ProgressCell = Arc<Mutex<Option<JobProgress>>>;
 
 /// The executions of one store.
@@ -91,7 +92,7 @@ pub enum ExecutionState {
     Ended(Result<(), String>),
 }
 
-/// What an owner chooses a store by.
+/// The facts by which an owner chooses a store.
 #[derive(Serialize, Deserialize, Clone, Copy)]
 pub struct JobOffer {
     /// How long ago the job has failed on the store; `Duration::MAX` = it has not.

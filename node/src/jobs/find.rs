@@ -37,7 +37,7 @@ pub struct Job {
     pub progress: Option<JobProgress>,
 }
 
-/// How a job is carried out.
+/// The kind of a job, which decides how it is carried out.
 pub enum Work {
     Maintenance(MaintenanceJob),
     External(ExternalJob),

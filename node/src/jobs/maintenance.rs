@@ -31,7 +31,7 @@ const SWEEP_AFTER: Duration = Duration::from_secs(60);
 /// Records of tokens that one command looks at.
 const SWEEP_MAX: u32 = 2_000;
 
-/// See the module's documentation. A number is the id of an index.
+/// A background job that needs only the cluster, so that its owner runs it. A number is the id of an index.
 pub enum MaintenanceJob {
     Publish(TableRecord),
     Fill(TableRecord, u32),

@@ -41,7 +41,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// For an external job, that pause grows with each failure up to this time.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
-/// See the module's documentation.
+/// The registry of background jobs: those that this store owns, and those that it executes.
 #[derive(Default)]
 pub struct Jobs {
     /// Range 1 was written, or an attempt has ended.
@@ -54,7 +54,7 @@ pub struct Jobs {
     pub executions: external::JobExecutions,
 }
 
-/// What the owner remembers of a job.
+/// The owner's state of a job.
 #[derive(Default)]
 struct OwnedJob {
     is_external: bool,

@@ -19,14 +19,14 @@ use tokio::sync::Mutex;
 /// Somebody else may raise the version at the same time; not this often in a row.
 const TRIES_MAX: usize = 16;
 
-/// Of the placement driver's leader; on other stores it does nothing.
+/// The list of ranges that the placement driver's leader publishes; on other stores it does nothing.
 #[derive(Default)]
 pub struct Catalog {
     /// Held across the placement command that raises the version.
     published: Mutex<Option<Published>>,
 }
 
-/// What was told last.
+/// The catalog as it was last published.
 struct Published {
     term: u64,
     version: u64,

@@ -4,7 +4,7 @@ use rangekv_proto::RequestError;
 use rangekv_router::retry::RouterError;
 use std::fmt;
 
-/// See the module's documentation. Each says in words what would help.
+/// The reason why an admin request was not carried out. Each says in words what would help.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// It makes no sense.

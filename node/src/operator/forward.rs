@@ -29,7 +29,7 @@ pub(super) const QUESTION_TIME_MAX: Duration = Duration::from_millis(2_500);
 /// and this long to carry out an order.
 const ORDER_TIME_MAX: Duration = Duration::from_secs(9);
 
-/// Why this store has no answer to what only the placement driver's leader knows.
+/// The reason why this store can't answer in the place of the placement driver's leader.
 #[derive(Debug)]
 pub enum NotHere {
     /// This store does not lead range 1.

@@ -31,7 +31,7 @@ pub struct Timeline {
     pub periods: Vec<Period>,
 }
 
-/// What the whole cluster has done in a period of time.
+/// The load of the whole cluster in one interval.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Period {
     /// Since the Unix epoch.

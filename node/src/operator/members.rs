@@ -17,7 +17,7 @@ const CHANGE_TIME_BUDGET: Duration = Duration::from_secs(2);
 /// An operator that failed may have been given up for a reason that is past, but not often.
 const TRIES_MAX: u32 = 3;
 
-/// What somebody wants of a range's members.
+/// A requested change of a range's members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MembershipChange {
     /// A voter there, which is a learner until it has caught up.
@@ -114,7 +114,7 @@ pub fn check_version(range: &RangeDescriptor, previous: u64) -> Result<(), Failu
     Ok(())
 }
 
-/// How far a membership change has come.
+/// The progress of a membership change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ChangeProgress {
     /// The range is so.

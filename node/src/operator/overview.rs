@@ -46,14 +46,14 @@ const SUCCESSION_TIME_MAX: Duration = Duration::from_millis(500);
 /// A removed store stays in the status for this long.
 const REMOVED_SHOWN_MS: u64 = 10 * 60_000;
 
-/// What is known of one range.
+/// The descriptor, leader and status of one range, as far as they are known.
 struct KnownRange {
     descriptor: RangeDescriptor,
     leader: Option<LeaderHint>,
     status: RangeStatus,
 }
 
-/// What is known of one store.
+/// The record and status of one store, as far as they are known.
 struct Seen {
     record: StoreRecord,
     live: bool,

@@ -129,7 +129,7 @@ impl Cluster<'_> {
     }
 }
 
-/// How an order stands with what the placement driver's leader knows.
+/// The status of an order, as the placement driver's leader sees it.
 enum ChangeStatus<T> {
     /// The range is as ordered.
     Met(T),

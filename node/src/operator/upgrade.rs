@@ -8,7 +8,7 @@ use crate::Node;
 use rangekv_proto::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
-/// How far the cluster is on its way to the newest version of the asked node's program.
+/// The cluster's progress towards the newest version of the asked node's program.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Upgrade {
     pub state: UpgradeState,

@@ -313,7 +313,7 @@ pub struct JobInfo {
     pub error: Option<String>,
 }
 
-/// How far a job is.
+/// The progress of a job.
 #[derive(Serialize, Deserialize, Clone, Debug)]
 pub struct JobProgress {
     pub done: u64,
@@ -331,7 +331,7 @@ impl JobProgress {
     }
 }
 
-/// What a store shall do about an external job.
+/// An owner's order to a store about an external job.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub enum JobOrder {
@@ -496,7 +496,7 @@ pub struct RestoreInfo {
     pub import: Option<ImportInfo>,
 }
 
-/// How far an import is.
+/// The progress of an import.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImportInfo {
     /// `copying`, `comparing`, or `following`: it is ready for its cut-over.
@@ -514,7 +514,7 @@ pub struct ImportInfo {
     pub failure: Option<String>,
 }
 
-/// How far the promotion of a standby is.
+/// The progress of a standby's promotion.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Promotion {
     /// The cluster is open.
@@ -525,7 +525,7 @@ pub struct Promotion {
     pub waits_for: String,
 }
 
-/// How far the copying of replicas between stores is.
+/// The progress of copying replicas between stores.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MovesInfo {
     /// Since the cluster was last at rest, or the placement driver got its leader.
@@ -536,7 +536,7 @@ pub struct MovesInfo {
     pub left_ms: Option<u64>,
 }
 
-/// How far a store has caught up.
+/// The progress of a store that catches up.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CatchUpInfo {
     /// Log entries that its voters miss, as far as their leaders know.
@@ -569,7 +569,7 @@ pub struct Overview {
     pub settings: Vec<Setting>,
 }
 
-/// What the placement driver does to a range.
+/// An operator: a change that the placement driver makes to a range.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct OperatorInfo {
     /// Unique among all terms of the placement driver.
@@ -593,7 +593,7 @@ pub struct OperatorInfo {
     pub ended_ms_ago: Option<u64>,
 }
 
-/// What an operator has ordered, and how far that is.
+/// The current step of an operator, and its progress.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct OperatorStep {
     /// What was ordered of the range's leader.
@@ -618,7 +618,7 @@ pub struct SchedulerInfo {
     pub reasons: Vec<String>,
 }
 
-/// What the placement driver knows of a store.
+/// A store, as the placement driver knows it.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub struct StoreInfo {
     /// Given by the placement driver.
@@ -684,7 +684,7 @@ pub struct StoreDetail {
     pub ranges: Vec<RangeInfo>,
 }
 
-/// What is common to the replies about what takes its time.
+/// The fields that all replies about slow changes have in common.
 #[derive(Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Underway {
     /// Nothing goes on any more.
@@ -693,7 +693,7 @@ pub struct Underway {
     pub waits_for: String,
 }
 
-/// Whether a store may be stopped.
+/// The answer to whether a store may be stopped.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Stopping {
     pub store: u64,
@@ -704,7 +704,7 @@ pub struct Stopping {
     pub waits_for: String,
 }
 
-/// How far a store that is being emptied has come.
+/// The progress of a store that is being emptied.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Drain {
     pub store: u64,
@@ -889,7 +889,7 @@ pub struct Setting {
     pub help: String,
 }
 
-/// What one process says of itself. It has no flags and no environment, which may hold secrets.
+/// The report of one process about itself. It has no flags and no environment, which may hold secrets.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct NodeReport {
     /// Its version, and its machine.

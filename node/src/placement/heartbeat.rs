@@ -43,7 +43,7 @@ const MEASURE_MAX: Duration = Duration::from_secs(1);
 /// The other stores are asked this often how long the way to them is.
 const TRIPS_EVERY: Duration = Duration::from_millis(250);
 
-/// See the module's documentation.
+/// The state of this store's heartbeats to the placement driver.
 pub struct Heartbeats {
     /// How heartbeats go. Their answers are read while the worker is busy, for instance with a snapshot. Without
     /// answers this store would look for another placement driver, and the present one would not hear of it.

@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 /// Whoever waits for the leader notices within this time that it was deposed.
 const DEPOSED_WITHIN: Duration = Duration::from_millis(500);
 
-/// See the module's documentation.
+/// Answers heartbeats and runs the placement driver while this store leads range 1.
 pub struct Placement {
     me: StoreId,
     shared: Arc<StoreShared>,

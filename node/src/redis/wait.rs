@@ -21,7 +21,7 @@ const ASK_TIME_MAX: Duration = Duration::from_secs(1);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
-/// When waiting is over.
+/// The acknowledgements that end the wait.
 #[derive(Clone, Copy)]
 pub struct Wanted {
     /// Replicas besides the leader.
@@ -30,7 +30,7 @@ pub struct Wanted {
     pub local: Option<u64>,
 }
 
-/// Who holds a write on its disk.
+/// The replicas that hold a write on their disks.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Held {
     /// 1 = the leader.

@@ -23,7 +23,7 @@ const READ_TIME_MAX: Duration = Duration::from_secs(3);
 
 type Tables = Arc<BTreeMap<String, Arc<TableRecord>>>;
 
-/// See the module's documentation.
+/// A cache of the DynamoDB tables, as last read from the placement driver.
 #[derive(Default)]
 pub struct Catalog {
     /// When the read began that brought them. Held for a moment, never while waiting.

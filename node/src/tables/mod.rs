@@ -42,7 +42,7 @@ pub async fn with_used_tables<F: Future>(request: F) -> (F::Output, BTreeSet<u32
     USED_TABLES.scope(RefCell::default(), work).await
 }
 
-/// See the module's documentation.
+/// DynamoDB's backend: the cluster's ranges and its catalog of tables, as this node reaches them.
 #[derive(Clone)]
 pub struct Ranges {
     pub node: Arc<Node>,

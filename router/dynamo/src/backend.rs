@@ -33,7 +33,7 @@ impl Default for CrossRangeItems {
     }
 }
 
-/// See the module's documentation.
+/// The services that the DynamoDB frontend needs from its node: the cluster's client, the catalog, and memory.
 pub trait Backend: Send + Sync + 'static {
     /// The way to the ranges.
     fn client(&self) -> &impl ClusterClient;

@@ -7,7 +7,7 @@ use serde_json::{json, Value as Json};
 
 pub(crate) type Result<T> = std::result::Result<T, DynamoError>;
 
-/// What went wrong with a request, and the HTTP status that goes with it.
+/// The error of a request, and the HTTP status that goes with it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct DynamoError {
     /// AWS's name for the error.

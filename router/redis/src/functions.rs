@@ -16,7 +16,7 @@ use std::collections::HashMap;
 /// A copy of this age is as good as new.
 pub const FRESH_MS: u64 = 1000;
 
-/// See the module's documentation.
+/// This node's cache of the function libraries that `FCALL` runs.
 #[derive(Default)]
 pub struct Functions(RwLock<Known>);
 

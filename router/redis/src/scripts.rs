@@ -14,7 +14,7 @@ const BYTES_MAX: usize = 64 << 20;
 /// Memory of a script besides its text.
 const SCRIPT_BYTES: usize = 200;
 
-/// See the module's documentation.
+/// This node's cache of scripts by their SHA-1 hash, for `EVALSHA`.
 #[derive(Default)]
 pub struct Scripts {
     /// By the hash, as clients write it.

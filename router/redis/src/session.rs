@@ -81,7 +81,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tally::Tally;
 
-/// See the module documentation.
+/// One Redis connection without its socket: it takes commands, and gives their replies in order.
 pub struct Session {
     frontend: Arc<RedisFrontend>,
     client: Arc<Client>,
@@ -114,7 +114,7 @@ pub struct Session {
     telemetry: Telemetry,
 }
 
-/// What is recorded about a connection's commands. It decides nothing.
+/// The statistics, traces and audit entries of a connection's commands. It decides nothing.
 struct Telemetry {
     tally: Tally,
     /// Chooses the commands that are traced.

@@ -15,7 +15,7 @@ pub fn events(values: &Values) -> Classes {
     Classes::parse(values.text(&EVENTS).as_bytes()).expect("checked classes")
 }
 
-/// What a `CONFIG SET` changes.
+/// The changes of one `CONFIG SET`.
 #[derive(Clone, Debug)]
 pub struct Change {
     pub(crate) values: Values,

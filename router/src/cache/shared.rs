@@ -12,7 +12,7 @@ use rangekv_proto::{RequestError, Route};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-/// The cache of a process; see the module's documentation.
+/// The cache of routes that all connections of a process share.
 #[derive(Debug, Default)]
 pub struct SharedCache {
     // A lock around a pointer: held for the copy of an `Arc`, or while a change is made.

@@ -125,7 +125,7 @@ impl Call {
     }
 }
 
-/// How a call ended.
+/// The result of a call.
 #[derive(Debug)]
 pub struct Outcome {
     /// As in the [`Call`].

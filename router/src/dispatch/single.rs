@@ -55,7 +55,7 @@ impl RangeCommand {
     }
 }
 
-/// See the module's documentation. The first input that returns a result is the last.
+/// One call with its retries, for a caller that has no pipeline. The first input that returns a result is the last.
 pub struct SingleCall {
     dispatcher: Dispatcher,
 }

@@ -11,7 +11,7 @@ const SLOTS: usize = 1 << 12;
 /// The low bits of a slot say until when it counts, in milliseconds. The others are those of its name's hash.
 const TIME: u64 = (1 << 40) - 1;
 
-/// See the module's documentation.
+/// A lossy set of names, each of which is forgotten after a while.
 #[derive(Debug)]
 pub struct ExpiringSet {
     keep_ms: u64,

@@ -56,7 +56,7 @@ pub fn is_for_lock_resolver(token: u64) -> bool {
     token & LOCK_RESOLVER_TOKENS == LOCK_RESOLVER_TOKENS
 }
 
-/// What has become of an attempt.
+/// The outcome of an attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AttemptOutcome {
     /// It has taken effect. For some anchors, the replies to the participant's commands.
@@ -65,7 +65,7 @@ pub enum AttemptOutcome {
     Aborted,
 }
 
-/// See the module's documentation.
+/// Finds out the outcomes of attempts, and tells them to all ranges that hold their locks.
 pub struct LockResolver {
     cache: Arc<SharedCache>,
     policy: Policy,
@@ -151,7 +151,7 @@ struct PendingRequest {
     due_ms: u64,
 }
 
-/// What is to be sent once the lock is free.
+/// The requests to send once the lock is free.
 type Out = Vec<(Place, Body, u64)>;
 
 impl LockResolver {

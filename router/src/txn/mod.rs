@@ -49,7 +49,7 @@ use std::sync::{Arc, OnceLock};
 /// How long a process remembers what has slowed a transaction down, in milliseconds.
 const HINTS_MS: u64 = 1_000;
 
-/// What all transactions of a process share.
+/// The state that all transactions of a process share.
 pub struct Transactions {
     /// This process's store, and a random number that no other process has.
     pub process: (StoreId, u64),

@@ -68,7 +68,7 @@ const CONFLICTS_MAX: u32 = 2;
 /// The answer to a transaction: the client's reply, or why there is none.
 pub type Ended = Result<Bytes, Failure>;
 
-/// Why a transaction has no reply.
+/// The reason why a transaction has no reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Failure {
     /// Another transaction held this lock key until the deadline; empty = one of them. Nothing was written.
@@ -82,7 +82,7 @@ impl Failure {
     pub const YIELDED: Failure = Failure::Conflict(Bytes::new());
 }
 
-/// Where effects go, and the time.
+/// The time, and the receivers of a transaction's effects.
 #[derive(Clone, Copy)]
 pub struct Io<'a> {
     /// Milliseconds of any monotonic clock.
@@ -93,7 +93,7 @@ pub struct Io<'a> {
     pub sink: &'a Arc<dyn ReplySink>,
 }
 
-/// See the module's documentation.
+/// Runs one transaction across ranges, and retries it until it has an answer.
 pub struct TxnRun {
     shared: Arc<Transactions>,
     work: Held,
@@ -113,7 +113,7 @@ pub struct TxnRun {
     timer_ms: u64,
 }
 
-/// Whose transaction a run serves.
+/// The owner of the transaction that a run serves.
 enum Role {
     /// That of a client of this process.
     Own {
@@ -122,7 +122,7 @@ enum Role {
     ForOthers(BatchContext),
 }
 
-/// What a sequencer knows of a batch of forwarded transactions.
+/// A sequencer's facts about a batch of forwarded transactions.
 pub(super) struct BatchContext {
     /// The lock key at which their gateways look for their idempotency records.
     pub anchor: Bytes,

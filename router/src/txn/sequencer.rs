@@ -86,7 +86,7 @@ impl Running {
     }
 }
 
-/// See the module's documentation.
+/// Runs conflicting transactions from all gateways in [batches](super::batch).
 pub struct Sequencer {
     shared: Arc<Transactions>,
     decoders: Vec<(EvaluatorId, Decoder)>,

@@ -43,7 +43,7 @@ pub fn answer(request: &Bytes, stores: &dyn Stores) -> Response {
         .into())
 }
 
-/// See the module's documentation.
+/// A read of keys in several ranges as of one moment, with one message for each store.
 pub struct SnapshotRead {
     /// This process's own store comes first.
     shares: Vec<Share>,
@@ -53,7 +53,7 @@ pub struct SnapshotRead {
     timer_ms: u64,
 }
 
-/// What one store reads.
+/// The reads of one store.
 struct Share {
     store: StoreId,
     reads: Reads,

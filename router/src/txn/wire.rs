@@ -31,7 +31,7 @@ pub fn answer(response: Response) -> Result<Answer, RequestError> {
     kind.ok_or_else(|| RequestError::OutcomeUnknown("an answer of another version".into()))
 }
 
-/// Where a request goes.
+/// The range and store that a request goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The range that holds the keys, as far as the sender knows.

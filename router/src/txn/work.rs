@@ -25,7 +25,7 @@ impl SubRequest {
     }
 }
 
-/// How a transaction goes on.
+/// The next step of a transaction.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Next {
     /// Read, without holding anything.
@@ -58,7 +58,7 @@ pub enum Next {
     Inquire(Option<Bytes>),
 }
 
-/// What one command of a commit was answered.
+/// The answer to one command of a commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Vote {
     /// The command is done if the transaction commits.
@@ -114,7 +114,7 @@ pub trait Member: Work {
     }
 }
 
-/// See the module's documentation. All methods are pure functions of the arguments so far.
+/// The logic of a transaction, apart from routes and retries. All methods are pure functions of the arguments so far.
 pub trait Work: Any + Send {
     /// The model that evaluates the commands.
     fn evaluator(&self) -> EvaluatorId;

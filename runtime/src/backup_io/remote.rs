@@ -29,7 +29,7 @@ const CONNECT_WAIT: Duration = Duration::from_millis(200);
 /// The pause after all stores were asked in vain.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// See the module's documentation.
+/// A client of a cluster over gRPC, for a backup or a restore.
 #[derive(Clone)]
 pub struct Remote(Arc<Shared>);
 

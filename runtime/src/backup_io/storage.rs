@@ -34,7 +34,7 @@ use std::time::Duration;
 /// A store that answers is looked for so long.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// What `--backup-to` names.
+/// The archive that `--backup-to` names.
 pub struct BackupTarget {
     location: Location,
     keys: Keys,

@@ -13,7 +13,7 @@ use ring::digest::{digest, SHA256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What `--open` can serve to everybody.
+/// An endpoint that `--open` can serve to everybody.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Public {
     /// /health, /ready and gRPC's health service
@@ -50,7 +50,7 @@ impl Tokens {
     }
 }
 
-/// See the module's documentation. The default is that of a node without `--secure`.
+/// Authenticates callers, and checks their roles. The default is that of a node without `--secure`.
 #[derive(Default)]
 pub struct Access {
     /// `None` = the node has no TLS, and knows no tokens.
@@ -62,7 +62,7 @@ pub struct Access {
     pub(super) tokens: RwLock<Tokens>,
 }
 
-/// Why a caller is not served. The text is for the caller.
+/// The reason why a caller is not served. The text is for the caller.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// No credentials help on this connection. So a browser must not ask for a token, and send it unencrypted.

@@ -25,7 +25,7 @@ pub const TOKEN: &str = "token.";
 /// The name of the first operator.
 pub const ADMIN: &str = "admin";
 
-/// See the module's documentation. All errors name the file, and none quotes a secret.
+/// The directory of `--secure`, with certificates and secrets. All errors name the file, and none quotes a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecureDir(pub PathBuf);
 

@@ -12,7 +12,7 @@ pub mod watch;
 use access::Public;
 use dir::SecureDir;
 
-/// What the command line says about a node's security.
+/// The options for a node's security.
 #[derive(Clone, Debug)]
 pub struct SecureOptions {
     /// Holds the certificates and secrets.

@@ -19,7 +19,7 @@ const POLLS_PER_HOUR: u64 = 3_600;
 /// A shorter token could be guessed.
 const TOKEN_BYTES_MIN: usize = 20;
 
-/// See the module's documentation.
+/// Reloads a node's certificates, tokens and revocations.
 pub struct Watch {
     /// What the files say.
     pub access: Arc<Access>,

@@ -3,7 +3,7 @@
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 
-/// See the module's documentation.
+/// A queue of work for threads: urgent work first, and otherwise in order of arrival.
 pub struct Queue<T> {
     capacity: usize,
     state: Mutex<Backlog<T>>,

@@ -23,7 +23,7 @@ pub fn resume_time(size_bytes: u64) -> Duration {
     Duration::from_secs(if is_large(size_bytes) { 300 } else { 10 })
 }
 
-/// Why a snapshot was not delivered.
+/// The reason why a snapshot was not delivered.
 #[derive(Debug, thiserror::Error)]
 pub enum NotSent {
     /// The receiver does not take it now.

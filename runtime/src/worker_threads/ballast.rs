@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// See the module's documentation.
+/// A file that reserves disk space, and is removed when the disk is full.
 pub struct Ballast {
     path: PathBuf,
     bytes: u64,

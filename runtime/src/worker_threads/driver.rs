@@ -24,7 +24,7 @@ const PARK_MAX: Duration = Duration::from_secs(1);
 /// How long a loop looks whether the records of requests are in memory, ns.
 const CHECKS_MAX_NS: u64 = 5_000_000;
 
-/// Where the worker's events come from.
+/// The sources of the worker's events.
 pub struct Sources {
     pub inbox: Inbox,
     /// What comes on these links goes through the mailbox as everything else does. The watchdog reads them while the worker is stuck.

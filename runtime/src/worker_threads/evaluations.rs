@@ -33,10 +33,10 @@ const TIDY_AFTER: Duration = Duration::from_secs(10);
 /// An idle thread frees this often what it keeps of ended scripts, and looks whether memory is short.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What one of the threads does.
+/// A job for one of the threads.
 pub type Job = Box<dyn FnOnce() + Send>;
 
-/// See the module's documentation. The threads end when all clones are dropped and there is nothing left to do.
+/// A pool of low-priority threads for slow commands. The threads end when all clones are dropped and there is nothing left to do.
 #[derive(Clone)]
 pub struct Evaluations {
     jobs: Sender<Queued>,

@@ -15,7 +15,7 @@ use rangekv_store::log::SyncJob;
 use rangekv_store::wire::Envelope;
 use std::sync::Arc;
 
-/// What rounds leave to do.
+/// The sends and the sync that rounds leave for their common end.
 #[derive(Default)]
 pub struct Rest {
     pub envelopes: Vec<(StoreId, Envelope)>,
@@ -25,7 +25,7 @@ pub struct Rest {
     pub sync: Option<SyncJob>,
 }
 
-/// See the module's documentation.
+/// Keeps the rounds of a store's workers in lockstep, so that they share frames and syncs.
 #[derive(Default)]
 pub struct Lockstep {
     state: Mutex<State>,

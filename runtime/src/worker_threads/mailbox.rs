@@ -35,7 +35,7 @@ const BEHIND_REQUESTS_MIN: usize = 2_048;
 /// So often the senders of requests that rounds have left hear that the worker is at work, ns.
 const AT_WORK_NS: u64 = 500_000_000;
 
-/// What may wait in a mailbox.
+/// The limits on the requests that wait in a mailbox.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Client requests.
@@ -102,7 +102,7 @@ pub struct Inbox {
     mailbox: Arc<Mailbox>,
 }
 
-/// What [`Inbox::take`] found.
+/// The state in which [`Inbox::take`] found the mailbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taken {
     /// Perhaps nothing, but more may come.

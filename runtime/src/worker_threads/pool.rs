@@ -46,7 +46,7 @@ struct Shared {
     round_ns: Mean<8>,
 }
 
-/// See the module's documentation. The threads end when this is dropped.
+/// The additional worker threads of a store, and the number of them in use. The threads end when this is dropped.
 pub struct WorkerPool {
     workers: RangeInclusive<usize>,
     /// Workers that get work, the first one included.

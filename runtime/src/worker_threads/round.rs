@@ -27,7 +27,7 @@ const REQUESTS_MAX: Duration = Duration::from_millis(20);
 /// one with a tick.
 const REQUESTS_WITH_SHARED_LOG_MAX: Duration = Duration::from_millis(3);
 
-/// Where a worker's messages go. Never blocks.
+/// The receiver of a worker's messages. Never blocks.
 pub trait Post: Send + Sync {
     /// Sends `envelopes` to `store`, in order, or drops them.
     fn envelopes(&self, store: StoreId, envelopes: Vec<Envelope>);
@@ -43,7 +43,7 @@ pub trait Post: Send + Sync {
     fn telemetry(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>);
 }
 
-/// What the rounds of all workers of a store need.
+/// The resources that the rounds of all workers of a store share.
 pub struct Rounds<'a> {
     pub post: &'a dyn Post,
     pub syncers: &'a Syncers,

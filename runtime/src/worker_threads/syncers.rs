@@ -24,7 +24,7 @@ const THREADS: usize = 4;
 /// by it, costs a tenth; but without the pause that a sync is, rounds carry less each.
 const WORTH_NS: u64 = 1_000_000;
 
-/// See the module's documentation. Dropping it ends the threads when they have nothing to do.
+/// Threads that sync the Raft log for the worker. Dropping it ends the threads when they have nothing to do.
 pub struct Syncers(Arc<Shared>);
 
 struct Shared {

@@ -39,7 +39,7 @@ const HELD_MAX_NS: u64 = 1_000_000_000;
 /// If requests of more bytes wait, all go on. The mailbox then refuses what is too much.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
-/// How much threads have waited for the disk of late.
+/// The time that threads have lately waited for the disk.
 #[derive(Default)]
 pub struct DiskWaits {
     /// When those waits will be no more than their part of the time, monotonic ns.
@@ -63,7 +63,7 @@ impl DiskWaits {
         self.even_ns.store(even_ns, Ordering::Relaxed);
     }
 
-    /// See the module's documentation.
+    /// Whether reads have lately waited so long for the disk that they should leave the calling thread.
     #[inline]
     pub fn is_cold(&self, now_ns: u64) -> bool {
         self.even_ns.load(Ordering::Relaxed) > now_ns + PART * WAITS_FREE_NS

@@ -70,7 +70,7 @@ impl Watch {
     }
 }
 
-/// See the module's documentation.
+/// Notices that the worker is stuck, and stands in for it until it goes on.
 #[derive(Clone)]
 pub struct Watchdog {
     pub pulse: Arc<Pulse>,

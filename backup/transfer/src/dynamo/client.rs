@@ -22,7 +22,7 @@ const PASSING: [&str; 4] = [
     "ThrottlingException",
 ];
 
-/// See the module's documentation.
+/// A client of DynamoDB's API.
 pub struct Client {
     /// The URLs for tables, and for streams.
     endpoints: [String; 2],

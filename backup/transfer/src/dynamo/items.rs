@@ -15,7 +15,7 @@ use rangekv_router_dynamo::json::item_json;
 use rangekv_router_dynamo::table::{check_key, layout};
 use std::collections::BTreeMap;
 
-/// How a table keeps its items.
+/// A table's id, key schema and indexes.
 pub struct Layout {
     pub id: u32,
     pub schema: KeySchema,
@@ -53,7 +53,7 @@ impl Layout {
     }
 }
 
-/// See the module's documentation.
+/// Writes items and their index entries into a closed table.
 pub struct Items<'a> {
     destination: &'a Destination<'a>,
     pub layout: &'a Layout,

@@ -43,7 +43,7 @@ pub struct DynamoTransfer<'a> {
     pub scratch: Scratch<'a>,
 }
 
-/// What an import has done.
+/// The result of a finished import.
 #[derive(Clone, Debug, Default)]
 pub struct Imported {
     /// Items that the scan has found.

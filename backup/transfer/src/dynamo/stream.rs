@@ -24,7 +24,7 @@ const ANSWERS_MAX: usize = 8;
 /// A shard that has ended has children, which may be listed so much later. After a merge, one parent is never named.
 const CHILD_LAG_MAX: Duration = Duration::from_secs(10);
 
-/// How far the stream is read.
+/// The time up to which the stream is read.
 #[derive(Clone, Copy)]
 pub struct Reached {
     /// All records that the stream showed then are in the spool.
@@ -44,7 +44,7 @@ struct Shard {
     ended: Option<Instant>,
 }
 
-/// See the module's documentation.
+/// Reads the stream of a source table into a spool.
 pub struct StreamReader<'a> {
     stream: Stream<'a>,
     shards: BTreeMap<String, Shard>,

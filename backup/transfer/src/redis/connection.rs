@@ -95,7 +95,7 @@ impl Read for Socket {
     }
 }
 
-/// See the module's documentation.
+/// A blocking connection to a source Redis.
 pub struct Connection {
     /// `HOST:PORT`.
     pub host: String,

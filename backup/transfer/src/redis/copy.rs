@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 /// So many things that are skipped are listed. The others are counted.
 const LISTED_MAX: usize = 1_000;
 
-/// What happens to something that RangeKV can't hold or do.
+/// The treatment of data or commands that RangeKV doesn't support.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
     Stop,
@@ -27,7 +27,7 @@ pub enum Policy {
     List,
 }
 
-/// See the module's documentation.
+/// Copies, skips or refuses each entry of a snapshot and each command of the replication stream.
 pub struct Copier<'a> {
     pub replica: Replica<'a>,
     pub tally: Tally,

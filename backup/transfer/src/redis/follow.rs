@@ -48,7 +48,7 @@ const PAUSED_DUMP_BYTES_MAX: usize = 1 << 20;
 /// A key or field that expires so soon may be gone before its `DUMP`, and is not compared, ms.
 const EXPIRES_SOON_MS: u64 = 5_000;
 
-/// See the module's documentation.
+/// Follows a Redis as its replica: applies the streams of all shards, compares, and cuts over.
 pub(super) struct Follower<'a> {
     run: &'a RedisTransfer<'a>,
     live: &'a Live<'a>,

@@ -22,7 +22,7 @@ const RETRY_FOR: Duration = Duration::from_secs(60);
 /// An offset is acknowledged this often: when it has changed, and when it has not.
 const ACKNOWLEDGE_EVERY: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
 
-/// What a link's thread finds out.
+/// The facts that a link's thread has learned from the source.
 #[derive(Default)]
 pub struct Known {
     /// The replication id: it names the history in which offsets count.
@@ -33,7 +33,7 @@ pub struct Known {
     pub delay: Duration,
 }
 
-/// See the module's documentation. Dropping it ends the link.
+/// A replica's link to one shard, which receives a snapshot and then all changes by `PSYNC`. Dropping it ends the link.
 pub struct Link {
     pub snapshot: Reader,
     pub stream: Reader,
@@ -44,7 +44,7 @@ pub struct Link {
     pub known: Arc<Mutex<Known>>,
 }
 
-/// Which server a link goes to.
+/// The server that a link goes to.
 #[derive(Clone)]
 pub struct Peer {
     pub server: Server,

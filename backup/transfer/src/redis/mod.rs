@@ -36,7 +36,7 @@ use rangekv_model_redis::layout::keys::Layout;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Where the data is.
+/// An RDB file or a running server to import from.
 pub enum Source {
     /// An RDB file.
     File(PathBuf),
@@ -81,7 +81,7 @@ impl Options {
     }
 }
 
-/// What a source has given.
+/// Counts of the keys, libraries and commands read from a source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Keys of its snapshot.
@@ -96,7 +96,7 @@ pub struct Tally {
     pub excluded: u64,
 }
 
-/// What an import has done.
+/// The result of a finished import.
 #[derive(Clone, Debug, Default)]
 pub struct Imported {
     /// What was copied.

@@ -32,7 +32,7 @@ const REPAIRED_AT_ONCE: usize = 1_000;
 /// `PTTL` of Redis 6.2 is read with so much delay at most, ms.
 pub const RELATIVE_EXPIRY_MS: u64 = 1_000;
 
-/// See the module's documentation.
+/// Follows a Redis that refuses `PSYNC`, by comparing all keys repeatedly and copying those that differ.
 pub(super) struct Passes<'a> {
     pub run: &'a RedisTransfer<'a>,
     pub live: &'a Live<'a>,

@@ -69,7 +69,7 @@ impl Masters {
     }
 }
 
-/// What a way of following needs from a [`Halt`].
+/// The options of a [`Halt`].
 pub struct Terms {
     /// A pause ends so long after its last renewal.
     pub step: Duration,
@@ -79,7 +79,7 @@ pub struct Terms {
     pub counts_writes: bool,
 }
 
-/// What a halt shares with its thread.
+/// The state that a [`Halt`] shares with the thread that renews it.
 struct Guard {
     masters: Masters,
     terms: Terms,

@@ -49,7 +49,7 @@ impl View for Records<'_> {
     }
 }
 
-/// See the module's documentation.
+/// The importer's local copy of the records, over which it evaluates the source's data and commands.
 pub struct Replica<'a> {
     /// `None` = the writes go nowhere.
     destination: Option<&'a Destination<'a>>,

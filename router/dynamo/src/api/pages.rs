@@ -121,7 +121,7 @@ fn uses(condition: &Option<String>, projection: &Option<String>, placeholder: &s
     condition.iter().chain(projection).any(within)
 }
 
-/// What a page is read from: a table, or one of its indexes.
+/// The table or index that a page is read from.
 struct Source {
     record: Arc<TableRecord>,
     table: Table,
@@ -204,7 +204,7 @@ impl Source {
     }
 }
 
-/// What Query and Scan have in common.
+/// The options that Query and Scan have in common.
 struct PageOptions {
     table: String,
     index: Option<String>,

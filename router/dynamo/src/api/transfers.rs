@@ -135,7 +135,7 @@ pub enum Compression {
     Zstd,
 }
 
-/// Where an export goes, and what its manifest says of it.
+/// The destination of an export, and the facts for its manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
     /// The name of the bucket, for the manifest.

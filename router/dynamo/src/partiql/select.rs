@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 /// Most requests for one page. It is more than a statement has spans.
 const REQUESTS_MAX: usize = 100;
 
-/// How a `SELECT` is read.
+/// The plan for reading a `SELECT`.
 struct Plan<'a> {
     statement: &'a Statement,
     columns: &'a Columns,
@@ -38,7 +38,7 @@ struct Plan<'a> {
     in_ranges: Vec<&'a Clause>,
 }
 
-/// Where a page begins.
+/// The position at which a page begins.
 #[derive(Default)]
 struct Position {
     /// An index of [`Plan::reads`].

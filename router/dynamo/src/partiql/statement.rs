@@ -7,7 +7,7 @@ use rangekv_model_dynamo::expr::path::{Path, PathStep};
 use rangekv_model_dynamo::value::{Item, Value};
 use serde_json::Value as Json;
 
-/// See the module's documentation.
+/// A parsed PartiQL statement, with its parameters filled in.
 pub struct Statement {
     pub action: Action,
     /// A valid name. The table may not exist.
@@ -20,7 +20,7 @@ pub struct Statement {
     pub returning: Option<&'static str>,
 }
 
-/// What a statement does.
+/// The kind of a statement.
 pub enum Action {
     /// `order` has the attributes of `ORDER BY`, and whether each is descending.
     Select {

@@ -30,7 +30,7 @@ const ITERATOR_MS: u64 = 15 * 60 * 1000;
 /// Digits of the position in a sequence number.
 const DIGITS: usize = 34;
 
-/// What an iterator says.
+/// The contents of a shard iterator.
 struct Cursor<'a> {
     table: &'a str,
     shard: Shard,

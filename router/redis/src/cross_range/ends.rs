@@ -11,7 +11,7 @@ use rangekv_proto::EvaluatorId;
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{SubRequest, Next, Vote, Work};
 
-/// See the module's documentation. The reply has an id for each stream.
+/// A read of the last ids of streams, for an `XREAD` with `$`. The reply has an id for each stream.
 pub struct Ends {
     db: Database,
     /// Record keys.

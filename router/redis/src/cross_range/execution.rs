@@ -45,7 +45,7 @@ use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::SubRequest;
 use std::collections::BTreeMap;
 
-/// How a command goes on.
+/// The next step of a command.
 #[derive(Debug)]
 pub enum Round {
     /// It goes on when these are answered.
@@ -66,7 +66,7 @@ pub enum Round {
 
 pub(super) type Then = fn(&mut Execution, Vec<Bytes>, &Routes) -> Round;
 
-/// See the module's documentation.
+/// The execution of one Redis command as rounds of sub-requests, each with its keys in one range.
 #[derive(Debug)]
 pub struct Execution {
     pub(super) protocol: Protocol,

@@ -44,7 +44,7 @@ use schedule::Schedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// See the module's documentation.
+/// One Redis command, or those of an `EXEC` or a pipeline, as the work of a transaction across ranges.
 pub struct Commands {
     /// Answers what scripts ask about this node. A sequencer has none.
     frontend: Option<Arc<RedisFrontend>>,
@@ -82,7 +82,7 @@ pub struct Commands {
     messages: Vec<Message>,
 }
 
-/// What a transaction is given when it begins. It stays the same however often the transaction is tried.
+/// The time, seed and author that a transaction gets when it begins. It stays the same however often the transaction is tried.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
     /// Microseconds since the Unix epoch.
@@ -97,7 +97,7 @@ pub struct Origin {
     pub reports_misses: bool,
 }
 
-/// How the client has sent the commands.
+/// The form in which the client has sent the commands.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SentAs {
     /// There is one. Its reply is the transaction's.
@@ -108,7 +108,7 @@ enum SentAs {
     Pipeline(Scripts),
 }
 
-/// Where the scripts of a [pipeline](Commands::pipeline) run.
+/// The place where the scripts of a [pipeline](Commands::pipeline) run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Scripts {
     /// There are none. The transaction [yields](Work::yields) to all obstacles.
@@ -157,7 +157,7 @@ struct One {
     reply: Option<Bytes>,
 }
 
-/// What one range gets in a round.
+/// The commands for one range in one round.
 struct Group {
     range: Option<RangeId>,
     lock_keys: BTreeMap<Bytes, bool>,

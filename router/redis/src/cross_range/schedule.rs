@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// For each round, the indexes of the commands that go on in it, ascending. Those that begin there come with their first sub-requests.
 pub(super) type Schedule = VecDeque<Vec<(usize, Option<Round>)>>;
 
-/// When a command uses a key.
+/// The rounds in which a command uses a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     FirstRound,

@@ -9,7 +9,7 @@ use rangekv_proto::{AttemptId, EvaluatorId};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{SubRequest, Next, Vote, Work};
 
-/// See the module's documentation. The reply is 1 if a leader has found something to take, else
+/// A wait for a write to one of several keys. The reply is 1 if a leader has found something to take, else
 /// [`WOKEN`](rangekv_model::eval::WOKEN). The run ends with an error when its time is over.
 pub struct Wait {
     /// Record keys.

@@ -11,7 +11,7 @@ use rangekv_proto::EvaluatorId;
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{SubRequest, Next, Vote, Work};
 
-/// See the module's documentation. The reply has the record keys, each followed by its stamp.
+/// A `WATCH` of keys in several ranges. The reply has the record keys, each followed by its stamp.
 pub struct Watch {
     db: Database,
     /// Record keys.

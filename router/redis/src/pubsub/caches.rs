@@ -37,7 +37,7 @@ pub struct Cacher {
     pub prefixes: Option<BTreeSet<Bytes>>,
 }
 
-/// See the module's documentation.
+/// The keys that this node's clients may have cached, for the invalidations of `CLIENT TRACKING`.
 #[derive(Default)]
 pub struct Caches {
     clients: AtomicUsize,

@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 8 << 20;
 /// Bytes that a key counts besides its own.
 const KEY_WEIGHT: usize = 64;
 
-/// See the module's documentation.
+/// A queue of the changed keys that one connection has yet to report.
 #[derive(Default)]
 pub struct Changes {
     /// Read in each turn of the connection, so that it takes no lock for nothing.

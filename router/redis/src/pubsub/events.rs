@@ -32,7 +32,7 @@ pub const COMMANDS: u32 = 2;
 /// A listener that has not greeted for so many seconds is forgotten.
 const SILENT_MAX: u32 = 10;
 
-/// What a node says to the others.
+/// A node's announcement of its subscriptions to the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Greeting {
     /// The store of the node that greets.
@@ -213,7 +213,7 @@ impl Hub {
     }
 }
 
-/// What a store's leaders have to tell.
+/// A notice from the leaders of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// What evaluations have [noted](rangekv_model_redis::events).

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-/// How much may wait for one connection.
+/// The limits on the undelivered messages of one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit {
     /// Bytes beyond which the connection is closed.
@@ -39,7 +39,7 @@ impl Default for Limit {
 /// Bytes that a message counts besides its own.
 const MESSAGE_WEIGHT: usize = 64;
 
-/// See the module's documentation.
+/// A bounded queue of the Pub/Sub messages for one connection.
 pub struct Outbox {
     thread: Arc<dyn HangUp>,
     limit: Limit,

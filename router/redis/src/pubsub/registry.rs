@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// Subscribers of a name, by connection.
 pub type Subscribers<S> = BTreeMap<u64, S>;
 
-/// See the module's documentation. A subscriber is reached by its `S`.
+/// The subscribers of each channel and pattern. A subscriber is reached by its `S`.
 ///
 /// Invariant: every name has a subscriber.
 #[derive(Debug)]

@@ -40,7 +40,7 @@ const TIDY_MS: u64 = 1_000;
 const HALF_CLOSED_MS: u64 = 2_000;
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
-/// See the module's documentation.
+/// One client's connection: its socket, its parser and its session.
 pub(super) struct Connection {
     pub(super) id: u64,
     pub(super) stream: Socket,

@@ -30,7 +30,7 @@ pub(super) enum Mail {
     CutOff,
 }
 
-/// See the module's documentation.
+/// The queue of mail that other threads send to one server thread.
 pub(super) struct Inbox {
     // Held for a push or a swap of vectors. Bounded, as each connection has at most a window of
     // responses.

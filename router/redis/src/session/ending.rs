@@ -6,7 +6,7 @@ use rangekv_model_redis::reply;
 use rangekv_router::stores::Stores;
 use std::sync::{Arc, Weak};
 
-/// How far a connection is on its way to its end.
+/// A connection's progress towards closing.
 pub(crate) struct Ending {
     /// No further command is taken in. The connection is closed when the earlier ones are answered.
     pub is_closing: bool,

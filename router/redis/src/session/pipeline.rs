@@ -43,7 +43,7 @@ const ENTRY_BYTES: usize = 64;
 const SPARES_MAX: usize = 16;
 const SPARE_ARGS_MAX: usize = 8;
 
-/// See the module's documentation. Commands are numbered from 0, in the order in which they were sent.
+/// The unanswered commands of a connection, numbered from 0 in the order in which they were sent.
 #[derive(Default)]
 pub(crate) struct Pipeline {
     entries: VecDeque<Entry>,
@@ -72,7 +72,7 @@ pub(crate) struct Pipeline {
     spare_args: Vec<Vec<Bytes>>,
 }
 
-/// What must be answered before a job starts.
+/// The calls that must be answered before a job starts.
 #[derive(Clone, Copy)]
 pub(crate) enum WaitsFor<'a> {
     /// The calls that it might overtake on its way to this range. Calls in the same request stream keep their order. `None` stands
@@ -88,7 +88,7 @@ pub(crate) enum WaitsFor<'a> {
     AllReplies,
 }
 
-/// Which commands may not start while a job runs.
+/// The commands that may not start while a job runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Holds {
     Nothing,
@@ -124,7 +124,7 @@ pub(crate) struct Pending {
     pub state: Option<Box<CommandState>>,
 }
 
-/// What a command remembers from one job to the next.
+/// The state that a command keeps from one job to the next.
 #[derive(Default)]
 pub(crate) struct CommandState {
     /// Its range has said that it uses keys of other ranges.
@@ -153,7 +153,7 @@ pub(crate) struct Context {
     pub command: usize,
 }
 
-/// How far a command is.
+/// The progress of a command.
 pub(crate) enum Stage {
     /// It has not started, or has to start again.
     Waiting,
@@ -178,7 +178,7 @@ pub(crate) enum KeysUsed {
     AnyKey,
 }
 
-/// What commands may have done to a key.
+/// The strongest access that commands may have made to a key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Access {
     Nothing,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rangekv_model_redis::table::spec::{Flags, Group, Spec};
 
-/// Where a connection may have added elements that others wait for, since its last blocking command.
+/// The place where a connection may have added elements that others wait for, since its last blocking command.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) enum Pushed {
     #[default]

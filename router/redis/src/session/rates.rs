@@ -13,7 +13,7 @@ const SAMPLES: usize = 5;
 /// Commands, bytes received and bytes sent: in total, or per second.
 pub(super) type Totals = [u64; 3];
 
-/// See the module's documentation.
+/// Commands and bytes per second, for `INFO`.
 #[derive(Default)]
 pub(super) struct Rates {
     // Held for a few instructions, twice a second and by INFO.

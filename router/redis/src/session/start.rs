@@ -257,7 +257,7 @@ impl Session {
     }
 }
 
-/// Where the keys of a command lie.
+/// The ranges in which the keys of a command lie.
 enum Placed {
     /// In one range.
     One(Arc<Route>),

@@ -12,7 +12,7 @@ use crate::tenant_load::TenantLoads;
 use bytes::Bytes;
 use rangekv_model_redis::table::spec::{self, Spec};
 
-/// See the module's documentation.
+/// The counters of a session, which are added to the shared ones once per batch of inputs.
 #[derive(Default)]
 pub(super) struct Tally {
     /// The connection's id, which selects the stripe of counters.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// Longer names of clients and users are cut off after so many bytes.
 const NAME_BYTES_MAX: usize = 128;
 
-/// What the connections of one client have in common.
+/// The host, name and user that the connections of one client have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Origin {
     /// Their address without its port.

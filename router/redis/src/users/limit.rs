@@ -20,7 +20,7 @@ const BURST_NS: u64 = 10 * MS_NS;
 const QUANTUM_NS: u64 = 2 * MS_NS;
 const QUANTUM_MAX: u64 = 64;
 
-/// What a user may do in a second on each node; 0 = no limit.
+/// A user's requests and bytes per second on each node; 0 = no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RateLimit {
     /// Each command of a pipeline or a transaction counts.
@@ -77,7 +77,7 @@ impl RateLimit {
 /// The connections of one user lock it a few times in each turn, for a few instructions.
 pub(crate) type SharedLimiter = Arc<Mutex<RateLimiter>>;
 
-/// See the module's documentation.
+/// The token bucket that all connections of one user to one node share.
 #[derive(Default)]
 pub(crate) struct RateLimiter {
     pub limit: RateLimit,

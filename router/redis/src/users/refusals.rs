@@ -13,7 +13,7 @@ const GROUPED_MS: u64 = 60_000;
 /// Longer names are cut.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// What was refused, and to whom.
+/// A refused action, and its user.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Refusal {
     /// `auth`, `command`, `key`, `channel` or `database`.

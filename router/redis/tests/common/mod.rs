@@ -160,7 +160,7 @@ impl Watches for Remembered<'_> {
     }
 }
 
-/// See the module documentation. Its local store is 1.
+/// A simulated cluster in one map, with faults that a seed chooses. Its local store is 1.
 pub struct Fake(Mutex<Inner>, Arc<SharedCache>);
 
 fn replicas(id: u64, stores: &[u64]) -> Vec<Replica> {

@@ -66,7 +66,7 @@ struct Entry {
     member_outcome: MemberOutcome,
 }
 
-/// See the module's documentation.
+/// Several transactions that run as one, and take effect in the order of their list.
 pub struct Batch {
     shared: Arc<Transactions>,
     evaluator: EvaluatorId,

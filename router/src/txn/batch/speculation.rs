@@ -28,7 +28,7 @@ pub(super) struct Call {
     pub real: Vote,
 }
 
-/// How the commands of a run compare with those that were tried.
+/// The result of comparing the commands of a run with those that were tried.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Rerun {
     /// They are the same, and the member has its reply: it has settled.

@@ -38,7 +38,7 @@ const SILENCE_MS: u64 = 1_000;
 const STRAGGLES_FACTOR: u64 = 4;
 const STRAGGLES_MS_MIN: u64 = 10;
 
-/// See the module's documentation.
+/// One attempt to commit several independent transactions, with one `Prepare` for each range.
 pub(super) struct Group {
     id: AttemptId,
     participants: Vec<Participant>,

@@ -109,7 +109,7 @@ impl Member {
     }
 }
 
-/// See the module's documentation.
+/// Commits the independent transactions of a process in groups that share messages and log entries.
 pub struct GroupCommit {
     running: Vec<Group>,
     coordinator: Coordinator,
@@ -117,7 +117,7 @@ pub struct GroupCommit {
     delay_until_ms: u64,
 }
 
-/// What all groups of a process use.
+/// The state that all groups of a process share.
 struct Coordinator {
     shared: Arc<Transactions>,
     queue: VecDeque<Member>,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use rangekv_proto::Route;
 use std::sync::Arc;
 
-/// See the module's documentation.
+/// One try of a transaction: its id, and its state in each participating range.
 #[derive(Default)]
 pub(super) struct Attempt {
     /// `None` while the try holds nothing.

@@ -30,7 +30,7 @@ pub(super) fn no_memory() -> Failure {
     Failure::Router(RouterError::Busy(why.into()))
 }
 
-/// Of one try.
+/// The memory that the replies of one try take.
 #[derive(Default)]
 pub(super) struct ReplyMemory {
     received_bytes: usize,

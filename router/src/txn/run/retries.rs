@@ -15,7 +15,7 @@ const CONFLICTS_WITH_TIME_MAX: u32 = 10;
 /// The pause before asking again for a lock key whose holder is stuck, in milliseconds.
 const STUCK_PAUSE_MS: u64 = 250;
 
-/// See the module's documentation.
+/// The deadline of a transaction, and the state that decides when it is tried again.
 pub(super) struct Retries {
     policy: Policy,
     /// The deadline of the current try.

@@ -11,7 +11,7 @@ use crate::txn::Transactions;
 use bytes::Bytes;
 use rangekv_proto::{Body, Mark};
 
-/// See the module's documentation.
+/// The requests that a transaction waits for at one time, and their replies.
 #[derive(Default)]
 pub(super) struct Round {
     pub calls: Vec<Call>,

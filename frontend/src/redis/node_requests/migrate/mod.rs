@@ -49,7 +49,7 @@ const TRIES_MAX: usize = 10;
 /// By so many milliseconds the target's clock may jump while it holds a copy.
 const CLOCK_JUMP_MS: i64 = 1000;
 
-/// Why a key stays, with the reply that says so.
+/// The reason why a key stays, with the reply that says so.
 #[derive(Debug, PartialEq, Eq)]
 enum Refusal {
     /// Other keys may still move.

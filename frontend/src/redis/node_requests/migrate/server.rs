@@ -21,7 +21,7 @@ const BYTES_AT_ONCE: usize = 64 << 10;
 /// The longest string in a reply: a value of 64 MiB, in a form that takes more room than ours.
 const BULK_BYTES_MAX: i64 = 128 << 20;
 
-/// See the module's documentation. Each method passes on an error that the target answers as a [`Refusal::Key`].
+/// The connection of a `MIGRATE` to its target. Each method passes on an error that the target answers as a [`Refusal::Key`].
 pub(super) struct Server {
     stream: BufReader<TcpStream>,
     time_max: Duration,

@@ -25,7 +25,7 @@ const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user i
 /// After a command has waited for the users in vain, the commands behind it fail at once for so many milliseconds.
 const GIVEN_UP_MS: u64 = 100;
 
-/// See the module's documentation.
+/// The user of a connection, and whether it has authenticated.
 pub(crate) struct Login {
     /// The frontend's number of `users`.
     generation: u64,

@@ -111,7 +111,7 @@ fn is_word(text: &[u8]) -> bool {
     text.len() <= 32 && text.iter().all(in_word)
 }
 
-/// What a connection holds at one moment.
+/// The subscriptions, watches and memory that a connection holds at one moment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Holdings {
     /// Subscriptions to channels, patterns and shard channels.
@@ -136,7 +136,7 @@ pub(crate) struct Holdings {
 
 /// A connection, as other connections see it.
 pub struct Client {
-    /// Unique in the cluster: see the module's documentation.
+    /// Unique in the cluster, because it holds the low 20 bits of the store's id beside a counter.
     pub id: u64,
     /// The client's address.
     pub address: String,
@@ -188,7 +188,7 @@ impl Drop for Waits {
     }
 }
 
-/// How `CLIENT UNBLOCK` ends a blocking command.
+/// The reply with which `CLIENT UNBLOCK` ends a blocking command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Interruption {
     /// As if its time were over.

@@ -405,7 +405,7 @@ impl Session {
     }
 }
 
-/// How a command of `Scope::Node` is answered.
+/// The way in which a command of `Scope::Node` is answered.
 pub(crate) enum Start {
     Reply(Bytes),
     Scan(KeyspaceScan),

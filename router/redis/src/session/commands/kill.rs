@@ -13,7 +13,7 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply;
 use rangekv_proto::StoreId;
 
-/// How the reply is made from the number of connections that the nodes have reached.
+/// The rule that makes the reply from the number of connections that the nodes have reached.
 pub(crate) struct KillCount {
     /// The connection that asks is closed too.
     is_own: bool,

@@ -82,7 +82,7 @@ pub(crate) struct Asking {
     reply_format: ReplyFormat,
 }
 
-/// How the reply is made from an answer.
+/// The form of the reply that is made from an answer.
 pub(crate) enum ReplyFormat {
     Published,
     /// The hash of a script.

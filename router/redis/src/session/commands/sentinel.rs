@@ -31,7 +31,7 @@ const HELP: &[&str] = &[
     "    Prints this help.",
 ];
 
-/// What a node says as a sentinel.
+/// The cluster, as a node describes it to the clients of Sentinel.
 #[derive(Clone, Debug, Default)]
 pub struct SentinelView {
     /// The stores. One counts as up if clients may use it.

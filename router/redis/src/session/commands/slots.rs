@@ -61,7 +61,7 @@ struct Run {
     is_served: bool,
 }
 
-/// See the module's documentation.
+/// The owner and the replicas of each hash slot, as cluster clients are told them.
 pub struct SlotMap {
     view: ClusterView,
     runs: Vec<Run>,

@@ -26,7 +26,7 @@ use rangekv_model_redis::table::spec::{self, Flags, Group, Scope, Spec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What a connection has asked for.
+/// The state of a connection's `CLIENT TRACKING`.
 pub(crate) struct Tracking {
     hub: Arc<Hub>,
     /// The connection's id.

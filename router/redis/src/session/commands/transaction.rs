@@ -67,7 +67,7 @@ pub(crate) struct Transaction {
     with_turns: Option<u64>,
 }
 
-/// How a command of this family goes on.
+/// The next step of a command of this family.
 pub(crate) enum Taken {
     Reply(Bytes),
     /// It is sent to a range, with this specification.

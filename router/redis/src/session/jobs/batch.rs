@@ -45,7 +45,7 @@ const PREDICTED_MEMBERS_MAX: usize = 64;
 /// Commands that change their range less often are cheaper one range after the other.
 const RANGE_CHANGES_MIN: usize = 2;
 
-/// See the module's documentation.
+/// The job of pipelined commands that span several ranges and run as one transaction.
 pub(crate) struct PipelineBatch {
     run: TxnRun,
     members: usize,

@@ -50,7 +50,7 @@ const UNTRIED_MS: u64 = 500;
 /// A watcher that is woken while enough others of its wait queue try offers its turn again after so many milliseconds.
 const PASS_AGAIN_MS: u64 = 10;
 
-/// What a blocking command remembers from its first wait to its reply.
+/// The state of a blocking command from its first wait to its reply.
 pub(crate) struct Blocking {
     since_ms: u64,
     until_ms: u64,

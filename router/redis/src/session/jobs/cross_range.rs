@@ -24,7 +24,7 @@ use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::work::{Name, Work};
 use rangekv_router::txn::{Failure, TxnRun};
 
-/// See the module's documentation.
+/// The job of a command that runs as a transaction across ranges.
 pub(crate) struct CrossRange {
     run: TxnRun,
 }

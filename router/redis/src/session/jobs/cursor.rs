@@ -22,7 +22,7 @@ const OMITTED_BITS: u32 = HASH_BITS - KEPT_BITS;
 const MARK_BITS: u32 = 11;
 const MARK: u64 = 0b101_0101_0101;
 
-/// Where a scan goes on.
+/// The position at which a scan goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScanPosition {
     /// Below [`keys::SLOTS`].

@@ -18,7 +18,7 @@ use rangekv_router::cache::Routes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How the replies to the sub-commands are merged.
+/// The rule that merges the replies to the sub-commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Merge {
     /// Elements in the order of the keys.

@@ -29,7 +29,7 @@ use rangekv_router::txn::snapshot_read::{Replies, SnapshotRead};
 use rangekv_router::txn::work::SubRequest;
 use rangekv_router::txn::Failure;
 
-/// See the module's documentation.
+/// The job of commands over several ranges that need no replies of each other, such as `MGET` and `MSET`.
 pub(crate) struct Independent {
     access: Access,
     commands: Vec<Division>,
@@ -41,7 +41,7 @@ enum Access {
     Write(Ticket),
 }
 
-/// How a command is divided among ranges.
+/// The division of a command among ranges.
 enum Division {
     Whole,
     /// Into so many sub-requests.

@@ -91,7 +91,7 @@ enum Kind {
     },
 }
 
-/// What follows a page.
+/// The step that follows a page.
 pub(crate) enum AfterPage {
     /// Another page.
     Again,

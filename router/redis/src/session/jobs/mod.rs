@@ -97,7 +97,7 @@ pub(crate) enum JobInput {
     OtherNode { place: usize, response: Response },
 }
 
-/// How a job goes on. All steps but the first end it.
+/// The next step of a job. All steps but the first end it.
 pub(crate) enum Step {
     Running,
     /// Ranges have answered the whole command. The session decides whether that is the reply.
@@ -120,7 +120,7 @@ pub(crate) enum Step {
     Replies(Vec<Result<Bytes, RouterError>>),
 }
 
-/// What a job may use.
+/// The parts of a session that a job may use.
 pub(crate) struct JobContext<'a> {
     pub command: &'a mut Pending,
     /// All earlier commands are answered.

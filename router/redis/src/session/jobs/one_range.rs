@@ -22,7 +22,7 @@ use rangekv_router::dispatch::{Call, CallId};
 use rangekv_router::stores::Stores;
 use std::sync::Arc;
 
-/// See the module's documentation.
+/// The job of a command that is sent unchanged to the one range that holds its keys.
 pub(crate) struct OneRange {
     holds: Holds,
 }

@@ -19,7 +19,7 @@ const POLL_INTERVAL_MS: u64 = 5;
 pub(crate) const NO_STREAM: &str = "is not supported: a cluster has many ranges, and no single stream of writes that a replica of \
                                     Redis could follow. `redis-cli --rdb` and `rangekv export` write an RDB file";
 
-/// What a client has said with `REPLCONF`.
+/// The options that a client has set with `REPLCONF`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Wanted {
     /// `rdb-only 1`.
@@ -50,7 +50,7 @@ impl Wanted {
     }
 }
 
-/// See the module's documentation.
+/// The job of `SYNC`, which streams an RDB file to the client.
 pub(crate) struct SnapshotJob {
     chunks: Receiver<Bytes>,
     due_ms: u64,

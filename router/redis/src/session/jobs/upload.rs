@@ -31,7 +31,7 @@ const CHUNKS_MAX: usize = 16;
 /// How often in a row sending chunks may fail. Each attempt may take as long as a command.
 const FAILURES_MAX: u32 = 2;
 
-/// What a connection knows of the bytes that it is receiving.
+/// The state of the large values that a connection is receiving.
 #[derive(Default)]
 pub(crate) struct Input {
     /// Large values of the command that is being received.

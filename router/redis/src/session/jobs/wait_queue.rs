@@ -40,7 +40,7 @@ const PAUSE_MS_MAX: u64 = 100;
 /// pops from one key.
 const TRIED_KEYS_MAX: usize = 1_600;
 
-/// Whether they pop from lists, and the record keys, sorted.
+/// The key of a wait queue: whether its clients pop from lists, and the record keys, sorted.
 type Wanted = (bool, Vec<Bytes>);
 
 /// The wait queues of a frontend.

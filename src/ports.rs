@@ -2,7 +2,7 @@
 
 use super::files;
 use rangekv_frontend::http::server::STATUS_UNAUTHENTICATED_MAX;
-use rangekv_net::gate::{Gate, Rules};
+use rangekv_net::acceptor::{Gate, Rules};
 use rangekv_net::listen::{bind, Listen};
 use rangekv_net::tls::{Tls, HTTP1, HTTP2, LINK};
 use rangekv_node::identity::membership::Addresses;

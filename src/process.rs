@@ -12,14 +12,14 @@ use super::security;
 use anyhow::Context;
 use rangekv_cli::terminal::output;
 use rangekv_frontend::grpc::port;
-use rangekv_frontend::http::site::Site;
-use rangekv_frontend::redis::waiting;
+use rangekv_frontend::http::routes::Site;
+use rangekv_frontend::redis::joining_port;
 use rangekv_frontend::{dynamo, http};
 use rangekv_net::dial::Dialer;
-use rangekv_net::gate::Gate;
+use rangekv_net::acceptor::Gate;
 use rangekv_node::health::monitor;
 use rangekv_node::identity;
-use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::{Addresses, Membership};
 use rangekv_node::identity::{is_loopback, DataDir, FirstStart, Identity};
 use rangekv_node::operator::history;
@@ -28,7 +28,7 @@ use rangekv_runtime::backup_io::storage::{backup_task, BackupTarget};
 use rangekv_runtime::files::TimedFiles;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::prepare::{forever, prepare, spawn_all};
-use rangekv_runtime::running::{Here, Running};
+use rangekv_runtime::running_node::{Here, Running};
 use rangekv_runtime::secure::access::Access;
 use rangekv_runtime::world::RealWorld;
 use rangekv_store::event::Event;
@@ -219,7 +219,7 @@ async fn asked(stop: &mut watch::Receiver<Stop>, is_wanted: impl Fn(Stop) -> boo
 /// Waits until the store is a member, with answers for those who come too early.
 async fn wait(redis: Option<&mut Gate>, membership: &Arc<Membership>) {
     match redis {
-        Some(listener) => waiting::serve(listener, membership).await,
+        Some(listener) => joining_port::serve(listener, membership).await,
         None => drop(membership.taken().await),
     }
 }

@@ -3,7 +3,7 @@
 use super::ports::OpenPorts;
 use anyhow::{bail, ensure};
 use rangekv_net::tls::{Principal, Role};
-use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::DataDir;
 use rangekv_node::identity::FirstStart;
 use rangekv_pd::state::StoreRole;

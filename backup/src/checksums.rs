@@ -7,7 +7,7 @@
 //! for each key that was written since the full backup began. Beyond [`KEYS_MAX`], buckets are given up, others each time.
 
 use crate::archive::{Archive, REPLACED};
-use crate::outside::{persist, World};
+use crate::environment::{persist, World};
 use crate::pb::{Batch, Checksums, Verification, Span};
 use crate::replay::is_data;
 use crate::spans::{span, Spans};

@@ -4,14 +4,14 @@
 //! them. The difference: there are no versions. The moment is a *consistent point*, for which all stores stand still for a round trip.
 //!
 //! In reading order:
-//! - [`outside`] has the traits through which this crate reaches clocks, stores and objects. It has no I/O of its own.
+//! - [`environment`] has the traits through which this crate reaches clocks, stores and objects. It has no I/O of its own.
 //! - [`log_shipper`] reads a cluster into an [`archive`]. [`page`] is a store's part in that. [`deletions`] lists flushes and the like.
 //! - [`checksums`] compares an archive with the cluster.
 //! - [`replay`] reads an archive back. [`restore`] loads that into a cluster, and [`verify`] checks it.
-//! - [`closed`] and [`load`] are a store's part in a restore.
+//! - [`closed_scopes`] and [`load`] are a store's part in a restore.
 //! - [`spans`], [`writes`] and [`error`] serve all of them.
 
-pub mod outside;
+pub mod environment;
 
 pub mod archive;
 pub mod checksums;
@@ -23,7 +23,7 @@ pub mod replay;
 pub mod restore;
 pub mod verify;
 
-pub mod closed;
+pub mod closed_scopes;
 pub mod load;
 
 pub mod error;

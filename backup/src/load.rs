@@ -4,7 +4,7 @@
 //! - loads-use-the-log: no file is ingested, so the next backup has what a restore has written.
 //! - load-stays-inside: a load writes only records of the scope that its owner has closed.
 
-use crate::closed::{self, Closed};
+use crate::closed_scopes::{self, Closed};
 use crate::pb::load::Kind;
 use crate::pb::{Load, Loaded, Scope, Span};
 use crate::writes;
@@ -109,7 +109,7 @@ impl LoadModel {
         };
         loaded.records = records.into();
         // load-stays-inside
-        if !txn.written().all(|key| closed::contains(&closed, key)) {
+        if !txn.written().all(|key| closed_scopes::contains(&closed, key)) {
             return Err("this store does not know that the restore has closed these keys".into());
         }
         Ok(loaded)
@@ -142,12 +142,12 @@ fn scan(view: &dyn View, scope: &Scope, Span { mut start, end }: Span, visit: Vi
         view.scan(&start, &end, &mut |key, record| {
             next = if is_full(records, bytes) {
                 Some(Bytes::copy_from_slice(key))
-            } else if closed::contains(scope, key) {
+            } else if closed_scopes::contains(scope, key) {
                 let (kept, next) = visit(key, record);
                 bytes += kept;
                 next
             } else {
-                Some(closed::next_part(scope, key).unwrap_or_else(|| end.clone()))
+                Some(closed_scopes::next_part(scope, key).unwrap_or_else(|| end.clone()))
             };
             // Long values take time even if they are not kept.
             (records, bytes) = (records + 1, bytes + key.len() + record.len() / 16);

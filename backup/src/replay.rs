@@ -8,7 +8,7 @@
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, Fetched};
-use crate::closed;
+use crate::closed_scopes;
 use crate::pb::{ArchivePosition, Batch, Scope, Span};
 use crate::spans::{intersection, span, Spans};
 use crate::writes::{self, Write};
@@ -68,13 +68,13 @@ impl Mapping {
     pub fn scope(&self) -> Scope {
         let mut scope = Scope::default();
         match self {
-            Mapping::Cluster => scope = closed::whole_cluster(),
+            Mapping::Cluster => scope = closed_scopes::whole_cluster(),
             Mapping::Redis => {
-                scope = closed::scope_of_databases(DatabaseSet::ALL);
+                scope = closed_scopes::scope_of_databases(DatabaseSet::ALL);
                 scope.functions = true;
             }
             Mapping::Database { to, .. } => {
-                scope = closed::scope_of_databases(DatabaseSet::from_iter([*to]))
+                scope = closed_scopes::scope_of_databases(DatabaseSet::from_iter([*to]))
             }
             Mapping::Tables(ids) => scope.tables.extend(ids.iter().map(|(_, to)| to)),
         }

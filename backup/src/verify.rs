@@ -9,7 +9,7 @@
 
 use crate::archive::contents::{is_sound, Contents};
 use crate::archive::{bytes_of, Archive};
-use crate::outside::Progress;
+use crate::environment::Progress;
 use crate::pb::{ArchivePosition, Catalog, Checksums};
 use crate::replay::{Changes, Mapping, Replay};
 use crate::restore::{closed_databases, everything, is_whole};

@@ -3,7 +3,7 @@
 use super::memory::Records;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_backup::closed::{self, Closed, GuardedRedis};
+use rangekv_backup::closed_scopes::{self, Closed, GuardedRedis};
 use rangekv_backup::load::LoadModel;
 use rangekv_backup::replay::Mapping;
 use rangekv_backup::spans::span;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 #[derive(Default)]
 struct Store {
     records: Records,
-    metadata: closed::Records,
+    metadata: closed_scopes::Records,
     closed: Arc<Closed>,
     now_ms: u64,
     /// The database that restores close.
@@ -29,7 +29,7 @@ struct Store {
 }
 
 fn database(db: u8) -> Scope {
-    closed::scope_of_databases([db].into_iter().collect())
+    closed_scopes::scope_of_databases([db].into_iter().collect())
 }
 
 fn record_key(db: u8, name: &[u8]) -> Bytes {
@@ -48,9 +48,9 @@ impl Store {
             name: format!("database {}", self.restored),
             expected,
             restore,
-            ended: closed::ended(&self.metadata),
+            ended: closed_scopes::ended(&self.metadata),
         };
-        closed::set_restore(&mut self.metadata, &set)?;
+        closed_scopes::set_restore(&mut self.metadata, &set)?;
         self.closed.follow(&self.metadata);
         Ok(())
     }
@@ -201,30 +201,30 @@ fn an_import_excludes_what_overlaps_it_and_cannot_erase_a_cutover() {
     };
     let (mut store, all) = (Store::default(), Mapping::Redis.scope());
     store.hand_over(0, 1).unwrap();
-    let refusal = closed::set_restore(&mut store.metadata, &import("all", all.clone(), 0));
+    let refusal = closed_scopes::set_restore(&mut store.metadata, &import("all", all.clone(), 0));
     assert_eq!(
         refusal.unwrap_err(),
         "a restore of the database 0 is under way"
     );
-    closed::set_restore(&mut store.metadata, &import("one", database(1), 0)).unwrap();
+    closed_scopes::set_restore(&mut store.metadata, &import("one", database(1), 0)).unwrap();
     store.restored = 1;
     assert_eq!(
         store.hand_over(0, 2).unwrap_err(),
         "an import from old is under way"
     );
 
-    let mut records = closed::Records::new();
+    let mut records = closed_scopes::Records::new();
     let request = Cutover {
         name: "all".into(),
         id: 5,
         ..Cutover::default()
     };
-    closed::cut_over(&mut records, &request);
+    closed_scopes::cut_over(&mut records, &request);
     assert!(records.is_empty());
-    closed::set_restore(&mut records, &import("all", all.clone(), 0)).unwrap();
-    closed::cut_over(&mut records, &request);
-    closed::set_restore(&mut records, &import("all", all, 9)).unwrap();
-    assert_eq!(closed::restores(&records)["all"].cutover, Some(request));
+    closed_scopes::set_restore(&mut records, &import("all", all.clone(), 0)).unwrap();
+    closed_scopes::cut_over(&mut records, &request);
+    closed_scopes::set_restore(&mut records, &import("all", all, 9)).unwrap();
+    assert_eq!(closed_scopes::restores(&records)["all"].cutover, Some(request));
     store.closed.follow(&records);
     assert!(store.closed.has_all_databases() && !store.closed.has_cluster());
 }
@@ -268,7 +268,7 @@ fn reads_of_large_records_end_early_and_go_on() {
 /// Otherwise the next run finds the scope unchecked and not empty, and opens half a restore.
 #[test]
 fn a_new_owner_that_has_read_an_earlier_record_changes_only_the_owner() {
-    let mut records = closed::Records::new();
+    let mut records = closed_scopes::Records::new();
     for (expected, owner, revision, is_checked) in
         [(0, 7, 1, false), (7, 7, 2, true), (7, 8, 2, false)]
     {
@@ -278,8 +278,8 @@ fn a_new_owner_that_has_read_an_earlier_record_changes_only_the_owner() {
             is_checked,
             ..Restore::default()
         });
-        let name = closed::CLUSTER.into();
-        closed::set_restore(
+        let name = closed_scopes::CLUSTER.into();
+        closed_scopes::set_restore(
             &mut records,
             &SetRestore {
                 name,
@@ -290,7 +290,7 @@ fn a_new_owner_that_has_read_an_earlier_record_changes_only_the_owner() {
         )
         .unwrap();
     }
-    let stored = &closed::restores(&records)[closed::CLUSTER];
+    let stored = &closed_scopes::restores(&records)[closed_scopes::CLUSTER];
     assert_eq!((stored.owner, stored.is_checked), (8, true));
 }
 
@@ -298,7 +298,7 @@ fn a_new_owner_that_has_read_an_earlier_record_changes_only_the_owner() {
 #[test]
 fn a_late_copy_of_the_first_write_does_not_begin_an_ended_restore_again() {
     let set = |expected, owner: Option<u64>, ended| SetRestore {
-        name: closed::CLUSTER.into(),
+        name: closed_scopes::CLUSTER.into(),
         expected,
         restore: owner.map(|owner| Restore {
             owner,
@@ -306,7 +306,7 @@ fn a_late_copy_of_the_first_write_does_not_begin_an_ended_restore_again() {
         }),
         ended,
     };
-    let (mut records, begin, end) = (closed::Records::new(), set(0, Some(7), 0), set(7, None, 0));
+    let (mut records, begin, end) = (closed_scopes::Records::new(), set(0, Some(7), 0), set(7, None, 0));
     for (set, owner, ended) in [
         (&begin, Some(7), 0),
         (&begin, Some(7), 0),
@@ -315,9 +315,9 @@ fn a_late_copy_of_the_first_write_does_not_begin_an_ended_restore_again() {
         (&end, None, 1),
         (&set(0, Some(8), 1), Some(8), 1),
     ] {
-        closed::set_restore(&mut records, set).unwrap();
-        let stored = closed::restores(&records).remove(closed::CLUSTER);
-        let found = (stored.map(|it| it.owner), closed::ended(&records));
+        closed_scopes::set_restore(&mut records, set).unwrap();
+        let stored = closed_scopes::restores(&records).remove(closed_scopes::CLUSTER);
+        let found = (stored.map(|it| it.owner), closed_scopes::ended(&records));
         assert_eq!(found, (owner, ended), "after {set:?}");
     }
 }

@@ -4,7 +4,7 @@ use super::memory::{archive, Counting, Memory};
 use futures::executor::block_on;
 use futures::future::ready;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::outside::{Call, Source, World};
+use rangekv_backup::environment::{Call, Source, World};
 use rangekv_backup::log_shipper::{Settings, LogShipper};
 use rangekv_backup::{checksums, verify, Error};
 use rangekv_proto::backup::entries::{Entry, OfRange};

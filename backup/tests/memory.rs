@@ -5,7 +5,7 @@ use futures::executor::block_on;
 use futures::future::{ready, LocalBoxFuture};
 use rangekv_backup::archive::writer::Writer;
 use rangekv_backup::archive::{Archive, Keys};
-use rangekv_backup::outside::{Call, Target, World};
+use rangekv_backup::environment::{Call, Target, World};
 use rangekv_backup::replay::{Mapping, Replay};
 use rangekv_backup::{verify, Error};
 use rangekv_model::eval::View;

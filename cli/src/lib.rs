@@ -17,7 +17,7 @@ pub mod config;
 pub mod demo;
 pub mod pd;
 pub mod secure;
-mod single;
+mod redis_flags;
 pub mod start;
 pub mod trace;
 
@@ -167,7 +167,7 @@ pub struct DemoArgs {
 
     /// For applications that expect a single Redis.
     #[command(flatten)]
-    pub single: single::SingleArgs,
+    pub single: redis_flags::SingleArgs,
 }
 
 impl Cli {

@@ -8,7 +8,7 @@
 //! the other stores if they are not where they were.
 
 use super::secure::SecureArgs;
-use super::single::SingleArgs;
+use super::redis_flags::SingleArgs;
 use super::trace::TraceArgs;
 use crate::backup_restore::args::ContinuousArgs;
 use crate::container::{self, User};
@@ -23,7 +23,7 @@ use rangekv_proto::settings;
 use rangekv_runtime::backup_io::target::Location;
 use rangekv_runtime::log::LogFormat;
 use rangekv_runtime::options::{NodeOptions, CACHE_BYTES_MIN};
-use rangekv_runtime::pages::Pages;
+use rangekv_runtime::cors::Pages;
 use rangekv_runtime::with_causes;
 use std::collections::BTreeMap;
 use std::net::IpAddr;

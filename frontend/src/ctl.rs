@@ -5,7 +5,7 @@ use rangekv_net::tls::Role;
 use rangekv_node::operator::commands::carry_out;
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::wire::{CtlCommand, UNKNOWN_COMMAND};
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use rangekv_runtime::secure::access::{Caller, Refusal};
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! A node's part in `rangekv ctl report`.
 
 use rangekv_node::operator::wire::NodeReport;
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 
 /// The report about this node.
 pub async fn of(node: &Running) -> NodeReport {

@@ -1,7 +1,7 @@
 //! Opens connections to stores, with TLS if this process has it.
 
 use super::frame::{FRAME_BYTES, MESSAGE_BYTES_MAX};
-use crate::gate::pre_auth::Watched;
+use crate::acceptor::pre_auth::Watched;
 use crate::relay::{FindRelays, Relays};
 use crate::stream::Stream;
 use crate::tls::{Principal, Protocol, Tls, HTTP2};

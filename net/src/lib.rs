@@ -3,11 +3,11 @@
 //! [`poll`] is epoll, and [`poll::ports`] lets a thread read sockets of others besides its own work. A
 //! [`link`] is the TCP connection that one store opens to another. It begins with a [`greeting`], and carries
 //! frames ([`frame`], [`reader`]). [`send_queue`] sends requests on a link, and [`tokens`] finds their callers again; [`replies`]
-//! sends the responses. Both write through an [`outlet`]. [`dial`] opens gRPC connections, for rare calls.
+//! sends the responses. Both write through a [`link_writer`]. [`dial`] opens gRPC connections, for rare calls.
 //! Either kind goes through a [`relay`] while the direct way fails.
-//! [`listen`] opens ports, and says who has one that is taken ([`occupied`]). Frontends tell [`audit`] who did what.
+//! [`listen`] opens ports, and says who has one that is taken ([`port_owner`]). Frontends tell [`audit`] who did what.
 //!
-//! A [`gate`] accepts a port's connections, with or without [`tls`]. Tasks use a connection as a [`stream`], and threads
+//! An [`acceptor`] accepts a port's connections, with or without [`tls`]. Tasks use a connection as a [`stream`], and threads
 //! that poll use it as a [`socket`].
 
 #![allow(
@@ -27,18 +27,18 @@ pub mod send_queue;
 pub mod replies;
 mod tokens;
 
-mod outlet;
+mod link_writer;
 
 pub mod dial;
 pub mod relay;
 
-pub mod gate;
+pub mod acceptor;
 pub mod socket;
 pub mod stream;
 pub mod tls;
 
 pub mod listen;
-pub mod occupied;
+pub mod port_owner;
 
 pub mod audit;
 

@@ -1,6 +1,6 @@
 //! Addresses to listen on, and what others are told of them.
 
-use super::occupied::{holder, Holder};
+use super::port_owner::{holder, Holder};
 use anyhow::Context;
 use std::fmt;
 use std::io::ErrorKind;

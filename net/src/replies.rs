@@ -2,7 +2,7 @@
 
 use super::frame::{Buffers, Messages, MESSAGE_BYTES_MAX};
 use super::link::Sending;
-use super::outlet::{Outlet, Source};
+use super::link_writer::{Outlet, Source};
 use crate::socket::Socket;
 use bytes::Bytes;
 use rangekv_proto::frame::put_response;

@@ -11,7 +11,7 @@
 
 use super::frame::{call_bytes, Buffers, Messages, FRAME_BYTES, MESSAGE_BYTES_MAX};
 use super::link::{PeerCapabilities, Sending};
-use super::outlet::{Outlet, Source};
+use super::link_writer::{Outlet, Source};
 use super::tokens::{Tokens, Waiting};
 use crate::socket::Socket;
 use crate::SentCall;

@@ -1,10 +1,10 @@
-//! A connection that tasks of the runtime use, with or without TLS. It comes from a [`Gate`](crate::gate::Gate) or a
+//! A connection that tasks of the runtime use, with or without TLS. It comes from a [`Gate`](crate::acceptor::Gate) or a
 //! [`Dialer`](crate::dial::Dialer). What is written must be flushed.
 
 use crate::frame::MAGIC;
-use crate::gate::http2::Frames;
-use crate::gate::pre_auth::Watched;
-use crate::gate::Visitor;
+use crate::acceptor::http2::Frames;
+use crate::acceptor::pre_auth::Watched;
+use crate::acceptor::Visitor;
 use crate::socket::Socket;
 use crate::tls::{Principal, LINK};
 use std::io::{self, IoSlice};

@@ -1,5 +1,5 @@
 //! What every node does for backups: it heeds what restores have closed, and knows the newest restore
-//! point. It answers the [`questions`] of backups, and stands still at their [`barriers`]. One node writes the [`continuous`] backup to
+//! point. It answers the [`requests`] of backups, and stands still at their [`barriers`]. One node writes the [`continuous`] backup to
 //! its [`storage`].
 //!
 //! Range 1 keeps these records (`pd/src/state/backups.rs`):
@@ -15,7 +15,7 @@
 
 pub mod barriers;
 pub mod continuous;
-pub mod questions;
+pub mod requests;
 pub mod storage;
 
 use super::client::Client;
@@ -24,7 +24,7 @@ use crate::bugs::is_planted;
 use crate::Node;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_backup::closed::Closed;
+use rangekv_backup::closed_scopes::Closed;
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_proto::internal::PlacementReply;

@@ -3,7 +3,7 @@
 //! This file only sends, waits and reads the clock. The router decides on retries: [`SingleCall`] for a client's command,
 //! which takes effect at most once, and [`ControlCall`] for heartbeats, placement commands and admin commands.
 
-use super::identity::book::AddressBook;
+use super::identity::address_book::AddressBook;
 use crate::responses::{once, Responses};
 use crate::trace::{self, Current};
 use crate::world::{Machine, World};

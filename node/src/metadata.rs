@@ -14,9 +14,9 @@
 //!   acknowledged changes without counting it, so it would else help a stale copy to a majority. A change counts all stores that
 //!   had registered when it was written.
 
-use super::identity::durable::{self, DurableError};
+use super::identity::atomic_file::{self, DurableError};
 use crate::bugs::is_planted;
-use crate::identity::book::{with_registered, StoreEntry};
+use crate::identity::address_book::{with_registered, StoreEntry};
 use crate::operator::Cluster;
 use crate::world::{Files, World};
 use crate::Node;
@@ -73,9 +73,9 @@ impl KnownMetadata {
 impl Metadata {
     /// Reads the copy that was kept in `files`. It is not confirmed.
     pub fn open(files: Arc<dyn Files>) -> Result<Arc<Self>, DurableError> {
-        let path = durable::path(&*files, KIND);
+        let path = atomic_file::path(&*files, KIND);
         let mut known = KnownMetadata::default();
-        if let Some(text) = durable::read::<String>(&*files, KIND, FORMAT)? {
+        if let Some(text) = atomic_file::read::<String>(&*files, KIND, FORMAT)? {
             let set = unhex(&text).and_then(|bytes| MetadataSet::decode(&bytes[..]).ok());
             let Some(set) = set else {
                 let why = "it holds no metadata".into();
@@ -290,7 +290,7 @@ impl Metadata {
             self.known.send_replace(known.clone());
         }
         if self.is_kept.load(SeqCst) && !known.is_on_disk() {
-            match durable::write(&*self.files, KIND, FORMAT, &hex(&known.set.encode_to_vec())) {
+            match atomic_file::write(&*self.files, KIND, FORMAT, &hex(&known.set.encode_to_vec())) {
                 Ok(()) => self.known.send_modify(|it| it.written = Some(known.set)),
                 Err(error) if is_update => tracing::error!(%error, "the metadata can't be kept"),
                 Err(error) => tracing::debug!(%error, "the metadata still can't be kept"),

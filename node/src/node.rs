@@ -8,7 +8,7 @@ use crate::client::{request, Client, REQUEST_TIME_MAX};
 use crate::consistency::{self, Consistency};
 use crate::eviction::{self, Eviction};
 use crate::health::monitor::OwnHealth;
-use crate::identity::book::AddressBook;
+use crate::identity::address_book::AddressBook;
 use crate::identity::membership::Membership;
 use crate::identity::{bootstrap, join, rejoin, Contacts, DataDirError, Identity};
 use crate::jobs::{self, Jobs};
@@ -21,7 +21,7 @@ use crate::world::{Machine, World};
 use anyhow::Context;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use rangekv_backup::closed::{self, Closed};
+use rangekv_backup::closed_scopes::{self, Closed};
 use rangekv_model::database::Layout;
 use rangekv_pd::bootstrap::preferred_leader;
 use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, RangeId, Route, PLACEMENT_RANGE};
@@ -145,7 +145,7 @@ impl Node {
         let fenced = parts.shared.fenced.clone();
         if !crate::bugs::is_planted("fenced_store_gets_data") {
             metadata.watch(Box::new(move |set, _| {
-                *fenced.write() = closed::fenced(&set.records)
+                *fenced.write() = closed_scopes::fenced(&set.records)
             }));
         }
         let node = Arc::new(Node {

@@ -6,7 +6,7 @@
 //! Clients that subscribe to `+switch-master` cut their connections when they learn of another master, by that message or by asking, and
 //! send their unanswered commands again. So while a node has such subscribers, it names the same store for as long as that one serves.
 
-use crate::identity::book::StoreEntry;
+use crate::identity::address_book::StoreEntry;
 use crate::Node;
 use rangekv_pd::state::StoreState;
 use rangekv_proto::StoreId;

@@ -86,7 +86,7 @@ pub trait Machine: Send + Sync {
     /// Blocks for as long as a page of a backup with so many bytes should yield to clients.
     fn throttle_backup(&self, bytes: u64, is_urgent: bool);
 
-    /// Whether the worker is [stuck](rangekv_store::worker::stuck). What it has published is then out of date.
+    /// Whether the worker is [stuck](rangekv_store::worker::stall). What it has published is then out of date.
     fn is_stuck(&self) -> bool;
 
     /// Whether the link to `store` is up.

@@ -109,7 +109,7 @@ impl Bootstrap {
     }
 
     /// Distributes range 1 over placement nodes. The data ranges are created when the first store
-    /// joins (data_founding.rs).
+    /// joins (data_bootstrap.rs).
     pub fn plan_placement(members: &[Member]) -> Result<Bootstrap, BootstrapError> {
         Self::lay_out(members, 0, ReplicationFactor::Auto)
     }

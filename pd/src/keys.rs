@@ -4,7 +4,7 @@
 //! 01 01                   cluster id, u64 big-endian
 //! 01 02                   next id to hand out, u64 big-endian
 //! 01 03                   catalog version, u64 big-endian
-//! 01 04                   internal::DataFounding, protobuf; see data_founding.rs
+//! 01 04                   internal::DataFounding, protobuf; see data_bootstrap.rs
 //! 01 05                   the cluster's version, u64 big-endian; see version.rs
 //! 01 06                   internal::MetadataSet, protobuf; see metadata.rs
 //! 01 07                   internal::LayoutHints, protobuf; see hints.rs

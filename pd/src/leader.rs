@@ -28,13 +28,13 @@
 mod disks;
 mod manual;
 mod status;
-mod stopping;
+mod can_stop;
 
 pub use disks::{BALANCE_SPARE_BYTES, DISK_FREE_BYTES_MIN, LOW_BYTES as DISK_LOW_BYTES};
 pub use manual::STOPPED_BY_HAND;
 pub use status::{DrainProgress, SchedulerStatus, UnderReplicated};
 
-use crate::catching_up::{CatchUpProgress, CatchingUp};
+use crate::catch_up::{CatchUpProgress, CatchingUp};
 use crate::config::Config;
 use crate::sentinel_master::SentinelMasters;
 use crate::hints;
@@ -44,9 +44,9 @@ use crate::operators::{BackOff, Operators};
 use crate::routes::ReportedRoutes;
 use crate::schedule::split_ranges::{is_loaded, BURDEN_QPS_MIN, BUSY_PERCENT, DIVIDED_PERCENT_MAX};
 use crate::schedule::{self, Reason};
-use crate::slow::SlowStores;
+use crate::slow_store::SlowStores;
 use crate::state::{check_incarnation, StoreRole, StoreState};
-use crate::undo::Undo;
+use crate::split_undo::Undo;
 use crate::version::{self, StoreVersions};
 use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use bytes::Bytes;
@@ -343,7 +343,7 @@ impl Leader {
         let config = Config::of(state);
         let is_live = self.is_live(now_ms, store, &config);
         if holds > 0 && is_live {
-            let obstacle = schedule::departure::obstacle(&self.view(now_ms, state), store);
+            let obstacle = schedule::drain_status::obstacle(&self.view(now_ms, state), store);
             return Err(format!(
                 "store {store} is up and holds {holds} replicas; drain it first, or stop it{}",
                 obstacle.map_or(String::new(), |why| format!(". Note that {why}"))

@@ -12,8 +12,8 @@
 //!   more.
 //! - [`operator`]: the changes under way. [`plan`]: the next step of a change. [`operators`]: all
 //!   operators of a term.
-//! - [`client`]: the other end of the heartbeat, on every store. [`pace`]: how quick the store is, by its own measure.
-//!   [`slow`]: which store is much slower than the others. [`undo`]: which splits have slowed the load down.
+//! - [`client`]: the other end of the heartbeat, on every store. [`store_latency`]: how quick the store is, by its own measure.
+//!   [`slow_store`]: which store is much slower than the others. [`split_undo`]: which splits have slowed the load down.
 //!   [`affinity`]: which ranges one store should lead.
 //!
 //! **Architecture invariant:** the placement driver never touches user data, and no client request
@@ -21,7 +21,7 @@
 
 pub mod affinity;
 pub mod bootstrap;
-pub mod catching_up;
+pub mod catch_up;
 pub mod client;
 pub mod config;
 pub mod sentinel_master;
@@ -31,16 +31,16 @@ pub mod leader;
 pub mod moves;
 pub mod operator;
 pub mod operators;
-pub mod pace;
+pub mod store_latency;
 pub mod plan;
 pub mod routes;
 pub mod schedule;
-pub mod slow;
+pub mod slow_store;
 pub mod state;
-pub mod undo;
+pub mod split_undo;
 pub mod version;
 pub mod view;
 pub mod zones;
 
-mod data_founding;
+mod data_bootstrap;
 mod wire;

@@ -15,9 +15,9 @@
 //! - Only a repair or a drain makes a range lie worse in the [zones](crate::zones).
 //! - The same view always gives the same result. Ties go to the lower id.
 
-pub mod departure;
+pub mod drain_status;
 pub mod members;
-pub mod shares;
+pub mod fair_share;
 
 pub mod add_missing;
 pub mod finish_joint;

@@ -24,7 +24,7 @@ mod stop_leases;
 mod tables;
 
 use crate::bootstrap::FIRST_ALLOCATED_ID;
-use crate::{config, data_founding, hints, keys, version};
+use crate::{config, data_bootstrap, hints, keys, version};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
@@ -385,7 +385,7 @@ fn register_store(
     };
     check_record(&record)?;
     version::check(state, &record, c.supports)?;
-    data_founding::check(c.data_ranges, txn)?;
+    data_bootstrap::check(c.data_ranges, txn)?;
     if c.cluster != 0 && state.cluster != 0 && c.cluster != state.cluster {
         return refuse(format!(
             "store {} belongs to cluster {:016x}, this is cluster {:016x}; \
@@ -447,13 +447,13 @@ fn register_store(
     }
     if state.cluster == 0 && c.cluster != 0 {
         write_counter(txn, keys::CLUSTER, c.cluster);
-        data_founding::named(&record, txn);
+        data_bootstrap::named(&record, txn);
     }
     version::registered(state, &c, txn);
     if known != Some(&record) {
         put_store(txn, &record);
     }
-    let ranges = data_founding::ranges_of(state, &record, c.cluster != 0, c.data_ranges, txn)?;
+    let ranges = data_bootstrap::ranges_of(state, &record, c.cluster != 0, c.data_ranges, txn)?;
     Ok((record.store, ranges))
 }
 

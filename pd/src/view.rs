@@ -136,9 +136,9 @@ pub struct RangeView {
     pub hot: bool,
     /// The requests that use several keys.
     pub transactions: TransactionLoad,
-    /// Splits by load have just been [undone](crate::undo), and are not tried again yet.
+    /// Splits by load have just been [undone](crate::split_undo), and are not tried again yet.
     pub is_kept_whole: bool,
-    /// The boundary at the range's start [slows the load down](crate::undo).
+    /// The boundary at the range's start [slows the load down](crate::split_undo).
     pub is_split_harmful: bool,
     /// Ranges were merged for the sake of a load that may come back.
     pub was_merged_for_load: bool,

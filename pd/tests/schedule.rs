@@ -26,7 +26,7 @@ use model::pursue;
 use proptest::prelude::*;
 use rangekv_pd::config::{self, Config};
 use rangekv_pd::operator::{Goal, Proposal, Scheduler};
-use rangekv_pd::schedule::{departure, merge_ranges, schedule};
+use rangekv_pd::schedule::{drain_status, merge_ranges, schedule};
 use rangekv_pd::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -265,7 +265,7 @@ fn round(script: &mut Script) -> String {
         writeln!(out, "{}{about}: {}", reason.scheduler.name(), reason.text).unwrap();
     }
     if let Some(store) = script.leaving.take() {
-        let why = departure::obstacle(view, store).unwrap_or("nothing is in the way".into());
+        let why = drain_status::obstacle(view, store).unwrap_or("nothing is in the way".into());
         writeln!(out, "{}: {why}", view.name(store)).unwrap();
     }
     out

@@ -4,7 +4,7 @@
 //! the data directory, and the export is ended before they would fill its disk.
 
 use crate::options::NodeOptions;
-use crate::running::Running;
+use crate::running_node::Running;
 use crate::worker_threads::disk::free_bytes;
 use parking_lot::Mutex;
 use rangekv_node::operator::wire::JobProgress;

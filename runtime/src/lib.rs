@@ -2,7 +2,7 @@
 //!
 //! In reading order: [`options`] is what a node is told at its start, and [`world`] what it gets from its process.
 //! [`worker_threads`] own its replicas, and [`snapshots`] travel between stores. [`transport`] keeps links to the other stores, and
-//! [`stores`] sends requests to any store. [`prepare`] puts all of that together, and [`running`] is the result.
+//! [`stores`] sends requests to any store. [`prepare`] puts all of that together, and [`running_node`] is the result.
 //!
 //! [`backup_io`] connects backups to directories and S3, [`secure`] has certificates and roles, and [`trace`] exports spans.
 
@@ -24,7 +24,7 @@ pub mod transport;
 pub mod worker_threads;
 
 pub mod prepare;
-pub mod running;
+pub mod running_node;
 
 pub mod backup_io;
 pub mod secure;
@@ -37,14 +37,14 @@ pub mod files;
 pub mod log;
 pub mod memory;
 mod notices;
-pub mod pages;
+pub mod cors;
 pub mod procfs;
 pub mod pubsub;
 pub mod quarantine;
 mod rate_limiter;
 pub mod recent_log;
 pub mod search;
-mod shares;
+mod fair_share;
 
 /// Starts a thread that nobody joins. docs/design/threads.md lists the names.
 pub fn spawn_thread(name: &str, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {

@@ -13,7 +13,7 @@
 //! free bytes: a slow evaluation, a large reply on a link, a transaction across ranges, a [request](rangekv_node::request_memory) over HTTP.
 
 use super::options::CACHE_BYTES_MIN;
-use super::shares;
+use super::fair_share;
 use crate::clock;
 use crate::procfs;
 use rangekv_model::memory::{Guard, Usage};
@@ -344,7 +344,7 @@ impl MemoryWatch {
 
 impl Pool for MemoryWatch {
     fn take(&self, bytes: usize) -> bool {
-        shares::reserve(bytes, || {
+        fair_share::reserve(bytes, || {
             // Added first: of two threads that ask at once, at least one sees the other's bytes.
             self.reserved_bytes
                 .fetch_add(bytes as u64, Ordering::Relaxed);
@@ -358,7 +358,7 @@ impl Pool for MemoryWatch {
     }
 
     fn give_back(&self, bytes: usize) {
-        shares::release(bytes);
+        fair_share::release(bytes);
         self.reserved_bytes
             .fetch_sub(bytes as u64, Ordering::Relaxed);
     }

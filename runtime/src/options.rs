@@ -1,7 +1,7 @@
 //! The options of a node. The command line (`cli/src/`) fills them in.
 
 use super::memory::Budget;
-use crate::pages::Pages;
+use crate::cors::Pages;
 use crate::secure::SecureOptions;
 use crate::trace::TraceOptions;
 use rangekv_net::listen::Listen;

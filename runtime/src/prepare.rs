@@ -7,8 +7,8 @@ use super::notices;
 use super::options::NodeOptions;
 use super::pubsub::Inbound;
 use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
-use super::running::Running;
-use super::shares::{self, Owner};
+use super::running_node::Running;
+use super::fair_share::{self, Owner};
 use super::snapshots::receive::SnapshotReceiver;
 use super::snapshots::SnapshotSender;
 use super::stores::NodeStores;
@@ -19,12 +19,12 @@ use super::worker_threads::disk::{self, DiskWatch};
 use super::worker_threads::driver::{self, Sources};
 use super::worker_threads::evaluations::Evaluations;
 use super::worker_threads::mailbox::{mailbox, Inbox, Limits, Mailbox};
-use super::worker_threads::pace;
+use super::worker_threads::store_latency;
 use super::worker_threads::pool::WorkerPool;
 use super::worker_threads::round::{Post, Rounds};
 use super::worker_threads::storage::{self, Opened};
 use super::worker_threads::syncers::Syncers;
-use super::worker_threads::warming::Warming;
+use super::worker_threads::disk_reads::Warming;
 use super::worker_threads::watchdog::Watchdog;
 use super::world::{RealMachine, RealWorld};
 use crate::clock;
@@ -177,7 +177,7 @@ fn assemble(
     start_sequencer(node.clone(), stores.clone(), sequencer_mail)
         .context("the thread of the sequencer")?;
     let syncers = Syncers::start(mailbox.clone()).context("the threads that sync the raft log")?;
-    pace::start(mailbox.clone()).context("the thread that measures the worker's pace")?;
+    store_latency::start(mailbox.clone()).context("the thread that measures the worker's pace")?;
     let rate_limiter = |most| RateLimiter::new(RATE_MIN..=most, mailbox.clone());
     let compactions = rate_limiter(RATE_MAX);
     let snapshots = rate_limiter(options.snapshot_bytes_per_second);
@@ -362,7 +362,7 @@ fn transports(
     rangekv_model::memory::set_safety(move |bytes| safety.is_safe(bytes as u64));
     let budget = memory.clone();
     rangekv_model::memory::set_guards(move || budget.guard());
-    rangekv_model::memory::set_scheduler(shares::checkpoint);
+    rangekv_model::memory::set_scheduler(fair_share::checkpoint);
     // A script holds its variables, and as much again in what it builds.
     let job_bytes = 2 * options.memory().script;
     let evaluations = Evaluations::start(memory.clone(), job_bytes);

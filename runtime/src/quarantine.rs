@@ -6,7 +6,7 @@
 //!
 //! Nobody can handle SIGKILL. `Policy::losses_max` bounds the damage of a slow command that brings it about.
 
-use super::running::Running;
+use super::running_node::Running;
 use crate::clock::mono_ns;
 use futures::future::join_all;
 use libc::c_int;

@@ -1,11 +1,11 @@
 //! This node's part in search: the threads that keep its shards, and the way of `FT.*` to the ranges. docs/design/search.md has the rest.
 
-use super::running::Running;
-use super::shares::Owner;
+use super::running_node::Running;
+use super::fair_share::Owner;
 use crate::clock;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_backup::closed::Closed;
+use rangekv_backup::closed_scopes::Closed;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::search::Command;
 use rangekv_model_search::coordinator::{SearchCoordinator, SearchNode};

@@ -1,11 +1,11 @@
 //! The way from this process's callers to any store: the local worker's mailbox, or a link.
 
 use super::memory::MemoryWatch;
-use super::shares::Owner;
+use super::fair_share::Owner;
 use super::transport::{Transport, Way};
 use super::worker_threads::evaluations::Evaluations;
 use super::worker_threads::mailbox::Mailbox;
-use super::worker_threads::warming::DiskWaits;
+use super::worker_threads::disk_reads::DiskWaits;
 use crate::clock;
 use bytes::Bytes;
 use rangekv_model::memory::Guard;

@@ -23,7 +23,7 @@ use rangekv_net::reader::Reader;
 use rangekv_net::relay::{self, Relay};
 use rangekv_net::stream::Stream;
 use rangekv_net::SentCall;
-use rangekv_node::identity::book::{AddressBook, StoreEntry};
+use rangekv_node::identity::address_book::{AddressBook, StoreEntry};
 use rangekv_node::identity::Identity;
 use rangekv_proto::{RequestError, StoreId};
 use rangekv_store::event::Event;

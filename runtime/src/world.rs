@@ -4,7 +4,7 @@ use super::rate_limiter::{least_rate, RateLimiter};
 use super::transport::Transport;
 use super::worker_threads::disk::DiskWatch;
 use super::worker_threads::mailbox::Mailbox;
-use super::worker_threads::pace::try_disk;
+use super::worker_threads::store_latency::try_disk;
 use crate::clock;
 use crate::trace::Tracer;
 use bytes::Bytes;

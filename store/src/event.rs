@@ -5,7 +5,7 @@ use crate::engine::{Snapshot, Staged};
 use crate::meta;
 use crate::replica::catch_up::{EntriesRead, LogRead};
 use crate::replica::install::{Installation, Installed};
-use crate::replica::slow::{Evaluated, SlowEvaluation};
+use crate::replica::slow_evaluation::{Evaluated, SlowEvaluation};
 use crate::replica::txn::Orphan;
 use crate::trace::{Election, Traced};
 use crate::wire::Envelope;

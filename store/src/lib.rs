@@ -23,7 +23,7 @@ pub mod log;
 pub mod measure;
 pub mod meta;
 pub mod metrics;
-pub mod moment;
+pub mod consistent_read;
 pub mod notices;
 pub mod pending_writes;
 pub mod payload;

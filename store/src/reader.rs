@@ -3,14 +3,14 @@
 //! A reader notes the range's generation, then reads the state. If the generation is unchanged afterwards
 //! and the lease has not run out, this store led the range when it read, and had applied every
 //! acknowledged write: the result is linearizable. All records of a command belong to one moment, see
-//! [`crate::moment`]. The two halves are two functions, so that a test can pause a thread between them.
+//! [`crate::consistent_read`]. The two halves are two functions, so that a test can pause a thread between them.
 
 use crate::bugs::{self, Bug};
 use crate::engine::StateEngine;
 use crate::event::Now;
 use crate::measure::activity::Served;
 use crate::measure::load::FirstKey;
-use crate::moment::Moment;
+use crate::consistent_read::Moment;
 use crate::shared::{RangeCell, StoreShared};
 use crate::sync::AtomicU64;
 use crate::worker::Evaluators;

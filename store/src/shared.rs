@@ -11,7 +11,7 @@ use crate::journal::OpenJournals;
 use crate::measure::load::Samples;
 use crate::measure::meter::TransactionCounters;
 use crate::metrics::Metrics;
-use crate::moment::Marks;
+use crate::consistent_read::Marks;
 use crate::notices::Notices;
 use crate::sync::{AtomicI64, AtomicU32, AtomicU64, RwLock};
 use crate::write_observer::ObserverSlot;

@@ -31,4 +31,4 @@ use rangekv_store::{
     bugs, checksum, clocks, engine, event, journal, measure, meta, metrics, notices, worker,
     write_observer,
 };
-use threads::{moment, reader, shared, sync};
+use threads::{consistent_read, reader, shared, sync};

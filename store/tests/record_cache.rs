@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use rangekv_model::eval::View;
-use rangekv_store::engine::cached::Cached;
+use rangekv_store::engine::record_cache::Cached;
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use rangekv_store::metrics::Value;

@@ -7,7 +7,7 @@ use rangekv_model::eval::WOKEN;
 use rangekv_model_redis::blocking::{await_command, wait_name};
 use rangekv_model_redis::layout::keys::record_key;
 use rangekv_model_redis::layout::value::ValueKind;
-use rangekv_model_redis::types::stream::follow::follow_command;
+use rangekv_model_redis::types::stream::blocking_read::follow_command;
 use rangekv_proto::{Body, EvaluatorId, RangeId};
 use std::iter::once;
 

@@ -3,7 +3,7 @@
 use crate::frontend::dynamo::{body, signature};
 use crate::frontend::http::query::Query;
 use crate::frontend::kv;
-use crate::pages::Pages;
+use crate::cors::Pages;
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Request, Response};

@@ -35,8 +35,8 @@ mod frontend {
         pub mod request;
     }
 }
-#[path = "../../runtime/src/pages.rs"]
-mod pages;
+#[path = "../../runtime/src/cors.rs"]
+mod cors;
 
 // Clusters in memory.
 #[path = "../../router/dynamo/tests/cluster.rs"]

@@ -6,7 +6,7 @@
 //! - sound-full-backup-stays: objects are removed only before a full backup that is verified, has no fault and was just read, oldest first. That needs no
 //!   write, so a full target can be freed.
 
-use super::{name_of, seal, Archive, Listing, Stored, REPLACED};
+use super::{name_of, object_codec, Archive, Listing, Stored, REPLACED};
 use crate::pb::{Object, Verification, Window};
 use crate::{time_text, Error};
 use futures::{stream, StreamExt, TryStreamExt};
@@ -139,7 +139,7 @@ impl Archive {
             let bytes = listing.get(&number).unwrap_or(&0);
             let key = index.keys.range(..=number).next_back();
             let is_suspect = key.is_some_and(|(_, id)| {
-                self.keys.find(*id).is_err() || !bytes.is_multiple_of(seal::SIZE_UNIT)
+                self.keys.find(*id).is_err() || !bytes.is_multiple_of(object_codec::SIZE_UNIT)
             });
             // Somebody may have put a sound copy back.
             if is_suspect || *bytes == 0 || index.damaged.contains(&number) {

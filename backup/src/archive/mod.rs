@@ -6,16 +6,16 @@
 //! Invariant (chain-or-error): a reader follows numbers and checksums. A missing or damaged object is an error that names
 //! it, and names the last point that can still be restored.
 
-mod before;
+mod point_before_deletion;
 pub mod contents;
 pub mod points;
-mod seal;
+mod object_codec;
 pub mod writer;
 
-pub use seal::Keys;
-pub(crate) use seal::{DAMAGED, ENCRYPTED, NEWER};
+pub use object_codec::Keys;
+pub(crate) use object_codec::{DAMAGED, ENCRYPTED, NEWER};
 
-use crate::outside::Target;
+use crate::environment::Target;
 use crate::pb::Object;
 use crate::Error;
 use bytes::Bytes;
@@ -184,8 +184,8 @@ impl Archive {
             Fetched::Sealed(number, sealed) => (number, sealed.ok_or(MISSING)?),
         };
         let stored = Rc::new(Stored {
-            object: seal::open(&sealed, number, &self.keys)?,
-            checksum: seal::checksum(&sealed),
+            object: object_codec::open(&sealed, number, &self.keys)?,
+            checksum: object_codec::checksum(&sealed),
             bytes: sealed.len() as u64,
         });
         self.last.replace(Some(stored.clone()));

@@ -7,8 +7,8 @@
 //! - lost-archive-stays-lost: a writer that [expects](Archive::expecting) an archive begins no other one, and gives no object a number that
 //!   it knows to have been used.
 
-use super::{name_of, seal, Archive, MARKER, SEARCH_READS_MAX};
-use crate::outside::World;
+use super::{name_of, object_codec, Archive, MARKER, SEARCH_READS_MAX};
+use crate::environment::World;
 use crate::pb::{
     ArchivePosition, Batch, Catalog, Checkpoint, Checksums, Deletion, Object, Point, Verification, Span,
     Window,
@@ -71,7 +71,7 @@ impl Writer {
         if let Some(&last) = listing.keys().next_back() {
             let (newest, unreadable) = archive.newest_readable(&listing).await?;
             // Another key or a newer program may read it, and its points must not be forgotten.
-            if let Some((number, fault)) = unreadable.filter(|it| !it.1.starts_with(seal::DAMAGED))
+            if let Some((number, fault)) = unreadable.filter(|it| !it.1.starts_with(object_codec::DAMAGED))
             {
                 return Err(archive.fault(number, fault).await);
             }
@@ -267,9 +267,9 @@ impl Writer {
         assert!(self.sealed.is_none(), "an object overtakes the one before");
         self.end_batch();
         (self.open.checkpoint, self.open.uptime_ms) = (checkpoint, self.uptime_ms());
-        let sealed = seal::seal(&self.open, &self.archive.keys, self.world.random());
+        let sealed = object_codec::seal(&self.open, &self.archive.keys, self.world.random());
         self.open.number += 1;
-        self.open.previous = seal::checksum(&sealed);
+        self.open.previous = object_codec::checksum(&sealed);
         keep_index(&mut self.open);
         (self.sealed, self.bytes) = (Some((sealed, self.open.clone())), 0);
         self.retry().await
@@ -297,7 +297,7 @@ impl Writer {
                 return Err(Error::Target(why));
             };
             if there != sealed {
-                let other = seal::open(&there, number, &self.archive.keys);
+                let other = object_codec::open(&there, number, &self.archive.keys);
                 let other = other.map_or("somebody else".into(), |object| object.writer);
                 let fault = format!(
                     "was written by {other} meanwhile: an archive takes one backup at a time"

@@ -11,7 +11,7 @@
 //!   is the proof of Raft's ReadIndex (Ongaro's thesis, §6.4), and it wakes no range.
 //! - ranges-tile: the counted ranges cover the keyspace exactly.
 
-use crate::outside::{Source, World};
+use crate::environment::{Source, World};
 use crate::pb::{answer, question, Barrier, Held, Led};
 use futures::future::{join_all, select, Either};
 use futures::stream::{FuturesUnordered, StreamExt};

@@ -2,7 +2,7 @@
 
 use super::LogShipper;
 use crate::deletions::{add, DELETIONS_MAX};
-use crate::outside::Call;
+use crate::environment::Call;
 use crate::pb::{answer, question, Deletion, PointId};
 use futures::future::select;
 use futures::stream::{FuturesUnordered, StreamExt};

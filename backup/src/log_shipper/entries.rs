@@ -11,7 +11,7 @@
 
 use super::consistent_point::{descriptor, ConsistentPoint};
 use super::spans_of;
-use crate::outside::Source;
+use crate::environment::Source;
 use crate::pb::read_entries::LogSpan;
 use crate::pb::{answer, entries, question, Led, LogPosition, ReadEntries, Span};
 use crate::spans::{span, Spans};

@@ -9,7 +9,7 @@ use super::consistent_point::descriptor;
 use super::{failure, sink, LogShipper, DAY_MS};
 use crate::archive::contents::{is_sound, verifications_of, unpruned};
 use crate::archive::{Archive, DAMAGED, REPLACED};
-use crate::outside::{persist, Source, World};
+use crate::environment::{persist, Source, World};
 use crate::pb::{answer, question, Checksums, Led, Object, Verification, ReadSums};
 use crate::spans::span;
 use crate::{checksums, time_text, Error};

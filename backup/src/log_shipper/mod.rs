@@ -24,7 +24,7 @@ use self::sink::Sink;
 use self::maintenance::ArchiveMaintenance;
 use crate::archive::writer::{Writer, GAP_MS};
 use crate::archive::Archive;
-use crate::outside::{Source, World};
+use crate::environment::{Source, World};
 use crate::pb::{
     answer, checkpoint, question, Checkpoint, Description, Led, Page, ReadPage, Span, StoredPoints,
     Window,

@@ -8,7 +8,7 @@
 use super::consistent_point::ConsistentPoint;
 use super::entries::WriteSink;
 use crate::archive::writer::Writer;
-use crate::closed;
+use crate::closed_scopes;
 use crate::pb::{Catalog, Span};
 use crate::spans::span;
 use crate::writes::{self, Write};
@@ -126,7 +126,7 @@ impl Sink {
         let mut records = metadata
             .map_err(|_| damaged("the record of users"))?
             .records;
-        let scopes = closed::restores(&records)
+        let scopes = closed_scopes::restores(&records)
             .into_values()
             .filter_map(|it| it.scope);
         let scopes: Vec<_> = scopes.collect();
@@ -134,14 +134,14 @@ impl Sink {
             let why = "the cluster is being restored, so it has no restore points of its own";
             return Err(Error::Cluster(why.into()));
         }
-        let loading = closed::scope_of_databases(
+        let loading = closed_scopes::scope_of_databases(
             scopes
                 .iter()
-                .flat_map(|it| closed::databases(it).iter())
+                .flat_map(|it| closed_scopes::databases(it).iter())
                 .collect(),
         );
         let databases = u32::from(last_database(&records)) + 1;
-        records.retain(|name, _| closed::is_user(name));
+        records.retain(|name, _| closed_scopes::is_user(name));
         let tables = self
             .memory
             .range(Bytes::from(TABLES)..Bytes::from(TABLES_END));

@@ -5,13 +5,13 @@
 
 use super::loader::{Loader, Site};
 use crate::archive::points::RestorePoint;
-use crate::closed::{databases, scope_of_databases, whole_cluster, STAGING_TABLE};
+use crate::closed_scopes::{databases, scope_of_databases, whole_cluster, STAGING_TABLE};
 use crate::pb::{order, Catalog, Scope};
 use crate::replay::table_span;
 use crate::spans::{span, Spans};
 use crate::{time_text, Error};
 use rangekv_model_dynamo::keys::{self, table_end};
-use rangekv_model_dynamo::restored::is_loading;
+use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_model_redis::layout::keys::DatabaseSet;
 use rangekv_proto::internal::placement_command::{Kind, ReadTables, RestoreTable};
 use rangekv_proto::internal::{Backfill, Generation, PlacementCommand, StreamRecord, TableRecord};

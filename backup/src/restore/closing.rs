@@ -4,11 +4,11 @@
 //! ended, the same command takes the record over, and begins anew. But it never replaces a copy that could be opened.
 
 use super::loader::PAUSE_US;
-use crate::closed::databases;
+use crate::closed_scopes::databases;
 use crate::replay::Mapping;
 use crate::restore::{self, everything, table, Loader, Site};
 use crate::{log_shipper, Error};
-use rangekv_model_dynamo::restored::is_loading;
+use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::{Import, Restore, Scope};
 use rangekv_proto::internal::TableRecord;

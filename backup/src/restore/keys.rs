@@ -16,7 +16,7 @@ use crate::{log_shipper, time_text, verify, Error};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::internal::{serialized, Internal};
+use rangekv_model_redis::internal::{serialized_value, Internal};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply::{self, parse};
 use rangekv_model_redis::{glob, RedisModel};
@@ -219,7 +219,7 @@ fn bulk(reply: &Bytes) -> Result<Bytes, String> {
 }
 
 fn error_text(reply: &[u8]) -> String {
-    if reply == serialized::TOO_LARGE.to_reply() {
+    if reply == serialized_value::TOO_LARGE.to_reply() {
         return "it has more than 200 MiB: restore its whole database, with --as".into();
     }
     let text = String::from_utf8_lossy(reply);

@@ -13,9 +13,9 @@
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{bytes_of, Archive, Listing};
-use crate::closed::{whole_cluster, STAGING_TABLE};
+use crate::closed_scopes::{whole_cluster, STAGING_TABLE};
 use crate::load::{BYTES_MAX, RECORDS_MAX};
-use crate::outside::{Destination, Progress, World};
+use crate::environment::{Destination, Progress, World};
 use crate::pb::load::Kind;
 use crate::pb::{
     answer, order, question, Batch, Catalog, Describe, Load, Loaded, Outcome, Restore, Scope,

@@ -21,7 +21,7 @@ pub use loader::{everything, silent_ms, Loader, Site};
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, Listing, Stored};
-use crate::closed::{CLUSTER, STAGING_TABLE};
+use crate::closed_scopes::{CLUSTER, STAGING_TABLE};
 use crate::pb::{order, ArchivePosition, Catalog, Description, Point, Restore, Scope, Standby};
 use crate::replay::{self, table_span, Mapping};
 use crate::{log_shipper, time_text, Error};
@@ -58,7 +58,7 @@ pub enum When {
 pub trait Observer {
     /// The restore has chosen this point, ms since the Unix epoch. `resumes`: an earlier run has loaded a part of it.
     fn chosen(&self, time_ms: u64, resumes: bool);
-    /// As [`Progress`](crate::outside::Progress).
+    /// As [`Progress`](crate::environment::Progress).
     fn progress(&self, _done_bytes: u64, _total_bytes: u64) {}
     /// Something is amiss, and the restore goes on.
     fn warning(&self, _text: &str) {}

@@ -7,7 +7,7 @@ use super::loader::{Loader, Site, PAUSE_US};
 use super::{check_version, close, find, finish, excluded, Observer, Part};
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, Listing};
-use crate::closed::{whole_cluster, CLUSTER};
+use crate::closed_scopes::{whole_cluster, CLUSTER};
 use crate::pb::{Restore, Standby};
 use crate::replay::Mapping;
 use crate::{time_text, Error};

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use rangekv_backup::archive::contents::{verifications_of, Contents};
 use rangekv_backup::archive::writer::GAP_MS;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::outside::{Progress, Source};
+use rangekv_backup::environment::{Progress, Source};
 use rangekv_backup::restore::{self, Part, Restored, Site, When};
 use rangekv_backup::log_shipper::{self, Settings, LogShipper};
 use rangekv_backup::verify;

@@ -1,13 +1,13 @@
 //! The gRPC service for backups and restores: the answering end of `runtime/src/backup_io/remote.rs`.
 
 use super::guard::caller;
-use rangekv_node::backups::questions;
+use rangekv_node::backups::requests;
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::Cluster;
 use rangekv_proto::backup::backup_server::Backup;
 use rangekv_proto::backup::{load, order, question, Answer, Order, Outcome, Question};
 use rangekv_proto::internal::placement_command::Kind;
-use rangekv_runtime::running::{Here, Running};
+use rangekv_runtime::running_node::{Here, Running};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
@@ -48,7 +48,7 @@ impl Backup for BackupService {
             }
             _ => None,
         };
-        let answer = questions::answer(node, question).await;
+        let answer = requests::answer(node, question).await;
         if let Some(change) = change {
             change.end(answer.as_ref().err().map(Failure::message));
         }

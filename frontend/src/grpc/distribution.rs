@@ -7,13 +7,13 @@ use rangekv_node::operator::catalog::{Catalog, Entry, Table};
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::forward::NotHere;
 use rangekv_node::operator::stores::{role_name, store_name};
-use rangekv_node::operator::{versioned, Cluster, CALL_TIME_MAX};
+use rangekv_node::operator::{versioned_changes, Cluster, CALL_TIME_MAX};
 use rangekv_proto::admin as pb;
 use rangekv_proto::admin::distribution_client::DistributionClient;
 use rangekv_proto::admin::distribution_server::Distribution;
 use rangekv_proto::admin::watch_catalog_event::Payload;
 use rangekv_proto::RangeId;
-use rangekv_runtime::running::{Here, Running};
+use rangekv_runtime::running_node::{Here, Running};
 use rangekv_runtime::world::{passed_on, PASSED_ON};
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -135,7 +135,7 @@ impl Distribution for DistributionService {
         let here = || async {
             let id = RangeId(asked.route_id);
             let version = asked.expected_catalog_version;
-            let done = versioned::split(node, catalog, version, id, &asked.split_key).await?;
+            let done = versioned_changes::split(node, catalog, version, id, &asked.split_key).await?;
             let (table, left, right) = done;
             Ok(pb::SplitRangeResponse {
                 catalog_version: table.version,
@@ -154,7 +154,7 @@ impl Distribution for DistributionService {
         let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
         let here = || async {
             let id = RangeId(asked.route_id);
-            let table = versioned::merge(node, catalog, asked.expected_catalog_version, id).await?;
+            let table = versioned_changes::merge(node, catalog, asked.expected_catalog_version, id).await?;
             Ok(pb::MergeRangeResponse {
                 catalog_version: table.version,
                 merged: Some(route(node, table.range(id)?)),
@@ -173,7 +173,7 @@ impl Distribution for DistributionService {
             let id = RangeId(asked.route_id);
             let version = asked.expected_catalog_version;
             let stores = (&asked.from[..], &asked.to[..]);
-            let table = versioned::move_replica(node, catalog, version, id, stores).await?;
+            let table = versioned_changes::move_replica(node, catalog, version, id, stores).await?;
             Ok(pb::MoveReplicaResponse {
                 catalog_version: table.version,
                 route: Some(route(node, table.range(id)?)),
@@ -190,7 +190,7 @@ impl Distribution for DistributionService {
         let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
         let here = || async {
             let id = RangeId(asked.route_id);
-            let entry = versioned::transfer_leader(node, catalog, id, &asked.to).await?;
+            let entry = versioned_changes::transfer_leader(node, catalog, id, &asked.to).await?;
             Ok(pb::TransferLeaderResponse {
                 route: entry.map(|entry| route(node, &entry)),
             })

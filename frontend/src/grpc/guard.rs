@@ -8,7 +8,7 @@ use axum::extract::{Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::middleware::{from_fn_with_state, Next};
 use axum::response::Response;
-use rangekv_net::gate::Visitor;
+use rangekv_net::acceptor::Visitor;
 use rangekv_net::tls::Role;
 use rangekv_proto::admin::*;
 use rangekv_runtime::secure::access::{Access, Caller, Public};

@@ -9,7 +9,7 @@ use axum::response::Response;
 use futures::StreamExt;
 use parking_lot::Mutex;
 use rangekv_model::memory::is_safe;
-use rangekv_net::gate::Visitor;
+use rangekv_net::acceptor::Visitor;
 use rangekv_proto::reservation::copies;
 use std::sync::{Arc, Weak};
 use tonic::service::Routes;

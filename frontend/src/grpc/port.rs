@@ -12,14 +12,14 @@ use anyhow::Context;
 use rangekv_net::dial::{
     CONNECTION_WINDOW, CONNECT_TIME_MAX, GRPC_MESSAGE_BYTES_MAX, STREAM_WINDOW,
 };
-use rangekv_net::gate::{Gate, Visitor};
+use rangekv_net::acceptor::{Gate, Visitor};
 use rangekv_net::stream::Stream;
 use rangekv_proto::admin::distribution_server::DistributionServer;
 use rangekv_proto::admin::raft_admin_server::RaftAdminServer;
 use rangekv_proto::backup::backup_server::BackupServer;
 use rangekv_proto::internal::internal_server::InternalServer;
 use rangekv_proto::FILE_DESCRIPTOR_SET;
-use rangekv_runtime::running::Here;
+use rangekv_runtime::running_node::Here;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;

@@ -16,7 +16,7 @@ use rangekv_proto::admin::raft_admin_server::RaftAdmin;
 use rangekv_proto::admin::{Future as Begun, *};
 use rangekv_proto::internal::{admin_command::Kind, ReplicaStatus};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId, PLACEMENT_RANGE};
-use rangekv_runtime::running::{Here, Running};
+use rangekv_runtime::running_node::{Here, Running};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

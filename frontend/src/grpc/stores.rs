@@ -9,7 +9,7 @@ use super::guard::caller;
 use crate::ctl;
 use rangekv_net::dial::CONNECT_TIME_MAX;
 use rangekv_net::frame::Frame;
-use rangekv_net::gate::Visitor;
+use rangekv_net::acceptor::Visitor;
 use rangekv_net::greeting::Greeting;
 use rangekv_net::link::{self, Open};
 use rangekv_net::reader::Reader;
@@ -30,7 +30,7 @@ use rangekv_proto::internal::{
 };
 use rangekv_proto::{ReplySink, StoreId};
 use rangekv_runtime::pubsub::Incoming;
-use rangekv_runtime::running::{Here, Running};
+use rangekv_runtime::running_node::{Here, Running};
 use rangekv_runtime::secure::access::Caller;
 use rangekv_runtime::world::PASSED_ON;
 use std::sync::Arc;

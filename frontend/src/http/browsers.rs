@@ -14,7 +14,7 @@
 //! Other clients send none of the headers that are checked here, and may use any name for the
 //! store.
 //!
-//! The DynamoDB frontend has a rule of its own (`runtime/src/pages.rs`), because SDKs in web pages are meant to use it.
+//! The DynamoDB frontend has a rule of its own (`runtime/src/cors.rs`), because SDKs in web pages are meant to use it.
 
 use super::answer::Failure;
 use axum::http::{header, HeaderMap, Method, Uri};

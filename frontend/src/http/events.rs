@@ -6,7 +6,7 @@
 //! connection is broken.
 
 use super::answer::Failure;
-use super::site::Site;
+use super::routes::Site;
 use axum::extract::State;
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};

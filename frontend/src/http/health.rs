@@ -21,7 +21,7 @@ use rangekv_node::operator::groups::replica_status;
 use rangekv_pd::client::Behind;
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use serde_json::{json, Value};
 use std::sync::atomic::Ordering;
 

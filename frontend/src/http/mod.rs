@@ -1,7 +1,7 @@
 //! Status over HTTP, on every store, for people, scripts and Prometheus.
 //!
 //! In reading order: [`server`] counts and limits connections, and [`wrong_port`] answers HTTP
-//! clients at the gRPC port. [`site`] maps paths to handlers, [`answer`] defines what handlers
+//! clients at the gRPC port. [`routes`] maps paths to handlers, [`answer`] defines what handlers
 //! return, and [`browsers`] decides which requests of web pages are accepted.
 //!
 //! Most handlers are pure functions of a [`snapshot`] of the cluster: [`placement`] (`/pd/api/v1`)
@@ -16,7 +16,7 @@
 
 pub mod server;
 pub mod guard;
-pub mod site;
+pub mod routes;
 pub mod wrong_port;
 
 pub mod answer;

@@ -9,7 +9,7 @@ use rangekv_node::operator::stores::role_name;
 use rangekv_proto::hex::hex;
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use serde_json::{json, Value};
 
 /// The state of a group. Fails if no replica answers.

@@ -1,9 +1,9 @@
 //! What the [health monitor](rangekv_node::health::monitor) is told of this process: its gauges, and the counters of its frontends.
 
-use super::site::Site;
+use super::routes::Site;
 use rangekv_node::health::monitor::Readings;
-use rangekv_node::identity::book::StoreEntry;
-use rangekv_runtime::running::Running;
+use rangekv_node::identity::address_book::StoreEntry;
+use rangekv_runtime::running_node::Running;
 
 /// The present readings. It waits for neither the worker nor the disk.
 pub fn of(node: &Running, site: &Site) -> Readings {

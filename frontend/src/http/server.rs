@@ -3,7 +3,7 @@
 //! People and scripts use HTTP/1.1. HTTP/2 is accepted as well, so that a gRPC client at the wrong
 //! port gets an answer that it understands.
 
-use super::site::{self, Site};
+use super::routes::{self, Site};
 use axum::extract::ConnectInfo;
 use axum::http::header::{HeaderValue, CONNECTION};
 use axum::Router;
@@ -15,7 +15,7 @@ use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use rangekv_model::memory::is_safe;
-use rangekv_net::gate::{Gate, Visitor};
+use rangekv_net::acceptor::{Gate, Visitor};
 use rangekv_net::stream::Stream;
 use rangekv_router_redis::metrics::FrontendMetrics;
 use std::convert::Infallible;
@@ -96,7 +96,7 @@ impl FrontendCounters {
 pub async fn serve(gate: Gate, site: Arc<Site>) -> anyhow::Result<()> {
     let counted = Counted::new(gate, site.http.clone());
     counted
-        .serve(site::routes(site), std::future::pending())
+        .serve(routes::routes(site), std::future::pending())
         .await;
     Ok(())
 }

@@ -12,7 +12,7 @@ use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::PLACEMENT_RANGE;
 use rangekv_router_dynamo::indexes;
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use serde::Serialize;
 use serde_json::{json, Value};
 use std::sync::{Arc, OnceLock};

@@ -1,5 +1,5 @@
 //! Answers HTTP clients that were given the gRPC port. For gRPC clients at the HTTP port, see
-//! [`site`](super::site).
+//! [`routes`](super::routes).
 
 use super::answer::Failure;
 use axum::extract::{Request, State};

@@ -14,7 +14,7 @@ use rangekv_router_redis::session::{
     human_bytes, ClusterView, Lookups, Node, NodeRequest, SentinelView,
 };
 use rangekv_runtime::procfs;
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;

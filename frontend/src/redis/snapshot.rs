@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use rangekv_model_redis::reply;
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use std::io::{self, Read};
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 
 use super::codec::{put_bytes, put_length, put_map, Input};
 use super::effects::Effect;
-use super::encoded::EncodedItems;
+use super::encoded_items::EncodedItems;
 use super::keys::TOKENS;
 use super::plan::Plan;
 use super::schema::{Invalid, KeyAttribute, KeySchema, KeyType};

@@ -10,13 +10,13 @@ use super::codec::{decode_item, encode_item};
 use super::command::{Command, Done, Ended, Operation, Page, PageFound, Reply, Table, Verb};
 use super::cross_range;
 use super::effects::{self, Effect, Effects};
-use super::encoded::measure;
+use super::encoded_items::measure;
 use super::expr::ast::{Condition, Update};
 use super::expr::path::{project, Path};
 use super::expr::{condition, parse_condition, parse_projection, parse_update, update};
 use super::expr::{ExpressionKind, Placeholders};
 use super::keys;
-use super::plain;
+use super::fast_path;
 use super::plan;
 use super::schema::Invalid;
 use super::stream::{self, Shard};
@@ -42,7 +42,7 @@ pub struct DynamoModel;
 impl Evaluator for DynamoModel {
     fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let reply = quarantine::evaluating(command, || {
-            let reply = plain::evaluate(context, command, txn);
+            let reply = fast_path::evaluate(context, command, txn);
             reply.unwrap_or_else(|| evaluate_generally(context, command, txn))
         });
         let reply = reply.unwrap_or_else(|| Err(Stop::Failed(quarantine::REFUSAL.into())));

@@ -4,13 +4,13 @@
 //! - `keys.rs`: the key layout
 //! - `codec.rs`: stored records
 //! - `command.rs`: commands and replies
-//! - `plain.rs`: the most common commands, whose items are never decoded
+//! - `fast_path.rs`: the most common commands, whose items are never decoded
 //! - `token.rs`: recognises repeated transactions
 //! - `cross_range.rs`: transactions over several ranges
 //! - `plan.rs`, `effects.rs`: what is written together with an item
 //! - `index.rs`: entries of secondary indexes
 //! - `stream.rs`: shards of streams
-//! - `restored.rs`: tables that come from backups
+//! - `restore_record.rs`: tables that come from backups
 //! - `expr/`: expressions
 //!
 //! The frontend translates JSON and validates requests.
@@ -19,15 +19,15 @@ pub mod codec;
 pub mod command;
 mod cross_range;
 pub mod effects;
-pub mod encoded;
+pub mod encoded_items;
 mod evaluate;
 pub mod expr;
 pub mod index;
 pub mod keys;
 pub mod number;
-pub mod plain;
+pub mod fast_path;
 pub mod plan;
-pub mod restored;
+pub mod restore_record;
 pub mod schema;
 pub mod stream;
 pub mod token;

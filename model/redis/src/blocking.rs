@@ -2,7 +2,7 @@
 //!
 //! In `MULTI` and in scripts that is all, as in Redis: if there is nothing, the reply is a null. For a command that was sent
 //! alone, the router then waits, and tries again. It waits by [`Internal::Await`]: the leader answers when one of these record keys
-//! has been written (`store/src/replica/parked.rs`). That decides nothing, so a lost answer loses no element.
+//! has been written (`store/src/replica/blocked_requests.rs`). That decides nothing, so a lost answer loses no element.
 
 use super::call::{Call, Outcome};
 use super::codec::{encode_command, Command, Protocol};
@@ -19,7 +19,7 @@ use crate::table::key_specs::{Movable, Uses, TAKES};
 use crate::table::plan::Plan;
 use crate::table::spec::{self, Flags, Group, Spec};
 use crate::types::list;
-use crate::types::stream::follow::Follow;
+use crate::types::stream::blocking_read::Follow;
 use crate::types::stream::{self, Stream};
 use crate::types::zset::zset_pop;
 use bytes::Bytes;
@@ -269,7 +269,7 @@ mod tests {
     fn only_the_option_block_of_xreadgroup_is_omitted() {
         let words =
             |line: &'static str| line.split(' ').map(bytes::Bytes::from).collect::<Vec<_>>();
-        let plain = |line| crate::types::stream::follow::without_block(&words(line));
+        let plain = |line| crate::types::stream::blocking_read::without_block(&words(line));
         assert_eq!(
             plain("XREADGROUP GROUP block 1 BLOCK 5 NOACK STREAMS block >"),
             Some(words("XREADGROUP GROUP block 1 NOACK STREAMS block >"))

@@ -50,7 +50,7 @@ use super::error::CommandError;
 use super::number::parse_int;
 use super::reply::{self, Reply};
 use super::{Ran, WRITTEN_BYTES_MAX};
-use crate::closed;
+use crate::closed_databases;
 use crate::internal::Internal;
 use crate::layout::keys::Database;
 use crate::layout::value::Value;
@@ -239,7 +239,7 @@ pub(crate) fn optimistic_read(call: &mut Call<'_, '_>) -> Outcome {
     }
     let stamp = stamp.ok_or(CommandError::Of("ERR only a leader can watch keys"))?;
     let replies = evaluate(call)?;
-    if call.txn.is_refused() && replies == closed::refusal() {
+    if call.txn.is_refused() && replies == closed_databases::refusal() {
         return Ok(replies);
     }
     let mut both = Reply::with_capacity(call.protocol, stamp.len() + replies.len() + 32);

@@ -4,7 +4,7 @@
 //! (its `d2string`). Redis finds the digits with Grisu2. For about one number in a thousand, Grisu2 gives one
 //! digit more than necessary, or a last digit that is one off. This module always gives the shortest digits.
 
-use super::extended;
+use super::long_double;
 use super::reply::push_int;
 use rustc_apfloat::ieee::Double;
 use rustc_apfloat::Float as _;
@@ -58,7 +58,7 @@ fn read(text: &[u8]) -> Option<f64> {
         rest => (false, rest),
     };
     if let [b'0', b'x' | b'X', ..] = unsigned {
-        let value: Double = extended::read(unsigned)?.value;
+        let value: Double = long_double::read(unsigned)?.value;
         let value = f64::from_bits(value.to_bits() as u64);
         return Some(if negative { -value } else { value });
     }

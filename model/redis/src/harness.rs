@@ -81,7 +81,7 @@ impl Keyspace {
             .with_subscriptions(self.subscriptions);
         let context = self.context();
         let command = encode_command(Protocol::Resp2, self.database(), args);
-        let reply = crate::closed::evaluate(self.closed, &context, &command, &mut txn);
+        let reply = crate::closed_databases::evaluate(self.closed, &context, &command, &mut txn);
         self.footprint = txn.footprint();
         let notes = txn.take_notes();
         let cleared = txn.take_cleared();

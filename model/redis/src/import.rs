@@ -19,7 +19,7 @@ use crate::table::plan::{Plan, Transfer};
 use crate::table::spec;
 use crate::types;
 use crate::types::data_type::BAD_CONTENT;
-use crate::types::stream::replicated;
+use crate::types::stream::replication_forms;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 
@@ -146,7 +146,7 @@ pub fn run(
     args: &[Bytes],
     txn: &mut Txn<'_>,
 ) -> Result<(), String> {
-    match replicated::for_clients(args) {
+    match replication_forms::for_clients(args) {
         None => evaluate((context, txn), (db, args), crate::dispatch),
         Some(commands) => commands
             .iter()

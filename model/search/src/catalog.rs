@@ -5,7 +5,7 @@
 use crate::args::{quoted, unknown, Args, Result};
 use crate::guard;
 use crate::schema::{authorize, Access, Options, Schema};
-use crate::skip;
+use crate::skip_initial_scan;
 use crate::wire::{Catalog, Entry, Request, Response};
 use bytes::Bytes;
 use prost::Message;
@@ -93,7 +93,7 @@ impl Catalog {
             Search::Create => {
                 check(rest.0)?;
                 if Schema::parse(rest.0)?.skip_mark.is_some() {
-                    return Err(unknown(skip::OPTION.as_bytes()));
+                    return Err(unknown(skip_initial_scan::OPTION.as_bytes()));
                 }
                 let definition = match &request.marking {
                     Some(marking) => self.claim_mark(marking.mark, rest.0)?,
@@ -197,7 +197,7 @@ impl Entry {
         // A field brings further keys into the index only if the filter reads it.
         let names = old.filter.as_ref().map_or(Vec::new(), |it| it.1.names());
         if !skips_initial_scan {
-            self.definition = skip::without_skipping(&self.definition)?;
+            self.definition = skip_initial_scan::without_skipping(&self.definition)?;
         } else if names.iter().any(|name| added.find(name).is_some()) {
             self.definition.insert(0, "SKIPINITIALSCAN".into());
         }

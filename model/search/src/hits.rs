@@ -11,7 +11,7 @@ use crate::query::evaluate::{Evaluator, Prepared};
 use crate::schema::Schema;
 use crate::source::{Form, Source};
 use crate::text::lower;
-use crate::top::{Direction, Ranked, Top};
+use crate::top_k::{Direction, Ranked, Top};
 use crate::value::{Row, Value};
 use crate::wire::{Cell, Hit, Response, Statistics};
 use bytes::Bytes;

@@ -10,7 +10,7 @@ use crate::query::{self, Node, Options, Query};
 use crate::schema::{Location, Schema};
 use crate::source::Form;
 use crate::text::Language;
-use crate::top::Direction;
+use crate::top_k::Direction;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 

@@ -16,7 +16,7 @@ use rangekv_model::eval::{Context, Evaluator, Txn, REPLY_BYTES_MAX};
 use rangekv_model::{quarantine, time_budget};
 use rangekv_model_redis::layout::keys::{ClosedDatabases, Database};
 use rangekv_model_redis::table::action::Search;
-use rangekv_model_redis::{closed, reply, RedisModel};
+use rangekv_model_redis::{closed_databases, reply, RedisModel};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ const OTHER_RANGES_NS: u64 = 10_000_000;
 pub struct SearchModel {
     /// The store's shards.
     pub indexes: Arc<Indexes>,
-    /// The databases that are [closed] now.
+    /// The databases that are [closed_databases] now.
     pub closed: Box<dyn Fn() -> ClosedDatabases + Send + Sync>,
 }
 
@@ -88,7 +88,7 @@ impl SearchModel {
         let db = request.database().ok_or(malformed)?;
         if (self.closed)().contains(db) {
             return Ok(Response {
-                error: closed::refusal(),
+                error: closed_databases::refusal(),
                 ..Response::default()
             });
         }
@@ -97,7 +97,7 @@ impl SearchModel {
             return catalog(context, (task, db), &request, txn);
         }
         if task == Task::Mark {
-            return crate::skip::mark_page(context, db, &request, txn);
+            return crate::skip_initial_scan::mark_page(context, db, &request, txn);
         }
         let index = self.indexes.index(db, &request.definition)?;
         let schema = &index.schema;

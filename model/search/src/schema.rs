@@ -36,7 +36,7 @@ pub(crate) struct Schema {
     pub score_field: Option<Location>,
     pub stop_words: StopWords,
     pub hints: Vec<&'static str>,
-    /// Keys with this [mark](crate::skip) are left out.
+    /// Keys with this [mark](crate::skip_initial_scan) are left out.
     pub skip_mark: Option<u64>,
     pub fields: Vec<Field>,
 }
@@ -250,8 +250,8 @@ impl<'a> Options<'a> {
                     options.skips_initial_scan = true;
                     options.skip_positions.push(at);
                 }
-                crate::skip::OPTION => {
-                    options.skip_mark = Some(args.number(crate::skip::OPTION)?);
+                crate::skip_initial_scan::OPTION => {
+                    options.skip_mark = Some(args.number(crate::skip_initial_scan::OPTION)?);
                     options.skip_positions.extend([at, at + 1]);
                 }
                 word @ ("LANGUAGE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY" | "INDEXALL") => {

@@ -26,7 +26,7 @@ pub(crate) enum Task {
     Tags = 7,
     /// As `Search`, for the rows up to the first limit of an aggregation.
     First = 9,
-    /// Add a [skip mark](crate::skip) to one page of keys.
+    /// Add a [skip mark](crate::skip_initial_scan) to one page of keys.
     Mark = 12,
 }
 
@@ -145,7 +145,7 @@ pub(crate) struct Response {
     pub marking: Option<Marking>,
 }
 
-/// A [skip mark](crate::skip) that the catalog has reserved.
+/// A [skip mark](crate::skip_initial_scan) that the catalog has reserved.
 #[derive(Clone, Message)]
 pub(crate) struct Marking {
     #[prost(fixed64, tag = "1")]

@@ -1,11 +1,11 @@
 //! What this store has lately done: the [columns](history) of its load, and the keys that were used most in the last minute.
 //!
-//! It all comes from the [notes](rangekv_store::measure::activity) of the leaders, and lies in memory. [`largest`] finds the largest keys.
+//! It all comes from the [notes](rangekv_store::measure::activity) of the leaders, and lies in memory. [`largest_keys`] finds the largest keys.
 
 pub mod deletions;
 pub mod history;
 pub mod key_load;
-pub mod largest;
+pub mod largest_keys;
 
 use crate::Node;
 use bytes::Bytes;
@@ -34,7 +34,7 @@ pub struct Activity {
     pub redis_frontend: OnceLock<Weak<RedisFrontend>>,
     /// The requests of this node's DynamoDB frontend, by table.
     pub tables: TenantLoads,
-    largest: largest::Largest,
+    largest: largest_keys::Largest,
     deletions: Mutex<deletions::Recorder>,
     /// The elections that this store has won since its start. Transfers don't count.
     pub(crate) elections: Counter,

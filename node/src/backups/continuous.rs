@@ -12,7 +12,7 @@ use crate::bugs::is_planted;
 use crate::Node;
 use futures::channel::oneshot::channel;
 use futures::{select_biased, FutureExt};
-use rangekv_backup::outside::Source;
+use rangekv_backup::environment::Source;
 use rangekv_backup::log_shipper::{Settings, LogShipper};
 use rangekv_backup::Error;
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints};

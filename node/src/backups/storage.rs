@@ -4,7 +4,7 @@ use crate::jobs::external::ProgressCell;
 use crate::world::World;
 use futures::future::LocalBoxFuture;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::outside::{self, Destination};
+use rangekv_backup::environment::{self, Destination};
 use rangekv_backup::restore::{Loader, Site};
 use rangekv_backup::Error;
 use rangekv_proto::backup::{Standby, TableTransfer};
@@ -54,7 +54,7 @@ pub trait ExternalStorage: Send + Sync {
 /// A node's world, as the crate `backup` takes it.
 pub(crate) struct BackupWorld(pub Arc<dyn World>);
 
-impl outside::World for BackupWorld {
+impl environment::World for BackupWorld {
     fn now_us(&self) -> u64 {
         self.0.now().mono_ns / 1_000
     }

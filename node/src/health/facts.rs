@@ -7,7 +7,7 @@ use crate::operator::groups::known_leader;
 use crate::operator::wire::Status;
 use crate::Node;
 use rangekv_pd::leader::Leader;
-use rangekv_pd::schedule::departure;
+use rangekv_pd::schedule::drain_status;
 use rangekv_pd::state::{StoreRole, StoreState};
 use rangekv_pd::view::{ClusterView, RangeView};
 use rangekv_proto::internal::PlacementState;
@@ -73,7 +73,7 @@ pub(crate) fn judge_as_leader(
             found.push(SLOW_STORE.of_store(info.id, text));
         }
         if StoreState::of(record) != StoreState::Up && info.replicas > 0 {
-            let obstacle = departure::obstacle(view, store);
+            let obstacle = drain_status::obstacle(view, store);
             found.extend(obstacle.map(|text| DRAIN_STUCK.of_store(info.id, text)));
         }
     }

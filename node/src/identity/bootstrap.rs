@@ -13,7 +13,7 @@
 //! Invariant silence-founds-nothing: a store never takes unanswered questions for proof that there is no cluster. So a founder that has
 //! lost its directory makes no second one, unless the members that it needs have lost theirs, too.
 
-use super::durable::{self, DurableError};
+use super::atomic_file::{self, DurableError};
 use super::membership::{Founding, Membership};
 use crate::bugs::is_planted;
 use crate::identity::{wiped, Member};
@@ -174,7 +174,7 @@ async fn found_by(
         members: plan.stores.iter().map(invited).collect(),
         ranges: plan.ranges.iter().map(|r| hex(&r.encode())).collect(),
     };
-    durable::write(&*membership.files, "bootstrap", FORMAT, &record)?;
+    atomic_file::write(&*membership.files, "bootstrap", FORMAT, &record)?;
     let (store, _) = plan.stores[mine];
     let version = membership.supports;
     let offer = plan.initialise(cluster, version, store, membership.incarnation());
@@ -273,9 +273,9 @@ pub(crate) async fn offer_memberships(node: Arc<Node>) -> anyhow::Error {
 
 async fn register_members(node: Arc<Node>) -> Result<(), DurableError> {
     let files = &*node.membership.files;
-    let path = durable::path(files, "bootstrap");
+    let path = atomic_file::path(files, "bootstrap");
     // A founder that ended before it took its own membership may have entered another member's cluster.
-    let record = durable::read::<Record>(files, "bootstrap", FORMAT)?;
+    let record = atomic_file::read::<Record>(files, "bootstrap", FORMAT)?;
     let Some(record) = record.filter(|it| it.cluster == node.identity.cluster) else {
         return Ok(());
     };
@@ -383,7 +383,7 @@ impl Founder {
     fn note(&self, i: usize, change: impl FnOnce(&mut Invited)) -> Result<(), String> {
         let mut record = self.record.lock();
         change(&mut record.members[i]);
-        durable::write(&*self.node.membership.files, "bootstrap", FORMAT, &*record)
+        atomic_file::write(&*self.node.membership.files, "bootstrap", FORMAT, &*record)
             .map_err(|e| e.to_string())
     }
 }

@@ -22,7 +22,7 @@
 //! - A directory that has not recorded [`ClusterVersion::OLDEST`] or a later version is refused, even if it
 //!   is sealed for one: its cluster may not have reached that version. The refusal precedes every write to the directory.
 
-use super::durable::{self, DurableError};
+use super::atomic_file::{self, DurableError};
 use crate::identity::Identity;
 use crate::world::Files;
 use rangekv_model::eval::View;
@@ -245,7 +245,7 @@ impl DataDir {
         let initial: Vec<InitialRange> = ranges.iter().map(hex).collect();
         // Before the identity: a directory with an identity misses nothing.
         if !initial.is_empty() {
-            durable::write(&*self.files, "initial", FORMAT, &initial)?;
+            atomic_file::write(&*self.files, "initial", FORMAT, &initial)?;
         }
         let versions = Versions {
             cluster: version,
@@ -268,20 +268,20 @@ impl DataDir {
     /// A worker has opened the data, and has not voted yet.
     pub fn note_opened(&self) -> Result<(), DataDirError> {
         if !self.was_opened()? {
-            durable::write(&*self.files, "opened", FORMAT, &true)?;
+            atomic_file::write(&*self.files, "opened", FORMAT, &true)?;
         }
         Ok(())
     }
 
     fn was_opened(&self) -> Result<bool, DurableError> {
-        Ok(durable::read(&*self.files, "opened", FORMAT)? == Some(true))
+        Ok(atomic_file::read(&*self.files, "opened", FORMAT)? == Some(true))
     }
 
     /// Ranges to create, if they are not known to be durable yet.
     pub fn initial_ranges(&self) -> Result<Vec<RangeDescriptor>, DataDirError> {
         let path = self.path().join("INITIAL");
         let initial: Vec<InitialRange> =
-            durable::read(&*self.files, "initial", FORMAT)?.unwrap_or_default();
+            atomic_file::read(&*self.files, "initial", FORMAT)?.unwrap_or_default();
         let decode = |range: InitialRange| {
             let damaged = |why: String| DurableError::Damaged {
                 path: path.clone(),
@@ -295,7 +295,7 @@ impl DataDir {
 
     /// The initial ranges are durable in `log/` and `state/`.
     pub fn forget_initial_ranges(&self) -> Result<(), DataDirError> {
-        Ok(durable::remove(&*self.files, "initial")?)
+        Ok(atomic_file::remove(&*self.files, "initial")?)
     }
 }
 
@@ -304,7 +304,7 @@ pub(super) fn read_owner(
     supports: ClusterVersion,
 ) -> Result<Option<(Identity, Versions)>, DataDirError> {
     let path = files.path();
-    let read = durable::read_with_format(files, "identity", supports.0);
+    let read = atomic_file::read_with_format(files, "identity", supports.0);
     let owner = read.map_err(|error| match error {
         DurableError::Newer { found, .. } => DataDirError::Sealed {
             path: path.to_path_buf(),
@@ -336,17 +336,17 @@ fn write_owner(
         identity: identity.clone(),
         cluster_version: versions.cluster.0,
     };
-    durable::write(files, "identity", versions.sealed.0, &owner)
+    atomic_file::write(files, "identity", versions.sealed.0, &owner)
 }
 
 /// The number kept in INCARNATION, drawn now if there is none. Kept, so that an empty store may be
 /// restarted while it waits: only another directory has another number.
 fn draw_incarnation(files: &dyn Files, random: u64) -> Result<u64, DurableError> {
-    if let Some(kept) = durable::read(files, "incarnation", FORMAT)? {
+    if let Some(kept) = atomic_file::read(files, "incarnation", FORMAT)? {
         return Ok(kept);
     }
     let drawn = random.max(1);
-    durable::write(files, "incarnation", FORMAT, &drawn)?;
+    atomic_file::write(files, "incarnation", FORMAT, &drawn)?;
     Ok(drawn)
 }
 
@@ -428,7 +428,7 @@ mod tests {
         // Neither version goes back.
         assert!(dir.learn_versions(versions(later, current)).unwrap());
         assert!(!dir.learn_versions(versions(current, current)).unwrap());
-        let read = durable::read_with_format::<Owner>(&*dir.files, "identity", later.0);
+        let read = atomic_file::read_with_format::<Owner>(&*dir.files, "identity", later.0);
         let (sealed, owner) = read.unwrap().unwrap();
         assert_eq!((sealed, owner.cluster_version), (later.0, later.0));
     }
@@ -445,8 +445,8 @@ mod tests {
                 cluster_version,
             };
             let files = DataDir::open(root.path()).unwrap().files;
-            durable::write(&*files, "identity", sealed, &owner).unwrap();
-            durable::remove(&*files, "incarnation").unwrap();
+            atomic_file::write(&*files, "identity", sealed, &owner).unwrap();
+            atomic_file::remove(&*files, "incarnation").unwrap();
             drop(files);
             let before = fs::read(&path).unwrap();
             let refusal = DataDir::open(root.path()).err().unwrap().to_string();

@@ -1,7 +1,7 @@
 //! A data directory on a real disk. No other file of this crate touches the file system.
 
 use super::data_dir::read_owner;
-use super::durable::DurableError;
+use super::atomic_file::DurableError;
 use super::{DataDir, DataDirError};
 use crate::world::Files;
 use rangekv_proto::ClusterVersion;

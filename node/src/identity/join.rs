@@ -1,6 +1,6 @@
 //! How a store comes to a running cluster. A new store asks for a membership; every store registers.
 
-use super::book::{store_address, with_registered, AddressBook, StoreEntry};
+use super::address_book::{store_address, with_registered, AddressBook, StoreEntry};
 use super::membership::Membership;
 use super::Versions;
 use crate::client::Client;

@@ -6,7 +6,7 @@
 //! - A membership that was meant for another data directory (another incarnation) is refused. That directory may
 //!   have voted, and this one does not have its votes.
 
-use super::book::{AddressBook, StoreEntry};
+use super::address_book::{AddressBook, StoreEntry};
 use crate::identity::{wiped, DataDir, DataDirError, Identity, Versions, FORMAT};
 use crate::world::Files;
 use parking_lot::Mutex;

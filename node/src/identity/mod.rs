@@ -1,14 +1,14 @@
 //! A store's identity, and how the store finds its place in a cluster.
 //!
-//! [`data_dir`] keeps a store's identity on disk, with [`book`] (the other stores' addresses); both write
-//! their small files through [`durable`]. An empty store gets its [`membership`] from the founder of a new
+//! [`data_dir`] keeps a store's identity on disk, with [`address_book`] (the other stores' addresses); both write
+//! their small files through [`atomic_file`]. An empty store gets its [`membership`] from the founder of a new
 //! cluster ([`bootstrap`], [`peers`]) or from a running one ([`join`]). [`rejoin`] finds the others again
 //! after many have moved.
 
-pub mod book;
+pub mod address_book;
 pub mod data_dir;
 mod directory;
-pub mod durable;
+pub mod atomic_file;
 mod store;
 
 pub mod bootstrap;

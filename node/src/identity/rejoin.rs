@@ -10,7 +10,7 @@
 //! a third store names is only a place to ask at, because it may be out of date. A store that the book lacks must also be
 //! named by one that it has, so the stores that `ctl recover` has given up stay out.
 
-use super::book::{store_address, AddressBook, StoreEntry};
+use super::address_book::{store_address, AddressBook, StoreEntry};
 use super::membership::Membership;
 use crate::identity::Contacts;
 use crate::rpc::Peer;

@@ -6,10 +6,10 @@ use crate::backups;
 use crate::operator::wire::JobProgress;
 use crate::operator::CALL_TIME_MAX;
 use crate::tables::Ranges;
-use rangekv_backup::closed;
+use rangekv_backup::closed_scopes;
 use rangekv_backup::restore::silent_ms;
 use rangekv_backup::restore::table::{is_left_over, record_name};
-use rangekv_model_dynamo::restored::is_loading;
+use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::{Restore, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
@@ -213,7 +213,7 @@ impl JobList {
         }
         let (is_import, db) = (
             restore.import.is_some(),
-            closed::databases(&scope).iter().next().unwrap_or(0),
+            closed_scopes::databases(&scope).iter().next().unwrap_or(0),
         );
         let abort = match table {
             Some(it) if is_import => format!("rangekv import abort --table {}", it.name),

@@ -8,7 +8,7 @@ use crate::backups::replace_transfer;
 use anyhow::{anyhow, Result};
 use rangekv_backup::restore::{closing, silent_ms, table, Site};
 use rangekv_backup::Error;
-use rangekv_model_dynamo::restored::is_loading;
+use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::request::Parameters;

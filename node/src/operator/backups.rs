@@ -10,7 +10,7 @@ use crate::client::{request, Target};
 use crate::Node;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_backup::closed::{self, CLUSTER};
+use rangekv_backup::closed_scopes::{self, CLUSTER};
 use rangekv_backup::restore::silent_ms;
 use rangekv_backup::time_text;
 use rangekv_model_redis::codec::{encode_command, Protocol};
@@ -35,9 +35,9 @@ impl Cluster<'_> {
     /// Has a standby load the newest restore point, and open.
     pub async fn promote(self) -> Result<Promotion, Failure> {
         let promote = |records: &mut _| {
-            let follows = closed::promote(records);
-            let loss = closed::promotion_loss(records);
-            Ok((follows, closed::restores(records).remove(CLUSTER), loss))
+            let follows = closed_scopes::promote(records);
+            let loss = closed_scopes::promotion_loss(records);
+            Ok((follows, closed_scopes::restores(records).remove(CLUSTER), loss))
         };
         let (follows, restore, loss) = self.change_metadata(promote).await?;
         let waits_for = match (follows, restore) {
@@ -89,26 +89,26 @@ impl Cluster<'_> {
             }
             order::Kind::ReadRestores(_) => {
                 let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
-                outcome.restores = closed::restores(&metadata.records);
+                outcome.restores = closed_scopes::restores(&metadata.records);
             }
             order::Kind::SetRestore(set) => {
                 let change = |records: &mut _| {
-                    closed::set_restore(records, &set).map_err(Failure::Refused)?;
-                    Ok((closed::restores(records), closed::ended(records)))
+                    closed_scopes::set_restore(records, &set).map_err(Failure::Refused)?;
+                    Ok((closed_scopes::restores(records), closed_scopes::ended(records)))
                 };
                 (outcome.restores, outcome.ended) = self.change_metadata(change).await?;
             }
             order::Kind::CutOver(request) => {
                 let change = |records: &mut _| {
-                    closed::cut_over(records, &request);
-                    Ok(closed::restores(records))
+                    closed_scopes::cut_over(records, &request);
+                    Ok(closed_scopes::restores(records))
                 };
                 outcome.restores = self.change_metadata(change).await?;
             }
             order::Kind::ResetBackup(_) => drop(backups::change_continuous(node, |_| None).await?),
             order::Kind::AddUsers(mut added) => {
-                added.users.retain(|name, _| closed::is_user(name));
-                let add = |records: &mut closed::Records| {
+                added.users.retain(|name, _| closed_scopes::is_user(name));
+                let add = |records: &mut closed_scopes::Records| {
                     records.extend(added.users.clone());
                     if (u32::from(settings::last_database(records)) + 2..=256)
                         .contains(&added.databases)
@@ -162,7 +162,7 @@ impl Cluster<'_> {
     /// fenced-gets-no-data: succeeds if each store has one revision of the metadata on its disk, or is fenced in that revision.
     async fn confirm(self, fences: bool) -> Result<(), Failure> {
         let (node, metadata) = (self.node, &self.node.metadata);
-        let fenced = closed::fenced(&metadata.read(node, CALL_TIME_MAX).await?.records);
+        let fenced = closed_scopes::fenced(&metadata.read(node, CALL_TIME_MAX).await?.records);
         let silent = |who| Failure::Unavailable(format!("{who} has not confirmed the closing"));
         let state = placement_state(node, Kind::ReadState(ReadState {})).await?;
         let lacking = metadata.spread(node, &state.stores).await;
@@ -171,7 +171,7 @@ impl Cluster<'_> {
         if fences && !lacking.is_empty() {
             let fence = |records: &mut _| {
                 for store in &lacking {
-                    closed::set_fenced(records, *store, true);
+                    closed_scopes::set_fenced(records, *store, true);
                 }
                 Ok(())
             };
@@ -184,12 +184,12 @@ impl Cluster<'_> {
     /// Ends the fence of this store, if it has one, and has all closings on its disk.
     pub(crate) async fn end_own_fence(self) -> Result<(), Failure> {
         let (me, metadata) = (self.node.identity.store_id(), &self.node.metadata);
-        if !closed::fenced(&metadata.latest().records).contains(&me) {
+        if !closed_scopes::fenced(&metadata.latest().records).contains(&me) {
             return Ok(());
         }
         let end = |records: &mut _| {
             if metadata.durable().records == *records {
-                closed::set_fenced(records, me, false);
+                closed_scopes::set_fenced(records, me, false);
             }
             Ok(())
         };
@@ -240,9 +240,9 @@ impl Cluster<'_> {
             });
             let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
             // A fenced leader must not even count: it may take a client's write after it has found the scope empty.
-            let fenced = closed::fenced(&metadata.records);
+            let fenced = closed_scopes::fenced(&metadata.records);
             if let Some(asked) = leader.filter(|it| !fenced.contains(&it.store)) {
-                let restores = closed::restores(&metadata.records);
+                let restores = closed_scopes::restores(&metadata.records);
                 let counts = matches!(load.kind, Some(load::Kind::Count(_)));
                 if !counts && !restores.values().any(|it| it.owner == load.owner) {
                     return Err(Failure::Unavailable(

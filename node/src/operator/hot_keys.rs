@@ -5,7 +5,7 @@ use super::names::Names;
 use super::wire::CtlCommand;
 use super::Cluster;
 use crate::activity::key_load::KeyLoad;
-use crate::activity::largest;
+use crate::activity::largest_keys;
 use crate::client::Target;
 use crate::Node;
 use rangekv_proto::hex::{hex, unhex};
@@ -111,7 +111,7 @@ pub async fn of_node(node: &Arc<Node>, wants_largest: bool) -> NodeKeys {
         keys.loads.extend(best.map(|lock_key| (hex(lock_key), all[lock_key])));
     }
     if wants_largest {
-        let (found, is_done) = largest::find(node, SCAN_WAIT).await;
+        let (found, is_done) = largest_keys::find(node, SCAN_WAIT).await;
         for (lock_key, bytes) in found {
             keys.sizes.insert(hex(&lock_key[..lock_key.len().min(512)]), bytes);
         }

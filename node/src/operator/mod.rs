@@ -7,7 +7,7 @@
 //!   [`groups`] one range as its replicas see it, [`catalog`] the table of all ranges and its version,
 //!   [`history`] the load of the last hours, [`hot_keys`] the keys that cause it, [`clients`] the clients that do.
 //! - To order: [`ranges`] splits and merges ranges and moves their leaders, [`members`] changes who holds
-//!   them, [`stores`] empties and removes stores, [`settings`] configures the cluster. [`versioned`] makes
+//!   them, [`stores`] empties and removes stores, [`settings`] configures the cluster. [`versioned_changes`] makes
 //!   changes that were decided by a version of the catalog. [`backups`] carries out the orders of a restore.
 //!   [`jobs`] lists and cancels background jobs. [`tenants`] shows and configures databases and users. [`upgrade`] finalizes an upgrade.
 //!
@@ -30,7 +30,7 @@ pub mod overview;
 mod names;
 pub mod placement;
 
-mod direct;
+mod direct_orders;
 pub mod jobs;
 pub mod members;
 mod metadata;
@@ -39,7 +39,7 @@ pub mod settings;
 pub mod stores;
 pub mod tenants;
 pub mod upgrade;
-pub mod versioned;
+pub mod versioned_changes;
 
 use crate::Node;
 use failure::Failure;

@@ -19,7 +19,7 @@ use super::wire::{
 use super::Cluster;
 use crate::client::Target;
 use crate::health::facts;
-use crate::identity::book::StoreEntry;
+use crate::identity::address_book::StoreEntry;
 use crate::Node;
 use rangekv_pd::config::Config;
 use rangekv_pd::leader::{Leader, RangeStatus, StoreStatus};

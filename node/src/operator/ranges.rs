@@ -5,7 +5,7 @@
 //! seen to be as ordered. So a split or a transfer that is done already is answered as done, and one that is
 //! ordered again while it is under way is not begun twice.
 //!
-//! While the placement driver has no leader, merges and transfers are still carried out ([`super::direct`]).
+//! While the placement driver has no leader, merges and transfers are still carried out ([`super::direct_orders`]).
 
 use super::failure::Failure;
 use super::forward::{inspect, NotHere};
@@ -14,7 +14,7 @@ use super::overview::{range_info, route_of};
 use super::placement::{self, by_hand};
 use super::stores::store_name;
 use super::wire::{CtlCommand, RangeInfo, SplitDone, TransferDone};
-use super::{direct, Cluster, CALL_TIME_MAX};
+use super::{direct_orders, Cluster, CALL_TIME_MAX};
 use crate::client::Target;
 use crate::Node;
 use bytes::Bytes;
@@ -70,12 +70,12 @@ impl Cluster<'_> {
     pub async fn merge(self, left: RangeId) -> Result<RangeInfo, Failure> {
         let command = CtlCommand::RangeMerge { range: left.0 };
         // Which ranges are meant is decided once: after a merge, the range has another neighbour.
-        let meant = direct::neighbours(self.node, left);
+        let meant = direct_orders::neighbours(self.node, left);
         let merged = match self.of_leader(command, || merge(self.node, left)).await {
             Err(Failure::Unavailable(why)) if !self.passed_on => {
                 tracing::info!(%left, why, "merging without the placement driver");
                 let (left, right) = meant?;
-                let merged = direct::merge(self.node, &left, &right).await?;
+                let merged = direct_orders::merge(self.node, &left, &right).await?;
                 let leader = known_leader(self.node, left.id);
                 range_info(&merged, leader, |_| false)
             }
@@ -106,7 +106,7 @@ impl Cluster<'_> {
                 TransferDone {
                     range: range.0,
                     leader: store.0,
-                    term: direct::transfer_leader(self.node, range, store).await?,
+                    term: direct_orders::transfer_leader(self.node, range, store).await?,
                 }
             }
             answer => answer?,

@@ -7,7 +7,7 @@ use super::wire::{CtlCommand, Drain, Overview, ReplicaInfo, Stopping, StoreDetai
 use super::{placement_state, Cluster};
 use crate::Node;
 use rangekv_pd::leader::Leader;
-use rangekv_pd::schedule::departure;
+use rangekv_pd::schedule::drain_status;
 use rangekv_pd::state::{store_named, StoreState};
 use rangekv_proto::internal::placement_command::{Kind, ReadState, SetStoreState};
 use rangekv_proto::internal::{PlacementState, StoreRecord};
@@ -270,7 +270,7 @@ fn progress(node: &Node, leader: &Leader, record: &StoreRecord, state: &Placemen
             String::new()
         } else {
             let view = leader.view(node.world.now_ms(), state);
-            let obstacle = departure::obstacle(&view, StoreId(record.store));
+            let obstacle = drain_status::obstacle(&view, StoreId(record.store));
             let obstacle = obstacle.map_or(String::new(), |why| format!("; {why}"));
             format!("{replicas} of {at_first} replicas and {leaders} leaders are left{obstacle}")
         },

@@ -6,8 +6,8 @@
 
 use crate::client::Client;
 use crate::health::Finding;
-use crate::identity::book::{AddressBook, StoreEntry};
-use crate::identity::durable::DurableError;
+use crate::identity::address_book::{AddressBook, StoreEntry};
+use crate::identity::atomic_file::DurableError;
 use crate::identity::{Identity, Versions};
 use crate::Node;
 use bytes::Bytes;

@@ -10,7 +10,7 @@
 //! The leader of range 1 counts but stays where it is. Placement nodes take no part. Silent stores
 //! can't receive orders, and draining stores are handled by evict_leaders.rs.
 
-use super::shares::LeaderLoads;
+use super::fair_share::LeaderLoads;
 use super::{tally, Obstacle, Verdict};
 use crate::operator::{Goal, Proposal, Scheduler};
 use crate::view::{ClusterView, RangeView};

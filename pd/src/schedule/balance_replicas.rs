@@ -16,7 +16,7 @@
 //! Placement nodes take no part. A range that has much load or is co-located keeps the replica of its leader.
 
 use super::members::Chooser;
-use super::shares::Shares;
+use super::fair_share::Shares;
 use super::spread_zones::moved;
 use super::Verdict;
 use crate::config::ReplicationFactor;

@@ -2,7 +2,7 @@
 //! of the data at most, or the data is not spread at all, and if one of these holds:
 //!
 //! - Neither was split or had much load for `range-merge-after`, and little must be copied.
-//! - Their boundary [slows the load down](crate::undo), and little must be copied.
+//! - Their boundary [slows the load down](crate::split_undo), and little must be copied.
 //! - There are too many ranges, or another one needs a split and there may be no more. Then they must not have more than a share of the load.
 //!
 //! Splits begin well above these bounds, so a merge causes none. The splits of a failed trial are undone whatever must be copied,
@@ -12,7 +12,7 @@
 //! then its leader. Each of these is a separate operator, and each round decides anew which is next.
 
 use super::members::Chooser;
-use super::shares::Shares;
+use super::fair_share::Shares;
 use super::split_ranges::is_too_busy;
 use super::Verdict;
 use crate::operator::{Goal, Proposal, Scheduler};

@@ -1,4 +1,4 @@
-//! Moves all leaders off the store that is much slower than the others ([`slow`](crate::slow)), each to the voter whose
+//! Moves all leaders off the store that is much slower than the others ([`slow_store`](crate::slow_store)), each to the voter whose
 //! store leads least. Range 1 comes last: its leader gives the orders to the others.
 //!
 //! While a slow store leads, the clients of its ranges wait. So all of its leaders move at once, whatever

@@ -9,7 +9,7 @@
 //! Keys lie in hash order, so a cut divides most pipelines and requests on several keys, and each of them then takes more round trips.
 //! A range is therefore not split by load if they are much of that load.
 
-use super::shares::Shares;
+use super::fair_share::Shares;
 use super::Verdict;
 use crate::operator::{Goal, Scheduler};
 use crate::view::{ClusterView, RangeView};

@@ -4,7 +4,7 @@
 //! alone for `leader-transfer-cooldown`. If a store is busy and no voter can relieve it, a follower first moves to a store that can.
 
 use super::members::Chooser;
-use super::shares::LeaderLoads;
+use super::fair_share::LeaderLoads;
 use super::spread_zones::moved;
 use super::{balance_replicas, Verdict};
 use crate::operator::{Goal, Scheduler};

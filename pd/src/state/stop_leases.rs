@@ -1,6 +1,6 @@
 //! Remembers which stores have been told that they may stop, so that the next leader of range 1 knows it too.
 //!
-//! The leader decides by its soft state (`leader/stopping.rs`), and by the leases of one revision. A grant is a
+//! The leader decides by its soft state (`leader/can_stop.rs`), and by the leases of one revision. A grant is a
 //! compare-and-swap on that revision. So of two grants that were decided without knowing of each other, one is refused.
 
 use super::{refuse, Refused};

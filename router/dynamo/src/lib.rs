@@ -24,8 +24,8 @@ pub mod json;
 mod key_condition;
 mod legacy;
 mod partiql;
-mod plain;
-mod refused;
+mod fast_path;
+mod unsupported;
 pub mod request;
 pub mod streams;
 pub mod table;
@@ -134,9 +134,9 @@ pub async fn answer<B: Backend>(
     let prefix = target_of(target.rsplit('.').next().unwrap_or_default());
     let operation = target.strip_prefix(prefix).unwrap_or_default();
     if !OPERATIONS.contains(&operation) {
-        return Err(refused::operation(operation));
+        return Err(unsupported::operation(operation));
     }
-    if let Some(answer) = plain::answer(backend, caller, operation, body).await {
+    if let Some(answer) = fast_path::answer(backend, caller, operation, body).await {
         return answer;
     }
     // This future is copied several times, and is as large as the largest one within it.
@@ -217,6 +217,6 @@ async fn answer_other<B: Backend>(
         "GetRecords" => streams::api::records(backend, caller, request).await,
         "DescribeLimits" => Ok(tables::limits()),
         "DescribeEndpoints" => Ok(tables::endpoints(caller)),
-        _ => Err(refused::operation(operation)),
+        _ => Err(unsupported::operation(operation)),
     }
 }

@@ -17,7 +17,7 @@ use rangekv_model_dynamo::command::{
     Command, Ended, Expressions, Operation, Page, Reply, Table, Verb,
 };
 use rangekv_model_dynamo::number::Number;
-use rangekv_model_dynamo::restored::is_loading;
+use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_model_dynamo::value::Value;
 use rangekv_model_dynamo::{keys, EXPIRY_AGE_MAX_SECONDS};
 use rangekv_proto::internal::placement_command::{Kind, RemoveTable};

@@ -21,7 +21,7 @@ use crate::session::{RedisFrontend, SAMPLE_EVERY_MS};
 use connection::Connection;
 use inbox::{Inbox, Mail, Mailbox};
 use rangekv_net::audit::Outcome;
-use rangekv_net::gate::{Gate, Visitor};
+use rangekv_net::acceptor::{Gate, Visitor};
 use rangekv_net::poll::ports::Ports;
 use rangekv_net::stream::Stream;
 use rangekv_router::stores::Stores;

@@ -25,20 +25,20 @@ pub(crate) mod commands;
 mod deletions;
 mod frontend;
 mod drive;
-mod ending;
-mod expected;
+mod close;
+mod reply_estimate;
 mod invalidations;
 pub(crate) mod jobs;
 mod layout;
 mod pipeline;
-mod pushed;
+mod recent_pushes;
 mod rates;
 mod replies;
 mod start;
-mod tally;
+mod counters;
 mod throttle;
 mod token;
-mod traced;
+mod command_trace;
 mod usage;
 
 pub use commands::clients::{Client, Clients, HangUp};
@@ -52,7 +52,7 @@ pub use frontend::{ClusterMode, Config, RedisFrontend, Node};
 pub use rates::SAMPLE_EVERY_MS;
 pub use usage::{Origin, Usage};
 
-use acl::audited::Audited;
+use acl::audit_log::Audited;
 use acl::login::Login;
 use bytes::Bytes;
 use commands::clients::{ClientState, Holdings};
@@ -60,11 +60,11 @@ use commands::pubsub::Subscriptions;
 use commands::tracking::Tracking;
 use commands::transaction::{Taken, Transaction};
 use commands::{info, scripting};
-use ending::Ending;
+use close::Ending;
 use invalidations::Invalidations;
 use jobs::upload::Input;
 use pipeline::{Context, Pending, Pipeline, Stage};
-use pushed::Pushed;
+use recent_pushes::Pushed;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::get_fast_path;
 use rangekv_model_redis::table::action::{Action, Local, Multi};
@@ -79,7 +79,7 @@ pub use replies::router_error;
 use replies::Output;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use tally::Tally;
+use counters::Tally;
 
 /// One Redis connection without its socket: it takes commands, and gives their replies in order.
 pub struct Session {
@@ -243,7 +243,7 @@ impl Session {
         if found.is_none() && browser::is_http(&args[0]) {
             return self.cut_http(now_ms);
         }
-        let command = tally::position(found);
+        let command = counters::position(found);
         let context = Context { command, ..context };
         let checked = found.filter(|_| !self.login.is_free);
         let refusal = checked.and_then(|spec| self.refuse(spec, args));

@@ -4,7 +4,7 @@ use super::world::begin;
 use crate::secure::login::Login;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use rangekv_backup::outside::{Call, Destination, Source};
+use rangekv_backup::environment::{Call, Destination, Source};
 use rangekv_net::dial::GRPC_MESSAGE_BYTES_MAX;
 use rangekv_proto::backup::backup_client::BackupClient;
 use rangekv_proto::backup::{

@@ -9,7 +9,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
 use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use rangekv_backup::archive::Keys;
-use rangekv_backup::outside::{Call, Target};
+use rangekv_backup::environment::{Call, Target};
 use rangekv_transfer::export::Bucket;
 use std::fs::Metadata;
 use std::future::Future;

@@ -2,7 +2,7 @@
 
 use crate::clock;
 use futures::future::LocalBoxFuture;
-use rangekv_backup::outside::{Call, World};
+use rangekv_backup::environment::{Call, World};
 use std::future::Future;
 use std::time::Duration;
 

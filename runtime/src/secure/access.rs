@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
 use parking_lot::RwLock;
 use rangekv_net::audit::Outcome;
-use rangekv_net::gate::Visitor;
+use rangekv_net::acceptor::Visitor;
 use rangekv_net::tls::{Principal, Role, Tls};
 use ring::digest::{digest, SHA256};
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@ use super::dir::{stem, SecureDir, CA, REVOKED};
 use super::watch::Watch;
 use super::{issue, SecureOptions};
 use rangekv_net::dial::Dialer;
-use rangekv_net::gate::{Gate, Rules, Visitor};
+use rangekv_net::acceptor::{Gate, Rules, Visitor};
 use rangekv_net::greeting::Greeting;
 use rangekv_net::link;
 use rangekv_net::poll::{Events, Poll, Readiness};

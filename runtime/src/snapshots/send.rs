@@ -11,7 +11,7 @@ use super::queue::Queue;
 use super::resume::{deliver, resume_time, Link, NotSent, STALL_MAX};
 use crate::clock;
 use crate::rate_limiter::{least_rate, LogGrowth, RateLimiter};
-use crate::running::Running;
+use crate::running_node::Running;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
 use rangekv_store::event::{Event, SnapshotToSend};

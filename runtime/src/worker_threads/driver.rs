@@ -1,14 +1,14 @@
 //! The worker's thread: reads links, drains the mailbox, and runs [rounds](super::round).
 //!
 //! One round is one group commit. While it waits for the disk, the mailbox fills, and the next round takes all of it.
-//! Requests may first wait for their records ([`super::warming`]), and may go on to a secondary worker ([`super::pool`]).
+//! Requests may first wait for their records ([`super::disk_reads`]), and may go on to a secondary worker ([`super::pool`]).
 
 use super::batching_delay::BatchingDelay;
 use super::lockstep::Rest;
 use super::mailbox::{Inbox, Taken};
 use super::pool::WorkerPool;
 use super::round::Rounds;
-use super::warming::Warming;
+use super::disk_reads::Warming;
 use super::watchdog::Pulse;
 use crate::clock;
 use parking_lot::Mutex;

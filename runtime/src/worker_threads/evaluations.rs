@@ -8,7 +8,7 @@
 //! threads does not wait for others: the job gets a thread that ends with it. [`Shares`] divides processors and memory.
 
 use crate::memory::MemoryWatch;
-use crate::shares::{Owner, Shares};
+use crate::fair_share::{Owner, Shares};
 use crossbeam::channel::{bounded, unbounded, Receiver, RecvTimeoutError, Select, Sender};
 use rangekv_model_redis::script;
 use rangekv_proto::UserTag;

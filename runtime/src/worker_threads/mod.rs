@@ -2,8 +2,8 @@
 //!
 //! [`storage`] opens the data, and the worker over it. [`mailbox`] is how other threads reach the worker,
 //! [`driver`] its loop, and [`round`] one turn of that. The [`pool`] shares its work under load, in a [`lockstep`]. [`syncers`] make the log
-//! durable beside it, [`warming`] reads the disk for it, [`evaluations`] run slow commands, [`catch_up`] serves replicas that lag,
-//! [`batching_delay`] decides whether a round waits for more events, [`pace`] measures how quick the store is, and
+//! durable beside it, [`disk_reads`] reads the disk for it, [`evaluations`] run slow commands, [`catch_up`] serves replicas that lag,
+//! [`batching_delay`] decides whether a round waits for more events, [`store_latency`] measures how quick the store is, and
 //! [`watchdog`] stands in for a worker that is stuck. [`disk`] and its [`ballast`] keep space for deletions.
 //! [`mean`] averages the times of rounds and syncs.
 
@@ -18,10 +18,10 @@ pub mod catch_up;
 pub mod evaluations;
 pub mod lockstep;
 pub mod mean;
-pub mod pace;
+pub mod store_latency;
 pub mod pool;
 pub mod syncers;
-pub mod warming;
+pub mod disk_reads;
 pub mod watchdog;
 
 pub mod ballast;

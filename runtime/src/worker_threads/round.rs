@@ -8,7 +8,7 @@
 
 use super::lockstep::Rest;
 use super::syncers::Syncers;
-use super::warming::DiskWaits;
+use super::disk_reads::DiskWaits;
 use crate::clock;
 use crate::memory::MemoryWatch;
 use rangekv_proto::StoreId;

@@ -1,4 +1,4 @@
-//! Notices that the worker is stuck, and stands in for it until it goes on. [`rangekv_store::worker::stuck`] has the rules.
+//! Notices that the worker is stuck, and stands in for it until it goes on. [`rangekv_store::worker::stall`] has the rules.
 //!
 //! The worker also reads the links to other stores. While it is stuck, the watchdog reads them. So the frontends go on serving through
 //! other stores, Pub/Sub works, and requests of other stores are refused at once.
@@ -11,10 +11,10 @@
 //! The watchdog counts its own checks, not the clock. If the whole machine was paused, one check passes, not a minute.
 
 use super::mailbox::Mailbox;
-use super::pace::try_disk;
+use super::store_latency::try_disk;
 use parking_lot::Mutex;
 use rangekv_net::poll::ports::{Entrance, Ports};
-use rangekv_store::worker::stuck::STUCK_NS;
+use rangekv_store::worker::stall::STUCK_NS;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;

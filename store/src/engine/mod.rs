@@ -10,7 +10,7 @@
 //! Reads and writes never return an error. A storage fault concerns this store alone, so it ends
 //! the process with a message, and another replica takes over. Only opening returns errors, and [`View::try_scan`].
 
-pub mod cached;
+pub mod record_cache;
 pub mod mem;
 #[cfg(feature = "rocks")]
 pub mod rocks;

@@ -5,7 +5,7 @@
 //! one at first, so a reader must be able to tell them apart.
 
 mod file;
-mod janitor;
+mod segment_cleaner;
 mod sim;
 
 pub use file::FileDisk;

@@ -20,7 +20,7 @@
 
 mod codec;
 mod index;
-mod places;
+mod entry_locations;
 mod replay;
 
 use super::disk::LogDisk;
@@ -755,7 +755,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
         });
         let opened = opened.collect::<io::Result<Vec<_>>>()?;
         Ok(Box::new(move || {
-            places::read(group, index, bytes_max, opened)
+            entry_locations::read(group, index, bytes_max, opened)
         }))
     }
 

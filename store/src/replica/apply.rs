@@ -168,7 +168,7 @@ impl Replica {
                             if let Some(lead) = &mut self.lead {
                                 self.pending_writes.applied(&key, entry.index);
                                 let lock_key = ctx.evaluators.lock_key(&key);
-                                round.marks.push(crate::moment::Marks::of(lock_key));
+                                round.marks.push(crate::consistent_read::Marks::of(lock_key));
                                 if names {
                                     let author = lead.authors.of(entry.index, lock_key);
                                     round.written.add(lock_key, author);

@@ -18,7 +18,7 @@ use super::ready::Round;
 use super::{outcomes, Ctx, Replica, Waiter};
 use crate::bugs::{self, Bug};
 use crate::metrics::Refusal;
-use crate::moment::Marks;
+use crate::consistent_read::Marks;
 use crate::notices;
 use crate::payload;
 use bytes::Bytes;

@@ -13,11 +13,11 @@
 //! needs a lease at evaluation, an entry proposed after it (this round's batch), or a ReadIndex
 //! round.
 
-use super::large::Written;
+use super::large_write::Written;
 use super::lock_table::{Access, Who, NEW};
-use super::parked::{Wait, PARKED_MAX};
-use super::slow::Work;
-use super::touching::{self, Touching};
+use super::blocked_requests::{Wait, PARKED_MAX};
+use super::slow_evaluation::Work;
+use super::read_write_set::{self, Touching};
 use super::{outcomes, Completions, Ctx, Held, Lead, Pending, Replica, Sent, Waiter};
 use crate::bugs::{self, Bug};
 use crate::engine::StateEngine;
@@ -395,7 +395,7 @@ impl Replica {
         let removes_only = read_only && !writes.is_empty();
         if heeds && !(removes_only && bugs::active(Bug::ExpiryOverLocks)) {
             let mut touched = touching.into_touched(&writes);
-            touching::name(&**model, &command, Access::Read, &mut touched);
+            read_write_set::name(&**model, &command, Access::Read, &mut touched);
             let obstacle = lead.table.obstacle(Who::Command, &touched, waiter.place);
             if obstacle.is_some() {
                 return self.wait_behind(ctx, waiter, touched, false);
@@ -420,7 +420,7 @@ impl Replica {
         if let Written::InChunks(chunks) = &written {
             if !read_only && self.yields(ctx.now) {
                 let mut touched = chunks.touched();
-                touching::name(&**model, &command, Access::Read, &mut touched);
+                read_write_set::name(&**model, &command, Access::Read, &mut touched);
                 return self.wait_behind(ctx, waiter, touched, true);
             }
         }

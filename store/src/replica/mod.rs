@@ -1,7 +1,7 @@
 //! One replica of one range: a raft group member, and, while it leads, the evaluator's pending writes.
 //!
 //! The replica decides. The worker that owns it ([`crate::worker`]) moves its messages, log writes and state writes.
-//! Files: [`evaluate`] (requests), [`slow`] (slow requests), [`txn`] (transactions across ranges),
+//! Files: [`evaluate`] (requests), [`slow_evaluation`] (slow requests), [`txn`] (transactions across ranges),
 //! `lock_table` (who waits for whom), `outcomes` (what became of earlier writes), [`reads`] (ReadIndex and lease),
 //! [`apply`] (committed entries), [`ready`] (raft's Ready, step by step), [`quiesce`] (groups without work), `election`
 //! (which replica campaigns next), [`catch_up`] (what others missed), `check` (comparison with the other replicas).
@@ -12,7 +12,7 @@
 //! - a pending reply's index lies in (applied, last index + 1].
 
 pub mod apply;
-mod beat;
+mod heartbeat;
 pub mod catch_up;
 mod check;
 mod clear;
@@ -20,20 +20,20 @@ mod election;
 pub mod evaluate;
 pub mod install;
 mod request_streams;
-mod large;
+mod large_write;
 mod lock_table;
 mod logical_clock;
 mod outcomes;
-mod parked;
+mod blocked_requests;
 mod progress;
-mod promise;
+mod lease_promise;
 pub mod quiesce;
 pub mod reads;
 pub mod ready;
-pub mod slow;
-pub mod touching;
+pub mod slow_evaluation;
+pub mod read_write_set;
 pub mod txn;
-mod unwritten;
+mod pending_chunks;
 
 use crate::admin::merge::{Drive, Merges};
 use crate::config::Config;
@@ -41,7 +41,7 @@ use crate::engine::StateEngine;
 use crate::event::{Now, Offloaded};
 use crate::meta::Applied;
 use crate::metrics::{MessageDrop, Metrics, Refusal, Role};
-use crate::moment::Marks;
+use crate::consistent_read::Marks;
 use crate::notices::{Authors, Notices};
 use crate::pending_writes::PendingWrites;
 use crate::shared::RangeCell;
@@ -52,12 +52,12 @@ use crate::worker::Evaluators;
 use crate::write_observer::ObserverSlot;
 use bytes::Bytes;
 use election::Campaign;
-use large::Collected;
+use large_write::Collected;
 use lock_table::LockTable;
 use logical_clock::LogicalClock;
 use outcomes::{Outcomes, Refused};
-use parked::Parked;
-use promise::Promises;
+use blocked_requests::Parked;
+use lease_promise::Promises;
 use quiesce::Sleep;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{RawNode, StateRole};
@@ -66,7 +66,7 @@ use rangekv_proto::{
     ReplySink, Request, RequestError, Response, StoreId, WriteId,
 };
 use ready::{InReady, Syncing};
-use slow::SlowWork;
+use slow_evaluation::SlowWork;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use txn::Transactions;
@@ -174,7 +174,7 @@ pub struct Lead {
     /// Time of the last request, monotonic ns. An idle leader does not renew its lease.
     active_ns: u64,
     /// Decides which ticks need heartbeats.
-    beat: beat::Beat,
+    beat: heartbeat::Beat,
     reads_seen: u64,
     /// The merge in which this range absorbs its neighbour.
     pub(crate) merge: Option<Drive>,

@@ -2,7 +2,7 @@
 //!
 //! A lease starts at the moment *before* messages were handed out that a quorum has since
 //! acknowledged: an entry that committed, or the heartbeats of a ReadIndex round. Each follower in
-//! that quorum votes for nobody else for the time that it has [promised](super::promise).
+//! that quorum votes for nobody else for the time that it has [promised](super::lease_promise).
 //!
 //! A read without a lease is evaluated when it arrives, and answered when a round shows that this replica
 //! led then. If it were evaluated later, it would see writes that its own connection sent after it.

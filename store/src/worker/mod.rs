@@ -23,7 +23,7 @@ mod measure;
 mod merge;
 mod quiesce;
 mod recovery;
-pub mod stuck;
+pub mod stall;
 
 pub use assignments::{SecondaryWorker, Turn};
 pub use recovery::StartError;

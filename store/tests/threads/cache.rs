@@ -1,13 +1,13 @@
 //! The record cache. Its hash table has locks of its own, which loom does not know: each lookup is one step.
 
-#[path = "../../src/engine/cached.rs"]
-mod cached;
+#[path = "../../src/engine/record_cache.rs"]
+mod record_cache;
 
 use crate::engine::mem::MemEngine;
 use crate::engine::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
 use crate::halting::Halting;
 use crate::sync::{explore, AtomicU64};
-use cached::Cached;
+use record_cache::Cached;
 use rangekv_model::eval::View;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;

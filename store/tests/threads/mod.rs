@@ -4,8 +4,8 @@
 
 #![allow(dead_code, reason = "the files have more than the tests use")]
 
-#[path = "../../src/moment.rs"]
-pub mod moment;
+#[path = "../../src/consistent_read.rs"]
+pub mod consistent_read;
 #[path = "../../src/reader.rs"]
 pub mod reader;
 #[path = "../../src/shared.rs"]

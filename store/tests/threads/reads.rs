@@ -2,7 +2,7 @@
 
 use crate::engine::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
 use crate::event::Now;
-use crate::moment::{Hold, Marks};
+use crate::consistent_read::{Hold, Marks};
 use crate::reader::LocalReader;
 use crate::shared::{RangeCell, StoreShared};
 use crate::sync::{explore, AtomicU64};

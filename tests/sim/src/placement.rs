@@ -19,7 +19,7 @@ use parking_lot::MutexGuard;
 use prost::Message as _;
 use rand::Rng;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
-use rangekv_node::identity::book::StoreEntry;
+use rangekv_node::identity::address_book::StoreEntry;
 use rangekv_pd::leader::Leader;
 use rangekv_pd::state::{encode, PlacementModel};
 use rangekv_proto::internal::placement_command::{Kind, SetConfig, SetStoreState};

@@ -20,7 +20,7 @@ use crate::world::runtime::{Effect, Runtime};
 use crate::world::schedule::{Time, MS, SEC};
 use rand::rngs::SmallRng;
 use rand::Rng;
-use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::{Addresses, Membership};
 use rangekv_node::identity::{self, DataDir, DataDirError, FirstStart, Member};
 use rangekv_pd::bootstrap::{self, Bootstrap};

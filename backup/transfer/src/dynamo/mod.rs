@@ -17,7 +17,7 @@ use crate::destination::{self, Destination};
 use crate::{Cluster, Error, Process, Result, Scratch};
 use rangekv_backup::replay::Mapping;
 use rangekv_backup::restore::{self, closing, table};
-use rangekv_model_dynamo::restored::awaiting_import;
+use rangekv_model_dynamo::restore_record::awaiting_import;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::define_table;
 use rangekv_router_dynamo::request::Parameters;

@@ -3,7 +3,7 @@
 //! Invariant (nothing-skipped): what RangeKV can't hold or do stops the import, and the error names the key. Skipping takes a flag, and is
 //! counted.
 
-use super::changed::Changed;
+use super::changed_keys::Changed;
 use super::replica::{Evaluated, Replica};
 use super::topology::{moved, Shard};
 use super::{resp, Options, Tally};

@@ -1,7 +1,7 @@
 //! The course of an import: close the destination, copy, compare or follow, and open.
 
 use super::copy::{Copier, Policy};
-use super::follow::Follower;
+use super::replication::Follower;
 use super::passes::Passes;
 use super::pause::{Halt, STAYS_PAUSED};
 use super::replica::Replica;

@@ -1,8 +1,8 @@
 //! Imports from Redis and Valkey: from an RDB file, or from running servers.
 //!
 //! [`import`] is the course of an import, and [`inspect`] that of `--check` and `--compare`. A [`source`] gives *entries*: a file and the [`link`] of a replica by the reader of snapshots, a server that refuses `PSYNC` by [`scan`].
-//! [`copy`] decides what becomes of them, and the [`replica`] makes records. [`follow`] and [`passes`] keep the copy up to date until the
-//! cut-over, for which they [`pause`] the source. [`summaries`] and [`changed`] serve the comparison. [`address`], [`tls`], [`resp`], [`connection`] and
+//! [`copy`] decides what becomes of them, and the [`replica`] makes records. [`replication`] and [`passes`] keep the copy up to date until the
+//! cut-over, for which they [`pause`] the source. [`summaries`] and [`changed_keys`] serve the comparison. [`address`], [`tls`], [`resp`], [`connection`] and
 //! [`topology`] reach the servers.
 
 mod import;
@@ -18,12 +18,12 @@ mod link;
 mod scan;
 mod source;
 
-mod changed;
+mod changed_keys;
 mod copy;
 mod replica;
 mod summaries;
 
-mod follow;
+mod replication;
 mod passes;
 mod pause;
 

@@ -5,7 +5,7 @@ use super::ApplyArgs;
 use anyhow::Context;
 use prost::Message;
 use rangekv_model::eval::View;
-use rangekv_node::identity::durable;
+use rangekv_node::identity::atomic_file;
 use rangekv_node::recover::plan::{RangeOutcome, Plan};
 use rangekv_node::recover::survey::FORMAT;
 use rangekv_pd::bootstrap::FIRST_ALLOCATED_ID;
@@ -58,7 +58,7 @@ pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
     store.log.write().context("the raft log")?;
     store.log.sync().context("the raft log")?;
 
-    durable::write(&*store.data.files, "recovered", FORMAT, &id)?;
+    atomic_file::write(&*store.data.files, "recovered", FORMAT, &id)?;
     Ok(format!(
         "{name}: {} ranges live on here alone, {} end here. Start it when every survivor has done \
          its part of plan {id}.",

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use rangekv_model::eval::View;
-use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::{DataDir, Identity};
 use rangekv_node::recover::survey::{ReplicaFound, Survey, FORMAT};
 use rangekv_pd::keys;

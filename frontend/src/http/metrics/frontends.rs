@@ -2,7 +2,7 @@
 
 use super::{counter, gauge, Family, MetricKind, Unit, Value};
 use crate::http::server::FrontendCounters;
-use crate::http::site::Site;
+use crate::http::routes::Site;
 use rangekv_router_redis::metrics::{FrontendMetricsSnapshot, LATENCY_BOUNDS_US};
 use std::borrow::Cow;
 

@@ -3,7 +3,7 @@
 use super::{gauge, Family, Value};
 use rangekv_node::health::{checks, Check};
 use rangekv_node::operator::Cluster;
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use std::collections::BTreeMap;
 
 /// The checks as this node sees them. It waits for the placement driver's leader for 2.5 seconds at most.

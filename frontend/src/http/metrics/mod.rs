@@ -26,7 +26,7 @@ mod tests;
 pub use json::json;
 pub use text::{text, CONTENT_TYPE};
 
-use super::site::Site;
+use super::routes::Site;
 use rangekv_node::operator::backups::{backup_info, restore_infos};
 use rangekv_node::operator::tenants::Tenants;
 use rangekv_store::metrics::{Family, MetricKind, Unit, Value};

@@ -7,7 +7,7 @@ use rangekv_pd::schedule::split_ranges::SplitVeto;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::StoreId;
 use rangekv_runtime::clock::now_ms;
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use std::borrow::Cow;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 use super::{gauge, Family, Value};
 use rangekv_pd::client::Behind;
 use rangekv_proto::StoreId;
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use std::borrow::Cow;
 
 /// Values collected in the process, in addition to the metrics of the worker and the engine.

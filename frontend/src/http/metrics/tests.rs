@@ -3,7 +3,7 @@
 use super::deprecated::LabelChange;
 use super::*;
 use rangekv_router_redis::metrics::{FrontendMetrics, RESP_ERRORS};
-use rangekv_store::engine::cached::Cached;
+use rangekv_store::engine::record_cache::Cached;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::statistics::Statistics;
 use rangekv_store::engine::StateEngine;

@@ -12,7 +12,7 @@ use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::stores::Stores;
 use rangekv_router_redis::functions::FRESH_MS;
 use rangekv_router_redis::pubsub::Ask;
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use std::time::Duration;
 use tokio::task::JoinSet;
 

@@ -3,7 +3,7 @@
 //! The client's connection waits for the node request, which has a time limit.
 
 mod functions;
-mod meet;
+mod cluster_meet;
 mod migrate;
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use rangekv_node::redis::{metaraft, wait};
 use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
 use rangekv_router::retry::RouterError;
 use rangekv_router_redis::session::NodeRequest;
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use rustix::process::Signal;
 use std::future::Future;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
             host,
             port,
             bus_port,
-        } => within(meet::meet(&node, &host, port, bus_port)).await,
+        } => within(cluster_meet::meet(&node, &host, port, bus_port)).await,
         NodeRequest::Forget(store) => within(forget(&node, store)).await,
         NodeRequest::Functions { command, changes } => {
             within(functions::run(&node, command, changes)).await

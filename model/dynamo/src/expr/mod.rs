@@ -9,7 +9,7 @@ pub mod condition;
 mod lexer;
 mod parser;
 pub mod path;
-mod reserved;
+mod reserved_words;
 pub mod update;
 
 use super::value::Value;

@@ -7,7 +7,7 @@
 use super::ast::{Comparator, Condition, Operand, SetOperand, Update};
 use super::lexer::{tokens, Token, TokenKind};
 use super::path::{Clash, Path, PathStep};
-use super::reserved::is_reserved;
+use super::reserved_words::is_reserved;
 use super::{ExpressionKind, Placeholders, BYTES_MAX, OPERATORS_MAX};
 use crate::number::Number;
 use crate::value::{Value, DEPTH_MAX};

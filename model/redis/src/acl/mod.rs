@@ -1,11 +1,11 @@
 //! The permissions of a Redis user: commands, keys and channels, by the rules of Redis 7.4. Databases follow Valkey 9.1.
 //!
-//! The frontend checks each command. A script runs elsewhere, so its user's rights [travel with it](carried). Names and
+//! The frontend checks each command. A script runs elsewhere, so its user's rights [travel with it](script_rights). Names and
 //! passwords are the frontend's affair.
 
-pub mod carried;
+pub mod script_rights;
 mod databases;
-mod needs;
+mod required_rights;
 mod selector;
 
 pub use databases::Databases;
@@ -14,7 +14,7 @@ pub use selector::{has_blank, Selector};
 use super::reply;
 use crate::table::spec::{self, Spec};
 use bytes::Bytes;
-use needs::Needs;
+use required_rights::Needs;
 
 /// The rights of a user. A command is allowed if one selector allows all of it. The default allows nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -154,7 +154,7 @@ impl Rights {
     /// Whether one selector lets the user read every key that begins with one of the `prefixes`, and with `writes` also change it.
     /// Reports its [steps](rangekv_model::eval::Txn::spend) to `spend`.
     pub fn cover_prefixes(&self, prefixes: &[Bytes], writes: bool, spend: fn(u64)) -> bool {
-        let needed = needs::READ | if writes { needs::WRITE } else { 0 };
+        let needed = required_rights::READ | if writes { required_rights::WRITE } else { 0 };
         self.selectors().any(|selector| {
             prefixes
                 .iter()

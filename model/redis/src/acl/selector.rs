@@ -2,7 +2,7 @@
 //!
 //! The rules about commands are kept in order, and the last one that names a command decides.
 
-use super::needs::{Needs, READ, WRITE};
+use super::required_rights::{Needs, READ, WRITE};
 use super::{Databases, Lack};
 use crate::glob;
 use crate::table::command_docs::{self, CATEGORIES};

@@ -1,10 +1,10 @@
 //! The table of internal commands. Users can't type them: their names begin with a zero byte, which the router refuses.
 
-use super::{download, dry_run, flush, migrate, paging, sub_request, records, serialized, sweep, upload};
+use super::{download, dry_run, flush, migrate, paging, sub_request, records, serialized_value, sweep, upload};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::layout::keys::{self, Database};
-use crate::types::stream::follow;
+use crate::types::stream::blocking_read;
 use crate::{blocking, cache, exec, functions};
 use bytes::Bytes;
 use std::ops::RangeInclusive;
@@ -107,10 +107,10 @@ commands! {
 
     /// Waits for a write to a list or a sorted set, see [`blocking`]. Without keys, it ends the wait.
     Await = b"\0AWAIT", 3..=ANY, Keys::Records(3, 1), MayGrow::No, blocking::wait;
-    /// The last ids of streams, see [`follow`].
-    Ends = b"\0ENDS", 1..=ANY, Keys::Records(1, 1), MayGrow::No, follow::ends;
-    /// Waits for new entries of streams, see [`follow`].
-    Follow = b"\0FOLLOW", 1..=ANY, Keys::Records(4, 2), MayGrow::No, follow::follow;
+    /// The last ids of streams, see [`blocking_read`].
+    Ends = b"\0ENDS", 1..=ANY, Keys::Records(1, 1), MayGrow::No, blocking_read::ends;
+    /// Waits for new entries of streams, see [`blocking_read`].
+    Follow = b"\0FOLLOW", 1..=ANY, Keys::Records(4, 2), MayGrow::No, blocking_read::follow;
 
     /// `GET` of a string that may be large, see [`download`].
     Get = b"\0GET", 3..=3, Keys::First, MayGrow::No, download::get;
@@ -133,18 +133,18 @@ commands! {
     Records = b"\0RECORDS", 2..=ANY, Keys::Unnamed, MayGrow::No, records::evaluate;
     /// The strings and fields that the patterns of a `SORT` name, see [`records`].
     Named = b"\0NAMED", 1..=ANY, Keys::Unnamed, MayGrow::No, records::evaluate_named;
-    /// Serializes a value for another range, see [`serialized`].
-    Take = b"\0TAKE", 2..=2, Keys::First, MayGrow::No, serialized::take;
-    /// Serializes the value that a command would store, see [`serialized`].
-    Make = b"\0MAKE", 3..=ANY, Keys::Found(serialized::record_keys), MayGrow::No, serialized::make;
-    /// Stores a serialized value, see [`serialized`].
-    Put = b"\0PUT", 4..=4, Keys::First, MayGrow::Yes, serialized::put;
-    /// The digest of a value, see [`serialized`].
-    Digest = b"\0DIGEST", 2..=2, Keys::First, MayGrow::No, serialized::digest;
-    /// Stores a serialized value if the key has a given digest, see [`serialized`].
-    PutIf = b"\0PUTIF", 4..=4, Keys::First, MayGrow::Yes, serialized::put_if;
-    /// Removes a key whose value another range has stored, see [`serialized`].
-    Moved = b"\0MOVED", 2..=3, Keys::First, MayGrow::No, serialized::moved;
+    /// Serializes a value for another range, see [`serialized_value`].
+    Take = b"\0TAKE", 2..=2, Keys::First, MayGrow::No, serialized_value::take;
+    /// Serializes the value that a command would store, see [`serialized_value`].
+    Make = b"\0MAKE", 3..=ANY, Keys::Found(serialized_value::record_keys), MayGrow::No, serialized_value::make;
+    /// Stores a serialized value, see [`serialized_value`].
+    Put = b"\0PUT", 4..=4, Keys::First, MayGrow::Yes, serialized_value::put;
+    /// The digest of a value, see [`serialized_value`].
+    Digest = b"\0DIGEST", 2..=2, Keys::First, MayGrow::No, serialized_value::digest;
+    /// Stores a serialized value if the key has a given digest, see [`serialized_value`].
+    PutIf = b"\0PUTIF", 4..=4, Keys::First, MayGrow::Yes, serialized_value::put_if;
+    /// Removes a key whose value another range has stored, see [`serialized_value`].
+    Moved = b"\0MOVED", 2..=3, Keys::First, MayGrow::No, serialized_value::moved;
     /// Says that a `MIGRATE` has removed a key, see [`migrate`].
     Migrated = b"\0MIGRATED", 2..=2, Keys::First, MayGrow::No, migrate::evaluate;
 
@@ -207,7 +207,7 @@ impl Internal {
             // As for `SHORT_HEADER_LAYOUT`, the sender has missed the end of the migration.
             let mut named = call.args.iter().skip(first).step_by(step);
             if named.any(|key| crate::layout::keys::is_interleaved(key)) {
-                return Err(crate::closed::refuse(call.txn));
+                return Err(crate::closed_databases::refuse(call.txn));
             }
         }
         (row.evaluate)(call)

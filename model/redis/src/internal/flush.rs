@@ -34,7 +34,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         Some(_) => return Err(CommandError::Syntax),
     };
     if all && call.db.layout == crate::codec::SHORT_HEADER_LAYOUT {
-        return Err(crate::closed::refuse(call.txn));
+        return Err(crate::closed_databases::refuse(call.txn));
     }
     let limit = limit(call)?;
     let (cursor, end) = bounds(call, all, &call.args[1]);

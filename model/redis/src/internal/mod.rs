@@ -10,7 +10,7 @@ pub mod migrate;
 pub mod paging;
 pub mod sub_request;
 pub mod records;
-pub mod serialized;
+pub mod serialized_value;
 pub mod sweep;
 pub mod upload;
 

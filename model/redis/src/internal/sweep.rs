@@ -95,7 +95,7 @@ fn owner(key: &[u8], value: &Value<&[u8]>, now_ms: u64) -> Owner {
 #[derive(Default)]
 struct Sweeper {
     now_ms: u64,
-    /// The databases that are [closed](crate::closed).
+    /// The databases that are [closed](crate::closed_databases).
     closed: ClosedDatabases,
     /// Those that refuse writes for `maxmemory`.
     full: DatabaseSet,

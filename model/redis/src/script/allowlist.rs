@@ -6,11 +6,11 @@
 //! The interpreter's functions are written in C, and nothing interrupts them. These are their bounds:
 //! - Time: the [`Bound`] of each. Work is [counted](work) before it is done, so the script can be given up or killed.
 //! - Stack: the interpreter nests at most 200 calls in C. Only patterns, JSON and MessagePack nest below them, and each
-//!   of these limits its depth. A script's [stack](super::suspended) has room for all of that.
+//!   of these limits its depth. A script's [stack](super::coroutines) has room for all of that.
 //! - Memory: the interpreter's [limit](super::limit_memory). What Rust builds for it has [one too](super::fault).
 
 use super::interpreter::{memory_max, spend_compiling, work, WORK_PER_STEP};
-use super::metered::{self, Check, Checked, Stack};
+use super::metering::{self, Check, Checked, Stack};
 use super::patterns;
 use mlua::{Lua, Table, Value};
 
@@ -94,7 +94,7 @@ pub fn apply(lua: &Lua) -> mlua::Result<()> {
             let bounded = match bound_of(name, &function) {
                 None | Some(Own) => None,
                 Some(Instruction) => Some(raw),
-                Some(bound) => Some(metered::bind(lua, raw, bound)?),
+                Some(bound) => Some(metering::bind(lua, raw, bound)?),
             };
             library.raw_set(function, bounded)?;
         }

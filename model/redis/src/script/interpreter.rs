@@ -10,7 +10,7 @@ use super::allowlist;
 use super::convert;
 use super::json;
 use super::kill::Since;
-use super::suspended::SPARES_MAX;
+use super::coroutines::SPARES_MAX;
 use super::Source;
 use crate::types::generic::sort;
 use bytes::Bytes;

@@ -13,7 +13,7 @@
 //!
 //! Numbers are varints. No other reply begins with the byte 1. A reply without messages is sent as it is. Commands are
 //! only sent to those who [subscribe](crate::events::CALLS) to it, and keys to those who
-//! [track](crate::acl::carried::Caller::is_tracking) them. Turns never leave the router.
+//! [track](crate::acl::script_rights::Caller::is_tracking) them. Turns never leave the router.
 
 use crate::acl::{Denial, Lack};
 use bytes::{Buf, Bytes};

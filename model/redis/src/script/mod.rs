@@ -14,7 +14,7 @@
 //! function's name ([`called`]). The library is loaded for each call.
 //!
 //! Files: [`interpreter`] runs scripts, [`convert`] turns replies into values and back, `prelude.lua` has what scripts see.
-//! [`allowlist`] has the functions that scripts can reach, and [`metered`] enforces their bounds. [`mod@kill`] ends slow scripts.
+//! [`allowlist`] has the functions that scripts can reach, and [`metering`] enforces their bounds. [`mod@kill`] ends slow scripts.
 //! The libraries are [`bits`], [`json`], [`msgpack`] and [`packing`].
 //!
 //! Invariants:
@@ -27,20 +27,20 @@ mod allowlist;
 mod bits;
 pub mod busy;
 mod convert;
-mod counts;
+mod publish_counts;
 mod fault;
 mod interpreter;
 mod json;
 mod kill;
 pub mod messages;
-mod metered;
+mod metering;
 mod msgpack;
 mod packing;
 mod patterns;
-mod suspended;
+mod coroutines;
 pub mod words;
 
-use super::acl::carried::{self, Caller};
+use super::acl::script_rights::{self, Caller};
 use super::call::{Call, Outcome};
 use super::codec::{encode_command, Args, Command, Protocol};
 use super::error::CommandError;
@@ -65,8 +65,8 @@ use sha1::{Digest, Sha1};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
-pub use suspended::{forget_all, forget_ended};
-use suspended::{on_own_stack, Pause, Ticket, COMMANDS_FEW};
+pub use coroutines::{forget_all, forget_ended};
+use coroutines::{on_own_stack, Pause, Ticket, COMMANDS_FEW};
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
@@ -268,7 +268,7 @@ pub fn asks_nodes(spec: &Spec) -> bool {
 
 /// Reads the arguments of an `EVAL` or `FCALL`. The error is the reply to the client.
 fn asked(args: &[Bytes]) -> Result<Invocation<'_>, Bytes> {
-    let args = carried::typed(args);
+    let args = script_rights::typed(args);
     let calls_function = calls_function(&args[0]);
     // A script's text may be long, so only a function's name is searched.
     let zero = || args[1].iter().position(|byte| *byte == 0);
@@ -351,7 +351,7 @@ impl Own {
         now_us: u64,
         is_monitored: bool,
     ) -> Self {
-        let caller = carried::caller(args);
+        let caller = script_rights::caller(args);
         Own {
             full: caller
                 .as_ref()
@@ -470,7 +470,7 @@ impl Own {
                     channel: args[1].clone(),
                     payload: args[2].clone(),
                 });
-                let are_dropped = || counts::are_dropped(&self.code);
+                let are_dropped = || publish_counts::are_dropped(&self.code);
                 if *self.drops_counts.get_or_init(are_dropped) {
                     Ok(reply::int(0))
                 } else {
@@ -577,7 +577,7 @@ impl Host for InRange<'_, '_> {
             Err(_) => {}
         }
         if self.txn.closed().loading.contains(self.own.db.number) {
-            return crate::closed::refusal();
+            return crate::closed_databases::refusal();
         }
         self.commands += 1;
         if self.commands > COMMANDS_MAX as u64 {

@@ -8,7 +8,7 @@
 
 use super::allowlist::work_on;
 use super::interpreter::{work, WORK_PER_STEP};
-use super::metered::{Checked, Stack};
+use super::metering::{Checked, Stack};
 use std::cell::Cell;
 
 /// Frames that a search may need, one for each repetition or capture that is being tried.

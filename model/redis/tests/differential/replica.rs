@@ -5,7 +5,7 @@ use super::server::Server;
 use super::{compare_what_is_left, reply, sequence, sequence_of_fields, sequence_of_streams, show};
 use super::{Command, Model, Setting};
 use bytes::Bytes;
-use rangekv_model_redis::types::stream::replicated;
+use rangekv_model_redis::types::stream::replication_forms;
 
 /// Runs the sequence of a seed on the server, and its replication stream on the model.
 pub fn run(server: &mut Server, seed: u64) -> Option<String> {
@@ -32,7 +32,7 @@ pub fn run(server: &mut Server, seed: u64) -> Option<String> {
             b"flushall" => model.records.clear(),
             b"select" | b"ping" | b"multi" | b"exec" => {}
             _ => {
-                for command in replicated::for_clients(&command).unwrap_or(vec![command]) {
+                for command in replication_forms::for_clients(&command).unwrap_or(vec![command]) {
                     let reply = model.run(&command);
                     if reply.starts_with(b"-") {
                         return Some(format!("{told}\n{reply:?}"));

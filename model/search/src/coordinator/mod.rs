@@ -21,7 +21,7 @@ use crate::args::{quoted, upper, Args};
 use crate::guard::TIME_MAX_MS;
 use crate::plan::{Listing, Output, Paging, Plan};
 use crate::schema::{Access, Schema};
-use crate::top::{Direction, Top};
+use crate::top_k::{Direction, Top};
 use crate::value::Row;
 use crate::wire::{Entry, Hit, Request, Response, Statistics, Task};
 use bytes::Bytes;

@@ -15,7 +15,7 @@ use crate::table::{check_key, plan, NOT_THE_SCHEMA};
 use bytes::Bytes;
 use futures::future::join_all;
 use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
-use rangekv_model_dynamo::plain::EncodedItem;
+use rangekv_model_dynamo::fast_path::EncodedItem;
 use rangekv_model_dynamo::value::{item_size, ITEM_BYTES_MAX};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::ClusterClient;

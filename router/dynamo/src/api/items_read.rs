@@ -8,7 +8,7 @@
 use crate::json;
 use rangekv_model_dynamo::codec::{put_bytes, put_length, put_string, put_value};
 use rangekv_model_dynamo::number::Number;
-use rangekv_model_dynamo::plain::EncodedItem;
+use rangekv_model_dynamo::fast_path::EncodedItem;
 use rangekv_model_dynamo::value::Value;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde::Deserialize;

@@ -8,7 +8,7 @@ use crate::json;
 use crate::request::{check_table_name, constraint, missing, Parameters};
 use crate::table::{describe, table_not_found};
 use crate::{streams, table_maintenance, Caller};
-use rangekv_model_dynamo::restored::is_loading;
+use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
@@ -29,7 +29,7 @@ const NOT_AFTER_DELETION: [&str; 5] = [
 /// The record of the table that a CreateTable asks for at the time `now`, ms since the Unix epoch. The catalog gives it ids.
 pub fn define_table(request: &Parameters<'_>, uuid: String, now: u64) -> Result<TableRecord> {
     let name = request.table_name()?;
-    crate::refused::check_table(request)?;
+    crate::unsupported::check_table(request)?;
     let mut record = TableRecord {
         name: name.to_owned(),
         created_ms: now,
@@ -282,7 +282,7 @@ pub async fn update_table<B: Backend>(
     request: Parameters<'_>,
 ) -> Result<Json> {
     let name = request.table_name()?;
-    crate::refused::check_table(&request)?;
+    crate::unsupported::check_table(&request)?;
     check_combination(&request)?;
     let sse_enabled = encryption::read(backend, &request).await?;
     let now_ms = backend.now_ms();

@@ -11,7 +11,7 @@ use crate::error::{DynamoError, Exception, Result};
 use crate::request::{constraint, missing, table_of_arn, Parameters};
 use crate::table::{arn_of_name, seconds};
 use crate::{table_maintenance, Caller};
-use rangekv_model_dynamo::restored::awaiting_import;
+use rangekv_model_dynamo::restore_record::awaiting_import;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};

@@ -5,9 +5,9 @@
 use crate::api::tables::{in_use, read_units, unchanged, INVALID};
 use crate::api::throughput;
 use crate::error::{DynamoError, Exception, Result};
-use crate::refused;
+use crate::unsupported;
 use crate::request::{check_table_name, constraint, missing, Parameters};
-use rangekv_model_dynamo::restored::is_defined_as;
+use rangekv_model_dynamo::restore_record::is_defined_as;
 use rangekv_model_dynamo::schema::KeyType;
 use rangekv_proto::internal::{Backfill, IndexRecord, KeyRecord, TableRecord};
 use std::collections::{BTreeMap, BTreeSet};
@@ -326,7 +326,7 @@ fn read_index(body: &Parameters<'_>, types: &Types<'_>, local: bool) -> Result<I
 }
 
 fn read_throughput(body: &Parameters<'_>) -> Result<Option<(u64, u64)>> {
-    refused::check_table(body)?;
+    unsupported::check_table(body)?;
     let units = |throughput| read_units(&Parameters::of(throughput)?);
     body.get("ProvisionedThroughput").map(units).transpose()
 }

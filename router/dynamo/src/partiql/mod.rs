@@ -10,7 +10,7 @@
 //! Source: "PartiQL for DynamoDB", Amazon DynamoDB Developer Guide. Errors have DynamoDB's words where these are known.
 
 mod lexer;
-mod many;
+mod multi_statement;
 mod parser;
 mod select;
 mod single;
@@ -18,7 +18,7 @@ mod spans;
 mod statement;
 mod writer;
 
-pub use many::{batch, transaction};
+pub use multi_statement::{batch, transaction};
 
 use super::backend::Backend;
 use super::error::{DynamoError, Exception, Result};

@@ -12,7 +12,7 @@
 //! | `JSON.MSET` | a dry run of the same command for the keys of each range; then that command |
 //! | `SINTER … PFCOUNT LCS` | the [records] of the keys, over which the command is evaluated here |
 //! | `SORT` | the records of the collection; those that the patterns name; with `STORE`, the result |
-//! | `RENAME RENAMENX COPY` | the value, [serialized]; then it is put there |
+//! | `RENAME RENAMENX COPY` | the value, [serialized_value]; then it is put there |
 //! | `…STORE BITOP PFMERGE` | the result, made where all sources are, or here over their records; then it is put there |
 //! | `LMOVE RPOPLPUSH SMOVE LMPOP ZMPOP BLPOP …` | what would move, and the types; then it is removed here and added there |
 //! | `XREAD` | the same command for the keys of each range |
@@ -31,7 +31,7 @@ use crate::session::jobs::keyspace_scan::{AfterPage, KeyspaceScan};
 use bytes::Bytes;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::internal::serialized::{self, Stored};
+use rangekv_model_redis::internal::serialized_value::{self, Stored};
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::internal::{sub_request, records, upload};
 use rangekv_model_redis::layout::keys::{self, Database};
@@ -837,7 +837,7 @@ impl Execution {
         let (protocol, db) = (self.protocol, self.db);
         let destination = &self.keys[self.destination()];
         let (answer, stored) =
-            serialized::store_over(&self.fetched, protocol, db, &self.args, destination);
+            serialized_value::store_over(&self.fetched, protocol, db, &self.args, destination);
         self.put(answer, stored)
     }
 

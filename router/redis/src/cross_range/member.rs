@@ -14,7 +14,7 @@ use super::{Commands, One, Origin, Scripts, SentAs};
 use crate::reply as parse;
 use crate::session::jobs::gather;
 use bytes::{Buf, Bytes};
-use rangekv_model_redis::acl::carried;
+use rangekv_model_redis::acl::script_rights;
 use rangekv_model_redis::codec::{self, decode_command, encode_command, Protocol};
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys::Database;
@@ -52,7 +52,7 @@ fn hash_of_script(args: &[Bytes]) -> u64 {
     let text = &args[1];
     let sample = text.len().min(SAMPLE_BYTES);
     let middle = (text.len() - sample) / 2;
-    let rights = &args[carried::typed(args).len()..];
+    let rights = &args[script_rights::typed(args).len()..];
     let samples = [0, middle, text.len() - sample].map(|at| &text[at..at + sample]);
     let parts = samples.into_iter().chain(rights.iter().map(|it| &it[..]));
     parts.fold(text.len() as u64, hash)

@@ -10,7 +10,7 @@
 //!
 //! [`member`] has what the commands need to be part of a batch, at their own gateway or at a sequencer.
 
-mod ends;
+mod last_ids;
 pub mod execution;
 pub mod member;
 mod schedule;
@@ -18,7 +18,7 @@ mod streams;
 mod wait;
 mod watch;
 
-pub use ends::Ends;
+pub use last_ids::Ends;
 pub use wait::Wait;
 pub use watch::Watch;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rangekv_model_redis::answer::Verdict;
 use rangekv_model_redis::codec::encode_command;
 use rangekv_model_redis::internal::records;
-use rangekv_model_redis::types::stream::follow;
+use rangekv_model_redis::types::stream::blocking_read;
 use rangekv_model_redis::types::stream::reply_streams;
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::SubRequest;
@@ -31,7 +31,7 @@ impl Execution {
             for (key, reply) in replies.iter().enumerate() {
                 let at = this.positions[key];
                 if let Some(error) =
-                    follow::delivery_error(&this.args, at, this.positions.len(), reply)
+                    blocking_read::delivery_error(&this.args, at, this.positions.len(), reply)
                 {
                     return Round::Reply(error);
                 }
@@ -39,9 +39,9 @@ impl Execution {
             let groups = gather::group_all(routes, &this.keys);
             this.read_by_range(groups.into_iter().map(|(_, of)| of).collect())
         };
-        let group = follow::group_of(&self.args);
+        let group = blocking_read::group_of(&self.args);
         let keys = 0..self.keys.len();
-        let sub_request = |key| self.on(key, true, b"XPENDING", &follow::nothing_of(&group));
+        let sub_request = |key| self.on(key, true, b"XPENDING", &blocking_read::nothing_of(&group));
         Round::More(keys.map(sub_request).collect())
     }
 

@@ -4,7 +4,7 @@ use crate::session::jobs::gather;
 use bytes::Bytes;
 use rangekv_model_redis::blocking::{await_command, first_wait_name, wait_name};
 use rangekv_model_redis::layout::value::ValueKind;
-use rangekv_model_redis::types::stream::follow::follow_command;
+use rangekv_model_redis::types::stream::blocking_read::follow_command;
 use rangekv_proto::{AttemptId, EvaluatorId};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{SubRequest, Next, Vote, Work};
@@ -18,7 +18,7 @@ pub struct Wait {
     name: Bytes,
     /// For so long the client has waited before, in milliseconds.
     waited_ms: u64,
-    /// For streams: the group as [`Follow`](rangekv_model_redis::types::stream::follow::Follow) has it, and the ids after which
+    /// For streams: the group as [`Follow`](rangekv_model_redis::types::stream::blocking_read::Follow) has it, and the ids after which
     /// entries are wanted.
     entries: Option<(Bytes, Vec<Bytes>)>,
 }

@@ -8,7 +8,7 @@
 //! What a script reads is known only afterwards. Then [`Stamp`]s say whether a key may have been written meanwhile.
 
 use super::changes::Change;
-use super::confined::ConfinedConnections;
+use super::confinement::ConfinedConnections;
 use crate::session::Client;
 use bytes::Bytes;
 use parking_lot::Mutex;

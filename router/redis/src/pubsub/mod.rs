@@ -12,7 +12,7 @@
 
 pub mod caches;
 pub mod changes;
-mod confined;
+mod confinement;
 pub mod events;
 pub mod outbox;
 pub mod registry;
@@ -28,7 +28,7 @@ use crate::session::commands::pause::Pause;
 use crate::session::{Clients, HangUp};
 use bytes::Bytes;
 use caches::Caches;
-use confined::ConfinedConnections;
+use confinement::ConfinedConnections;
 use events::PeerSubscriptions;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::memory::is_safe;

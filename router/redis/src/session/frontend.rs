@@ -13,7 +13,7 @@ use super::jobs::download::Downloading;
 use super::jobs::wait_queue::WaitQueues;
 use super::layout::KnownLayout;
 use super::rates::Rates;
-use super::tally;
+use super::counters;
 use crate::metrics::FrontendMetrics;
 use crate::pubsub::{Hub, Limit};
 use crate::resp::Limits;
@@ -275,7 +275,7 @@ impl RedisFrontend {
             cache,
             node,
             clients: pubsub.clients.clone(),
-            metrics: tally::metrics(),
+            metrics: counters::metrics(),
             databases: TenantLoads::default(),
             pubsub,
             settings: Settings::new(&config),

@@ -20,7 +20,7 @@
 //!   starts anew when that job is answered or the pause ends.
 
 use super::commands::functions::Learning;
-use super::expected::Expected;
+use super::reply_estimate::Expected;
 use super::jobs::blocking::Blocking;
 use super::jobs::cross_range::runs_scripts;
 use super::jobs::download::Streamed;
@@ -109,7 +109,7 @@ pub(crate) struct Entry {
     stage: Stage,
     uses: KeysUsed,
     bytes: usize,
-    /// What the reply is [expected](super::expected) to take; 0 once it is there.
+    /// What the reply is [expected](super::reply_estimate) to take; 0 once it is there.
     awaited_bytes: usize,
 }
 
@@ -149,7 +149,7 @@ pub(crate) struct Context {
     pub remembered: bool,
     /// It is a command on data of a client that tracks keys. [Changes](super::invalidations) wait for its reply.
     pub is_tracked: bool,
-    /// Index of the command's [counters](super::tally::position).
+    /// Index of the command's [counters](super::counters::position).
     pub command: usize,
 }
 

@@ -9,7 +9,7 @@ use super::jobs::blocking::Blocked;
 use super::jobs::cross_range::{self, CrossRange};
 use super::jobs::keyspace_scan::Scanning;
 use super::jobs::one_range::{self, OneRange};
-use super::jobs::{follow, gather};
+use super::jobs::{blocking_read, gather};
 use super::pipeline::{Entry, Pending, Stage, WaitsFor};
 use super::{LastWrite, Session};
 use bytes::Bytes;
@@ -115,7 +115,7 @@ impl Session {
         }
         let needs_coordinator = cross_range::reaches_out(self, command, now_ms)
             || self.transaction.has_turns(command.number)
-            || follow::has_open_end(spec, &command.args);
+            || blocking_read::has_open_end(spec, &command.args);
         let (key, route) = match placed {
             Placed::One(route) if !needs_coordinator => (first_key, Some(route)),
             Placed::Unknown(key) if !needs_coordinator => (key, None),

@@ -4,7 +4,7 @@
 use super::common::{session, Faults, World};
 use super::text;
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::acl::{carried, Rights};
+use rangekv_model_redis::acl::{script_rights, Rights};
 use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_router_redis::resp::{Limits, Parser};
 use rangekv_router_redis::users::{PasswordHash, Records, Users};
@@ -65,7 +65,7 @@ fn scripts_and_functions_have_the_rights_of_their_user_wherever_they_run() {
         .iter()
         .for_each(|rule| rights.apply(rule.as_bytes()).unwrap());
     let mut forged = ["EVAL", alone, "0"].map(Bytes::from).to_vec();
-    carried::attach(
+    script_rights::attach(
         &mut forged,
         &"default".into(),
         &rights,

@@ -13,7 +13,7 @@
     reason = "the shell: owns files and a thread that prepares them"
 )]
 
-use super::janitor::{BackgroundJob, Janitor};
+use super::segment_cleaner::{BackgroundJob, Janitor};
 use super::{LogDisk, SegmentReader, SyncWork};
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, OpenOptions};

@@ -1,7 +1,7 @@
 //! The log's index of one group: which segments hold its live data, and how large it is. The
 //! raft storage above keeps the entries themselves.
 
-use super::places::Places;
+use super::entry_locations::Places;
 use super::Segment;
 use raft::eraftpb::HardState;
 use std::collections::{BTreeMap, VecDeque};

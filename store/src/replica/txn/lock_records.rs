@@ -2,7 +2,7 @@
 //!
 //! Invariant (locks-travel-with-data): a packed lock lies in the same range as its anchor.
 
-use super::super::large::Written;
+use super::super::large_write::Written;
 use super::super::lock_table::Access;
 use super::super::{Ctx, Replica};
 use super::vote::Task;

@@ -24,7 +24,7 @@ use crate::bugs::{self, Bug};
 use crate::locks::{self, Attempt};
 use crate::meta;
 use crate::metrics::Refusal;
-use crate::moment::{self, Marks};
+use crate::consistent_read::{self, Marks};
 use crate::notices;
 use bytes::Bytes;
 use prost::Message as _;
@@ -67,7 +67,7 @@ pub(super) struct Transactions {
     /// How many participants have held lock keys for [`OLD_NS`] at the last tick.
     old: usize,
     /// Readers on other threads are kept away until these entries are visible.
-    ending: VecDeque<(u64, moment::Hold)>,
+    ending: VecDeque<(u64, consistent_read::Hold)>,
 }
 
 /// The records of one participant that lie in this range.
@@ -85,7 +85,7 @@ struct Participant {
     /// The participant is being written in several entries.
     is_busy: bool,
     /// Keeps readers on other threads away from the written lock keys (held-before-yes).
-    hold: Option<moment::Hold>,
+    hold: Option<consistent_read::Hold>,
     /// When this leader learned of it, monotonic ns.
     since_ns: u64,
     /// When others are next asked to end the transaction, monotonic ns.
@@ -455,13 +455,13 @@ impl Locked {
 }
 
 /// Keeps readers on other threads away from the lock keys that have new values.
-fn hold_readers(ctx: &Ctx<'_>, locked: &BTreeMap<Bytes, Locked>) -> Option<moment::Hold> {
+fn hold_readers(ctx: &Ctx<'_>, locked: &BTreeMap<Bytes, Locked>) -> Option<consistent_read::Hold> {
     let written = locked.iter().filter(|(_, locked)| locked.is_written);
     let written = written.filter(|_| !bugs::active(Bug::HeldAfterYes));
     let mut marks: Vec<u16> = written.map(|(lock_key, _)| Marks::of(lock_key)).collect();
     marks.sort_unstable();
     marks.dedup();
-    (!marks.is_empty()).then(|| moment::Hold::new(ctx.marks, marks))
+    (!marks.is_empty()).then(|| consistent_read::Hold::new(ctx.marks, marks))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@
 //! - Answers show applied state, and come from a proven leader. While a participant is written in several entries, the answer
 //!   is to ask again.
 
-use super::super::large::{Chunks, Purpose};
+use super::super::large_write::{Chunks, Purpose};
 use super::super::lock_table::Holder;
 use super::super::{Ctx, Replica, Waiter};
 use super::{done, encode, Answer, Locked, ParticipantId};

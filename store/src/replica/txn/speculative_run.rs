@@ -9,7 +9,7 @@
 //! - A lock key that the attempt has written counts as changed for the `WATCH` of a later command.
 
 use super::super::lock_table::Touched;
-use super::super::touching::Touching;
+use super::super::read_write_set::Touching;
 use super::vote::{Change, Outcome, Task};
 use crate::bugs::{self, Bug};
 use crate::pending_writes::Layer;

@@ -16,10 +16,10 @@
 //! - The worker never iterates over many writes of earlier steps. Another thread does.
 
 use super::super::evaluate::context;
-use super::super::large::{Purpose, Written};
+use super::super::large_write::{Purpose, Written};
 use super::super::lock_table::{Access, Hold, Holder, Touched, Who};
-use super::super::slow::Work;
-use super::super::touching::{self, Touching};
+use super::super::slow_evaluation::Work;
+use super::super::read_write_set::{self, Touching};
 use super::super::{Ctx, Lead, Replica, Waiter};
 use super::lock_records::Locks;
 use super::speculative_run::{Effect, REPLIES_BYTES_MAX};
@@ -805,7 +805,7 @@ impl Lead {
     ) -> Option<Bytes> {
         let mut named = Touched::default();
         for command in &task.commands {
-            touching::name(model, command, Access::Write, &mut named);
+            read_write_set::name(model, command, Access::Write, &mut named);
             if model.scans_keyspace(command) {
                 named.spans = vec![bounds.clone()];
             }

@@ -6,7 +6,7 @@ use crate::world::schedule::SEC;
 use bytes::Bytes;
 use rangekv_backup::archive::writer::Writer;
 use rangekv_backup::archive::{Archive, Keys};
-use rangekv_backup::outside::World;
+use rangekv_backup::environment::World;
 use rangekv_backup::Error;
 use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_proto::backup::checkpoint::Seen;

@@ -27,11 +27,11 @@ pub(crate) use outside::listing;
 use outside::{Call, Outside, Shared, EPOCH_MS};
 use rand::Rng;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::outside::World;
+use rangekv_backup::environment::World;
 use rangekv_backup::log_shipper::{Settings, LogShipper};
 use rangekv_backup::Error;
 use rangekv_node::backups::barriers::Standstill;
-use rangekv_node::backups::questions;
+use rangekv_node::backups::requests;
 use rangekv_proto::backup::{answer, question};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{Route, StoreId};
@@ -85,7 +85,7 @@ pub(crate) struct Standstills {
 
 /// The answer of the product's node. A release wakes its worker.
 pub(crate) async fn answer(node: Arc<rangekv_node::Node>, question: question::Kind) -> Answer {
-    let answer = questions::answer(node.clone(), question).await;
+    let answer = requests::answer(node.clone(), question).await;
     if let Ok(answer::Kind::Released(true)) = answer {
         node.machine.push(StoreEvent::Inspect(Box::new(|_| {})));
     }

@@ -9,7 +9,7 @@ use futures::channel::oneshot::{channel, Sender};
 use futures::future::{ready, LocalBoxFuture};
 use rand::rngs::SmallRng;
 use rand::Rng;
-use rangekv_backup::outside::{self, Source, Target, World};
+use rangekv_backup::environment::{self, Source, Target, World};
 use rangekv_proto::backup::{answer, question, Description};
 use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::{ClusterVersion, StoreId};
@@ -105,7 +105,7 @@ impl Outside {
         Box::pin(async { drop(over.await) })
     }
 
-    fn call(&self, call: Call) -> outside::Call<answer::Kind> {
+    fn call(&self, call: Call) -> environment::Call<answer::Kind> {
         let (sender, answer) = channel();
         self.shared.borrow_mut().calls.push((call, sender));
         Box::pin(async { answer.await.expect("each call is answered") })
@@ -115,7 +115,7 @@ impl Outside {
     fn in_target<T>(
         &self,
         work: impl FnOnce(&mut OutsideState) -> T + 'static,
-    ) -> outside::Call<T> {
+    ) -> environment::Call<T> {
         let this = self.clone();
         Box::pin(async move {
             this.rest(20 * MS).await;
@@ -148,7 +148,7 @@ impl World for Outside {
 }
 
 impl Source for Outside {
-    fn describe(&self) -> outside::Call<Description> {
+    fn describe(&self) -> environment::Call<Description> {
         let address = |store| StoreAddress {
             store,
             ..StoreAddress::default()
@@ -168,7 +168,7 @@ impl Source for Outside {
         })))
     }
 
-    fn ask(&self, store: StoreId, question: question::Kind) -> outside::Call<answer::Kind> {
+    fn ask(&self, store: StoreId, question: question::Kind) -> environment::Call<answer::Kind> {
         self.call(Call::Ask(self.log_shipper.clone(), store, question))
     }
 }
@@ -186,7 +186,7 @@ impl Target for Outside {
         "the target"
     }
 
-    fn create(&self, name: &str, bytes: Bytes) -> outside::Call<bool> {
+    fn create(&self, name: &str, bytes: Bytes) -> environment::Call<bool> {
         let name = name.to_owned();
         self.in_target(move |state| {
             let is_free = !state.objects.contains_key(&name);
@@ -196,17 +196,17 @@ impl Target for Outside {
         })
     }
 
-    fn get(&self, name: &str) -> outside::Call<Option<Bytes>> {
+    fn get(&self, name: &str) -> environment::Call<Option<Bytes>> {
         let name = name.to_owned();
         self.in_target(move |state| state.objects.get(&name).cloned())
     }
 
-    fn list(&self, after: &str) -> outside::Call<Vec<(String, u64)>> {
+    fn list(&self, after: &str) -> environment::Call<Vec<(String, u64)>> {
         let after = after.to_owned();
         self.in_target(move |state| listing(&state.objects, &after))
     }
 
-    fn delete(&self, name: &str) -> outside::Call<()> {
+    fn delete(&self, name: &str) -> environment::Call<()> {
         let name = name.to_owned();
         self.in_target(move |state| drop(state.objects.remove(&name)))
     }
@@ -220,19 +220,19 @@ impl Target for Frozen {
         "the target"
     }
 
-    fn get(&self, name: &str) -> outside::Call<Option<Bytes>> {
+    fn get(&self, name: &str) -> environment::Call<Option<Bytes>> {
         Box::pin(ready(Ok(self.0.get(name).cloned())))
     }
 
-    fn list(&self, after: &str) -> outside::Call<Vec<(String, u64)>> {
+    fn list(&self, after: &str) -> environment::Call<Vec<(String, u64)>> {
         Box::pin(ready(Ok(listing(&self.0, after))))
     }
 
-    fn create(&self, name: &str, _: Bytes) -> outside::Call<bool> {
+    fn create(&self, name: &str, _: Bytes) -> environment::Call<bool> {
         panic!("a reader creates {name}")
     }
 
-    fn delete(&self, name: &str) -> outside::Call<()> {
+    fn delete(&self, name: &str) -> environment::Call<()> {
         panic!("a reader removes {name}")
     }
 }

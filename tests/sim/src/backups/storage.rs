@@ -10,7 +10,7 @@ use futures::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
 use prost::Message;
 use rangekv_backup::archive::{Archive, Keys};
-use rangekv_backup::outside::{Call, Destination, Source, Target};
+use rangekv_backup::environment::{Call, Destination, Source, Target};
 use rangekv_backup::replay::{Changes, Mapping, Replay};
 use rangekv_backup::restore::{everything, table, Loader, Site};
 use rangekv_backup::log_shipper::Settings;
@@ -19,7 +19,7 @@ use rangekv_model_dynamo::codec::encode_item;
 use rangekv_model_dynamo::keys;
 use rangekv_node::backups::continuous::Continuous;
 use rangekv_node::backups::storage::{ExternalStorage, Transferred};
-use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::jobs::external::ProgressCell;
 use rangekv_node::world::World;
 use rangekv_proto::backup::{

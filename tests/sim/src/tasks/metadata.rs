@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::run::Clients;
 use crate::world::schedule::SEC;
 use bytes::Buf;
-use rangekv_backup::closed::Records;
+use rangekv_backup::closed_scopes::Records;
 use rangekv_node::{operator, Node};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::PeerCall;

@@ -18,12 +18,12 @@ use futures::future::{select, Either, LocalBoxFuture};
 use futures::{join, FutureExt};
 use rangekv_backup::archive::writer::Writer;
 use rangekv_backup::archive::{Archive, Keys};
-use rangekv_backup::closed::{self, CLUSTER};
-use rangekv_backup::outside::{self, Destination, Source, Target, World};
+use rangekv_backup::closed_scopes::{self, CLUSTER};
+use rangekv_backup::environment::{self, Destination, Source, Target, World};
 use rangekv_backup::restore::{everything, restore, standby, Loader, Observer, Part, Site, When};
 use rangekv_backup::Error;
 use rangekv_model_redis::layout::{keys, value};
-use rangekv_node::backups::questions::describe;
+use rangekv_node::backups::requests::describe;
 use rangekv_node::operator::Cluster;
 use rangekv_node::tables::Ranges;
 use rangekv_node::Node;
@@ -89,11 +89,11 @@ pub(super) struct FenceCheck {
 impl FenceCheck {
     /// For each round of a store, since a load may be the last step of a restore.
     pub fn check(&mut self, node: &Node) {
-        self.has_ended |= closed::ended(&node.metadata.latest().records) > 0;
+        self.has_ended |= closed_scopes::ended(&node.metadata.latest().records) > 0;
         if self.has_ended {
             return;
         }
-        let is_aware = !closed::restores(&node.metadata.durable().records).is_empty();
+        let is_aware = !closed_scopes::restores(&node.metadata.durable().records).is_empty();
         self.has_begun |= is_aware;
         let has_data = || (0..KEYS).any(|key| node.engine.get(&record_key(key)).is_some());
         assert!(
@@ -455,7 +455,7 @@ impl World for TaskGateway {
 }
 
 impl TaskGateway {
-    fn description(&self, store: Option<StoreId>) -> outside::Call<Description> {
+    fn description(&self, store: Option<StoreId>) -> environment::Call<Description> {
         let gateway = self.clone();
         Box::pin(async move {
             let asked = gateway.on_node(store, |ranges| async move { describe(&ranges.node) });
@@ -465,11 +465,11 @@ impl TaskGateway {
 }
 
 impl Source for TaskGateway {
-    fn describe(&self) -> outside::Call<Description> {
+    fn describe(&self) -> environment::Call<Description> {
         self.description(None)
     }
 
-    fn ask(&self, store: StoreId, question: question::Kind) -> outside::Call<answer::Kind> {
+    fn ask(&self, store: StoreId, question: question::Kind) -> environment::Call<answer::Kind> {
         assert!(
             matches!(question, question::Kind::Describe(_)),
             "a restore asks {question:?}"
@@ -480,7 +480,7 @@ impl Source for TaskGateway {
 }
 
 impl Destination for TaskGateway {
-    fn order(&self, order: order::Kind) -> outside::Call<Outcome> {
+    fn order(&self, order: order::Kind) -> environment::Call<Outcome> {
         let writes = matches!(&order, order::Kind::Load(it) if matches!(it.kind, Some(load::Kind::Put(_) | load::Kind::Clear(_))));
         let is_healed = self.world().is_healed;
         let late = (writes && !is_healed && self.draw(10) == 0)
@@ -524,7 +524,7 @@ impl Bucket {
         &self,
         name: &str,
         work: impl FnOnce(&mut BTreeMap<String, Bytes>, String) -> T + 'static,
-    ) -> outside::Call<T> {
+    ) -> environment::Call<T> {
         let (gateway, name) = (self.0.clone(), name.to_owned());
         Box::pin(async move {
             gateway.rest(10 * MS).await;
@@ -543,21 +543,21 @@ impl Target for Bucket {
         "the bucket"
     }
 
-    fn create(&self, name: &str, bytes: Bytes) -> outside::Call<bool> {
+    fn create(&self, name: &str, bytes: Bytes) -> environment::Call<bool> {
         self.later(name, |all, name| {
             !all.contains_key(&name) && all.insert(name, bytes).is_none()
         })
     }
 
-    fn get(&self, name: &str) -> outside::Call<Option<Bytes>> {
+    fn get(&self, name: &str) -> environment::Call<Option<Bytes>> {
         self.later(name, |all, name| all.get(&name).cloned())
     }
 
-    fn list(&self, after: &str) -> outside::Call<Vec<(String, u64)>> {
+    fn list(&self, after: &str) -> environment::Call<Vec<(String, u64)>> {
         self.later(after, |all, after| crate::backups::listing(all, &after))
     }
 
-    fn delete(&self, name: &str) -> outside::Call<()> {
+    fn delete(&self, name: &str) -> environment::Call<()> {
         self.later(name, |all, name| drop(all.remove(&name)))
     }
 }

@@ -7,7 +7,7 @@ use super::gateway::TaskGateway;
 use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::outside::{Call, Destination, Source};
+use rangekv_backup::environment::{Call, Destination, Source};
 use rangekv_backup::restore::keys::{KeyRestore, KeyState};
 use rangekv_backup::restore::{Observer, Site};
 use rangekv_proto::backup::{answer, order, question, Description, Outcome};

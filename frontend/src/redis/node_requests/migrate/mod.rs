@@ -33,7 +33,7 @@ use rangekv_router::retry::RouterError;
 use rangekv_router_redis::reply as parse;
 use rangekv_router_redis::session::Migration;
 use rangekv_runtime::clock;
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use server::{command, Server};
 use std::time::{Duration, Instant};
 

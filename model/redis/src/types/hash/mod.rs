@@ -10,7 +10,7 @@ use super::data_type::{Checked, BAD_CONTENT};
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::extended::Extended;
+use crate::long_double::Extended;
 use crate::layout::collection::Collection;
 use crate::layout::meta::{Encoding, Meta};
 use crate::layout::value::ValueKind;

@@ -3,7 +3,7 @@
 use super::input::Input;
 use super::output::Output;
 use super::update::update;
-use super::work::Work;
+use super::work_limit::Work;
 use super::{integer, path_at, Json};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;

@@ -1,6 +1,6 @@
 //! Compares values, for filters and for `JSON.ARRINDEX`.
 
-use super::work::Work;
+use super::work_limit::Work;
 use super::Json;
 use crate::types::data_type::Checked;
 use std::cmp::Ordering;

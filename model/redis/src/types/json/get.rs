@@ -2,7 +2,7 @@
 
 use super::input::Input;
 use super::output::{Format, Output, REPLY_TOO_LARGE};
-use super::work::Work;
+use super::work_limit::Work;
 use super::{Json, Path};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;

@@ -4,7 +4,7 @@
 //! `$serde_json::private::RawValue` for nested text, to which its limit of depth does not apply.
 
 use super::precision::Precision;
-use super::work::Work;
+use super::work_limit::Work;
 use super::{Json, DOCUMENT_BYTES_MAX, TOO_LARGE, VALUES_MAX};
 use crate::error::{printable, CommandError};
 use crate::types::data_type::Checked;

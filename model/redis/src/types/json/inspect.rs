@@ -6,7 +6,7 @@
 use super::compare::{self, Numbers};
 use super::input::Input;
 use super::output::{Output, REPLY_TOO_LARGE};
-use super::work::Work;
+use super::work_limit::Work;
 use super::{integer, path_at, type_name, wrong_type, Json, Path, NO_KEY};
 use crate::call::{Call, Outcome};
 use crate::codec::Protocol;

@@ -2,7 +2,7 @@
 
 use super::input::Input;
 use super::output::Output;
-use super::work::Work;
+use super::work_limit::Work;
 use crate::call::Call;
 use crate::layout::value::Value;
 use crate::rdb::{module, Content, Writer};

@@ -24,7 +24,7 @@ mod targets;
 #[cfg(test)]
 mod tests;
 mod update;
-mod work;
+mod work_limit;
 
 pub(crate) use json_type::Documents;
 pub use path::Path;
@@ -38,7 +38,7 @@ use crate::number::parse_int;
 use crate::types::data_type::Checked;
 use bytes::Bytes;
 use input::Input;
-use work::Work;
+use work_limit::Work;
 
 /// The most bytes of a document's compact text.
 pub const DOCUMENT_BYTES_MAX: usize = 32 << 20;

@@ -1,6 +1,6 @@
 //! Writes JSON text, compact or with the white space that `JSON.GET` asks for. serde_json writes the scalars.
 
-use super::work::Work;
+use super::work_limit::Work;
 use super::{Json, DEPTH_MAX, DOCUMENT_BYTES_MAX, TOO_DEEP, TOO_LARGE, VALUES_MAX};
 use crate::error::CommandError;
 use crate::reply;

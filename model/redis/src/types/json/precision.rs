@@ -2,7 +2,7 @@
 //!
 //! Redis stores such arrays in that type. Here they stay text, with the fewest digits that name each rounded number.
 
-use super::work::Work;
+use super::work_limit::Work;
 use super::Json;
 use crate::error::CommandError;
 use crate::types::data_type::Checked;

@@ -3,7 +3,7 @@
 use super::input::Input;
 use super::inspect::write_resp;
 use super::update::update;
-use super::work::Work;
+use super::work_limit::Work;
 use super::{path_at, wrong_type, Json};
 use crate::call::{Call, Outcome};
 use crate::codec::Protocol;

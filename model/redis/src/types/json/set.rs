@@ -7,7 +7,7 @@ use super::input::Input;
 use super::output::Output;
 use super::precision::Precision;
 use super::targets::Targets;
-use super::work::Work;
+use super::work_limit::Work;
 use super::{path_at, Json, Path, NO_KEY};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;

@@ -6,7 +6,7 @@
 //! Invariant: a walk looks at the children of an array or object before it changes that container. So no value has moved when
 //! its address is looked up. The caller must not move the document between the selection and the walk.
 
-use super::work::Work;
+use super::work_limit::Work;
 use super::Json;
 use crate::types::data_type::Checked;
 use rangekv_model::memory::make;

@@ -6,7 +6,7 @@
 use super::input::Input;
 use super::output::Output;
 use super::targets::Targets;
-use super::work::Work;
+use super::work_limit::Work;
 use super::{Json, Path, NO_KEY};
 use crate::call::{Call, Outcome};
 use crate::codec::Protocol;

@@ -25,8 +25,8 @@
 //! | [`refs`] | `XDELEX XACKDEL` |
 //! | [`info`] | `XINFO` |
 //! | [`dump`] | `DUMP` and `RESTORE` of streams |
-//! | [`follow`] | how `BLOCK` waits |
-//! | [`replicated`] | forms of `XADD` and `XTRIM` that only a master sends |
+//! | [`blocking_read`] | how `BLOCK` waits |
+//! | [`replication_forms`] | forms of `XADD` and `XTRIM` that only a master sends |
 //!
 //! Invariants:
 //! - A new entry has a greater id than all entries before it, so its record is new.
@@ -36,7 +36,7 @@
 
 pub(crate) mod deliver;
 pub(crate) mod dump;
-pub mod follow;
+pub mod blocking_read;
 pub(crate) mod group;
 mod id;
 pub(crate) mod info;
@@ -45,7 +45,7 @@ pub(crate) mod producers;
 pub(crate) mod read;
 pub(crate) mod refs;
 pub(crate) mod release;
-pub mod replicated;
+pub mod replication_forms;
 mod stream_type;
 #[cfg(test)]
 mod tests;

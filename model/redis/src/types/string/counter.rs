@@ -5,7 +5,7 @@
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::events::Classes;
-use crate::extended::Extended;
+use crate::long_double::Extended;
 use crate::layout::value::{self, TEXT};
 use crate::number::parse_int;
 use crate::reply::{self, push_int};

@@ -6,7 +6,7 @@ use super::set_options::{expiry_option, Expiry};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::events::Classes;
-use crate::extended::Extended;
+use crate::long_double::Extended;
 use crate::layout::text::Text;
 use crate::layout::value::{self, TEXT};
 use crate::number::parse_int;

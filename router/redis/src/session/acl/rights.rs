@@ -3,7 +3,7 @@
 //! - A command is checked when it is taken in, also between `MULTI` and `EXEC`.
 //! - `EXEC` checks the queued commands again.
 //! - A command that has waited, such as a `BLPOP`, is checked again before it starts if the rights have changed.
-//! - A script [carries](carried) the rights along, and its commands are checked where it runs.
+//! - A script [carries](script_rights) the rights along, and its commands are checked where it runs.
 //!
 //! Beyond Redis: subscriptions, `MONITOR` and tracking go on only as long as the user [has those commands](Session::may_listen).
 
@@ -13,7 +13,7 @@ use crate::session::pipeline::Context;
 use crate::session::Session;
 use crate::users::refusals::Refusal;
 use bytes::Bytes;
-use rangekv_model_redis::acl::{carried, Databases, Denial, Lack};
+use rangekv_model_redis::acl::{script_rights, Databases, Denial, Lack};
 use rangekv_model_redis::codec::encode_command;
 use rangekv_model_redis::table::action::{Action, Multi};
 use rangekv_model_redis::table::spec::{self, Flags, Spec};
@@ -101,7 +101,7 @@ impl Session {
     /// Appends the user's rights to a command if it runs a script.
     pub(crate) fn attach_rights(&self, args: &mut Vec<Bytes>) {
         let user = &self.login.user;
-        carried::attach(
+        script_rights::attach(
             args,
             &user.name,
             &user.rights,
@@ -188,7 +188,7 @@ impl Session {
         db: u8,
         args: &mut Vec<Bytes>,
     ) -> Result<(), Bytes> {
-        args.truncate(carried::typed(args).len());
+        args.truncate(script_rights::typed(args).len());
         let error = self.not_allowed(spec, db, args);
         let error = error.or_else(|| self.login.user.rights.sort_refusal(spec, db, args));
         self.attach_rights(args);

@@ -6,7 +6,7 @@
 
 use super::connection::unknown_subcommand;
 use crate::metrics::LATENCY_BOUNDS_US;
-use crate::session::{tally, Session};
+use crate::session::{counters, Session};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::reply::{self, Reply};
@@ -126,7 +126,7 @@ impl Session {
             names => names.iter().filter_map(|name| spec::lookup(name)).collect(),
         };
         let counted = named.into_iter().map(|spec| {
-            let counts = metrics.latencies(tally::index(spec));
+            let counts = metrics.latencies(counters::index(spec));
             (spec.name, counts)
         });
         let counted: Vec<_> = counted

@@ -9,7 +9,7 @@ use crate::pubsub::Ask;
 use crate::session::acl::secrets;
 use crate::session::Session;
 use bytes::Bytes;
-use rangekv_model_redis::acl::carried;
+use rangekv_model_redis::acl::script_rights;
 use rangekv_model_redis::codec::decode_command;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec::{self, Spec};
@@ -101,7 +101,7 @@ impl Session {
     pub(crate) fn show_transaction(&self, args: &[Bytes], db: Database, stores: &dyn Stores) {
         for command in exec::commands(args).unwrap_or_default() {
             if let Some(spec) = spec::lookup(&command.args[0]) {
-                self.show(spec, carried::typed(&command.args), command.db, stores);
+                self.show(spec, script_rights::typed(&command.args), command.db, stores);
             }
         }
         if let Some(spec) = spec::lookup(b"exec") {

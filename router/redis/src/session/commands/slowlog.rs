@@ -14,7 +14,7 @@ use crate::session::acl::secrets;
 use crate::session::{RedisFrontend, Session};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::acl::{carried, Databases};
+use rangekv_model_redis::acl::{script_rights, Databases};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::number;
@@ -171,7 +171,7 @@ impl Session {
             return;
         }
         let args = super::functions::typed(crate::session::jobs::upload::typed(args()));
-        let args = secrets::without(carried::typed(&args));
+        let args = secrets::without(script_rights::typed(&args));
         let unix_s = (self.frontend.node.unix_micros() / 1_000_000) as i64;
         // As in Redis, an `EXEC` is no entry.
         let is_exec = args

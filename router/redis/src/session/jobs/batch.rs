@@ -22,7 +22,7 @@ use super::independent::SubRequests;
 use super::{Job, JobContext, JobInput, Step};
 use crate::cross_range::{member, Commands, Pipelined, Scripts};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
-use crate::session::pushed::Pushed;
+use crate::session::recent_pushes::Pushed;
 use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;

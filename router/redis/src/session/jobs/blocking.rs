@@ -15,11 +15,11 @@
 //! take as well, as when the destination of a `BLMOVE` is a string.
 
 use super::wait_queue::Ticket;
-use super::{follow, gather, Job, JobContext, JobInput, Step};
+use super::{blocking_read, gather, Job, JobContext, JobInput, Step};
 use crate::cross_range::Wait;
 use crate::session::commands::clients::{Client, Interruption, Waits};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
-use crate::session::pushed::Pushed;
+use crate::session::recent_pushes::Pushed;
 use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
@@ -199,8 +199,8 @@ impl Blocked {
             transactions.next_id(),
             self.has_tried.then_some(cx.now_ms.saturating_sub(since_ms)),
         );
-        let wait = follow::for_entries(wait, spec, args);
-        self.timer_ms = self.until_ms.min(follow::next_try_ms(args, cx.now_ms));
+        let wait = blocking_read::for_entries(wait, spec, args);
+        self.timer_ms = self.until_ms.min(blocking_read::next_try_ms(args, cx.now_ms));
         let run = TxnRun::new(transactions, Box::new(wait), self.timer_ms);
         self.run.insert(run).begin(cx.io())
     }

@@ -5,7 +5,7 @@
 //! and the job is a barrier.
 
 use super::independent::SubRequests;
-use super::{follow, Job, JobContext, JobInput, Step};
+use super::{blocking_read, Job, JobContext, JobInput, Step};
 use crate::cross_range::{member, Commands, Ends, Origin, Watch};
 use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
 use crate::session::{router_error, Session};
@@ -82,8 +82,8 @@ impl CrossRange {
             return Step::Running;
         };
         let command = &mut *cx.command;
-        if follow::has_open_end(command.spec, &command.args) {
-            return follow::ends_known(&mut command.args, reply);
+        if blocking_read::has_open_end(command.spec, &command.args) {
+            return blocking_read::ends_known(&mut command.args, reply);
         }
         cx.calls.note_asked(command.number, self.run.asked());
         Step::Evaluated(Answer::decode(reply))
@@ -131,7 +131,7 @@ fn work(
         Commands::exec(frontend, protocol, args, origin)?
     } else if spec.action == Action::Multi(Multi::Watch) {
         return Some(Box::new(Watch::new(db, keys)));
-    } else if follow::has_open_end(spec, args) {
+    } else if blocking_read::has_open_end(spec, args) {
         return Some(Box::new(Ends::new(db, keys)));
     } else {
         Commands::one(frontend, protocol, db, spec, args.clone(), origin)

@@ -31,7 +31,7 @@ pub(crate) mod cross_range;
 pub(crate) mod cursor;
 pub(crate) mod download;
 pub(crate) mod flush;
-pub(crate) mod follow;
+pub(crate) mod blocking_read;
 pub(crate) mod gather;
 pub(crate) mod independent;
 pub(crate) mod keyspace;
@@ -43,7 +43,7 @@ pub(crate) mod snapshot;
 pub(crate) mod upload;
 pub(crate) mod wait_queue;
 
-use super::ending::Ending;
+use super::close::Ending;
 use super::pipeline::{Holds, KeysUsed, Pending};
 use super::{Client, RedisFrontend};
 use bytes::{Bytes, BytesMut};

@@ -15,7 +15,7 @@ use rangekv_model_redis::blocking::may_block;
 use rangekv_model_redis::codec::{encode_command, with_author};
 use rangekv_model_redis::table::action::Action;
 use rangekv_model_redis::table::spec::Flags;
-use rangekv_model_redis::types::stream::follow::without_block;
+use rangekv_model_redis::types::stream::blocking_read::without_block;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::{Call, CallId};

@@ -8,7 +8,7 @@ mod patterns;
 mod select;
 mod translate;
 
-use super::work::{Work, TOO_MUCH};
+use super::work_limit::{Work, TOO_MUCH};
 use super::Json;
 use crate::error::{printable, CommandError};
 use crate::types::data_type::Checked;

@@ -4,7 +4,7 @@
 
 use crate::error::{printable, CommandError};
 use crate::types::data_type::Checked;
-use crate::types::json::work::Work;
+use crate::types::json::work_limit::Work;
 use rangekv_model::memory::make;
 use regex::{Regex, RegexBuilder};
 

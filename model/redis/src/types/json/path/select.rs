@@ -2,7 +2,7 @@
 
 use super::patterns::Patterns;
 use crate::types::data_type::Checked;
-use crate::types::json::work::{Work, TOO_MUCH};
+use crate::types::json::work_limit::{Work, TOO_MUCH};
 use crate::types::json::{Json, VALUES_MAX};
 use jsonpath_rust::parser::model::{Segment, Selector};
 use rangekv_model::memory::make;

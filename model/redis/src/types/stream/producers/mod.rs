@@ -18,7 +18,7 @@
 //! - A producer has exactly the numbers from its first to before its next one. It has at least one.
 //! - A stream whose metadata record lacks the four numbers has no producers.
 
-mod saved;
+mod rdb_format;
 #[cfg(test)]
 mod tests;
 
@@ -32,7 +32,7 @@ use crate::number::integer;
 use crate::reply::{self, Reply};
 use bytes::Bytes;
 use rangekv_model::eval::View;
-pub(super) use saved::SavedProducers;
+pub(super) use rdb_format::SavedProducers;
 use std::ops::{Range, RangeInclusive};
 use xxhash_rust::xxh3::Xxh3Default;
 

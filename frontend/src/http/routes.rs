@@ -28,7 +28,7 @@ use rangekv_node::operator::{clients, hot_keys, Cluster};
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_router_redis::metrics::FrontendMetrics;
 use rangekv_router_redis::session::RedisFrontend;
-use rangekv_runtime::running::{Here, Metrics, Running};
+use rangekv_runtime::running_node::{Here, Metrics, Running};
 use rangekv_runtime::secure::access::{Access, Caller};
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

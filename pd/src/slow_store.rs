@@ -8,7 +8,7 @@
 //!   `slow-store-well-after`. Well is less than half of what is slow. If it becomes slow again soon, it must be well for
 //!   twice as long the next time: perhaps it is only well while it leads no data.
 //!
-//! Stores measure themselves ([`pace`](crate::pace)), and that needs no leader of any range. So the leader of range 1
+//! Stores measure themselves ([`store_latency`](crate::store_latency)), and that needs no leader of any range. So the leader of range 1
 //! finds itself slow as it does others. Its successor learns from the store's next heartbeat what was found.
 
 use crate::config::Config;

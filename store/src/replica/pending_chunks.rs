@@ -1,4 +1,4 @@
-//! Chunks of a large write that the state engine does not show yet, see [`super::large`].
+//! Chunks of a large write that the state engine does not show yet, see [`super::large_write`].
 //!
 //! Once the last chunk is applied, the whole write has taken effect. But its chunks reach the engine in several rounds.
 //! Evaluations on the leader read through the chunks that are still missing there, so they see all of the write at

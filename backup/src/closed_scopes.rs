@@ -17,7 +17,7 @@ use rangekv_model::database::{ClosedDatabases, Database, DatabaseSet, Layout};
 use rangekv_model::eval::{Context, Evaluator, Txn, LockKeyChange};
 use rangekv_model::keyspace::TABLE_TAG;
 use rangekv_model_dynamo::keys as items;
-use rangekv_model_redis::closed as redis;
+use rangekv_model_redis::closed_databases as redis;
 use rangekv_model_redis::layout::keys::{self, FUNCTIONS};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::settings::last_database;

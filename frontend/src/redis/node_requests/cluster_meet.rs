@@ -10,7 +10,7 @@ use rangekv_node::identity::join;
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::rpc::Peer;
 use rangekv_proto::internal::{Identity, JoinRequest};
-use rangekv_runtime::running::Running;
+use rangekv_runtime::running_node::Running;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;

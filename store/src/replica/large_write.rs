@@ -14,17 +14,17 @@
 //! - A follower applies nothing else meanwhile. The leader does, since it holds the lock keys that the chunks touch: no
 //!   other entry writes to them. [`Marks`] tell readers on other threads which lock keys are held.
 //!   Evaluations that read other lock keys as well, such as a keyspace scan over many keys, read through the chunks that the engine
-//!   does not show yet ([`super::unwritten`]).
+//!   does not show yet ([`super::pending_chunks`]).
 
 use super::lock_table::{Access, Hold as How, Holder, Touched};
 use super::ready::Round;
 use super::txn::{ParticipantId, Resolving};
-use super::unwritten::Unwritten;
+use super::pending_chunks::Unwritten;
 use super::{outcomes, Ctx, Replica, Waiter};
 use crate::engine::{AppliedState, Snapshot};
 use crate::locks;
 use crate::meta::Applied;
-use crate::moment::{Hold, Marks};
+use crate::consistent_read::{Hold, Marks};
 use crate::notices::NOTES;
 use crate::payload::{self, Limits, Writes};
 use crate::watch;
@@ -125,7 +125,7 @@ impl Written {
     /// Hashes of the written lock keys, perhaps with repetitions.
     pub fn lock_keys<'a>(&'a self, model: &'a dyn Evaluator) -> Box<dyn Iterator<Item = u64> + 'a> {
         match self {
-            Written::Whole(writes) => Box::new(super::slow::lock_keys_of(model, writes)),
+            Written::Whole(writes) => Box::new(super::slow_evaluation::lock_keys_of(model, writes)),
             Written::InChunks(chunks) => {
                 Box::new(chunks.lock_keys.iter().map(|lock_key| watch::hash(lock_key)))
             }

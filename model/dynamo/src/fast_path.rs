@@ -8,7 +8,7 @@
 
 use super::codec::{map_of, put_length, put_map, record_of, Head, Input};
 use super::command::{begin, flag, small, Table, Verb, DONE, EACH, ENDED, FORMAT, ONE};
-use super::encoded::{measure, pass_entries, pass_value};
+use super::encoded_items::{measure, pass_entries, pass_value};
 use super::evaluate::{is_inside, unreadable, Stop};
 use super::keys;
 use super::plan::{self, Plan};
@@ -242,5 +242,5 @@ pub(super) fn evaluate(
 }
 
 #[cfg(test)]
-#[path = "plain_tests.rs"]
+#[path = "fast_path_tests.rs"]
 mod tests;

@@ -6,7 +6,7 @@
 
 use super::mailbox::Mailbox;
 use crate::clock;
-use rangekv_pd::pace::STEP_US;
+use rangekv_pd::store_latency::STEP_US;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;

@@ -32,12 +32,12 @@
 //!   has its turn between two writes that travel in chunks.
 
 use super::evaluate::Evaluation;
-use super::large::{LargeWrite, Written};
+use super::large_write::{LargeWrite, Written};
 use super::lock_table::{Access, Hold, Holder, Touched, Turn, Who, NEW};
 use super::logical_clock::{LogicalClock, SEEDS};
-use super::touching::{name, Touching};
+use super::read_write_set::{name, Touching};
 use super::txn::vote::{Outcome, Task};
-use super::unwritten::Unwritten;
+use super::pending_chunks::Unwritten;
 use super::{Ctx, Lead, Replica, Waiter};
 use crate::config::Config;
 use crate::engine::Snapshot;

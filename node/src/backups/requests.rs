@@ -1,11 +1,11 @@
 //! A store's answers to a backup or a restore.
 
 use super::barriers;
-use crate::identity::book::store_address;
+use crate::identity::address_book::store_address;
 use crate::operator::failure::Failure;
 use crate::Node;
 use futures::channel::oneshot::{channel, Canceled};
-use rangekv_backup::{checksums, closed, page};
+use rangekv_backup::{checksums, closed_scopes, page};
 use rangekv_proto::backup::{
     answer, question, Deletions, Description, Page, ReadPage, ReadSums, Sums,
 };
@@ -106,7 +106,7 @@ pub fn describe(node: &Node) -> Description {
         time_ms: node.time_ms(),
         stores: stores.collect(),
         // closed-while-loading: a store confirms a closing only when a restart would not undo it.
-        restores: closed::restores(&node.metadata.durable().records),
+        restores: closed_scopes::restores(&node.metadata.durable().records),
         databases: u32::from(node.layout().last()) + 1,
         led_bytes: led
             .map(|(start, end)| node.engine.approximate_size(&start, &end))

@@ -3,12 +3,12 @@
 
 use bytes::BytesMut;
 use rangekv_model_redis::reply;
-use rangekv_net::gate::Gate;
+use rangekv_net::acceptor::Gate;
 use rangekv_net::stream::Stream;
 use rangekv_node::identity::membership::Membership;
 use rangekv_router_redis::resp::{Limits, Parser};
 use rangekv_router_redis::server::admit;
-use rangekv_runtime::running::why_waiting;
+use rangekv_runtime::running_node::why_waiting;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;

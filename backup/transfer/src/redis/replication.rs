@@ -1,11 +1,11 @@
 //! Follows a Redis as its replica: applies the streams of all shards, compares, and cuts over.
 //!
 //! The comparison is exact although the source is written. It takes a second snapshot, and holds the destination at that snapshot's offset.
-//! The cut-over compares the keys that have [changed](super::changed) since.
+//! The cut-over compares the keys that have [changed](super::changed_keys) since.
 //!
 //! Invariant (whole-transactions): a copy that can be opened has all of a transaction or script, or nothing of it.
 
-use super::changed::Changed;
+use super::changed_keys::Changed;
 use super::copy::Copier;
 use super::link::{other_history, Link};
 use super::pause::{Halt, Masters, Terms};
@@ -19,7 +19,7 @@ use crate::destination::{or_refuse, Destination};
 use crate::spool::Mark;
 use crate::{wall_ms, Error, Result};
 use bytes::Bytes;
-use rangekv_model_redis::types::stream::replicated;
+use rangekv_model_redis::types::stream::replication_forms;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::Cutover;
 use std::time::{Duration, Instant};
@@ -174,7 +174,7 @@ impl<'a> Follower<'a> {
         let ((link, db), topology) = (&mut self.links[shard], &self.live.topology);
         let mut args = resp::command(&mut link.stream)?;
         if topology.is_before_7() {
-            replicated::as_of_6_2(&mut args);
+            replication_forms::as_of_6_2(&mut args);
         }
         let arrived_ms = link.stream.mark().arrived_ms;
         let now_ms = arrived_ms.saturating_add_signed(link.clock_ms);

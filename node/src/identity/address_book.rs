@@ -4,7 +4,7 @@
 //! Invariant: an entry never goes back to an earlier start of its store. A store that has moved names its new
 //! address itself, and the placement driver may go on naming the old one until the store has registered.
 
-use super::durable::{self, DurableError};
+use super::atomic_file::{self, DurableError};
 use crate::rpc::Peer;
 use crate::world::Files;
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
@@ -103,7 +103,7 @@ pub struct AddressBook {
 impl AddressBook {
     /// Reads what was kept in `files`.
     pub fn open(files: Arc<dyn Files>) -> Result<Self, DurableError> {
-        let entries = durable::read(&*files, "stores", FORMAT)?.unwrap_or_default();
+        let entries = atomic_file::read(&*files, "stores", FORMAT)?.unwrap_or_default();
         Ok(AddressBook {
             files,
             entries: RwLock::new(entries),
@@ -129,7 +129,7 @@ impl AddressBook {
         if let Some(me) = me.and_then(|me| entries.get_mut(&me.0)) {
             me.starts = me.starts.saturating_add(1);
             self.starts = me.starts;
-            durable::write(&*self.files, "stores", FORMAT, entries)?;
+            atomic_file::write(&*self.files, "stores", FORMAT, entries)?;
         }
         Ok(self)
     }
@@ -258,7 +258,7 @@ impl AddressBook {
         entries: RwLockWriteGuard<'_, BTreeMap<u64, StoreEntry>>,
     ) -> Result<(), DurableError> {
         let entries = RwLockWriteGuard::downgrade(entries);
-        let written = durable::write(&*self.files, "stores", FORMAT, &*entries);
+        let written = atomic_file::write(&*self.files, "stores", FORMAT, &*entries);
         self.is_behind.store(written.is_err(), Relaxed);
         written
     }

@@ -9,7 +9,7 @@ const UNKNOWN: usize = 256 << 10;
 /// Sizes of the last replies by command.
 #[derive(Default)]
 pub(super) struct Expected {
-    /// Index of the command's [counters](super::tally::position), and bytes. Connections use few different commands.
+    /// Index of the command's [counters](super::counters::position), and bytes. Connections use few different commands.
     sizes: Vec<(usize, usize)>,
 }
 

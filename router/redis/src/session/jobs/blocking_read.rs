@@ -9,7 +9,7 @@ use crate::reply as parse;
 use bytes::Bytes;
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{Group, Spec};
-use rangekv_model_redis::types::stream::follow::Follow;
+use rangekv_model_redis::types::stream::blocking_read::Follow;
 
 /// An `XREADGROUP` with `CLAIM` tries again after so many milliseconds. No write tells it that an entry has become idle.
 const CLAIM_AGAIN_MS: u64 = 200;

@@ -1,4 +1,4 @@
-//! The fast path for [plain](rangekv_model_dynamo::plain) requests: `GetItem`, `PutItem`, `DeleteItem` and
+//! The fast path for [plain](rangekv_model_dynamo::fast_path) requests: `GetItem`, `PutItem`, `DeleteItem` and
 //! `BatchWriteItem` without expressions. Their JSON is read by serde, and their items stay encoded.
 //!
 //! Invariants:
@@ -16,7 +16,7 @@ use crate::api::items_read::read;
 use crate::api::items_text;
 use crate::api::pages::damaged;
 use rangekv_model_dynamo::command::{Reply, Verb};
-use rangekv_model_dynamo::plain::{EncodedItem, PlainResult};
+use rangekv_model_dynamo::fast_path::{EncodedItem, PlainResult};
 use rangekv_model_dynamo::value::ITEM_BYTES_MAX;
 use serde::de::{Deserializer, Error};
 use serde::Deserialize;

@@ -27,7 +27,7 @@ const REFUSED_CHARS_MAX: usize = 200;
 /// So many refusals are written at once. After that one is written each second.
 const REFUSALS_MAX: u64 = 1000;
 
-/// Begins to keep the audit log. Fails if a file that the operator has named can't be written.
+/// Begins to keep the audit log. Fails if a file that the administrator has named can't be written.
 pub fn keep(options: &NodeOptions) -> anyhow::Result<()> {
     let path = match &options.audit_log {
         None => Some(options.data_dir.join("audit.log")),

@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 
 /// The listening ports of a node, and the addresses that it advertises. A placement node opens `grpc` and `http` alone.
 pub struct OpenPorts {
-    /// Other stores and operators.
+    /// Other stores and administrators.
     pub grpc: Gate,
     /// Redis clients.
     pub redis: Option<Gate>,

@@ -22,7 +22,7 @@ use rangekv_node::identity;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::{Addresses, Membership};
 use rangekv_node::identity::{is_loopback, DataDir, FirstStart, Identity};
-use rangekv_node::operator::history;
+use rangekv_node::admin::history;
 use rangekv_proto::StoreId;
 use rangekv_runtime::backup_io::storage::{backup_task, BackupTarget};
 use rangekv_runtime::files::TimedFiles;

@@ -17,7 +17,7 @@ use std::process::Command;
 /// commands that are given no address read it. Set by the image and by the systemd unit.
 const ADDRESS_FILE: &str = "RANGEKV_ADDRESS_FILE";
 
-/// The file that the systemd unit names. An operator's shell does not have the unit's variables.
+/// The file that the systemd unit names. An administrator's shell does not have the unit's variables.
 const USUAL_ADDRESS_FILE: &str = "/run/rangekv/address";
 
 /// Where a store without flags listens.

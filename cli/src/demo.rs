@@ -1,6 +1,6 @@
 //! `rangekv demo`: a whole cluster on this machine, as child processes of this one.
 //!
-//! The children are this same binary, started as an operator would. They have process groups
+//! The children are this same binary, started as an administrator would. They have process groups
 //! of their own, so that Ctrl-C reaches them through this process alone, which then stops
 //! them by their ids.
 

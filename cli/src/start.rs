@@ -264,7 +264,7 @@ pub struct StartArgs {
     #[command(flatten)]
     pub trace: TraceArgs,
 
-    /// File for the audit log (changes by operators, and refusals, as JSON lines), or - for standard output
+    /// File for the audit log (changes by administrators, and refusals, as JSON lines), or - for standard output
     /// [default: audit.log in the data directory].
     #[arg(long, value_name = "FILE")]
     pub audit_log: Option<PathBuf>,

@@ -1,15 +1,15 @@
-//! The answering end of `rangekv ctl`: commands in JSON, to [`rangekv_node::operator`] and back. Any store answers
+//! The answering end of `rangekv ctl`: commands in JSON, to [`rangekv_node::admin`] and back. Any store answers
 //! for the whole cluster.
 
 use rangekv_net::tls::Role;
-use rangekv_node::operator::commands::carry_out;
-use rangekv_node::operator::failure::Failure;
-use rangekv_node::operator::wire::{CtlCommand, UNKNOWN_COMMAND};
+use rangekv_node::admin::commands::carry_out;
+use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::wire::{CtlCommand, UNKNOWN_COMMAND};
 use rangekv_runtime::running_node::Running;
 use rangekv_runtime::secure::access::{Caller, Refusal};
 use std::sync::Arc;
 
-/// Answers a reader's command. One that changes something needs an operator, and goes to the audit log.
+/// Answers a reader's command. One that changes something needs the role `operator`, and goes to the audit log.
 pub async fn answer(
     (node, passed_on): (&Arc<Running>, bool),
     caller: &Caller,

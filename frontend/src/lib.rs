@@ -1,5 +1,5 @@
-//! The servers of the APIs, where clients, operators and other stores come in. Each server translates: a request goes to
-//! [`rangekv_node::operator`] or to the ranges, and the answer goes back in the API's own format.
+//! The servers of the APIs, where clients, administrators and other stores come in. Each server translates: a request goes to
+//! [`rangekv_node::admin`] or to the ranges, and the answer goes back in the API's own format.
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,6 +1,6 @@
 //! A node's part in `rangekv ctl report`.
 
-use rangekv_node::operator::wire::NodeReport;
+use rangekv_node::admin::wire::NodeReport;
 use rangekv_runtime::running_node::Running;
 
 /// The report about this node.

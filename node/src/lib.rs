@@ -13,7 +13,7 @@
 //! - [`sweep`] and [`eviction`] remove keys in the background. [`activity`] records the load.
 //! - [`consistency`] compares replicas, and replaces those that differ.
 //! - [`jobs`] is the registry of background jobs, such as backfills and imports.
-//! - [`operator`] has all questions and orders that a cluster accepts from people and programs.
+//! - [`admin`] has all questions and orders that a cluster accepts from people and programs.
 //! - [`health`] has the named checks that all tools show.
 //! - [`recover`] plans the recovery of ranges that have lost their majority.
 
@@ -49,7 +49,7 @@ pub mod jobs;
 pub mod sweep;
 
 pub mod health;
-pub mod operator;
+pub mod admin;
 pub mod recover;
 
 pub mod bugs;

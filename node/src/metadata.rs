@@ -17,7 +17,7 @@
 use super::identity::atomic_file::{self, DurableError};
 use crate::bugs::is_planted;
 use crate::identity::address_book::{with_registered, StoreEntry};
-use crate::operator::Cluster;
+use crate::admin::Cluster;
 use crate::world::{Files, World};
 use crate::Node;
 use bytes::Bytes;

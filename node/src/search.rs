@@ -3,7 +3,7 @@
 //! The cluster [metadata](crate::metadata) has an empty record for each such database. The store that leads the range with a database's
 //! definitions compares the two. So the records also follow flushes and restores. They are hints: no answer depends on them.
 
-use crate::operator::Cluster;
+use crate::admin::Cluster;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::{self, Database};

@@ -4,7 +4,7 @@
 //! A store's program *supports* all versions up to its own. A data directory is *sealed* for a
 //! version when programs that don't support that version refuse to start on it. The cluster's
 //! version rises in two steps:
-//! 1. The upgrade is *finalized*: an operator has one store seal its directory, or `auto-finalize` is on.
+//! 1. The upgrade is *finalized*: an administrator has one store seal its directory, or `auto-finalize` is on.
 //!    While the programs of all stores support the version, the replies to their heartbeats then tell
 //!    them to seal theirs.
 //! 2. When all stores have reported that they are sealed, range 1 raises the version, and replies

@@ -3,7 +3,7 @@
 //! SDKs in web pages use DynamoDB as other programs do. AWS lets them, because it verifies who signed a
 //! request. Without access keys this store does not, so any page that somebody on this network opens could read and
 //! write all tables. It therefore answers only pages of the browser's own machine, which is where pages are
-//! developed, and pages that the operator names.
+//! developed, and pages that the administrator names.
 //!
 //! Browsers name the page's site in `Origin`, which no page can change. This holds against DNS rebinding, too.
 

@@ -7,7 +7,7 @@ use crate::options::NodeOptions;
 use crate::running_node::Running;
 use crate::worker_threads::disk::free_bytes;
 use parking_lot::Mutex;
-use rangekv_node::operator::wire::JobProgress;
+use rangekv_node::admin::wire::JobProgress;
 use serde_json::Value as Json;
 use std::fs::{self, File};
 use std::io;

@@ -21,7 +21,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// Begins to log. `RANGEKV_LOG` says what; without it, everything of interest to an operator.
+/// Begins to log. `RANGEKV_LOG` says what; without it, everything of interest to an administrator.
 pub fn log(format: LogFormat) {
     let filter = EnvFilter::try_from_env("RANGEKV_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
     let builder = tracing_subscriber::fmt()

@@ -28,7 +28,7 @@ pub const CACHE_BYTES_MIN: u64 = 32 << 20;
 /// Everything that a node needs to know.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
-    /// The operator's name for this store, such as `n1`. `None` = keep the one in the data
+    /// The administrator's name for this store, such as `n1`. `None` = keep the one in the data
     /// directory, or make one up.
     pub name: Option<String>,
     /// What this process is for. A placement node serves no clients: of the frontends it opens

@@ -1,6 +1,6 @@
 //! Makes the survivor of a range that has lost its majority for good the range's only member.
 //!
-//! This is not part of Raft, since the consent of the majority is lost. An operator gives it instead, for a store that
+//! This is not part of Raft, since the consent of the majority is lost. An administrator gives it instead, for a store that
 //! does not run. Nothing is rewritten. The survivor's log gets entries at its end, in a new term, by which the other
 //! members leave, and the whole log counts as committed. The store then starts like any restarted store: it applies the
 //! committed entries, and each membership change raises the range's epoch.

@@ -184,7 +184,7 @@ class Drill(Base):
         assert not faults, faults
 
     def test_E10_written_through_one_read_through_another(self):
-        # The operator's machine is not one of the nodes. The lab removes it at its end.
+        # The administrator's machine is not one of the nodes. The lab removes it at its end.
         said = self.terminal(self.lab.host(self.name, "desk", 2)).type(*block("docs/guides/deploy.md", "until grpcurl"))
         assert '"servers"' in said and "\nOK\nok\n" in said and '"TableNames"' in said, said
         one, other = self.hosts[0].ip, self.hosts[1].ip

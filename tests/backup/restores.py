@@ -1,4 +1,4 @@
-"""What operators do with a directory of backups: the drill of the guides, restores beside clients, refusals, and a standby."""
+"""What administrators do with a directory of backups: the drill of the guides, restores beside clients, refusals, and a standby."""
 
 import json
 import os

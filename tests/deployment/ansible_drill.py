@@ -163,7 +163,7 @@ def packages(scratch, binary):
 
 
 class Site:
-    """The operator's copy of deploy/ansible."""
+    """The administrator's copy of deploy/ansible."""
 
     def __init__(self, scratch, binary, hosts):
         self.hosts, self.nodes, self.retired = hosts, [], ""

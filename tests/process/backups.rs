@@ -16,7 +16,7 @@ fn twenty_points_of_a_run_under_faults() {
 }
 
 #[test]
-fn an_operator_restores_beside_clients_and_promotes_a_standby() {
+fn an_admin_restores_beside_clients_and_promotes_a_standby() {
     check("../backup/restores.py");
 }
 

@@ -2,7 +2,7 @@
 
 use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::{gauge, metric};
-use crate::operator::ask;
+use crate::admin::ask;
 use crate::resp::{RedisClient, Reply};
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -8,7 +8,7 @@
 //! status over HTTP, [`traces`](interfaces::traces) the spans that a [`collector`] receives, and [`security`](interfaces::security) TLS and roles. [`acceptance`] types
 //! the guides into containers, and [`release`] installs the package.
 //!
-//! Shared code: [`process`] and [`cluster`] run nodes, [`operator`] runs `rangekv ctl`, [`disk`]
+//! Shared code: [`process`] and [`cluster`] run nodes, [`admin`] runs `rangekv ctl`, [`disk`]
 //! simulates power cuts, [`resp`] is a Redis client, [`writers`] write and keep a [`ledger`], and
 //! [`stale`] looks for stale reads.
 //!
@@ -52,7 +52,7 @@ mod collector;
 mod disk;
 mod client_pool;
 mod ledger;
-mod operator;
+mod admin;
 mod process;
 mod resp;
 mod stale;

@@ -2,7 +2,7 @@
 //! replicas changes, while writers see no errors.
 
 use crate::cluster::{until, Cluster, Node, TIME_BUDGET};
-use crate::operator::{ask, stop_balancing};
+use crate::admin::{ask, stop_balancing};
 use crate::resp::{describe, Reply};
 use crate::writers::Writers;
 use serde_json::Value;

@@ -92,7 +92,7 @@ fn applications_go_on_however_a_node_fails() {
 #[test]
 fn redis_rs_finds_another_node_when_its_node_is_killed() {
     let mut cluster = Cluster::serving(3);
-    let operator = ::redis::Client::open(format!("redis://{}", cluster.nodes[0].redis)).unwrap();
+    let admin = ::redis::Client::open(format!("redis://{}", cluster.nodes[0].redis)).unwrap();
     let rules = [
         "SETUSER",
         "sentinel",
@@ -103,7 +103,7 @@ fn redis_rs_finds_another_node_when_its_node_is_killed() {
         "+role",
     ];
     until("the user is made", || {
-        let made = operator
+        let made = admin
             .get_connection()
             .and_then(|mut it| cmd("ACL").arg(&rules).exec(&mut it));
         made.map_err(|e| e.to_string())

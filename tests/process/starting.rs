@@ -2,7 +2,7 @@
 
 use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
 use crate::interfaces::status::metric;
-use crate::operator::ask;
+use crate::admin::ask;
 use crate::process::{children, Process};
 use crate::resp::{describe, RedisClient, Reply};
 use crate::writers::Writers;

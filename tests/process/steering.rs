@@ -1,7 +1,7 @@
 //! `rangekv ctl` against a real cluster: the effects of its commands, and their exit statuses.
 
 use crate::cluster::{rangekv, until, Cluster};
-use crate::operator::{ask, command, stop_balancing};
+use crate::admin::{ask, command, stop_balancing};
 use crate::writers::Writers;
 use serde_json::Value;
 
@@ -51,7 +51,7 @@ fn a_store_finds_a_placement_leader_that_joined_while_it_was_down() {
 }
 
 #[test]
-fn an_operator_steers_a_cluster() {
+fn an_admin_steers_a_cluster() {
     let mut cluster = Cluster::serving(3);
     stop_balancing(&cluster);
     cluster.add_joining().start();

@@ -94,7 +94,7 @@ def merge_at(cluster, place):
 
 
 def insist(command):
-    """Repeats an operator's command while the cluster refuses it, as it does when a leader has just moved."""
+    """Repeats an administrator's command while the cluster refuses it, as it does when a leader has just moved."""
     deadline = time.monotonic() + TIME_BUDGET
     while True:
         try:

@@ -1,7 +1,7 @@
 //! Restores some keys into a Redis database that serves. Nothing is closed: each key is one ordinary write.
 //!
 //! [`KeyRestore::compare`] replays the matching keys into a scratch engine, and notes there which digest each has in the cluster. The
-//! operator decides. [`KeyRestore::write`] then replaces each key by a compare-and-set on that digest.
+//! administrator decides. [`KeyRestore::write`] then replaces each key by a compare-and-set on that digest.
 //!
 //! Invariants:
 //! - only-what-was-compared: a key whose value or expiry is no longer that of the comparison stays as it is.

@@ -1,4 +1,4 @@
-//! Carries out `rangekv restore --keys`: asks the operator, and words the result.
+//! Carries out `rangekv restore --keys`: asks the administrator, and words the result.
 
 use super::args::RestoreArgs;
 use super::commands::Report;

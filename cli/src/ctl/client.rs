@@ -8,7 +8,7 @@ use crate::container::noted_address;
 use crate::terminal::{exit_code, output};
 use rangekv_node::consistency::record::Sweep;
 use rangekv_node::health::Severity;
-use rangekv_node::operator::wire::{
+use rangekv_node::admin::wire::{
     self, CtlCommand, StoreInfo, Underway, LEADER_HINT, UNKNOWN_COMMAND,
 };
 use rangekv_proto::internal as pb;
@@ -301,7 +301,7 @@ fn about(endpoint: &str, status: &Status) -> String {
 }
 
 /// Whether another endpoint, or the same one later, may answer. A connection that broke is
-/// `Unknown` or `Cancelled`; see [`rangekv_node::operator::wire`] for why repeating does no harm.
+/// `Unknown` or `Cancelled`; see [`rangekv_node::admin::wire`] for why repeating does no harm.
 fn may_be_asked_again(status: &Status) -> bool {
     let again = [
         Code::Unavailable,

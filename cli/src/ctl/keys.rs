@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use rand::distr::{Alphanumeric, SampleString};
-use rangekv_node::operator::wire::CtlCommand;
+use rangekv_node::admin::wire::CtlCommand;
 use rangekv_router_dynamo::access::Grant;
 
 /// See [`CtlSubcommand::Key`](super::args::CtlSubcommand::Key).

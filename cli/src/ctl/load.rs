@@ -2,10 +2,10 @@
 
 use super::table::{bytes, duration, table};
 use rangekv_backup::time_text;
-use rangekv_node::operator::clients::{ClientInfo, ClientLoad, SlowCommand};
-use rangekv_node::operator::history::{Period, Timeline};
-use rangekv_node::operator::hot_keys::{HotKeys, KeyInfo};
-use rangekv_node::operator::tenants::{TenantInfo, Tenants};
+use rangekv_node::admin::clients::{ClientInfo, ClientLoad, SlowCommand};
+use rangekv_node::admin::history::{Period, Timeline};
+use rangekv_node::admin::hot_keys::{HotKeys, KeyInfo};
+use rangekv_node::admin::tenants::{TenantInfo, Tenants};
 
 /// Longer commands are cut off after so many characters. `--json` has all that `SLOWLOG` has.
 const COMMAND_CHARS_MAX: usize = 100;

@@ -1,7 +1,7 @@
-//! `rangekv ctl` and `rangekv probe`: the operator's side.
+//! `rangekv ctl` and `rangekv probe`: the administrator's side.
 //!
 //! [`args`] is the command line, [`client`] asks the stores, [`table`] prints their answers for people.
-//! What both sides say to each other is [`rangekv_node::operator::wire`]. [`recover`] asks nobody: it works on the
+//! What both sides say to each other is [`rangekv_node::admin::wire`]. [`recover`] asks nobody: it works on the
 //! directories of stores that don't run.
 
 pub mod args;

@@ -5,8 +5,8 @@
 use super::table::{self, Names};
 use flate2::write::GzEncoder;
 use futures::future::join_all;
-use rangekv_node::operator::wire::NodeReport;
-use rangekv_node::operator::wire::{CtlCommand, Overview};
+use rangekv_node::admin::wire::NodeReport;
+use rangekv_node::admin::wire::{CtlCommand, Overview};
 use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};

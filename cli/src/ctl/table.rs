@@ -4,8 +4,8 @@ use super::load;
 use comfy_table::{presets, CellAlignment, ContentArrangement, Table};
 use rangekv_backup::time_text;
 use rangekv_model_redis::layout::keys;
-use rangekv_node::operator::upgrade::Upgrade;
-use rangekv_node::operator::wire::{
+use rangekv_node::admin::upgrade::Upgrade;
+use rangekv_node::admin::wire::{
     AccessKey, Change, CtlCommand, Drain, JobInfo, JobProgress, MovesInfo, OperatorInfo, Overview,
     Promotion, RaftState, RangeDetail, RangeInfo, ReplicaInfo, ReplicaState, SchedulerInfo,
     SecretKey, Setting, SplitDone, Status, Stopping, StoreDetail, StoreInfo, TransferDone, WhyInfo,
@@ -584,7 +584,7 @@ fn bound(hex: &str, when_empty: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rangekv_node::operator::wire::{ReplicaDetail, ReplicaInfo};
+    use rangekv_node::admin::wire::{ReplicaDetail, ReplicaInfo};
 
     fn range() -> RangeInfo {
         RangeInfo {
@@ -666,7 +666,7 @@ mod tests {
     #[test]
     fn status_shows_the_checks_and_what_is_under_way() {
         use rangekv_node::health::{Check, Severity};
-        use rangekv_node::operator::wire::{CatchUpInfo, HeldBack};
+        use rangekv_node::admin::wire::{CatchUpInfo, HeldBack};
         let status = Status {
             health: Some(Severity::Urgent),
             checks: vec![Check {

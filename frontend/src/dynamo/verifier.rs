@@ -11,7 +11,7 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use parking_lot::Mutex;
 use rangekv_net::acceptor::Visitor;
-use rangekv_node::operator::access_keys;
+use rangekv_node::admin::access_keys;
 use rangekv_node::request_memory as request;
 use rangekv_proto::internal::MetadataSet;
 use rangekv_router_dynamo::access::{Access, Grant};

@@ -2,8 +2,8 @@
 
 use super::guard::caller;
 use rangekv_node::backups::requests;
-use rangekv_node::operator::failure::Failure;
-use rangekv_node::operator::Cluster;
+use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::Cluster;
 use rangekv_proto::backup::backup_server::Backup;
 use rangekv_proto::backup::{load, order, question, Answer, Order, Outcome, Question};
 use rangekv_proto::internal::placement_command::Kind;

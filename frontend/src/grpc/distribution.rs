@@ -3,11 +3,11 @@
 
 use super::status;
 use futures::Stream;
-use rangekv_node::operator::catalog::{Catalog, Entry, Table};
-use rangekv_node::operator::failure::Failure;
-use rangekv_node::operator::forward::NotHere;
-use rangekv_node::operator::stores::{role_name, store_name};
-use rangekv_node::operator::{versioned_changes, Cluster, CALL_TIME_MAX};
+use rangekv_node::admin::catalog::{Catalog, Entry, Table};
+use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::forward::NotHere;
+use rangekv_node::admin::stores::{role_name, store_name};
+use rangekv_node::admin::{versioned_changes, Cluster, CALL_TIME_MAX};
 use rangekv_proto::admin as pb;
 use rangekv_proto::admin::distribution_client::DistributionClient;
 use rangekv_proto::admin::distribution_server::Distribution;

@@ -25,7 +25,7 @@ const ORDER_BYTES_MAX: usize = 4 << 20;
 enum Method {
     /// It needs this role.
     For(Role),
-    /// An operator changes the cluster. The function describes the message.
+    /// An administrator changes the cluster. The function describes the message.
     Order(fn(&[u8]) -> String),
 }
 

@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use tonic::service::Routes;
 use tonic::Status;
 
-/// So many connections are accepted whatever memory is left: an operator must be able to come in.
+/// So many connections are accepted whatever memory is left: an administrator must be able to come in.
 const CONNECTIONS_MIN: usize = 64;
 /// A request of so many bytes is read whatever memory is left.
 const REQUEST_BYTES_MIN: usize = 4 << 10;

@@ -1,8 +1,8 @@
 //! The gRPC port ([`port`]) and its services.
 //!
-//! [`stores`] is for other stores. Operators have [`raft_admin`], for one Raft group at a time, and
+//! [`stores`] is for other stores. Administrators have [`raft_admin`], for one Raft group at a time, and
 //! [`distribution`], for the table of all ranges; proto/proto/{raft_admin,distribution}.proto describe each
-//! call. [`backup`] is for backups and restores. The services convert, and call [`rangekv_node::operator`].
+//! call. [`backup`] is for backups and restores. The services convert, and call [`rangekv_node::admin`].
 
 mod backup;
 pub mod distribution;
@@ -15,7 +15,7 @@ mod group;
 mod guard;
 mod operations;
 
-use rangekv_node::operator::failure::Failure;
+use rangekv_node::admin::failure::Failure;
 use tonic::Status;
 
 /// A failure in gRPC's words.

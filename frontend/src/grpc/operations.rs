@@ -1,7 +1,7 @@
 //! Operations that were begun, by token. An operation goes on even if nobody waits for it.
 
 use parking_lot::Mutex;
-use rangekv_node::operator::failure::Failure;
+use rangekv_node::admin::failure::Failure;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::time::Duration;

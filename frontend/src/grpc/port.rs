@@ -1,4 +1,4 @@
-//! The gRPC port: services for stores and operators, health and reflection. Links of other stores come to the
+//! The gRPC port: services for stores and administrators, health and reflection. Links of other stores come to the
 //! same port.
 
 use crate::grpc::backup::BackupService;
@@ -38,7 +38,7 @@ const SERVER_KEEPALIVE: Duration = Duration::from_secs(10);
 /// end; but a client in Python, say, hears nothing between two of its calls.
 const SERVER_KEEPALIVE_ANSWER: Duration = Duration::from_secs(60);
 
-/// What the health service tells of: the process as a whole, and the services for operators.
+/// What the health service tells of: the process as a whole, and the services for administrators.
 const SERVICES: [&str; 3] = ["", "RaftAdmin", "Distribution"];
 
 /// Accepted connections that gRPC has yet to take.

@@ -3,15 +3,15 @@
 use super::group::group as group_of;
 use super::operations::Operations;
 use super::status;
-use rangekv_node::operator::failure::Failure;
-use rangekv_node::operator::groups::{
+use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::groups::{
     ask_leader_here, best_successor, truncate_log, is_here, leader_address, leader_status, not_here,
     own_status,
 };
-use rangekv_node::operator::members::MembershipChange::{Demoted, Gone, Learner, Promoted, Voter};
-use rangekv_node::operator::members::{check_version, ChangeProgress, MembershipChange};
-use rangekv_node::operator::stores::{role_name, store_name};
-use rangekv_node::operator::{Cluster, CALL_TIME_MAX};
+use rangekv_node::admin::members::MembershipChange::{Demoted, Gone, Learner, Promoted, Voter};
+use rangekv_node::admin::members::{check_version, ChangeProgress, MembershipChange};
+use rangekv_node::admin::stores::{role_name, store_name};
+use rangekv_node::admin::{Cluster, CALL_TIME_MAX};
 use rangekv_proto::admin::raft_admin_server::RaftAdmin;
 use rangekv_proto::admin::{Future as Begun, *};
 use rangekv_proto::internal::{admin_command::Kind, ReplicaStatus};

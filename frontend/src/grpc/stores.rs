@@ -20,8 +20,8 @@ use rangekv_net::SentCall;
 use rangekv_node::client::Target;
 use rangekv_node::identity::join;
 use rangekv_node::identity::rejoin;
-use rangekv_node::operator::commands;
-use rangekv_node::operator::wire::LEADER_HINT;
+use rangekv_node::admin::commands;
+use rangekv_node::admin::wire::LEADER_HINT;
 use rangekv_proto::frame::get_call;
 use rangekv_proto::internal::internal_server::Internal;
 use rangekv_proto::internal::{

@@ -11,7 +11,7 @@ use rangekv_net::tls::Role;
 use rangekv_runtime::secure::access::{Access, Caller, Public, Refusal};
 use std::sync::Arc;
 
-/// The guard of the status port: readers may look, and everything else is for operators. Handlers find the
+/// The guard of the status port: readers may look, and everything else needs the role `operator`. Handlers find the
 /// [`Caller`] among the request's extensions, except on paths that are open.
 pub async fn status(
     State(access): State<Arc<Access>>,

@@ -17,7 +17,7 @@ use axum::http::StatusCode;
 use futures::future::join_all;
 use rangekv_node::health::checks::CERTIFICATE_ENDED;
 use rangekv_node::health::Severity;
-use rangekv_node::operator::groups::replica_status;
+use rangekv_node::admin::groups::replica_status;
 use rangekv_pd::client::Behind;
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};

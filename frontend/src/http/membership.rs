@@ -8,7 +8,7 @@ use super::answer::{Answer, Failure};
 use super::query::Query;
 use super::snapshot::{hint, range, Snapshot};
 use rangekv_model_redis::layout::keys;
-use rangekv_node::operator::wire::{RangeInfo, StoreInfo};
+use rangekv_node::admin::wire::{RangeInfo, StoreInfo};
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::PLACEMENT_RANGE;
 use serde_json::{json, Value};

@@ -6,7 +6,7 @@
 
 use super::answer::{Answer, Failure};
 use super::snapshot::{self, Snapshot};
-use rangekv_node::operator::wire::{OperatorInfo, RangeDetail};
+use rangekv_node::admin::wire::{OperatorInfo, RangeDetail};
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
@@ -52,7 +52,7 @@ pub fn range(snapshot: &Snapshot, mut detail: RangeDetail) -> Answer {
         detail.range.keys = known.keys;
         for replica in &mut detail.range.replicas {
             let lags =
-                |r: &&rangekv_node::operator::wire::ReplicaInfo| r.id == replica.id && r.lagging;
+                |r: &&rangekv_node::admin::wire::ReplicaInfo| r.id == replica.id && r.lagging;
             replica.lagging = known.replicas.iter().any(|r| lags(&r));
         }
     }

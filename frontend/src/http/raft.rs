@@ -4,8 +4,8 @@
 use super::answer::{Answer, Failure};
 use super::snapshot::{hint, Snapshot};
 use rangekv_node::client::Target;
-use rangekv_node::operator::groups::replica_status;
-use rangekv_node::operator::stores::role_name;
+use rangekv_node::admin::groups::replica_status;
+use rangekv_node::admin::stores::role_name;
 use rangekv_proto::hex::hex;
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{RangeDescriptor, RangeId, StoreId};

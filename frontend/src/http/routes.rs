@@ -22,9 +22,9 @@ use rangekv_net::tls::Role;
 use rangekv_node::activity::history::Answered;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::identity::peers::Introduction;
-use rangekv_node::operator::failure::Failure as OperatorFailure;
-use rangekv_node::operator::tenants::Tenants;
-use rangekv_node::operator::{clients, hot_keys, Cluster};
+use rangekv_node::admin::failure::Failure as AdminFailure;
+use rangekv_node::admin::tenants::Tenants;
+use rangekv_node::admin::{clients, hot_keys, Cluster};
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_router_redis::metrics::FrontendMetrics;
 use rangekv_router_redis::session::RedisFrontend;
@@ -339,7 +339,7 @@ async fn one_range(State(site): Shared, Path(id): Path<String>, head: Parts) -> 
     let snapshot = site.snapshot().await?;
     let detail = Cluster::of(site.node()?).range(RangeId(range)).await;
     let detail = detail.map_err(|failure| match failure {
-        OperatorFailure::Unavailable(why) | OperatorFailure::Unknown(why) => {
+        AdminFailure::Unavailable(why) | AdminFailure::Unknown(why) => {
             unavailable(&snapshot, why)
         }
         refused => Failure::NotFound(refused.to_string()),
@@ -360,10 +360,10 @@ async fn set_config(
     let cluster = Cluster::of(site.node()?);
     let change = caller.begin("config set", format!("{name}={value}"));
     let set = cluster.set(&name, &value).await;
-    change.end(set.as_ref().err().map(OperatorFailure::message));
+    change.end(set.as_ref().err().map(AdminFailure::message));
     match set {
         Ok(setting) => reply(&head, Answer::json(&json!(setting))),
-        Err(OperatorFailure::Unavailable(why) | OperatorFailure::Unknown(why)) => {
+        Err(AdminFailure::Unavailable(why) | AdminFailure::Unknown(why)) => {
             match site.snapshot().await {
                 Ok(snapshot) => Err(unavailable(&snapshot, why)),
                 Err(_) => Err(Failure::unavailable(why)),

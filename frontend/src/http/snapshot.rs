@@ -6,8 +6,8 @@
 
 use crate::http::answer::Failure;
 use rangekv_model_redis::layout::keys::{self, Database, Layout};
-use rangekv_node::operator::wire::{Overview, RangeInfo, StoreInfo};
-use rangekv_node::operator::Cluster;
+use rangekv_node::admin::wire::{Overview, RangeInfo, StoreInfo};
+use rangekv_node::admin::Cluster;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::PLACEMENT_RANGE;
@@ -286,7 +286,7 @@ pub fn me(node: &Running) -> Answerer {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use rangekv_node::operator::wire::{ReplicaInfo, Status};
+    use rangekv_node::admin::wire::{ReplicaInfo, Status};
 
     /// Three stores, of which n3 is down and n2 leads the placement driver. Three ranges: the
     /// placement driver's, and two that meet at slot 8192.

@@ -2,7 +2,7 @@
 
 use super::barriers;
 use crate::identity::address_book::store_address;
-use crate::operator::failure::Failure;
+use crate::admin::failure::Failure;
 use crate::Node;
 use futures::channel::oneshot::{channel, Canceled};
 use rangekv_backup::{checksums, closed_scopes, page};

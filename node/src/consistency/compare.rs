@@ -1,10 +1,10 @@
 //! Compares the replicas of one range, span by span. Both ends are here: the question, and a store's [`answer`].
 
 use super::record::{self, Finding, FindingKind, Sweep, BACKGROUND};
-use crate::operator::failure::Failure;
-use crate::operator::groups::leader_status;
-use crate::operator::wire::CtlCommand;
-use crate::operator::{Cluster, CALL_TIME_MAX};
+use crate::admin::failure::Failure;
+use crate::admin::groups::leader_status;
+use crate::admin::wire::CtlCommand;
+use crate::admin::{Cluster, CALL_TIME_MAX};
 use crate::Node;
 use futures::future::join_all;
 use prost::Message;

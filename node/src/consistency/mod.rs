@@ -11,10 +11,10 @@ pub mod record;
 
 use crate::activity::history::RangeEvent;
 use crate::client::Target;
-use crate::operator::failure::Failure;
-use crate::operator::ranges::no_range;
-use crate::operator::stores::store_name;
-use crate::operator::Cluster;
+use crate::admin::failure::Failure;
+use crate::admin::ranges::no_range;
+use crate::admin::stores::store_name;
+use crate::admin::Cluster;
 use crate::Node;
 use compare::Comparison;
 use parking_lot::Mutex;

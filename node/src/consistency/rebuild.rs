@@ -2,9 +2,9 @@
 //! replica's end.
 
 use super::compare::Comparison;
-use crate::operator::failure::Failure;
-use crate::operator::groups::{ask, leader_status};
-use crate::operator::CALL_TIME_MAX;
+use crate::admin::failure::Failure;
+use crate::admin::groups::{ask, leader_status};
+use crate::admin::CALL_TIME_MAX;
 use crate::Node;
 use prost::Message;
 use rangekv_pd::operators::{BRIEF_MS, LONG_MS};

@@ -5,7 +5,7 @@
 //!
 //! Invariant: each change may be made twice, because the reply to a write may be lost.
 
-use crate::operator::failure::Failure;
+use crate::admin::failure::Failure;
 use crate::{backups, Node};
 use prost::Message;
 use rangekv_pd::config::Config;

@@ -8,7 +8,7 @@ use super::checks::{
 };
 use super::Finding;
 use crate::consistency::record::FindingState;
-use crate::operator::wire::{Status, StoreInfo};
+use crate::admin::wire::{Status, StoreInfo};
 use crate::units::duration;
 use rangekv_proto::{RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId, PLACEMENT_RANGE};
 use rangekv_store::clocks::OFF_MS;

@@ -3,8 +3,8 @@
 use super::checks::{DRAIN_STUCK, OVER_MAXMEMORY, SLOW_STORE};
 use super::cluster::{judge, Facts, RangeFacts};
 use super::{show, Finding};
-use crate::operator::groups::known_leader;
-use crate::operator::wire::Status;
+use crate::admin::groups::known_leader;
+use crate::admin::wire::Status;
 use crate::Node;
 use rangekv_pd::leader::Leader;
 use rangekv_pd::schedule::drain_status;

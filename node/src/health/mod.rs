@@ -19,7 +19,7 @@ pub mod monitor;
 #[cfg(test)]
 mod tests;
 
-use crate::operator::wire::{Status, StoreInfo};
+use crate::admin::wire::{Status, StoreInfo};
 use checks::{CheckKind, NO_LINK, STORE_TROUBLE};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;

@@ -3,7 +3,7 @@
 use super::cluster::{judge, Facts, RangeFacts};
 use super::monitor::{Monitor, Readings, Sample};
 use super::*;
-use crate::operator::wire::{BackupInfo, RestoreInfo, StoreInfo};
+use crate::admin::wire::{BackupInfo, RestoreInfo, StoreInfo};
 use rangekv_proto::{RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 
 const GIB: u64 = 1 << 30;

@@ -21,7 +21,7 @@ const FORMAT: u32 = 1;
 /// The addresses of a store. Empty addresses are unknown yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreEntry {
-    /// The operator's name for it.
+    /// The administrator's name for it.
     pub name: String,
     /// Of the data directory that is registered under this id; 0 = none is yet.
     #[serde(default)]

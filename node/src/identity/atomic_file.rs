@@ -48,7 +48,7 @@ pub enum DurableError {
 }
 
 impl DurableError {
-    /// Sorts a system error by what the operator has to do.
+    /// Sorts a system error by what the administrator has to do.
     pub fn from_io(path: &Path, source: io::Error) -> Self {
         let path = path.to_path_buf();
         match source.kind() {

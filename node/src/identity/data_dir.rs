@@ -177,7 +177,7 @@ impl DataDir {
         self.incarnation
     }
 
-    /// Checks that the directory's owner has the name that the operator gave this process.
+    /// Checks that the directory's owner has the name that the administrator gave this process.
     pub fn check_name(&self, asked: &str) -> Result<(), DataDirError> {
         match &self.identity {
             Some(identity) if identity.name != asked => Err(DataDirError::OtherName {

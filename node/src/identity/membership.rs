@@ -23,7 +23,7 @@ use tokio::sync::watch;
 /// Where this store is, and where others and clients reach it.
 #[derive(Clone, Debug, Default)]
 pub struct Addresses {
-    /// Stores and operators.
+    /// Stores and administrators.
     pub grpc: String,
     /// Redis clients.
     pub redis: String,
@@ -68,8 +68,8 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// The membership that `data` holds, or none yet. `asked_name` is what the operator calls it,
-    /// `default_name` what it is called if the operator does not care.
+    /// The membership that `data` holds, or none yet. `asked_name` is what the administrator calls it,
+    /// `default_name` what it is called if the administrator does not care.
     pub fn new(
         data: DataDir,
         asked_name: Option<String>,
@@ -118,7 +118,7 @@ impl Membership {
         identity.expect("waited for")
     }
 
-    /// The operator's name for this store.
+    /// The administrator's name for this store.
     pub fn name(&self) -> String {
         match (self.identity(), &self.asked_name) {
             (Some(identity), _) => identity.name,
@@ -127,7 +127,7 @@ impl Membership {
         }
     }
 
-    /// Whether the operator has named this store.
+    /// Whether the administrator has named this store.
     pub fn has_asked_name(&self) -> bool {
         self.asked_name.is_some()
     }

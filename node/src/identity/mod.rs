@@ -35,7 +35,7 @@ pub enum FirstStart {
     Single,
     /// Makes a cluster of these members, this store among them.
     Bootstrap(Vec<Member>),
-    /// Waits until the bootstrapping member, or a joining operator, gives it its place.
+    /// Waits until the bootstrapping member, or a joining administrator, gives it its place.
     Wait,
     /// Asks these stores (`host:port`) for a place in their cluster.
     Join(Vec<String>),

@@ -14,7 +14,7 @@ pub struct Identity {
     pub cluster: u64,
     /// The store's id in it.
     pub store: u64,
-    /// The operator's name for it, such as `n1`.
+    /// The administrator's name for it, such as `n1`.
     pub name: String,
     /// Drawn when the directory was made: tells it from the one it replaces.
     pub incarnation: u64,

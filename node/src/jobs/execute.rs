@@ -4,7 +4,7 @@ use super::external::{ExternalJob, ProgressCell};
 use super::transfers;
 use crate::backups::storage::{BackupWorld, ExternalStorage};
 use crate::backups::{replace_table_backup, table_backups};
-use crate::operator::wire::JobProgress;
+use crate::admin::wire::JobProgress;
 use crate::Node;
 use anyhow::Result;
 use futures::channel::oneshot::{channel, Sender};

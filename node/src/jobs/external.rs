@@ -10,10 +10,10 @@
 use super::execute::{can_run, JobAttempt};
 use super::find::{self, Work};
 use crate::backups::storage::ExternalStorage;
-use crate::operator::failure::Failure;
-use crate::operator::stores::store_name;
-use crate::operator::wire::{CtlCommand, JobOrder, JobProgress};
-use crate::operator::Cluster;
+use crate::admin::failure::Failure;
+use crate::admin::stores::store_name;
+use crate::admin::wire::{CtlCommand, JobOrder, JobProgress};
+use crate::admin::Cluster;
 use crate::tables::Ranges;
 use crate::Node;
 use futures::future::{BoxFuture, RemoteHandle, Shared};

@@ -3,8 +3,8 @@
 use super::external::ExternalJob;
 use super::maintenance::MaintenanceJob;
 use crate::backups;
-use crate::operator::wire::JobProgress;
-use crate::operator::CALL_TIME_MAX;
+use crate::admin::wire::JobProgress;
+use crate::admin::CALL_TIME_MAX;
 use crate::tables::Ranges;
 use rangekv_backup::closed_scopes;
 use rangekv_backup::restore::silent_ms;

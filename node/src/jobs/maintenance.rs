@@ -1,6 +1,6 @@
 //! Maintenance jobs. They need nothing but the cluster, so their owner runs them itself. Most of their steps are in [`table_maintenance`].
 
-use crate::operator::Cluster;
+use crate::admin::Cluster;
 use crate::tables::catalog::FRESH;
 use crate::tables::Ranges;
 use rangekv_model_dynamo::command::Command;

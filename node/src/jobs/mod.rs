@@ -10,7 +10,7 @@
 //!   an older release. Ownership only saves work.
 //! - attempts-read-anew: an owner has one attempt of a job at a time. The next one uses records that were read after the last one ended.
 //! - cancel-or-finish: cancelling replaces the record that the job must replace to finish, and only if that record is unchanged. So it
-//!   never removes what a job has handed to clients ([`crate::operator::jobs`]).
+//!   never removes what a job has handed to clients ([`crate::admin::jobs`]).
 
 mod execute;
 pub mod external;
@@ -18,7 +18,7 @@ pub mod find;
 mod transfers;
 pub mod maintenance;
 
-use crate::operator::wire::{JobInfo, JobProgress};
+use crate::admin::wire::{JobInfo, JobProgress};
 use crate::tables::Ranges;
 use crate::Node;
 use find::{Job, Work};
@@ -117,7 +117,7 @@ impl Jobs {
         left.fold(IDLE_MAX, Duration::min)
     }
 
-    /// A job as operators see it. Only the owner knows of attempts.
+    /// A job as administrators see it. Only the owner knows of attempts.
     pub(crate) fn describe(&self, job: Job) -> JobInfo {
         let (all, unknown) = (self.owned.lock(), OwnedJob::default());
         let owned = all.get(&job.id).unwrap_or(&unknown);

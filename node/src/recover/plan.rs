@@ -53,7 +53,7 @@ pub struct PlannedRange {
     pub range: u64,
     #[serde(rename = "outcome")]
     pub outcome: RangeOutcome,
-    /// Explanation for the operator.
+    /// Explanation for the administrator.
     pub why: String,
 }
 
@@ -298,7 +298,7 @@ fn check_members(
     Ok(())
 }
 
-/// Describes the plan for the operator.
+/// Describes the plan for the administrator.
 pub fn describe(plan: &Plan, surveys: &[Survey]) -> String {
     let name = |id: u64| {
         let planned = plan.stores.iter().find(|s| s.store == id);

@@ -1,10 +1,10 @@
 //! `CLUSTER METARAFT`: the placement driver's group.
 
-use crate::operator::failure::Failure;
-use crate::operator::groups::leader_status;
-use crate::operator::members::{ChangeProgress, MembershipChange};
-use crate::operator::stores::{role_name, store_name};
-use crate::operator::Cluster;
+use crate::admin::failure::Failure;
+use crate::admin::groups::leader_status;
+use crate::admin::members::{ChangeProgress, MembershipChange};
+use crate::admin::stores::{role_name, store_name};
+use crate::admin::Cluster;
 use crate::sentinel::cluster_view;
 use crate::Node;
 use bytes::Bytes;

@@ -5,7 +5,7 @@
 //! reached that index.
 
 use crate::client::Target;
-use crate::operator::groups::leader_status;
+use crate::admin::groups::leader_status;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;

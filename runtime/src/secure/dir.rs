@@ -22,7 +22,7 @@ pub const DYNAMO_CREDENTIALS: &str = "dynamo-credentials";
 pub const REVOKED: &str = "revoked";
 /// `ROLE.NAME` follows.
 pub const TOKEN: &str = "token.";
-/// The name of the first operator.
+/// The name of the first administrator.
 pub const ADMIN: &str = "admin";
 
 /// The directory of `--secure`, with certificates and secrets. All errors name the file, and none quotes a secret.

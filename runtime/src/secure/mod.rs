@@ -1,4 +1,4 @@
-//! `--secure DIR`: certificates, tokens and roles. docs/guides/tls.md describes them for operators.
+//! `--secure DIR`: certificates, tokens and roles. docs/guides/tls.md describes them for administrators.
 //!
 //! [`dir`] names the files, [`issue`] makes them, and [`watch`] keeps a node up to date with them. [`access`] decides
 //! about requests. TLS itself is in `net/`.

@@ -1,4 +1,4 @@
-//! A replica's state, for operators and the placement driver, and other commands that any replica
+//! A replica's state, for administrators and the placement driver, and other commands that any replica
 //! answers, whether it leads or not.
 
 use crate::replica::{Ctx, Replica};

@@ -165,8 +165,8 @@ label! {
         StoreSilent = "store_silent",
         /// A store of the group is heard again, or its process is another one.
         StoreBack = "store_back",
-        /// Leaderships move away from this store, ranges merge, or an operator handles the replica.
-        Operator = "operator",
+        /// Leaderships move away from this store, ranges merge, or an administrator handles the replica.
+        Admin = "operator",
     }
 }
 

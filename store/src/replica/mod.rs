@@ -269,7 +269,7 @@ pub struct Replica {
     pub applied: Applied,
     /// The applied index that would survive a crash, as last seen.
     pub durable_applied: u64,
-    /// An operator asked for the log to be truncated, however short it is.
+    /// An administrator asked for the log to be truncated, however short it is.
     pub compact_wanted: bool,
     /// The latest time at which this range has written, ms since the Unix epoch. It numbers versions and the entries
     /// of streams (clock-covers-writes), and expires nothing (time-decided-once, E10).

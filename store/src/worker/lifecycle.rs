@@ -579,7 +579,7 @@ impl Worker {
         range: RangeId,
         f: impl FnOnce(&mut Replica, &mut Ctx<'_>) -> T,
     ) -> Option<T> {
-        self.wake(now, range, Wake::Operator);
+        self.wake(now, range, Wake::Admin);
         let mut ctx = ctx!(self, now);
         self.replicas.get_mut(&range).map(|r| f(r, &mut ctx))
     }

@@ -339,7 +339,7 @@ impl Worker {
         let leaders = self.quiesced().filter(|r| r.is_leader());
         let wake: Vec<RangeId> = leaders.map(|r| r.range).collect();
         for range in wake {
-            self.wake(now, range, Wake::Operator);
+            self.wake(now, range, Wake::Admin);
         }
     }
 
@@ -413,7 +413,7 @@ impl Worker {
         };
         let wake: Vec<RangeId> = self.dirty.iter().filter(disturbed).copied().collect();
         for range in wake {
-            self.wake(now, range, Wake::Operator);
+            self.wake(now, range, Wake::Admin);
         }
     }
 

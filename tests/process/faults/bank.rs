@@ -2,7 +2,7 @@
 //! are split and merged.
 
 use crate::cluster::{Cluster, TIME_BUDGET};
-use crate::operator::{ask, stop_balancing};
+use crate::admin::{ask, stop_balancing};
 use crate::resp::{describe, CallError, RedisClient, Reply};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

@@ -1,7 +1,7 @@
 //! The connections between stores break, and no process stops.
 
 use crate::cluster::{until, Cluster, Node};
-use crate::operator::{ask, leader_of, stop_balancing};
+use crate::admin::{ask, leader_of, stop_balancing};
 use crate::resp::Reply;
 use rustix::process::{pidfd_getfd, pidfd_open, Pid, PidfdFlags, PidfdGetfdFlags};
 use std::net::{Shutdown, TcpStream};

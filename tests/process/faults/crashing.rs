@@ -2,7 +2,7 @@
 
 use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::metric;
-use crate::operator::{ask, leader_of};
+use crate::admin::{ask, leader_of};
 use crate::resp::{describe, Reply};
 use crate::writers::Writers;
 use std::time::{Duration, Instant};

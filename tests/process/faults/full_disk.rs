@@ -2,7 +2,7 @@
 
 use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::disk::{own_mounts, SmallDisk};
-use crate::operator::ask;
+use crate::admin::ask;
 use crate::resp::{describe, Reply};
 use crate::writers::Writers;
 

@@ -2,7 +2,7 @@
 //! (`tests/sim/src/measures/hung_disk.rs`).
 
 use crate::cluster::{until, Cluster, TIME_BUDGET};
-use crate::operator::ask;
+use crate::admin::ask;
 use crate::resp::describe;
 use crate::writers::Writers;
 

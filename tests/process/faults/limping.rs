@@ -5,7 +5,7 @@
 
 use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::metric;
-use crate::operator::ask;
+use crate::admin::ask;
 use crate::process::send;
 use crate::writers::Writers;
 use serde_json::Value;

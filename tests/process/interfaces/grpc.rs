@@ -1,15 +1,15 @@
-//! The gRPC services for operators, called by a client that knows them from reflection alone, as
+//! The gRPC services for administrators, called by a client that knows them from reflection alone, as
 //! grpcurl does. The scripts are in tests/grpc; they use `grpcio-reflection`, which `./x setup`
 //! installs.
 
 use crate::cluster::Cluster;
-use crate::operator::keep_leaders;
+use crate::admin::keep_leaders;
 use std::path::PathBuf;
 use std::process::Command;
 
 /// Makes every call to each of four nodes.
 #[test]
-fn operators_steer_a_cluster_by_grpc() {
+fn admins_steer_a_cluster_by_grpc() {
     let mut cluster = Cluster::serving(3);
     // Replicas and leaders must stay where the script finds them.
     keep_leaders(&cluster);

@@ -1,4 +1,4 @@
-//! What clients and operators see through each frontend.
+//! What clients and administrators see through each frontend.
 
 mod access_keys;
 mod dynamo;

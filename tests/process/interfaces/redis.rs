@@ -4,7 +4,7 @@
 
 use super::grpc::python;
 use crate::cluster::{rangekv, until, Cluster};
-use crate::operator::keep_leaders_through_stalls;
+use crate::admin::keep_leaders_through_stalls;
 use crate::resp::Reply;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ fn redis_clients_and_tools() {
 
 /// `CLUSTER MEET`, `FORGET`, `FAILOVER` and `METARAFT`.
 #[test]
-fn operators_steer_a_cluster_by_redis() {
+fn admins_steer_a_cluster_by_redis() {
     let mut cluster = Cluster::serving(3);
     // This node is not told which cluster to join.
     let waiting = cluster.add_joining();
@@ -32,7 +32,7 @@ fn operators_steer_a_cluster_by_redis() {
     waiting.start();
     let mut arguments: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
     arguments.push(cluster.nodes[3].grpc.to_string());
-    run("operators.py", &arguments, &mut cluster);
+    run("cluster_admin.py", &arguments, &mut cluster);
 }
 
 /// `MIGRATE`, `CLIENT PAUSE` and `SHUTDOWN`.

@@ -2,7 +2,7 @@
 
 use crate::browser::Browser;
 use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
-use crate::operator::ask;
+use crate::admin::ask;
 use crate::resp::describe;
 use serde_json::{json, Value};
 use std::io::{Read, Write};

@@ -3,7 +3,7 @@
 
 use crate::cluster::{rangekv, until, Cluster, Node};
 use crate::collector::{Collector, Received};
-use crate::operator::{ask, keep_leaders_through_stalls, leader_of};
+use crate::admin::{ask, keep_leaders_through_stalls, leader_of};
 use crate::resp::{describe, Reply};
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,13 +1,13 @@
-//! An operator who types commands of `rangekv ctl` at any node while the faults last. The product's node carries them out, and passes them on.
+//! An administrator who types commands of `rangekv ctl` at any node while the faults last. The product's node carries them out, and passes them on.
 //!
 //! Checked: each command is answered in time, and the run's other checks hold whatever the commands do to ranges.
 
 use crate::cluster::{trace, Cluster};
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::Rng;
-use rangekv_node::operator::commands::carry_out;
-use rangekv_node::operator::failure::Failure;
-use rangekv_node::operator::wire::CtlCommand;
+use rangekv_node::admin::commands::carry_out;
+use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::wire::CtlCommand;
 use rangekv_node::Node;
 use rangekv_proto::hex::hex;
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use rand::Rng;
 use rangekv_model_redis::codec::decode_command;
 use rangekv_model_redis::internal::Internal;
 use rangekv_node::identity::{join, rejoin};
-use rangekv_node::operator::{self, commands};
+use rangekv_node::admin::{self, commands};
 use rangekv_node::rpc::Rpc;
 use rangekv_node::world::World;
 use rangekv_proto::backup::{order, question, Answer};
@@ -399,7 +399,7 @@ impl Cluster {
                     .await
                     .map(|it| Answer { kind: Some(it) }.encode_to_vec())
                     .map_err(Status::unavailable),
-                (Order(order), Some(node)) => operator::Cluster::of(&node)
+                (Order(order), Some(node)) => admin::Cluster::of(&node)
                     .answer_restore(*order)
                     .await
                     .map(|it| it.encode_to_vec())

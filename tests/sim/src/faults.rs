@@ -94,7 +94,7 @@ classes! {
     LinkReset = "link-reset",
     /// The machines begin empty, start at different times, and found their cluster.
     Bootstrap = "bootstrap",
-    /// An operator types commands of `rangekv ctl`.
+    /// An administrator types commands of `rangekv ctl`.
     Commands = "commands",
     /// Snapshots stand still for seconds, while their ranges change.
     SlowSnapshot = "slow-snapshot",

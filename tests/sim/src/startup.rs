@@ -1,4 +1,4 @@
-//! Starts the program on each machine, with the command line that its operator would give it.
+//! Starts the program on each machine, with the command line that its administrator would give it.
 //!
 //! With [`Class::Bootstrap`] the machines begin empty, and found their cluster under the run's faults. Otherwise their directories are
 //! prepared, so that the run's time goes to a cluster that serves. With a placement driver, a machine that replaces a lost one joins by

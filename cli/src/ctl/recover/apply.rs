@@ -25,7 +25,7 @@ struct RangesHere {
     ends: Vec<RangeId>,
 }
 
-/// Carries out the plan after the operator has agreed.
+/// Carries out the plan after the administrator has agreed.
 pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
     let plan: Plan = super::read(&args.plan, "plan")?;
     anyhow::ensure!(
@@ -114,7 +114,7 @@ fn counter(value: &[u8]) -> Option<u64> {
     value.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// Asks the operator to type the plan's id.
+/// Asks the administrator to type the plan's id.
 fn agree(id: &str, name: &str) -> anyhow::Result<()> {
     anyhow::ensure!(
         io::stdin().is_terminal(),

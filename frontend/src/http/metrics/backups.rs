@@ -1,7 +1,7 @@
 //! Metrics of backups. Every node has the age of the newest restore point, so that a dead log shipper shows.
 
 use super::{gauge, Family, Unit, Value};
-use rangekv_node::operator::wire::BackupInfo;
+use rangekv_node::admin::wire::BackupInfo;
 use rangekv_store::metrics::Histogram;
 
 /// `barriers` has the lengths of this store's barriers, ns.

@@ -2,7 +2,7 @@
 
 use super::{gauge, Family, Value};
 use rangekv_node::health::{checks, Check};
-use rangekv_node::operator::Cluster;
+use rangekv_node::admin::Cluster;
 use rangekv_runtime::running_node::Running;
 use std::collections::BTreeMap;
 

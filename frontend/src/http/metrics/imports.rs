@@ -1,7 +1,7 @@
 //! Metrics of imports and of a standby. Every node has them, so that an importer that has died shows.
 
 use super::{gauge, Family, Value};
-use rangekv_node::operator::wire::{ImportInfo, RestoreInfo};
+use rangekv_node::admin::wire::{ImportInfo, RestoreInfo};
 
 /// A process writes its record more often than this, ms.
 const SILENT_MS: u64 = 5_000;

@@ -27,8 +27,8 @@ pub use json::json;
 pub use text::{text, CONTENT_TYPE};
 
 use super::routes::Site;
-use rangekv_node::operator::backups::{backup_info, restore_infos};
-use rangekv_node::operator::tenants::Tenants;
+use rangekv_node::admin::backups::{backup_info, restore_infos};
+use rangekv_node::admin::tenants::Tenants;
 use rangekv_store::metrics::{Family, MetricKind, Unit, Value};
 use std::sync::Arc;
 use tokio::task::JoinError;

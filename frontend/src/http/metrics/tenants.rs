@@ -2,7 +2,7 @@
 
 use super::frontends::histogram;
 use super::{counter, gauge, Family, MetricKind, Unit, Value};
-use rangekv_node::operator::tenants::Tenants;
+use rangekv_node::admin::tenants::Tenants;
 use std::borrow::Cow;
 
 /// So many tables have series, and so many users.

@@ -78,7 +78,7 @@ fn all() -> Vec<Family> {
         Some(&Default::default()),
         &Histogram::new(&[1]),
     ));
-    families.extend(imports::of(&[rangekv_node::operator::wire::RestoreInfo {
+    families.extend(imports::of(&[rangekv_node::admin::wire::RestoreInfo {
         import: Some(Default::default()),
         lag_ms: Some(0),
         ..Default::default()

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rangekv_model_redis::reply;
 use rangekv_net::dial::Dialer;
 use rangekv_node::identity::join;
-use rangekv_node::operator::failure::Failure;
+use rangekv_node::admin::failure::Failure;
 use rangekv_node::rpc::Peer;
 use rangekv_proto::internal::{Identity, JoinRequest};
 use rangekv_runtime::running_node::Running;

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
-use rangekv_node::operator::failure::Failure;
+use rangekv_node::admin::failure::Failure;
 use rangekv_proto::{EvaluatorId, PeerCall};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;

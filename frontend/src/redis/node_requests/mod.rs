@@ -8,9 +8,9 @@ mod migrate;
 
 use bytes::Bytes;
 use rangekv_model_redis::reply;
-use rangekv_node::operator::failure::Failure;
-use rangekv_node::operator::stores::store_name;
-use rangekv_node::operator::Cluster;
+use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::stores::store_name;
+use rangekv_node::admin::Cluster;
 use rangekv_node::redis::{metaraft, wait};
 use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
 use rangekv_router::retry::RouterError;

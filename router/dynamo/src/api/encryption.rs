@@ -1,4 +1,4 @@
-//! `SSESpecification`. RangeKV encrypts no table itself: the operator declares that all data lies on encrypted volumes.
+//! `SSESpecification`. RangeKV encrypts no table itself: the administrator declares that all data lies on encrypted volumes.
 //!
 //! A table only records the request, so that tools find it again in `SSEDescription`. A KMS key is refused, because its owner
 //! would expect that disabling the key makes the table unreadable.

@@ -31,7 +31,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 /// A connection asks whether the process is still safe each time that it has moved so many bytes. They may have
 /// become subscriptions or a name, which no buffer counts. And thousands of small buffers are a large one.
 const UNASKED_BYTES_MAX: usize = 4 << 10;
-/// So many connections are accepted whatever memory is left: an operator must be able to come in.
+/// So many connections are accepted whatever memory is left: an administrator must be able to come in.
 const CLIENTS_MIN: usize = 64;
 /// A connection that has moved more bytes than this in a turn frees its buffers when it has been quiet for [`TIDY_MS`].
 const TIDY_BYTES: usize = 16 << 10;

@@ -53,7 +53,7 @@ pub(crate) struct User {
     skips_sanitizing: bool,
     pub passwords: Vec<PasswordHash>,
     pub rights: Rights,
-    /// Set by operators. No rule of `ACL SETUSER` changes it.
+    /// Set by administrators. No rule of `ACL SETUSER` changes it.
     pub limit: RateLimit,
 }
 

@@ -1,4 +1,4 @@
-//! Opens RocksDB. If that fails, the error tells an operator what to do.
+//! Opens RocksDB. If that fails, the error tells an administrator what to do.
 
 use super::damage::Damaged;
 use super::threads::Compactions;

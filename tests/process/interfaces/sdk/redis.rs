@@ -2,7 +2,7 @@
 
 use super::{block_on, operate};
 use crate::cluster::{until, Cluster, Node, TIME_BUDGET};
-use crate::operator::leader_of;
+use crate::admin::leader_of;
 use ::redis::aio::ConnectionLike as AsyncConnectionLike;
 use ::redis::cluster::{cluster_pipe, ClusterClient, ClusterConnection};
 use ::redis::{

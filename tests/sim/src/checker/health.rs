@@ -11,7 +11,7 @@ use crate::world::schedule::{Time, MS, SEC};
 use parking_lot::Mutex;
 use rangekv_node::health::monitor::{self, Readings};
 use rangekv_node::health::{Check, Severity};
-use rangekv_node::operator;
+use rangekv_node::admin;
 use rangekv_pd::leader::DISK_FREE_BYTES_MIN;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -97,7 +97,7 @@ impl Process {
         let (answer, node) = (Answer::default(), self.node.clone());
         let slot = answer.clone();
         self.machine.world.spawn(async move {
-            let status = operator::Cluster::of(&node).status().await;
+            let status = admin::Cluster::of(&node).status().await;
             *slot.lock() = Some(status.expect("a node always has a status").checks);
         });
         answer

@@ -11,7 +11,7 @@ use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::Rng;
 use rangekv_node::consistency::check;
 use rangekv_node::consistency::record::{Finding, FindingKind, FindingState, Sweep};
-use rangekv_node::operator::groups::ask;
+use rangekv_node::admin::groups::ask;
 use rangekv_proto::internal::admin_command::{Kind, Rebuild};
 use rangekv_proto::internal::placement_command::{self, SetConfig};
 use rangekv_proto::{RangeDescriptor, RangeId, StoreId, PLACEMENT_RANGE};

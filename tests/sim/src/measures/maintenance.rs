@@ -5,7 +5,7 @@ use crate::ctl::answer;
 use crate::startup::member;
 use crate::world::schedule::{Time, SEC};
 use parking_lot::Mutex;
-use rangekv_node::operator::wire::CtlCommand;
+use rangekv_node::admin::wire::CtlCommand;
 use rangekv_proto::internal::placement_command::{Kind, SetConfig};
 use rangekv_proto::{ReplicaId, StoreId, PLACEMENT_RANGE};
 use std::cell::RefCell;

@@ -11,7 +11,7 @@ use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::slot_start;
-use rangekv_node::operator::CALL_TIME_MAX;
+use rangekv_node::admin::CALL_TIME_MAX;
 use rangekv_proto::database_settings::DatabaseSettings;
 use rangekv_proto::internal::MetadataSet;
 use rangekv_router::txn::Metrics;

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use futures::join;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_node::operator::Cluster;
+use rangekv_node::admin::Cluster;
 use rangekv_proto::{RequestError, Response};
 use rangekv_router::txn::work::SubRequest;
 use rangekv_router_redis::reply;

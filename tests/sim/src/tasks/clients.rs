@@ -14,7 +14,7 @@ use super::gateway::TaskGateway;
 use crate::world::schedule::{MS, SEC};
 use futures::future::{join_all, select};
 use futures::join;
-use rangekv_node::operator::jobs;
+use rangekv_node::admin::jobs;
 use rangekv_proto::internal::IndexRecord;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::backend::Backend;

@@ -16,7 +16,7 @@ use rangekv_backup::restore::{everything, Site};
 use rangekv_model_dynamo::command::{Command, Reply};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_node::operator::CALL_TIME_MAX;
+use rangekv_node::admin::CALL_TIME_MAX;
 use rangekv_node::tables::Ranges;
 use rangekv_proto::backup::{load, Scope};
 use rangekv_proto::internal::placement_command::{AllocateIds, Kind};

@@ -12,7 +12,7 @@ use crate::run::Clients;
 use crate::world::schedule::SEC;
 use bytes::Buf;
 use rangekv_backup::closed_scopes::Records;
-use rangekv_node::{operator, Node};
+use rangekv_node::{admin, Node};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::PeerCall;
 
@@ -38,7 +38,7 @@ pub(super) async fn keep_changing(gateway: &TaskGateway, notes: &Notes) {
                 records.insert(COUNTER.into(), new.to_be_bytes().to_vec().into());
                 Ok(new)
             };
-            operator::Cluster::of(&ranges.node)
+            admin::Cluster::of(&ranges.node)
                 .change_metadata(add)
                 .await
         });

@@ -24,7 +24,7 @@ use rangekv_backup::restore::{everything, restore, standby, Loader, Observer, Pa
 use rangekv_backup::Error;
 use rangekv_model_redis::layout::{keys, value};
 use rangekv_node::backups::requests::describe;
-use rangekv_node::operator::Cluster;
+use rangekv_node::admin::Cluster;
 use rangekv_node::tables::Ranges;
 use rangekv_node::Node;
 use rangekv_proto::backup::{
@@ -280,7 +280,7 @@ impl Scenario<'_> {
         self.stored.set(number as usize);
     }
 
-    /// Runs the command until it succeeds, as an operator does.
+    /// Runs the command until it succeeds, as an administrator does.
     async fn keep_restoring(&self) {
         let during_import = (self.part, When::At(1_000));
         match restore(self.site(), &self.archive(), during_import, self).await {
@@ -356,7 +356,7 @@ impl Scenario<'_> {
         self.gateway.trace(format_args!("the restore ends: {ended:?}"));
         match ended {
             Ok(()) => true,
-            // An earlier run has finished, and its operator has not heard so.
+            // An earlier run has finished, and its administrator has not heard so.
             Err(Error::Refused(why)) => why.contains("is not empty"),
             // Objects are replaced under it.
             _ => false,

@@ -13,7 +13,7 @@ use crate::backups::storage::{item, BUCKET, DAMAGED, FILE_ITEMS};
 use crate::world::schedule::{MS, SEC};
 use futures::join;
 use rangekv_backup::restore::{everything, table, Site};
-use rangekv_node::operator::jobs;
+use rangekv_node::admin::jobs;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::{load, Scope, TableTransfer};
 use rangekv_proto::internal::TableRecord;
@@ -304,7 +304,7 @@ impl Scenario<'_> {
             }
             if self.gateway.world().now > until {
                 let list = |it: rangekv_node::tables::Ranges| async move {
-                    jobs::list(&it.node, rangekv_node::operator::Cluster::of(&it.node)).await
+                    jobs::list(&it.node, rangekv_node::admin::Cluster::of(&it.node)).await
                 };
                 panic!(
                     "a job does not end: {:?}\n{left:?}",

@@ -1,4 +1,4 @@
-//! `CLUSTER`, `WAIT` and `WAITAOF`, for cluster clients and operators.
+//! `CLUSTER`, `WAIT` and `WAITAOF`, for cluster clients and administrators.
 //!
 //! What this node knows is answered here, from [`super::slots`]. A command that needs other stores
 //! becomes an [`NodeRequest`], which the process runs. The connection starts no other command meanwhile.
@@ -30,7 +30,7 @@ use rangekv_proto::{StoreId, UserTag};
 use rangekv_router::stores::Stores;
 use std::sync::Weak;
 
-/// A task that a connection gives to its process. Stores are named as operators name them: by name,
+/// A task that a connection gives to its process. Stores are named as administrators name them: by name,
 /// number, or node id.
 #[derive(Clone, Debug)]
 pub enum NodeRequest {
@@ -152,7 +152,7 @@ const HELP: &[&str] = &[
     "    Prints this help.",
 ];
 
-/// Subcommands by which operators of Redis place slots. Here the placement driver does that.
+/// Subcommands by which administrators of Redis place slots. Here the placement driver does that.
 const MANAGED: &[&str] = &[
     "addslots",
     "addslotsrange",

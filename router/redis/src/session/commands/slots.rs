@@ -1,7 +1,7 @@
 //! The slot map: which store owns which hash slots, as cluster clients understand ownership.
 //!
 //! The owner of a slot is the leader of the range that holds the slot's first key in database 0. Ranges are split
-//! on slot boundaries, unless an operator or the load of a single slot requires another split. The
+//! on slot boundaries, unless an administrator or the load of a single slot requires another split. The
 //! map is built from the routes that this node already has, so a request for it is cheap and never
 //! waits.
 //!

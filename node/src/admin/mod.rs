@@ -53,7 +53,7 @@ pub const CALL_TIME_MAX: Duration = Duration::from_secs(5);
 /// How often a change is looked for that is under way.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The cluster, as operators reach it through one of its stores.
+/// The cluster, as administrators reach it through one of its stores.
 #[derive(Clone, Copy)]
 pub struct Cluster<'a> {
     node: &'a Node,

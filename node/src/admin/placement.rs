@@ -222,7 +222,7 @@ pub fn info(operator: &Operator, now_ms: u64) -> OperatorInfo {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::ranges::tests::{cluster, heard_of};
+    use crate::admin::ranges::tests::{cluster, heard_of};
 
     #[test]
     fn a_change_of_members_is_begun_once_and_after_a_split() {

@@ -1,4 +1,4 @@
-//! Stores by the names that operators gave them, or by their numbers; emptying them and taking them out.
+//! Stores by the names that administrators gave them, or by their numbers; emptying them and taking them out.
 
 use super::failure::Failure;
 use super::forward::{inspect, NotHere};

@@ -1,4 +1,4 @@
-//! Why a request of an operator was not carried out.
+//! Why an admin request was not carried out.
 
 use rangekv_proto::RequestError;
 use rangekv_router::retry::RouterError;

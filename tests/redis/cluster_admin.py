@@ -1,5 +1,5 @@
-"""CLUSTER commands for operators: MEET, FORGET, FAILOVER, METARAFT. Three nodes form a cluster, the fourth
-waits to join it: `operators.py HOST:PORT HOST:PORT HOST:PORT HOST:PORT GRPC`. GRPC is the address at which
+"""CLUSTER commands for administrators: MEET, FORGET, FAILOVER, METARAFT. Three nodes form a cluster, the fourth
+waits to join it: `cluster_admin.py HOST:PORT HOST:PORT HOST:PORT HOST:PORT GRPC`. GRPC is the address at which
 other stores reach the fourth node."""
 
 import sys

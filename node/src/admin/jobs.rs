@@ -97,7 +97,7 @@ async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
             }
             let mut new = old.clone();
             new.failure_code = CANCELLED.into();
-            new.failure = "An operator has cancelled it".into();
+            new.failure = "An administrator has cancelled it".into();
             if new.is_export {
                 new.ended_ms = node.time_ms();
             }

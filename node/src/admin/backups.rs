@@ -1,4 +1,4 @@
-//! Backups and restores, as operators see them, and the orders of a restore.
+//! Backups and restores, as administrators see them, and the orders of a restore.
 
 use super::failure::Failure;
 use super::stores::store_name;
@@ -258,7 +258,7 @@ impl Cluster<'_> {
                         return Err(error.into())
                     }
                     Err(error) if node.cache.on_error(&asked, &error) => continue,
-                    // The reason, such as a full disk, reaches the operator.
+                    // The reason, such as a full disk, reaches the administrator.
                     Err(error) if node.world.since(began) > CALL_TIME_MAX => {
                         return Err(error.into())
                     }

@@ -1,4 +1,4 @@
-//! Commands and answers of operators, as `rangekv ctl` and the stores exchange them: the JSON in `CtlRequest`
+//! Admin commands and their answers, as `rangekv ctl` and the stores exchange them: the JSON in `CtlRequest`
 //! and `CtlReply` of proto/internal.proto. Any store answers for the whole cluster.
 //!
 //! A refusal that no retry would change is `CtlReply.error`. If another store may answer, or the same one
@@ -623,7 +623,7 @@ pub struct SchedulerInfo {
 pub struct StoreInfo {
     /// Given by the placement driver.
     pub id: u64,
-    /// Given by the operator.
+    /// Given by the administrator.
     pub name: String,
     /// `up`, `draining`, `removed`, or `down`: no heartbeat for a while.
     pub state: String,

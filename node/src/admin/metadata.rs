@@ -9,7 +9,7 @@ use rangekv_router_redis::users;
 use std::collections::BTreeMap;
 
 impl Cluster<'_> {
-    /// Undoes all changes of Redis's user `default`, for operators who have locked themselves out.
+    /// Undoes all changes of Redis's user `default`, for administrators who have locked themselves out.
     pub async fn reset_default_user(&self) -> Result<(), Failure> {
         let name = users::record_name(users::DEFAULT);
         self.change_metadata(|records| Ok(records.remove(&name)))

@@ -124,7 +124,7 @@ fn obstacles(status: &Status) -> Option<String> {
 mod tests {
     use super::UpgradeState::*;
     use super::*;
-    use crate::operator::wire::StoreInfo;
+    use crate::admin::wire::StoreInfo;
 
     #[test]
     fn an_upgrade_is_ready_only_if_the_leader_finds_nothing_in_its_way() {

@@ -11,7 +11,7 @@ use rangekv_backup::writes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::blocking::await_command;
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::internal::sweep;
+use rangekv_model_redis::internal::gc;
 use rangekv_model_redis::layout::keys::{self, Database, Layout};
 use rangekv_proto::backup::load::Kind;
 use rangekv_proto::backup::{Cutover, Import, Load, Loaded, Restore, Scope, SetRestore};
@@ -154,7 +154,7 @@ fn only_the_present_owner_loads_and_only_inside_its_scope() {
 }
 
 #[test]
-fn the_sweep_passes_a_closed_database_by() {
+fn gc_passes_a_closed_database_by() {
     let mut store = Store {
         restored: 1,
         ..Store::default()
@@ -166,7 +166,7 @@ fn the_sweep_passes_a_closed_database_by() {
     store.now_ms = 100;
     store.evaluate(
         &GuardedRedis(store.closed.clone(), None),
-        sweep::command(Layout::DEFAULT, &Bytes::new(), 100),
+        gc::command(Layout::DEFAULT, &Bytes::new(), 100),
     );
     assert_eq!(
         Vec::from_iter(store.records.into_keys()),

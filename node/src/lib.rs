@@ -10,7 +10,7 @@
 //! - [`placement`] has both ends of heartbeats. [`sentinel_master`] and [`sentinel`] choose the store to which clients are sent.
 //! - [`metadata`] is the node's copy of users, settings and closed databases. [`backups`] has the node's part in backups.
 //!   [`search`] notes in the metadata which databases have indexes.
-//! - [`sweep`] and [`eviction`] remove keys in the background. [`activity`] records the load.
+//! - [`gc`] and [`eviction`] remove keys in the background. [`activity`] records the load.
 //! - [`consistency`] compares replicas, and replaces those that differ.
 //! - [`jobs`] is the registry of background jobs, such as backfills and imports.
 //! - [`admin`] has all questions and orders that a cluster accepts from people and programs.
@@ -46,7 +46,7 @@ pub mod activity;
 pub mod consistency;
 pub mod eviction;
 pub mod jobs;
-pub mod sweep;
+pub mod gc;
 
 pub mod health;
 pub mod admin;

@@ -15,7 +15,7 @@ use crate::jobs::{self, Jobs};
 use crate::metadata::Metadata;
 use crate::placement::heartbeat::{self, HeartbeatTrigger, Heartbeats};
 use crate::placement::Placement;
-use crate::sweep;
+use crate::gc;
 use crate::transactions::{self, RecoveryQueue};
 use crate::world::{Machine, World};
 use anyhow::Context;
@@ -104,7 +104,7 @@ pub struct Node {
     pub eviction: Arc<Eviction>,
     /// Which keys are used, and the history of the cluster.
     pub activity: Activity,
-    /// How long ago the keys that the [sweep] is removing have expired.
+    /// How long ago the keys that [garbage collection](gc) is removing have expired.
     pub expiry_lag_ms: AtomicU64,
     /// What is wrong with this store.
     pub health: OwnHealth,
@@ -195,7 +195,7 @@ impl Node {
         vec![
             forever(transactions::resolve(self.clone())),
             forever(Metadata::run(self.clone())),
-            forever(sweep::run(self.clone())),
+            forever(gc::run(self.clone())),
             forever(eviction::run(self.clone())),
             forever(backups::run(self.clone())),
             forever(jobs::run(self.clone())),

@@ -1,10 +1,10 @@
 //! `rangekv ctl range check`: its result for people.
 
 use super::table::{bytes, Names};
-use rangekv_node::consistency::record::{Finding, FindingState, Sweep};
+use rangekv_node::consistency::record::{Finding, FindingState, ConsistencyCheck};
 
 /// A line for each finding and each range that was left out, then the sum.
-pub fn render(sweep: &Sweep, names: &Names) -> String {
+pub fn render(check: &ConsistencyCheck, names: &Names) -> String {
     let line = |it: &Finding| {
         let store = names.get(&it.store).cloned();
         let store = store.unwrap_or_else(|| format!("store {}", it.store));
@@ -18,20 +18,20 @@ pub fn render(sweep: &Sweep, names: &Names) -> String {
             it.range, it.kind, it.facts
         )
     };
-    let skipped = sweep
+    let skipped = check
         .skipped
         .iter()
         .map(|why| format!("not compared: {why}\n"));
-    let lines: String = sweep.findings.iter().map(line).chain(skipped).collect();
-    let verdict = match sweep.findings.len() {
-        0 if sweep.skipped.is_empty() => "no difference found".into(),
+    let lines: String = check.findings.iter().map(line).chain(skipped).collect();
+    let verdict = match check.findings.len() {
+        0 if check.skipped.is_empty() => "no difference found".into(),
         0 => "NOT all replicas were compared".into(),
         found => format!("wrong replicas: {found}"),
     };
-    let so_far = if sweep.done { "" } else { " so far" };
+    let so_far = if check.done { "" } else { " so far" };
     format!(
         "{lines}ranges checked{so_far}: {}, with {}; {verdict}",
-        sweep.ranges,
-        bytes(sweep.bytes)
+        check.ranges,
+        bytes(check.bytes)
     )
 }

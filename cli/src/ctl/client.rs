@@ -6,7 +6,7 @@ use super::table::{self, Names};
 use super::{recover, report};
 use crate::container::noted_address;
 use crate::terminal::{exit_code, output};
-use rangekv_node::consistency::record::Sweep;
+use rangekv_node::consistency::record::ConsistencyCheck;
 use rangekv_node::health::Severity;
 use rangekv_node::admin::wire::{
     self, CtlCommand, StoreInfo, Underway, LEADER_HINT, UNKNOWN_COMMAND,
@@ -91,9 +91,9 @@ fn exit_status(command: &CtlCommand, json: &str) -> Option<u8> {
     let health = || serde_json::from_str::<wire::Status>(json).ok()?.health;
     match command {
         CtlCommand::Status if health() == Some(Severity::Critical) => Some(CTL_EXIT.unhealthy),
-        CtlCommand::RangeCheck { .. } => match serde_json::from_str::<Sweep>(json) {
-            Ok(sweep) if !sweep.findings.is_empty() => Some(CTL_EXIT.unhealthy),
-            Ok(sweep) if sweep.skipped.is_empty() => None,
+        CtlCommand::RangeCheck { .. } => match serde_json::from_str::<ConsistencyCheck>(json) {
+            Ok(check) if !check.findings.is_empty() => Some(CTL_EXIT.unhealthy),
+            Ok(check) if check.skipped.is_empty() => None,
             _ => Some(CTL_EXIT.refused),
         },
         _ => None,

@@ -3,7 +3,7 @@
     ./x compare instructions BASELINE
 
 One store serves one client, which waits for the replies to each pipeline. So each pipeline is one round of the worker, however busy the
-machine is. The threads of the worker and of the Redis frontend count. The others work by the clock, as in flushes and sweeps, so their
+machine is. The threads of the worker and of the Redis frontend count. The others work by the clock, as in flushes and garbage collection, so their
 share would depend on the machine's speed. What the idle store executes in the same time is subtracted, and the median of three runs is shown.
 It needs a recent Valgrind, such as 3.27 of conda-forge. Debian 12's lacks `epoll_pwait2`.
 """

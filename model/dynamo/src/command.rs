@@ -133,7 +133,7 @@ pub enum Command {
         max: u32,
     },
     /// Removes records of tokens that no longer count.
-    Sweep {
+    Gc {
         /// First key to look at.
         start: Bytes,
         /// The most records to look at.
@@ -231,7 +231,7 @@ pub enum Reply {
     Unchanged(bool),
     /// To [`Command::Page`].
     Page(PageFound),
-    /// To [`Command::Drop`] and [`Command::Sweep`]: the number of records removed, and where
+    /// To [`Command::Drop`] and [`Command::Gc`]: the number of records removed, and where
     /// to continue. This is a key within the range, or the end of the range or the table, whichever comes first.
     Removed(u32, Bytes),
     /// The command has effects in other ranges, and needs a transaction. Nothing was written.
@@ -546,7 +546,7 @@ impl Command {
                 out.push(10);
                 list(&mut out, items, pair);
             }
-            Command::Sweep { start, max } => {
+            Command::Gc { start, max } => {
                 out.push(8);
                 put_length(&mut out, TOKENS.into());
                 put_bytes(&mut out, start);
@@ -617,7 +617,7 @@ impl Command {
                 max: small(input)?,
             },
             // 6 and 7 were used below cluster version 8.
-            8 if small(input)? == TOKENS => Command::Sweep {
+            8 if small(input)? == TOKENS => Command::Gc {
                 start: bytes(input)?,
                 max: small(input)?,
             },

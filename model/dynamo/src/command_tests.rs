@@ -63,7 +63,7 @@ proptest! {
                 count_only: page.3,
             }),
             Command::Drop { table: page.1, max: page.2 },
-            Command::Sweep { start: Bytes::from_static(b"s"), max: page.2 },
+            Command::Gc { start: Bytes::from_static(b"s"), max: page.2 },
             Command::Claim(more.clone(), Token::of("token", &more)),
             Command::OptimisticRead(more.clone()),
             Command::AreUnchanged(vec![(Bytes::from_static(b"k"), Bytes::new())]),

@@ -241,7 +241,7 @@ fn carry_out(
             max,
             txn,
         ),
-        Command::Sweep { start, max } => sweep(context, &start, max, txn),
+        Command::Gc { start, max } => collect_garbage(context, &start, max, txn),
         Command::WithEffects(command) => carry_out(context, *command, effects, txn),
         Command::Apply(all) => effects::apply(context, all, txn).map(|()| Reply::Ended(Vec::new())),
         Command::Publish(table, plan) => plan::publish(context, table, &plan, txn),
@@ -625,7 +625,7 @@ fn clear(start: &[u8], end: &[u8], txn: &mut Txn<'_>) -> Option<Reply> {
     (stopped > first).then(|| Reply::Removed(seen as u32, stopped))
 }
 
-fn sweep(context: &Context<'_>, from: &[u8], max: u32, txn: &mut Txn<'_>) -> Result<Reply, Stop> {
+fn collect_garbage(context: &Context<'_>, from: &[u8], max: u32, txn: &mut Txn<'_>) -> Result<Reply, Stop> {
     let (first, to) = (
         keys::table_start(keys::TOKENS),
         keys::table_end(keys::TOKENS),

@@ -432,28 +432,28 @@ fn a_transaction_that_fails_is_not_remembered() {
 }
 
 #[test]
-fn what_is_remembered_is_swept_when_it_is_over() {
+fn what_is_remembered_is_collected_when_it_is_over() {
     let mut records = Records::new();
     run(&mut records, &count_once(&[1, 2], "old"));
     let half = NOW_MS + token::WINDOW_MS / 2;
     within_at(&mut records, &count_once(&[2], "new"), b"", b"", half);
-    let sweep = |records: &mut Records, now_ms: u64, max: u32| {
-        let (mut start, mut swept) = (Bytes::new(), 0);
+    let collect_garbage = |records: &mut Records, now_ms: u64, max: u32| {
+        let (mut start, mut collected) = (Bytes::new(), 0);
         while start < keys::table_end(keys::TOKENS) {
-            let reply = within_at(records, &Command::Sweep { start, max }, b"", b"", now_ms);
+            let reply = within_at(records, &Command::Gc { start, max }, b"", b"", now_ms);
             let Reply::Removed(removed, next) = reply else {
                 panic!("{reply:?}")
             };
-            (start, swept) = (next, swept + removed);
+            (start, collected) = (next, collected + removed);
         }
-        swept
+        collected
     };
     let over = NOW_MS + token::WINDOW_MS;
-    assert_eq!(sweep(&mut records, over - 1, 100), 0);
-    assert_eq!(sweep(&mut records, over, 1), 1);
-    assert_eq!(sweep(&mut records, over, 2), 0);
+    assert_eq!(collect_garbage(&mut records, over - 1, 100), 0);
+    assert_eq!(collect_garbage(&mut records, over, 1), 1);
+    assert_eq!(collect_garbage(&mut records, over, 2), 0);
     let later = over + token::WINDOW_MS / 2;
-    assert_eq!(sweep(&mut records, later, 100), 1);
+    assert_eq!(collect_garbage(&mut records, later, 100), 1);
     assert_eq!(records.len(), 2);
     assert_eq!(counters(&mut records), [(n(1), n(1)), (n(2), n(2))]);
 }

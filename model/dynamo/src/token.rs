@@ -4,7 +4,7 @@
 //! The place of a token's record follows from the token alone ([`keys::token`]). So it is found
 //! whatever items a repetition names. If some of the items lie in another range, the record is one
 //! more participant of the cross-range transaction (`Command::Claim`). It counts for [`WINDOW_MS`];
-//! `Command::Sweep` removes it later.
+//! `Command::Gc` removes it later.
 //!
 //! A record is the format byte 0x02, then time, token and digest.
 

@@ -8,7 +8,7 @@
 //! | large string | `0`, see [`download`] |
 //!
 //! No RESP reply begins with the bytes 0 or 1. A script can return any error, so a reply that would be read as "needs other
-//! ranges" travels with an empty list of messages. The bytes 2 and 3 begin the replies to the sweep and to eviction, which never
+//! ranges" travels with an empty list of messages. The bytes 2 and 3 begin the replies to garbage collection and to eviction, which never
 //! reach a router.
 //!
 //! Invariant: no reply is ever decoded as another status. Only [`Answer::decode`] reads a status from bytes.

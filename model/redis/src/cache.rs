@@ -145,7 +145,7 @@ pub(crate) fn evict(call: &mut Call<'_, '_>) -> Outcome {
             .then(|| call.txn.get(key))
             .flatten()
             .map(Value::parse);
-        // The sweep removes keys that have expired, with another event.
+        // Garbage collection removes keys that have expired, with another event.
         if value.is_some_and(|it| {
             !it.is_expired(call.context.now_ms) && (!is_volatile || it.expires_at_ms.is_some())
         }) {

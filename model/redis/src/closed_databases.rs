@@ -1,6 +1,6 @@
 //! Commands while some databases are closed, because a restore or an import loads them.
 //!
-//! Invariant (closed-while-loading): no command reads or writes a record of a closed database, and the sweep passes it by.
+//! Invariant (closed-while-loading): no command reads or writes a record of a closed database, and garbage collection passes it by.
 //! A command that runs there, or names a key there, gets `LOADING`, as from a Redis that reads its file.
 
 use crate::codec::{self, Command};
@@ -78,7 +78,7 @@ fn runs_in(closed: ClosedDatabases, command: &Command) -> bool {
             commands.iter().any(|one| runs_in(closed, one))
         }
         Some(Internal::Flush) if flush::is_of_all(&command.args) => !closed.loading.is_empty(),
-        Some(Internal::Metrics | Internal::Sweep) => false,
+        Some(Internal::Metrics | Internal::Gc) => false,
         Some(internal) if internal.names_records() => false,
         _ => closed.contains(command.db),
     }

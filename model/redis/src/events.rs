@@ -7,7 +7,7 @@
 //! | event | comes from |
 //! |---|---|
 //! | `new` | `Call::put`, if the key did not exist |
-//! | `expired` | whoever removes or overwrites the expired key: a command, or the sweep. So there is one event for it |
+//! | `expired` | whoever removes or overwrites the expired key: a command, or garbage collection. So there is one event for it |
 //! | `keymiss` | `Call::read`, if the command's row says that it reads this key |
 //!
 //! Invariant: a handler emits an event after the write that it reports, and after its last check. So a command that answers
@@ -276,7 +276,7 @@ pub fn take(notes: &mut Bytes) -> Option<Event> {
 mod tests {
     use super::super::harness::Keyspace;
     use super::*;
-    use crate::internal::sweep;
+    use crate::internal::gc;
     use crate::internal::Internal;
     use crate::layout::keys::Database;
 
@@ -336,10 +336,10 @@ mod tests {
         assert_eq!(run(&mut keyspace, "PEXPIRE k 10"), "expire k");
         assert_eq!(run(&mut keyspace, "SADD s a b"), "new s, sadd s");
         keyspace.now_ms += 10;
-        let page = [Internal::Sweep.name(), b"", b"100"].map(Bytes::from_static);
-        let swept = sweep::Page::parse(&keyspace.run_args(&page)).expect("a page");
+        let page = [Internal::Gc.name(), b"", b"100"].map(Bytes::from_static);
+        let collected = gc::Page::parse(&keyspace.run_args(&page)).expect("a page");
         assert_eq!(
-            (swept.removed, told(&mut keyspace)),
+            (collected.removed, told(&mut keyspace)),
             (1, "expired k".into())
         );
     }

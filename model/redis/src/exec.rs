@@ -39,7 +39,7 @@
 //!   3. `WATCH` removes an expired record as part of its own evaluation. So an expired record that
 //!      `EXEC` meets has expired after the `WATCH`. No write reports this; it is a conflict.
 //! - False conflicts are possible: after a change of leader, a split or a merge, when a leader has
-//!   too many keys to remember, when garbage below the key was swept, or while a large value arrives
+//!   too many keys to remember, when garbage below the key was collected, or while a large value arrives
 //!   for the key. A real conflict is never missed.
 //!
 //! [`Watches`]: rangekv_model::eval::Watches

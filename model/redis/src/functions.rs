@@ -635,12 +635,12 @@ redis.register_function{function_name='bad',callback=function(k,a) return redis.
         ] {
             assert_eq!(function(&mut keyspace, args), expected, "{args:?}");
         }
-        // FLUSHALL leaves functions alone, and so does the sweep.
+        // FLUSHALL leaves functions alone, and so does garbage collection.
         run(
             &mut keyspace,
             &[Internal::Flush.name(), b"", b"100", b"ALL"],
         );
-        run(&mut keyspace, &[Internal::Sweep.name(), b"", b"100"]);
+        run(&mut keyspace, &[Internal::Gc.name(), b"", b"100"]);
         let before = libraries(&mut keyspace);
         assert_eq!(before.len(), 2);
         let dump = run(&mut keyspace, &[Internal::Function.name(), b"DUMP"]);

@@ -10,7 +10,7 @@
 use crate::call::{Call, Outcome};
 use crate::codec::Protocol;
 use crate::error::CommandError;
-use crate::internal::{sweep, Internal};
+use crate::internal::{gc, Internal};
 use crate::layout::keys::{self, ClosedDatabases, Database, DatabaseSet, Layout};
 use crate::number::parse_int;
 use crate::rdb::file::Chunk;
@@ -189,17 +189,17 @@ pub fn put(
 
 /// Removes the elements of deleted values among so many records from `start` on. Returns where to go on; empty = from the
 /// beginning.
-pub fn sweep(context: &Context<'_>, start: &Bytes, records: u32, txn: &mut Txn<'_>) -> Bytes {
+pub fn collect_garbage(context: &Context<'_>, start: &Bytes, records: u32, txn: &mut Txn<'_>) -> Bytes {
     let context = Context {
         now_ms: 0,
         ..*context
     };
     let reply = crate::RedisModel.evaluate(
         &context,
-        &sweep::command(Layout::WIDEST, start, records),
+        &gc::command(Layout::WIDEST, start, records),
         txn,
     );
-    sweep::Page::parse(&reply)
-        .expect("a sweep has no errors")
+    gc::Page::parse(&reply)
+        .expect("garbage collection has no errors")
         .next
 }

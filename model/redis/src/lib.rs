@@ -16,7 +16,7 @@
 //!   per element beside its [metadata](layout::meta), so using one element costs the same whatever their number
 //!   ([`collection`](layout::collection)).
 //! - A [transaction](exec) is one evaluation: all of it takes effect, or nothing.
-//! - Deleting or replacing a collection or large string is one write. [`sweep`](internal::sweep) removes its other records
+//! - Deleting or replacing a collection or large string is one write. [`gc`](internal::gc) removes its other records
 //!   later.
 
 pub mod acl;
@@ -284,7 +284,7 @@ fn split_key(start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
 mod tests {
     use super::*;
     use harness::Keyspace;
-    use internal::{sweep, upload};
+    use internal::{gc, upload};
     use proptest::prelude::*;
 
     #[test]
@@ -393,7 +393,7 @@ mod tests {
             (encode_args(&set), true),
             (transaction(&["DEL a", "HDEL h f", "GET a", "PING"]), false),
             (transaction(&["DEL a", "SET b c"]), true),
-            (sweep::command(keys::Layout::DEFAULT, &start, 10), false),
+            (gc::command(keys::Layout::DEFAULT, &start, 10), false),
             (encode("get a"), false),
             (encode("XGROUP DESTROY a g"), false),
             (encode("XGROUP CREATE a g $ MKSTREAM"), true),

@@ -190,7 +190,7 @@ fn expiries_that_have_passed_remove_nothing() {
     ] {
         records.run(line);
         records.evaluate(|context, txn| {
-            import::sweep(context, &Bytes::new(), 100, txn);
+            import::collect_garbage(context, &Bytes::new(), 100, txn);
             Ok(())
         });
     }

@@ -79,8 +79,8 @@ pub async fn carry_out(
         CtlCommand::NodeChecksum {
             range,
             index,
-            sweep,
-        } => encode(Ok(compare::answer(node, RangeId(range), index, sweep).await)),
+            check_id,
+        } => encode(Ok(compare::answer(node, RangeId(range), index, check_id).await)),
         CtlCommand::RangeMerge { range } => encode(cluster.merge(RangeId(range)).await),
         CtlCommand::RangeTransferLeader { range, store } => {
             let store = cluster.find(&store, "").await?;

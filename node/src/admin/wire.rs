@@ -140,7 +140,7 @@ pub enum CtlCommand {
         /// Id or name of the store that shall have one.
         to: String,
     },
-    /// Compares replicas, and replaces those that differ. It goes on while it is repeated. → [`Sweep`](crate::consistency::record::Sweep)
+    /// Compares replicas, and replaces those that differ. It goes on while it is repeated. → [`ConsistencyCheck`](crate::consistency::record::ConsistencyCheck)
     RangeCheck {
         /// The range's id; `None` = all ranges.
         range: Option<u64>,
@@ -153,7 +153,12 @@ pub enum CtlCommand {
         again: bool,
     },
     /// One node asks another for the checksum at an entry of a range. → `Option<`[`Answer`](crate::consistency::compare::Answer)`>`
-    NodeChecksum { range: u64, index: u64, sweep: u64 },
+    NodeChecksum {
+        range: u64,
+        index: u64,
+        #[serde(rename = "sweep")]
+        check_id: u64,
+    },
     /// → `Vec<`[`WhyInfo`]`>`
     RangeWhy {
         /// The range's id.

@@ -1,6 +1,6 @@
 //! Compares the replicas of one range, span by span. Both ends are here: the question, and a store's [`answer`].
 
-use super::record::{self, Finding, FindingKind, Sweep, BACKGROUND};
+use super::record::{self, Finding, FindingKind, ConsistencyCheck, BACKGROUND};
 use crate::admin::failure::Failure;
 use crate::admin::groups::leader_status;
 use crate::admin::wire::CtlCommand;
@@ -24,7 +24,7 @@ const SPAN_BYTES_MAX: u64 = 4 << 20;
 /// restart should not leave a replica out of it.
 const AWAITED_BYTES: u64 = 64 << 20;
 const MISSES_MAX: u32 = 20;
-/// In the background, a range takes at least this long. So a sweep over idle ranges wakes few of them at a time.
+/// In the background, a range takes at least this long. So a check over idle ranges wakes few of them at a time.
 const RANGE_TIME_MIN: Duration = Duration::from_millis(250);
 /// A replica has this long to apply the entry and to read the span. It keeps its state for longer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
@@ -53,13 +53,13 @@ struct Sum {
     rest: Option<String>,
 }
 
-/// This store's answer for the checksum entry at `index`; `None` = not yet. `sweep` is a number that only this sweep has.
-pub async fn answer(node: &Arc<Node>, range: RangeId, index: u64, sweep: u64) -> Option<Answer> {
+/// This store's answer for the checksum entry at `index`; `None` = not yet. `check_id` is a number that only this check has.
+pub async fn answer(node: &Arc<Node>, range: RangeId, index: u64, check_id: u64) -> Option<Answer> {
     let (pinned, own) = (node.shared.checksums.find(range, index)?, node.clone());
     let range = pinned.range.clone();
     let read = node.world.blocking(move || {
         // A cached block would hide the damage of its file.
-        if own.consistency.last_sweep.swap(sweep, Relaxed) != sweep {
+        if own.consistency.last_check.swap(check_id, Relaxed) != check_id {
             own.engine.forget_blocks();
         }
         own.shared.checksums.sum(&pinned, |bytes| {
@@ -191,11 +191,11 @@ impl Comparison {
 }
 
 /// Goes on with the `comparison` of the range `id`, which should hold `key`, or begins it anew if the range has changed. Returns whether
-/// it is over; `false` = another sweep has got its turn. Fails if the range has no leader, or changes meanwhile.
+/// it is over; `false` = another check has got its turn. Fails if the range has no leader, or changes meanwhile.
 pub(super) async fn range(
     node: &Node,
     (id, key): (RangeId, &[u8]),
-    sweep: &Sweep,
+    check: &ConsistencyCheck,
     comparison: &mut Comparison,
 ) -> Result<bool, Failure> {
     let changes = || Failure::Unavailable("its bounds or its members are changing".into());
@@ -212,7 +212,7 @@ pub(super) async fn range(
         RANGE_TIME_MIN,
     );
     let suspicions = record::update(node, |record| record.suspicions(&range)).await?;
-    // Another sweep may have found a difference in the spans that are done.
+    // Another check may have found a difference in the spans that are done.
     let is_known = |store| {
         comparison.wrong.contains_key(&StoreId(store))
             || comparison.suspicions.iter().any(|it| it.store == store)
@@ -220,7 +220,7 @@ pub(super) async fn range(
     if comparison.range != range || !suspicions.iter().all(|it| is_known(it.store)) {
         *comparison = Comparison {
             next: Some(hex(&range.start)),
-            trusted: sweep
+            trusted: check
                 .trust
                 .filter(|it| it.0 == id.0)
                 .map(|it| StoreId(it.1)),
@@ -231,7 +231,7 @@ pub(super) async fn range(
     comparison.suspicions = suspicions;
     while let Some(from) = comparison.next.clone() {
         let (config, turn) = super::turn(node).await?;
-        if turn.is_none_or(|it| it.id != sweep.id) {
+        if turn.is_none_or(|it| it.id != check.id) {
             return Ok(false);
         }
         let rate = Some(config.replica_check_rate)
@@ -251,11 +251,11 @@ pub(super) async fn range(
         let question = CtlCommand::NodeChecksum {
             range: id.0,
             index,
-            // All sweeps in the background have one id, but each its own time.
-            sweep: if sweep.id == BACKGROUND {
-                sweep.asked_ms
+            // All checks in the background have one id, but each its own time.
+            check_id: if check.id == BACKGROUND {
+                check.asked_ms
             } else {
-                sweep.id
+                check.id
             },
         };
         let asked = join_all(stores.iter().map(|store| ask(node, *store, &question))).await;
@@ -275,7 +275,7 @@ pub(super) async fn range(
         comparison.misses = 0;
         comparison.add(&answers);
         // bounded-rate
-        if sweep.id == BACKGROUND {
+        if check.id == BACKGROUND {
             let pause = Duration::from_millis((comparison.bytes - before) * 1_000 / rate);
             node.world
                 .sleep(pause.max(std::mem::take(&mut time_min)))

@@ -1,8 +1,8 @@
 //! Compares the replicas of each range, and replaces those that differ or have a damaged file, like CockroachDB's consistency checker.
 //! `docs/design/consistency.md` has the design and its invariants.
 //!
-//! The leader of range 1 does it, one range at a time. It takes the next sweep from the [`record`], has the range's replicas [`compare`]
-//! their checksums, reports what differs, and [`rebuild`]s that. Each store gives its checksums, and asks for a sweep if it finds a
+//! The leader of range 1 does it, one range at a time. It takes the next check from the [`record`], has the range's replicas [`compare`]
+//! their checksums, reports what differs, and [`rebuild`]s that. Each store gives its checksums, and asks for a check if it finds a
 //! damaged file by itself.
 
 pub mod compare;
@@ -23,7 +23,7 @@ use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::settings::REPLICA_REPAIR;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use rangekv_store::meta::spans;
-use record::{Finding, FindingKind, FindingState, Record, Sweep, BACKGROUND};
+use record::{Finding, FindingKind, FindingState, Record, ConsistencyCheck, BACKGROUND};
 use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ const REPLACED: &str = "a check in which all replicas agree with its new records
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A range is left out after so many attempts in a row have got no further: if none of it is compared, and if a part is.
 const ATTEMPTS_MAX: (u32, u32) = (3, 30);
-/// A store with a damaged file asks for the next sweep after a pause, which doubles from the first of these to the second.
+/// A store with a damaged file asks for the next check after a pause, which doubles from the first of these to the second.
 const ASK_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3_600));
 
 /// The state of the consistency checker, which compares the replicas of each range.
@@ -42,8 +42,8 @@ const ASK_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from
 pub struct Consistency {
     /// As this node has last read them. The leader of range 1 reads them every second, except while it waits for a replacement.
     findings: Mutex<Vec<Finding>>,
-    /// The sweep for which this store has last read a span.
-    last_sweep: AtomicU64,
+    /// The check for which this store has last read a span.
+    last_check: AtomicU64,
 }
 
 impl Consistency {
@@ -53,10 +53,10 @@ impl Consistency {
     }
 }
 
-/// The work on the range at which a sweep stands. It outlasts failed calls and the turns of other sweeps, but not this process.
+/// The work on the range at which a check stands. It outlasts failed calls and the turns of other checks, but not this process.
 #[derive(Default)]
 struct Work {
-    /// Identifies the sweep, and its place.
+    /// Identifies the check, and its place.
     of: (u64, String),
     comparison: Comparison,
     /// The most bytes that an attempt has reached, and the attempts that have failed since.
@@ -67,13 +67,13 @@ struct Work {
 }
 
 impl Work {
-    /// That of `sweep`, out of the work in the background and the work that somebody waits for.
-    fn of<'a>(both: &'a mut [Work; 2], sweep: &Sweep) -> &'a mut Work {
-        let (work, id) = match sweep.id {
-            BACKGROUND => (&mut both[0], sweep.asked_ms),
+    /// That of `check`, out of the work in the background and the work that somebody waits for.
+    fn of<'a>(both: &'a mut [Work; 2], check: &ConsistencyCheck) -> &'a mut Work {
+        let (work, id) = match check.id {
+            BACKGROUND => (&mut both[0], check.asked_ms),
             id => (&mut both[1], id),
         };
-        let of = (id, sweep.next.clone());
+        let of = (id, check.next.clone());
         if work.of != of {
             *work = Work {
                 of,
@@ -105,7 +105,7 @@ pub async fn check(
     range: Option<RangeId>,
     trust: Option<&str>,
     id: u64,
-) -> Result<Sweep, Failure> {
+) -> Result<ConsistencyCheck, Failure> {
     let trust = match trust {
         Some(name) => Some(Cluster::of(node).find(name, "").await?),
         None => None,
@@ -131,16 +131,16 @@ pub async fn check(
                 range.id
             )));
         }
-        Ok(Sweep {
+        Ok(ConsistencyCheck {
             trust: trust.map(|store| (range.id.0, store.0)),
-            ..Sweep::between(hex(&range.start), hex(&range.end))
+            ..ConsistencyCheck::between(hex(&range.start), hex(&range.end))
         })
     };
     record::update(node, |record| record.ask(id, new(), node.time_ms())).await?
 }
 
 /// Keeps the [`check`] `id` going, and returns how far it is. Begins none: fails if it has ended because nobody asked.
-pub async fn follow(node: &Node, id: u64) -> Result<Sweep, Failure> {
+pub async fn follow(node: &Node, id: u64) -> Result<ConsistencyCheck, Failure> {
     let ended = || {
         Failure::Refused(
             "the check has ended, because it was not asked about for half a minute; begin it again"
@@ -174,10 +174,10 @@ pub async fn watch_engine(node: Arc<Node>) {
             continue;
         };
         let own = *id.get_or_insert_with(|| node.world.random().max(1));
-        let new = Sweep::between(hex(&first.start), hex(&last.end));
+        let new = ConsistencyCheck::between(hex(&first.start), hex(&last.end));
         let ask = |record: &mut Record| record.ask(own, Ok(new.clone()), node.time_ms());
-        match record::update(&node, ask).await.and_then(|sweep| sweep) {
-            Ok(sweep) if sweep.done => {
+        match record::update(&node, ask).await.and_then(|check| check) {
+            Ok(check) if check.done => {
                 (id, due) = (None, node.world.uptime() + pause);
                 pause = ASK_AGAIN.1.min(pause * 2);
             }
@@ -189,7 +189,7 @@ pub async fn watch_engine(node: Arc<Node>) {
     }
 }
 
-/// Carries out the sweeps whenever this store leads range 1, until the process ends.
+/// Carries out the checks whenever this store leads range 1, until the process ends.
 pub async fn run(node: Arc<Node>) {
     let mut work = <[Work; 2]>::default();
     loop {
@@ -210,39 +210,39 @@ async fn settings(node: &Node) -> Result<Config, Failure> {
         .await?)
 }
 
-/// The settings, and the sweep that has its turn. It begins the one in the background if that is due.
-async fn turn(node: &Node) -> Result<(Config, Option<Sweep>), Failure> {
+/// The settings, and the check that has its turn. It begins the one in the background if that is due.
+async fn turn(node: &Node) -> Result<(Config, Option<ConsistencyCheck>), Failure> {
     let config = settings(node).await?;
     let next = |record: &mut Record| record.next(&config, node.time_ms(), node.world.uptime());
-    let sweep = record::update(node, next).await?;
-    Ok((config, sweep))
+    let check = record::update(node, next).await?;
+    Ok((config, check))
 }
 
 /// Checks one range. Returns whether the next one may follow at once.
 async fn step(node: &Node, both: &mut [Work; 2]) -> Result<bool, Failure> {
-    let (config, Some(sweep)) = turn(node).await? else {
+    let (config, Some(check)) = turn(node).await? else {
         return Ok(false);
     };
     let (work, key) = (
-        Work::of(both, &sweep),
-        unhex(&sweep.next).unwrap_or_default(),
+        Work::of(both, &check),
+        unhex(&check.next).unwrap_or_default(),
     );
     let route = node.client.route(Target::Key(&key));
     let compared = match &route {
         Some(route) => {
-            compare::range(node, (route.range.id, &key), &sweep, &mut work.comparison).await
+            compare::range(node, (route.range.id, &key), &check, &mut work.comparison).await
         }
         None => {
             node.stores.want_route(&key);
             Err(Failure::Unavailable(format!(
                 "no range is known at the key {:?}",
-                sweep.next
+                check.next
             )))
         }
     };
     // A difference is recorded even if the range is never finished.
     if matches!(compared, Ok(true)) || !work.comparison.wrong.is_empty() {
-        report(node, sweep.id, &work.comparison).await?;
+        report(node, check.id, &work.comparison).await?;
     }
     let (range, bytes, skipped) = match (compared, route) {
         (Ok(false), _) => return Ok(true),
@@ -278,7 +278,7 @@ async fn step(node: &Node, both: &mut [Work; 2]) -> Result<bool, Failure> {
         tracing::info!(why = skipped, "not all replicas were compared");
     }
     let passed =
-        |record: &mut Record| record.pass(&sweep, (&range, bytes), &skipped, node.time_ms());
+        |record: &mut Record| record.pass(&check, (&range, bytes), &skipped, node.time_ms());
     record::update(node, passed).await?;
     Ok(true)
 }
@@ -294,7 +294,7 @@ fn gap<'a>(known: impl Iterator<Item = &'a RangeDescriptor>, key: &[u8]) -> Rang
 }
 
 /// Records what a comparison has found, and closes the findings that it refutes.
-async fn report(node: &Node, sweep: u64, comparison: &Comparison) -> Result<(), Failure> {
+async fn report(node: &Node, check_id: u64, comparison: &Comparison) -> Result<(), Failure> {
     let (range, now_ms) = (&comparison.range, node.time_ms());
     let finding = |(store, (kind, facts)): (&StoreId, &(FindingKind, String))| Finding {
         range: range.id.0,
@@ -318,7 +318,7 @@ async fn report(node: &Node, sweep: u64, comparison: &Comparison) -> Result<(), 
             true => it.close(FindingState::Gone, now_ms),
             false => {}
         });
-        Vec::from_iter(found.iter().filter(|it| record.add(sweep, it)))
+        Vec::from_iter(found.iter().filter(|it| record.add(check_id, it)))
     };
     for new in record::update(node, note).await? {
         let (store, facts) = (store_name(node, StoreId(new.store)), &new.facts);
@@ -379,13 +379,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_work_on_a_range_outlasts_failures_and_other_sweeps() {
+    fn the_work_on_a_range_outlasts_failures_and_other_checks() {
         let mut both = <[Work; 2]>::default();
         let (background, asked) = (
-            Sweep::default(),
-            Sweep {
+            ConsistencyCheck::default(),
+            ConsistencyCheck {
                 id: 7,
-                ..Sweep::default()
+                ..ConsistencyCheck::default()
             },
         );
         let retries = |work: &mut Work| (0..99).take_while(|_| work.retries()).count();
@@ -394,7 +394,7 @@ mod tests {
             assert_eq!(Work::of(&mut both, &asked).comparison.bytes, 0);
             assert_eq!(retries(Work::of(&mut both, &background)), 29);
         }
-        let moved_on = Sweep::between("6d".into(), String::new());
+        let moved_on = ConsistencyCheck::between("6d".into(), String::new());
         assert_eq!(retries(Work::of(&mut both, &moved_on)), 2);
     }
 

@@ -1,4 +1,4 @@
-//! The record in range 1 that has the sweeps and the findings. So the next leader of range 1 goes on with the range that was being compared.
+//! The record in range 1 that has the checks and the findings. So the next leader of range 1 goes on with the range that was being compared.
 //!
 //! It is JSON, among the records that nodes replace by compare-and-swap ([`crate::backups`]). Keys are in hex, an empty end is the end of
 //! the keyspace, and times are milliseconds since the Unix epoch.
@@ -16,16 +16,16 @@ use std::fmt;
 use std::time::Duration;
 
 const NAME: &str = "consistency";
-/// The id of the sweep in the background.
+/// The id of the check in the background.
 pub(super) const BACKGROUND: u64 = 0;
-/// A sweep ends if nobody has asked about it for so long.
+/// A check ends if nobody has asked about it for so long.
 const ASKED_MS: u64 = 30_000;
-/// Open findings are checked again after this time. A process that has just started waits as long before its first sweep.
+/// Open findings are checked again after this time. A process that has just started waits as long before its first check.
 const AGAIN_MS: u64 = 600_000;
 /// A closed finding is kept for so long.
 const KEPT_MS: u64 = 7 * 86_400_000;
 /// Bounds of the record's lists.
-const SWEEPS_MAX: usize = 16;
+const CHECKS_MAX: usize = 16;
 const FINDINGS_MAX: usize = 50;
 const SKIPPED_MAX: usize = 20;
 /// A change is given up if the record has changed so often between its read and its write.
@@ -107,7 +107,7 @@ impl Finding {
 
 /// A check of the ranges between two keys, in key order.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sweep {
+pub struct ConsistencyCheck {
     pub id: u64,
     /// A key of the range that is compared next.
     pub next: String,
@@ -128,13 +128,13 @@ pub struct Sweep {
     pub skipped: Vec<String>,
 }
 
-impl Sweep {
+impl ConsistencyCheck {
     /// One that has not begun, with the id of the one in the background.
-    pub(super) fn between(next: String, end: String) -> Sweep {
-        Sweep {
+    pub(super) fn between(next: String, end: String) -> ConsistencyCheck {
+        ConsistencyCheck {
             next,
             end,
-            ..Sweep::default()
+            ..ConsistencyCheck::default()
         }
     }
 }
@@ -144,11 +144,12 @@ impl Sweep {
 #[serde(default)]
 pub(super) struct Record {
     /// Oldest first.
-    sweeps: Vec<Sweep>,
+    #[serde(rename = "sweeps")]
+    checks: Vec<ConsistencyCheck>,
     findings: Vec<Finding>,
-    /// The last difference for which `findings` had no room. It makes each range suspect that has no difference of its own, until a whole sweep has dropped none.
+    /// The last difference for which `findings` had no room. It makes each range suspect that has no difference of its own, until a whole check has dropped none.
     dropped: Option<Finding>,
-    /// When the last background sweep over all ranges began, and when the last one of any kind ended.
+    /// When the last background check over all ranges began, and when the last one of any kind ended.
     began_ms: u64,
     ended_ms: u64,
 }
@@ -179,71 +180,71 @@ fn add(findings: &mut Vec<Finding>, new: &Finding) -> Option<bool> {
 }
 
 impl Record {
-    fn sweep(&mut self, id: u64) -> Option<&mut Sweep> {
-        self.sweeps.iter_mut().find(|it| it.id == id)
+    fn check(&mut self, id: u64) -> Option<&mut ConsistencyCheck> {
+        self.checks.iter_mut().find(|it| it.id == id)
     }
 
-    fn begin(&mut self, sweep: Sweep, asked_ms: u64) {
-        self.sweeps.push(Sweep {
+    fn begin(&mut self, check: ConsistencyCheck, asked_ms: u64) {
+        self.checks.push(ConsistencyCheck {
             asked_ms,
             waits_for: "the first range is being compared".into(),
-            ..sweep
+            ..check
         });
     }
 
-    /// Keeps the sweep `id` going. If there is none, it begins `new` under that id.
+    /// Keeps the check `id` going. If there is none, it begins `new` under that id.
     pub fn ask(
         &mut self,
         id: u64,
-        new: Result<Sweep, Failure>,
+        new: Result<ConsistencyCheck, Failure>,
         now_ms: u64,
-    ) -> Result<Sweep, Failure> {
+    ) -> Result<ConsistencyCheck, Failure> {
         if id == BACKGROUND {
             return Err(Failure::Invalid(format!(
                 "the id {id} is that of the background check"
             )));
         }
-        if self.sweep(id).is_none() {
-            let new = Sweep { id, ..new? };
-            if self.sweeps.len() >= SWEEPS_MAX {
-                let oldest = self.sweeps.iter().position(|it| it.done);
+        if self.check(id).is_none() {
+            let new = ConsistencyCheck { id, ..new? };
+            if self.checks.len() >= CHECKS_MAX {
+                let oldest = self.checks.iter().position(|it| it.done);
                 let busy = || {
-                    Failure::Refused(format!("{SWEEPS_MAX} checks are under way; wait for them"))
+                    Failure::Refused(format!("{CHECKS_MAX} checks are under way; wait for them"))
                 };
-                self.sweeps.remove(oldest.ok_or_else(busy)?);
+                self.checks.remove(oldest.ok_or_else(busy)?);
             }
             self.begin(new, now_ms);
         }
-        let sweep = self.sweep(id).expect("it was there, or has begun");
-        if now_ms.abs_diff(sweep.asked_ms) > ASKED_MS / 3 {
-            sweep.asked_ms = now_ms;
+        let check = self.check(id).expect("it was there, or has begun");
+        if now_ms.abs_diff(check.asked_ms) > ASKED_MS / 3 {
+            check.asked_ms = now_ms;
         }
-        Ok(sweep.clone())
+        Ok(check.clone())
     }
 
-    /// The sweep that has its turn: the oldest one that somebody waits for, or else the one in the background. Drops what is too old.
-    pub fn next(&mut self, config: &Config, now_ms: u64, uptime: Duration) -> Option<Sweep> {
+    /// The check that has its turn: the oldest one that somebody waits for, or else the one in the background. Drops what is too old.
+    pub fn next(&mut self, config: &Config, now_ms: u64, uptime: Duration) -> Option<ConsistencyCheck> {
         // A clock that was set far back must not make anything last.
         let is_over = |since_ms: u64, ms| now_ms.abs_diff(since_ms) >= ms;
-        let is_wanted = |it: &Sweep| {
+        let is_wanted = |it: &ConsistencyCheck| {
             if it.id == BACKGROUND {
                 !it.done
             } else {
                 !is_over(it.asked_ms, ASKED_MS)
             }
         };
-        self.sweeps.retain(is_wanted);
+        self.checks.retain(is_wanted);
         self.findings
             .retain(|it| it.closed_ms.is_none_or(|ms| !is_over(ms, KEPT_MS)));
         let asked = self
-            .sweeps
+            .checks
             .iter()
             .find(|it| it.id != BACKGROUND && !it.done);
         if asked.is_some() || config.replica_check_rate == 0 {
             return asked.cloned();
         }
         let again_ms = AGAIN_MS.min(config.replica_check_interval_ms);
-        if self.sweep(BACKGROUND).is_none() && uptime.as_millis() >= again_ms.into() {
+        if self.check(BACKGROUND).is_none() && uptime.as_millis() >= again_ms.into() {
             let open = || self.findings.iter().filter(|it| it.is_open());
             let start = open().map(|it| it.start.clone()).min();
             let end = open()
@@ -252,47 +253,47 @@ impl Record {
             if is_over(self.began_ms, config.replica_check_interval_ms) {
                 self.dropped.take_if(|it| it.found_ms < self.began_ms);
                 self.began_ms = now_ms;
-                self.begin(Sweep::default(), now_ms);
+                self.begin(ConsistencyCheck::default(), now_ms);
             } else if let Some((start, end)) =
                 start.zip(end).filter(|_| is_over(self.ended_ms, again_ms))
             {
-                self.begin(Sweep::between(start, end), now_ms);
+                self.begin(ConsistencyCheck::between(start, end), now_ms);
             }
         }
-        self.sweep(BACKGROUND).cloned()
+        self.check(BACKGROUND).cloned()
     }
 
-    /// Moves a sweep behind `range`, unless it has moved since it `was`. `skipped` says what was not compared, and why.
+    /// Moves a check behind `range`, unless it has moved since it `was`. `skipped` says what was not compared, and why.
     pub fn pass(
         &mut self,
-        was: &Sweep,
+        was: &ConsistencyCheck,
         (range, bytes): (&RangeDescriptor, u64),
         skipped: &str,
         now_ms: u64,
     ) {
-        let Some(sweep) = self
-            .sweep(was.id)
+        let Some(check) = self
+            .check(was.id)
             .filter(|it| it.next == was.next && !it.done)
         else {
             return;
         };
-        sweep.next = hex(&range.end);
-        sweep.done = sweep.next.is_empty() || !sweep.end.is_empty() && sweep.next >= sweep.end;
-        (sweep.ranges, sweep.bytes) = (sweep.ranges + 1, sweep.bytes + bytes);
-        sweep.waits_for = format!("ranges so far: {}", sweep.ranges);
-        if !skipped.is_empty() && sweep.skipped.len() < SKIPPED_MAX {
-            sweep.skipped.push(skipped.into());
+        check.next = hex(&range.end);
+        check.done = check.next.is_empty() || !check.end.is_empty() && check.next >= check.end;
+        (check.ranges, check.bytes) = (check.ranges + 1, check.bytes + bytes);
+        check.waits_for = format!("ranges so far: {}", check.ranges);
+        if !skipped.is_empty() && check.skipped.len() < SKIPPED_MAX {
+            check.skipped.push(skipped.into());
         }
-        if sweep.done {
+        if check.done {
             self.ended_ms = now_ms;
         }
     }
 
-    /// Adds a finding of a sweep. Returns whether it is new.
-    pub fn add(&mut self, sweep: u64, finding: &Finding) -> bool {
-        if let Some(sweep) = self.sweep(sweep) {
-            sweep.waits_for = format!("a replica of range {} {}", finding.range, finding.kind);
-            add(&mut sweep.findings, finding);
+    /// Adds a finding of a check. Returns whether it is new.
+    pub fn add(&mut self, check_id: u64, finding: &Finding) -> bool {
+        if let Some(check) = self.check(check_id) {
+            check.waits_for = format!("a replica of range {} {}", finding.range, finding.kind);
+            add(&mut check.findings, finding);
         }
         let is_new = add(&mut self.findings, finding);
         if is_new.is_none() && finding.is_difference() {
@@ -325,8 +326,8 @@ impl Record {
 
     /// Changes the open findings that begin in `range`.
     pub fn amend(&mut self, range: &RangeDescriptor, change: impl Fn(&mut Finding)) {
-        let of_sweeps = self.sweeps.iter_mut().flat_map(|it| &mut it.findings);
-        let all = self.findings.iter_mut().chain(of_sweeps);
+        let of_checks = self.checks.iter_mut().flat_map(|it| &mut it.findings);
+        let all = self.findings.iter_mut().chain(of_checks);
         all.filter(|it| it.is_open() && it.begins_in(range))
             .for_each(change);
     }
@@ -423,21 +424,21 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_dropped_difference_is_a_suspicion_until_a_whole_sweep_has_dropped_none() {
+    fn a_dropped_difference_is_a_suspicion_until_a_whole_check_has_dropped_none() {
         let (mut record, config) = (Record::default(), Config::default());
         for n in 0..=FINDINGS_MAX as u8 {
             let differs = finding(FindingKind::Differs, 1, &hex(&[n]), &hex(&[n + 1]));
             record.add(BACKGROUND, &differs);
         }
         for (now_ms, suspicions) in [(DAY_MS, 1), (2 * DAY_MS, 0)] {
-            let sweep = record.next(&config, now_ms, LONG).expect("it is due");
+            let check = record.next(&config, now_ms, LONG).expect("it is due");
             assert_eq!(record.suspicions(&range("2", "3")).len(), suspicions);
-            record.pass(&sweep, (&range("", ""), 1), "", now_ms);
+            record.pass(&check, (&range("", ""), 1), "", now_ms);
         }
     }
 
     #[test]
-    fn the_background_sweep_runs_once_a_day_and_yields_to_one_that_is_waited_for() {
+    fn the_background_check_runs_once_a_day_and_yields_to_one_that_is_waited_for() {
         let (mut record, config) = (Record::default(), Config::default());
         assert_eq!(record.next(&config, DAY_MS, Duration::ZERO), None);
         let first = record.next(&config, DAY_MS, LONG).expect("it is due");

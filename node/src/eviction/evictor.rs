@@ -5,7 +5,7 @@ use super::histogram::{share, Histogram};
 use super::usage::Pool;
 use super::victims::{Search, Victim};
 use super::{POLL_INTERVAL, URGENT_DIVISOR, REPORT_EVERY_MS};
-use crate::{sweep, Node};
+use crate::{gc, Node};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use rangekv_model::eval::View;
@@ -23,7 +23,7 @@ const HANDS_MAX: usize = 4;
 /// One hand takes so many bytes before another one helps.
 const PORTION_BYTES: u64 = 256 << 10;
 
-/// The other hands wait no longer for a locked key, or for the elements of a large one. The sweep removes those anyway.
+/// The other hands wait no longer for a locked key, or for the elements of a large one. Garbage collection removes those anyway.
 const REMOVAL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A pool that has been within its bound for so long forgets what its hands have seen.
@@ -178,7 +178,7 @@ impl Move {
         self.count.hands.lock().insert(db.number, hand);
     }
 
-    /// Evicts keys, and has their elements swept. If the range refuses, the next lap finds them again.
+    /// Evicts keys, and has their elements garbage-collected. If the range refuses, the next lap finds them again.
     async fn remove(&self, node: &Arc<Node>, victims: &[Victim]) {
         let Count { range, term, .. } = &*self.count;
         let existing = victims
@@ -208,6 +208,6 @@ impl Move {
                 .filter(|it| it.leaves_garbage())
                 .map(|it| it.key.clone()),
         );
-        while sweep::sweep(node, range, *term, &owners).await > 0 {}
+        while gc::collect_garbage(node, range, *term, &owners).await > 0 {}
     }
 }

@@ -44,7 +44,7 @@ pub(super) struct Victim {
 }
 
 impl Victim {
-    /// Whether the sweep has something to remove when it is evicted.
+    /// Whether garbage collection has something to remove when it is evicted.
     pub fn leaves_garbage(&self) -> bool {
         !self.exists || self.records > 1
     }

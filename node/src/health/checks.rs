@@ -205,7 +205,7 @@ checks! {
         "a store can't keep its part of a search index, for lack of memory or disk or after an internal error",
         "searches are right, but slow, and may time out",
         "give the store more memory or disk, or drop an index. It tries again by itself";
-    SWEEP_BEHIND = "sweep-behind", Warning,
+    GC_BEHIND = "sweep-behind", Warning,
         "for an hour, a store has removed expired keys more than five minutes late, or has been counting its keys anew",
         "`DBSIZE` is slow, and expired keys take disk space",
         "wait, if the store was just upgraded or added. Otherwise read its log, write less, or use a faster disk";

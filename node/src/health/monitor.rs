@@ -5,7 +5,7 @@
 use super::checks::{
     CheckKind, CERTIFICATE_ENDED, CERTIFICATE_ENDING, CLIENTS_WAIT, CLIENT_ERRORS, CLIENT_LATENCY,
     DEAD_LINK, DISK_FILLING, DISK_FULL, DISK_FULL_SOON, ELECTIONS, HOT_KEYS, MEMORY_SHORT, NO_LINK,
-    OLD_LOCKS, SEARCH_DEGRADED, SLOW_DISK, SWEEP_BEHIND, TOO_MANY_CLIENTS, WORKER_STUCK,
+    OLD_LOCKS, SEARCH_DEGRADED, SLOW_DISK, GC_BEHIND, TOO_MANY_CLIENTS, WORKER_STUCK,
     WRITES_STOPPED,
 };
 use super::forecast::Forecast;
@@ -130,7 +130,7 @@ pub(super) struct Sample {
     pub readings: Readings,
 }
 
-/// From the metrics of the worker and the sweep.
+/// From the metrics of the worker and garbage collection.
 #[derive(Clone, Default)]
 pub(super) struct Counters {
     pub old_locks: u64,
@@ -249,7 +249,7 @@ impl Monitor {
         self.judge_process(&sample);
         self.judge_worker(&sample, &before.counters);
         self.judge_clients(&sample.readings, &before.readings);
-        self.judge_sweep(&sample.counters);
+        self.judge_gc(&sample.counters);
         self.last = sample;
         let mut findings = Vec::new();
         for streak in self.streaks.values().filter(|it| it.seen_ms >= it.fails_ms) {
@@ -377,14 +377,14 @@ impl Monitor {
         self.note(&HOT_KEYS, STEADY, waits);
     }
 
-    fn judge_sweep(&mut self, now: &Counters) {
+    fn judge_gc(&mut self, now: &Counters) {
         let (lag_ms, slots) = (now.expiry_lag_ms, now.recount_backlog);
         let late = (lag_ms > 300_000)
             .then(|| format!("it removes keys {} after their expiry", duration(lag_ms)));
         let uncounted =
             (slots > 0).then(|| format!("it has yet to count the keys of {slots} slots"));
         self.note(
-            &SWEEP_BEHIND,
+            &GC_BEHIND,
             lasting(3_600, 30),
             late.into_iter().chain(uncounted),
         );

@@ -329,7 +329,7 @@ fn each_lasting_sign_fails_its_check() {
 }
 
 #[test]
-fn a_sweep_may_be_behind_for_an_hour() {
+fn gc_may_be_behind_for_an_hour() {
     for (lag_ms, slots, expected) in [(299_000, 0, 0), (301_000, 0, 10), (0, 1, 10)] {
         let minutes = monitored(70, 60_000, |_, sample| {
             (

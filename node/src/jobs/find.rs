@@ -81,7 +81,8 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, RouterError> {
         jobs.of_restore(name, restore, &reply.tables, node.time_ms());
     }
     let what = "forgetting the tokens of old transactions".into();
-    jobs.add("sweep", "tokens", what, Work::Maintenance(MaintenanceJob::SweepTokens));
+    // The job's id must stay as 0.2.0 shows it.
+    jobs.add("sweep", "tokens", what, Work::Maintenance(MaintenanceJob::TokenGc));
     Ok(jobs.0)
 }
 

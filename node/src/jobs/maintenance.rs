@@ -27,9 +27,9 @@ const FILL_MAX: u32 = 200;
 /// Items that one step of expiry looks at.
 const EXPIRE_MAX: u32 = 500;
 /// A new owner scans the records of tokens after this time.
-const SWEEP_AFTER: Duration = Duration::from_secs(60);
+const GC_AFTER: Duration = Duration::from_secs(60);
 /// Records of tokens that one command looks at.
-const SWEEP_MAX: u32 = 2_000;
+const GC_MAX: u32 = 2_000;
 
 /// A background job that needs only the cluster, so that its owner runs it. A number is the id of an index.
 pub enum MaintenanceJob {
@@ -40,7 +40,7 @@ pub enum MaintenanceJob {
     Expire(TableRecord),
     Streams(TableRecord),
     /// Removes the records of transactions that are too old to be repeated.
-    SweepTokens,
+    TokenGc,
     /// Removes the record of this name, which the restore or import of a table has left behind.
     EndRestore(String, Restore),
     /// Deletes the table of a cancelled import.
@@ -56,7 +56,7 @@ impl MaintenanceJob {
             Self::DropIndex(..) | Self::DropTable(_) => LEAVE_ALONE,
             Self::Abandon(_) => ABANDON_AFTER,
             Self::Expire(_) => EXPIRE_EVERY,
-            Self::SweepTokens => SWEEP_AFTER,
+            Self::TokenGc => GC_AFTER,
             Self::Publish(_)
             | Self::Fill(..)
             | Self::Streams(_)
@@ -74,11 +74,11 @@ impl MaintenanceJob {
             Self::DropTable(table) => table_maintenance::drop_table(ranges, table).await,
             Self::Expire(table) => table_maintenance::expire(ranges, table, EXPIRE_MAX).await,
             Self::Streams(table) => streams::tend(ranges, table).await,
-            Self::SweepTokens => {
+            Self::TokenGc => {
                 let span = keys::table_start(keys::TOKENS)..keys::table_end(keys::TOKENS);
-                let max = SWEEP_MAX;
+                let max = GC_MAX;
                 // As a read: it becomes a write where something is over.
-                table_maintenance::remove(ranges, span, true, |start| Command::Sweep { start, max }).await
+                table_maintenance::remove(ranges, span, true, |start| Command::Gc { start, max }).await
             }
             Self::EndRestore(name, restore) => end_restore(ranges, name, restore).await,
             Self::Abandon(table) => table_maintenance::delete_if_loading(ranges, table).await.map(|_| 0),
@@ -93,7 +93,7 @@ impl MaintenanceJob {
         let earned = Duration::from_millis(records.saturating_mul(10));
         match self {
             Self::Expire(_) => (took * 9).saturating_sub(earned).min(EXPIRE_REST_MAX),
-            Self::SweepTokens => Duration::from_millis(WINDOW_MS),
+            Self::TokenGc => Duration::from_millis(WINDOW_MS),
             _ => Duration::ZERO,
         }
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rangekv_model::database::Database;
 use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View};
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::internal::sweep;
+use rangekv_model_redis::internal::gc;
 use rangekv_model_redis::layout::{keys, value};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
@@ -166,7 +166,7 @@ fn run(rng: &mut Rng) -> (usize, usize) {
                         &mut txn,
                         &all,
                         now_ms + 3,
-                        &sweep::command_for(keys::Layout::DEFAULT, &found.keys, &Bytes::new(), 200),
+                        &gc::command_for(keys::Layout::DEFAULT, &found.keys, &Bytes::new(), 200),
                     );
                     write(&engine, txn);
                 }

@@ -21,7 +21,7 @@ const NAMED: [(&str, Clients); 14] = [
     ("condition_below_pending_writes", Clients::Items),
     ("token_forgotten", Clients::Items),
     ("plan_not_copied", Clients::Tables),
-    (SWEEP, Clients::Cache),
+    (GC, Clients::Cache),
     (EVICTION, Clients::Cache),
     ("revoked_user_returns", Clients::Cache),
     ("stale_load_taken", Clients::Restore),
@@ -31,7 +31,7 @@ const NAMED: [(&str, Clients); 14] = [
     ("lost_archive_begun_anew", Clients::TableJobs),
 ];
 
-const SWEEP: &str = "sweep_removes_live_version";
+const GC: &str = "gc_removes_live_version";
 const EVICTION: &str = "eviction_ignores_lock";
 
 /// All bugs, each with the kind of run that finds it. The seed of that is 0.
@@ -114,14 +114,14 @@ pub fn plant(name: Option<&str>) -> Result<(), String> {
     })
 }
 
-/// Evaluates the commands of the sweep while its bug is planted.
+/// Evaluates the commands of garbage collection while its bug is planted.
 pub(crate) struct FaultyCollector;
 
 impl FaultyCollector {
     /// No model of the product has this id.
     pub const ID: EvaluatorId = EvaluatorId(7);
 
-    /// Addresses `call` to this model, if it is a page of the sweep. For the bug of eviction, removals pose as reads instead, which
+    /// Addresses `call` to this model, if it is a page of garbage collection. For the bug of eviction, removals pose as reads instead, which
     /// [`StoreBug::ExpiryOverLocks`] lets pass all locks.
     pub fn divert(call: &mut PeerCall) {
         let PeerCall::Range(request) = call else {
@@ -136,11 +136,11 @@ impl FaultyCollector {
             return;
         };
         let name = || Internal::parse(decode_command(command).ok()?.args.first()?);
-        if is_planted(SWEEP) && matches!(name(), Some(Internal::Sweep)) {
+        if is_planted(GC) && matches!(name(), Some(Internal::Gc)) {
             *evaluator = Self::ID;
         }
         *read_only |=
-            is_planted(EVICTION) && matches!(name(), Some(Internal::Sweep | Internal::Evict));
+            is_planted(EVICTION) && matches!(name(), Some(Internal::Gc | Internal::Evict));
     }
 }
 

@@ -257,8 +257,8 @@ pub struct Counts {
     pub heartbeats: u64,
     /// Orders of the placement driver that were passed to replicas.
     pub orders: u64,
-    /// Pages that the sweep has sent to a worker.
-    pub sweeps: u64,
+    /// Pages that garbage collection has sent to a worker.
+    pub gc_pages: u64,
     /// Keys that were evicted.
     pub evicted: u64,
     /// Changes of the metadata that were acknowledged.

@@ -783,7 +783,7 @@ impl Cluster {
                 let id = self.note_begin(c, &name, op);
                 self.owe(c, Expected::One(id), &args);
             }
-            // A large string that is swept meanwhile is read again, unless commands for its key, such as
+            // A large string that is garbage-collected meanwhile is read again, unless commands for its key, such as
             // keyspace scans, follow the GET.
             self.receive_all(c, deadline)?;
             self.read_lists(c);

@@ -216,7 +216,7 @@ impl Cluster {
         match command.and_then(|it| Internal::parse(it.args.first()?)) {
             Some(Internal::Upload) => self.counts.uploaded_chunks += 1,
             Some(Internal::Seal) => self.counts.downloads += 1,
-            Some(Internal::Sweep) => self.counts.sweeps += 1,
+            Some(Internal::Gc) => self.counts.gc_pages += 1,
             _ => {}
         }
     }

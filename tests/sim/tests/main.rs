@@ -166,7 +166,7 @@ fn fixed_seeds() {
             15_000,
         ),
         ("stores that joined", sum(|r| r.counts.joins), 3),
-        ("pages of the sweep", sum(|r| r.counts.sweeps), 30),
+        ("pages of garbage collection", sum(|r| r.counts.gc_pages), 30),
         ("commands of rangekv ctl", sum(|r| r.counts.commands), 200),
         ("its orders", sum(|r| r.counts.orders), 500),
         ("timeouts heard", sum(|r| r.counts.timeouts_heard), 300),
@@ -310,14 +310,14 @@ fn fixed_seeds_of_backups() {
     ]);
 }
 
-/// The sweep and eviction remove all garbage, and nothing else.
+/// Garbage collection and eviction remove all garbage, and nothing else.
 #[test]
 fn fixed_seeds_of_a_cache() {
     let sum = sums(24, |seed| Clients::Cache.run(seed));
     at_least(&[
         ("hashes that were read", sum(|r| r.counts.entries), 1_000),
         ("evicted keys", sum(|r| r.counts.evicted), 200),
-        ("pages of the sweep", sum(|r| r.counts.sweeps), 200),
+        ("pages of garbage collection", sum(|r| r.counts.gc_pages), 200),
         (
             "changes of the metadata",
             sum(|r| r.counts.metadata_changes),

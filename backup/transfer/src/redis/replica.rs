@@ -18,7 +18,7 @@ use rangekv_store::engine::{StateEngine, WriteBatch};
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
-/// A step of a flush of databases looks at so many records, and a step of the sweep at no fewer.
+/// A step of a flush of databases looks at so many records, and a step of garbage collection at no fewer.
 const STEP_RECORDS: usize = 1_000;
 
 /// The outcome of an evaluation. The error is the text of its reply, and nothing was written then.
@@ -61,10 +61,10 @@ pub struct Replica<'a> {
     unfinished: Option<Bytes>,
     finished: Vec<Bytes>,
     seed: u64,
-    /// Where the sweep goes on.
-    swept: Bytes,
+    /// Where garbage collection goes on.
+    gc_cursor: Bytes,
     /// Records that were written since its last step. Any of them may become garbage.
-    unswept: usize,
+    records_since_gc: usize,
 }
 
 impl<'a> Replica<'a> {
@@ -95,8 +95,8 @@ impl<'a> Replica<'a> {
             unfinished: None,
             finished: Vec::new(),
             seed: 0,
-            swept: Bytes::new(),
-            unswept: 0,
+            gc_cursor: Bytes::new(),
+            records_since_gc: 0,
         }
     }
 
@@ -124,7 +124,7 @@ impl<'a> Replica<'a> {
             .seed
             .wrapping_add(SEED_STEP.wrapping_mul(txn.seeds().into()));
         let (records, bytes) = txn.size();
-        self.unswept += records;
+        self.records_since_gc += records;
         self.pending_bytes += bytes + records * RECORD_BYTES;
         let writes = txn.into_writes();
         self.records.pending.extend(writes);
@@ -170,15 +170,15 @@ impl<'a> Replica<'a> {
     }
 
     /// Collects some garbage. The cluster does not while the destination is closed, which may be for weeks.
-    pub fn sweep(&mut self) {
-        let mut next = std::mem::take(&mut self.swept);
-        let records = self.unswept.clamp(STEP_RECORDS, 32 * STEP_RECORDS);
+    pub fn collect_garbage(&mut self) {
+        let mut next = std::mem::take(&mut self.gc_cursor);
+        let records = self.records_since_gc.clamp(STEP_RECORDS, 32 * STEP_RECORDS);
         let step = |context: &Context<'_>, txn: &mut Txn<'_>| {
-            next = import::sweep(context, &next, records as u32, txn);
+            next = import::collect_garbage(context, &next, records as u32, txn);
             Ok(())
         };
         self.evaluate(0, step).expect("it has no errors");
-        (self.swept, self.unswept) = (next, 0);
+        (self.gc_cursor, self.records_since_gc) = (next, 0);
     }
 
     pub fn is_full(&self) -> bool {

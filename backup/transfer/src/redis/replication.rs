@@ -27,9 +27,9 @@ use std::time::{Duration, Instant};
 /// Without commands, the follower looks around this often.
 const IDLE: Duration = Duration::from_millis(5);
 
-/// It looks this often at the slots of a cluster, and does a step of the sweep.
+/// It looks this often at the slots of a cluster, and does a step of garbage collection.
 const SLOTS_EVERY: Duration = Duration::from_secs(5);
-const SWEEP_EVERY: Duration = Duration::from_millis(50);
+const GC_EVERY: Duration = Duration::from_millis(50);
 
 /// The cut-over pauses the source only after it has caught up in so short a time. It tries that for so long.
 const NEAR: Duration = Duration::from_millis(300);
@@ -107,16 +107,16 @@ impl<'a> Follower<'a> {
             self.copier.tally.keys,
             compared.map_or(0, |it| it.differences),
         )?;
-        let (mut checked, mut swept, mut failure) = (Instant::now(), Instant::now(), String::new());
+        let (mut checked, mut last_gc, mut failure) = (Instant::now(), Instant::now(), String::new());
         loop {
             let no_limits = vec![u64::MAX; self.links.len()];
             if !self.step(&no_limits)? {
                 self.settle()?;
                 self.links[0].0.stream.is_ready(IDLE);
             }
-            if swept.elapsed() >= SWEEP_EVERY {
-                swept = Instant::now();
-                self.copier.replica.sweep();
+            if last_gc.elapsed() >= GC_EVERY {
+                last_gc = Instant::now();
+                self.copier.replica.collect_garbage();
             }
             if self.live.topology.is_cluster && checked.elapsed() >= SLOTS_EVERY {
                 checked = Instant::now();

@@ -1,6 +1,6 @@
 //! The table of internal commands. Users can't type them: their names begin with a zero byte, which the router refuses.
 
-use super::{download, dry_run, flush, migrate, paging, sub_request, records, serialized_value, sweep, upload};
+use super::{download, dry_run, flush, migrate, paging, sub_request, records, serialized_value, gc, upload};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::layout::keys::{self, Database};
@@ -93,8 +93,8 @@ commands! {
     Random = b"\0RANDOM", 2..=2, Keys::All, MayGrow::No, |call| Ok(paging::random(call));
     /// Deletes the keys of a page, see [`flush`].
     Flush = b"\0FLUSH", 3..=5, Keys::All, MayGrow::No, flush::evaluate;
-    /// Removes the garbage of a page, see [`sweep`].
-    Sweep = b"\0SWEEP", 3..=ANY, Keys::Unnamed, MayGrow::No, sweep::evaluate;
+    /// Removes the garbage of a page, see [`gc`].
+    Gc = b"\0SWEEP", 3..=ANY, Keys::Unnamed, MayGrow::No, gc::evaluate;
 
     /// Evicts keys, see [`cache`].
     Evict = b"\0EVICT", 2..=ANY, Keys::Records(2, 1), MayGrow::No, cache::evict;

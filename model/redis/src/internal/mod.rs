@@ -11,7 +11,7 @@ pub mod paging;
 pub mod sub_request;
 pub mod records;
 pub mod serialized_value;
-pub mod sweep;
+pub mod gc;
 pub mod upload;
 
 pub use command::Internal;

@@ -9,7 +9,7 @@
 //! | `\0FIGURES` start, limit, `HASHES` | `[next, [records visited, then of each database with keys: its number, keys, those with an expiry, sum of their milliseconds, and the hashes with fields that expire]]` |
 //! | `\0FLUSH` start, limit, optionally `ALL` databases or `ONE`, then optionally an end | `[next, number of keys deleted]`, see [`flush`](super::flush) |
 //! | `\0RANDOM` start | a user key, or nil |
-//! | `\0SWEEP` start, limit | see [`sweep`](super::sweep): of all databases |
+//! | `\0SWEEP` start, limit | see [`gc`](super::gc): of all databases |
 //!
 //! `start` and `next` are record keys. An empty `start` means the start of the range, an empty
 //! `next` that the range is finished. `limit` bounds the number of visited records (at least one),
@@ -543,7 +543,7 @@ mod tests {
                 }
                 start = next;
             }
-            // Elements wait for the sweep, however many there are.
+            // Elements wait for garbage collection, however many there are.
             assert_eq!(keyspace.records.len(), left + ELEMENTS);
             assert!(keyspace
                 .records

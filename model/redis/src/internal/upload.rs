@@ -19,8 +19,8 @@
 //! - An upload is the chunk records under a version that has a mark. It is not a value yet: no command sees it.
 //! - A mark of length n says that exactly the first n bytes are stored. So a chunk that arrives twice changes nothing,
 //!   and a chunk that arrives too early is ignored: the answer says where to continue.
-//! - A version is adopted once, and only at the length of its mark: never with a gap, never after it was swept.
-//! - The mark precedes its chunks in key order, so a sweep meets the mark first and skips the whole upload. The sweep
+//! - A version is adopted once, and only at the length of its mark: never with a gap, never after it was garbage-collected.
+//! - The mark precedes its chunks in key order, so garbage collection meets the mark first and skips the whole upload. Garbage collection
 //!   removes an upload that got no new chunk for [`KEEP_MS`], and removes the mark no later than the chunks.
 //! - A `FLUSHDB` either skips an upload, or [clears](super::flush) its mark and all its chunks at once. The command then
 //!   fails: the router no longer has the chunks, and to look for marks would take as long as to remove key by key.
@@ -233,7 +233,7 @@ impl Call<'_, '_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sweep::Page;
+    use super::super::gc::Page;
     use super::*;
     use crate::codec::{encode_command, Protocol};
     use crate::harness::Keyspace;
@@ -282,8 +282,8 @@ mod tests {
         reply.slice(header..reply.len().saturating_sub(2).max(header))
     }
 
-    fn sweep(keyspace: &mut Keyspace) -> Page {
-        let args = [Internal::Sweep.name(), b"", b"1000000"].map(Bytes::from_static);
+    fn collect_garbage(keyspace: &mut Keyspace) -> Page {
+        let args = [Internal::Gc.name(), b"", b"1000000"].map(Bytes::from_static);
         Page::parse(&keyspace.run_args(&args)).expect("a page")
     }
 
@@ -301,7 +301,7 @@ mod tests {
             );
             assert_eq!(get(&mut keyspace), value);
             assert!(keyspace.writes <= 1);
-            assert_eq!(sweep(&mut keyspace).removed, 0);
+            assert_eq!(collect_garbage(&mut keyspace).removed, 0);
             // An uploaded string has a version of its own, and can be edited like any other.
             keyspace.run("APPEND k x");
             assert_eq!(get(&mut keyspace).len(), length + 1);
@@ -427,14 +427,14 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_is_kept_for_a_while_and_swept_as_a_whole() {
+    fn an_upload_is_kept_for_a_while_and_collected_as_a_whole() {
         let mut keyspace = Keyspace::new();
         let value = filling(3 * PART, 1);
         let reference = upload(&mut keyspace, &value);
         let other = upload(&mut keyspace, &value);
         keyspace.run("SET k short");
         keyspace.now_ms += KEEP_MS - 1;
-        let page = sweep(&mut keyspace);
+        let page = collect_garbage(&mut keyspace);
         assert_eq!(page.removed, 0);
         let flush = [Internal::Flush.name(), b"", b"1000000"].map(Bytes::from_static);
         keyspace.run_args(&flush);
@@ -445,7 +445,7 @@ mod tests {
         // Whatever their size, pages remove the mark no later than the chunks.
         loop {
             let start = Bytes::new();
-            let args = [Internal::Sweep.arg(), start, Bytes::from("3")];
+            let args = [Internal::Gc.arg(), start, Bytes::from("3")];
             keyspace.run_args(&args);
             let reply = run(&mut keyspace, &[b"SET", b"k", b""], 2, reference);
             assert!(reply.starts_with("-TRYAGAIN "), "{reply}");
@@ -456,7 +456,7 @@ mod tests {
                 value.slice(..9),
             );
             assert!(keyspace.run_args(&late).starts_with(b"-TRYAGAIN "));
-            if sweep(&mut keyspace).removed == 0 {
+            if collect_garbage(&mut keyspace).removed == 0 {
                 break;
             }
         }

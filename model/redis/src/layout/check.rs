@@ -42,7 +42,7 @@ fn check(view: &dyn View, key: &[u8], record: &[u8]) -> Result<(), String> {
         _ => return Ok(()),
     };
     let meta = Meta::parse(&value).ok_or("has a record that does not decode")?;
-    // The sweep removes the elements of an expired key in several steps, but its metadata record in the first.
+    // Garbage collection removes the elements of an expired key in several steps, but its metadata record in the first.
     for sub_key in sub_keys.iter().filter(|_| !value.is_packed()) {
         let bound = |sub_key| -> Bytes {
             let prefix = keys::version_prefix(key, meta.version);

@@ -7,7 +7,7 @@
 //! size.
 //!
 //! Opening a collection reads one record, whatever its size. Deleting it deletes that record. The
-//! records of its elements become garbage, which [`sweep`](crate::internal::sweep) collects. A spread collection
+//! records of its elements become garbage, which [`gc`](crate::internal::gc) collects. A spread collection
 //! gets a version that its key never had before, so it cannot mistake such garbage for its own
 //! elements.
 //!

@@ -31,7 +31,7 @@
 //! ```
 //!
 //! - The version is the one in the collection's metadata. Elements of any other version are garbage
-//!   of a deleted or replaced collection, for [`sweep`](crate::internal::sweep) to collect.
+//!   of a deleted or replaced collection, for [`gc`](crate::internal::gc) to collect.
 //! - `10`: hash fields, set members, and members of sorted sets, ordered by [`member_hash`].
 //!   `HSCAN`, `SSCAN` and `ZSCAN` use a place in this order as their cursor, because changes to
 //!   other elements do not move it. To choose a random element, take one near a random place.

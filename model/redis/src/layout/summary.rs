@@ -5,7 +5,7 @@ use super::keys::{self, VERSION_BYTES};
 use super::meta::Meta;
 use super::text::Large;
 use super::value::{Value, ValueKind};
-use crate::internal::sweep;
+use crate::internal::gc;
 use crate::RedisModel;
 use rangekv_model::eval::View;
 use rangekv_model::statistics::{Counts, Extent, RecordModel, Summary};
@@ -29,7 +29,7 @@ impl RecordModel for RedisModel {
     }
 
     fn has_garbage(&self, view: &dyn View, owner: &[u8]) -> bool {
-        sweep::has_garbage(view, owner)
+        gc::has_garbage(view, owner)
     }
 }
 

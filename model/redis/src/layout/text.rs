@@ -17,7 +17,7 @@
 //!
 //! Invariants:
 //! - A string in chunks has a version that its key never had before, so it cannot mistake garbage for its
-//!   own chunks. Deleting or replacing it is one write; [`sweep`](crate::internal::sweep) collects the chunks.
+//!   own chunks. Deleting or replacing it is one write; [`gc`](crate::internal::gc) collects the chunks.
 //! - No chunk is empty, ends with a zero byte, or reaches beyond the string's length.
 //! - A string never gets shorter under the same version. An edit keeps or extends its length; any other
 //!   write replaces it.
@@ -478,7 +478,7 @@ impl Edit {
     /// Begins a string that was not in chunks, or is new.
     ///
     /// If it replaces another string in chunks, it removes as many old chunks as it writes new ones. So a
-    /// large value that is set again and again leaves nothing to the sweep.
+    /// large value that is set again and again leaves nothing to garbage collection.
     fn begin(&self, call: &mut Call<'_, '_>) -> Large {
         let (version, length) = (call.fresh_version(), self.length);
         let record = call.contains(&self.key).then(|| call.txn.get(&self.key));
@@ -585,7 +585,7 @@ impl Call<'_, '_> {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
-    use crate::internal::sweep::Page;
+    use crate::internal::gc::Page;
     use crate::internal::Internal;
     use crate::layout::keys::Database;
     use crate::RedisModel;
@@ -641,11 +641,11 @@ mod tests {
             .count()
     }
 
-    /// Sweeps everything; returns how many records were removed.
-    fn sweep(keyspace: &mut Keyspace) -> usize {
+    /// Collects all garbage; returns how many records were removed.
+    fn collect_garbage(keyspace: &mut Keyspace) -> usize {
         let before = keyspace.records.len();
-        let sweep = keyspace.run_args(&command(&[Internal::Sweep.name(), b"", b"1000000"]));
-        assert!(Page::parse(&sweep).unwrap().next.is_empty(), "one page");
+        let request = keyspace.run_args(&command(&[Internal::Gc.name(), b"", b"1000000"]));
+        assert!(Page::parse(&request).unwrap().next.is_empty(), "one page");
         before - keyspace.records.len()
     }
 
@@ -723,10 +723,10 @@ mod tests {
         let count = value.len().div_ceil(CHUNK);
         for replace in ["DEL k", "SET k v", "SADD k m", "SETBIT k 99999999 1"] {
             keyspace.run("DEL k");
-            sweep(&mut keyspace);
+            collect_garbage(&mut keyspace);
             keyspace.run_args(&command(&[b"SET", b"k", &value]));
             assert_eq!((keyspace.reads, keyspace.writes), (1, count + 1));
-            assert_eq!(sweep(&mut keyspace), 0);
+            assert_eq!(collect_garbage(&mut keyspace), 0);
             assert_eq!(chunks(&keyspace, "k"), count);
             if replace.starts_with("SADD") {
                 keyspace.run("DEL k");
@@ -735,16 +735,16 @@ mod tests {
             keyspace.run(replace);
             assert!(keyspace.writes <= 2, "{replace}");
             let garbage = if replies { count } else { 0 };
-            assert_eq!(sweep(&mut keyspace), garbage, "{replace}");
+            assert_eq!(collect_garbage(&mut keyspace), garbage, "{replace}");
         }
         // Replacing a large string by another one leaves at most the chunks by which the new one is shorter.
         keyspace.run_args(&command(&[b"SET", b"k", &value]));
-        sweep(&mut keyspace);
+        collect_garbage(&mut keyspace);
         keyspace.run_args(&command(&[b"SET", b"k", &value]));
-        assert_eq!(sweep(&mut keyspace), 0);
+        assert_eq!(collect_garbage(&mut keyspace), 0);
         // A key that one command sets twice has the last value, and no chunk of the first.
         keyspace.run("DEL k");
-        sweep(&mut keyspace);
+        collect_garbage(&mut keyspace);
         let mut shorter = vec![0; WHOLE_BYTES_MAX + 1];
         shorter[0] = 1;
         keyspace.run_args(&command(&[b"MSET", b"k", &value, b"k", &shorter]));
@@ -753,10 +753,10 @@ mod tests {
     }
 
     #[test]
-    fn a_sweep_jumps_over_chunks_that_live() {
+    fn gc_jumps_over_chunks_that_live() {
         let mut keyspace = Keyspace::new();
         keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * CHUNK, 1)]));
-        let page = keyspace.run_args(&command(&[Internal::Sweep.name(), b"", b"2"]));
+        let page = keyspace.run_args(&command(&[Internal::Gc.name(), b"", b"2"]));
         let page = Page::parse(&page).unwrap();
         assert_eq!((page.next.len(), page.removed), (0, 0));
     }

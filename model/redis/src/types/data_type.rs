@@ -94,8 +94,8 @@ pub(crate) trait DataType {
         self.put_with_version(call, to, value, version)
     }
 
-    /// Tells the [sweep](crate::internal::sweep) which records under `key` are live.
-    fn sweep(&self, key: &[u8], value: &Value<&[u8]>) -> Owner;
+    /// Tells the [garbage collector](crate::internal::gc) which records under `key` are live.
+    fn collect_garbage(&self, key: &[u8], value: &Value<&[u8]>) -> Owner;
 }
 
 /// What a key's metadata record says about the records under the key.
@@ -113,11 +113,11 @@ pub(crate) enum Owner {
 /// Judges an element record by its key.
 pub(crate) type Judge = Box<dyn Fn(&[u8]) -> Judged>;
 
-/// What a sweep does about a record.
+/// What the garbage collector does about a record.
 #[derive(Debug)]
 pub(crate) enum Judged {
     Garbage,
-    /// No garbage lies between this record and that key. The sweep jumps there.
+    /// No garbage lies between this record and that key. Garbage collection jumps there.
     LivesUntil(Bytes),
     /// The same, but the records may be so few that reading them is faster than a jump.
     FewLiveUntil(Bytes),

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::Rng;
 use rangekv_node::consistency::check;
-use rangekv_node::consistency::record::{Finding, FindingKind, FindingState, Sweep};
+use rangekv_node::consistency::record::{Finding, FindingKind, FindingState, ConsistencyCheck};
 use rangekv_node::admin::groups::ask;
 use rangekv_proto::internal::admin_command::{Kind, Rebuild};
 use rangekv_proto::internal::placement_command::{self, SetConfig};
@@ -67,9 +67,9 @@ pub fn change_records(seed: u64) -> Result<Time, String> {
     };
     // A crash between two replacements may leave the second one to a person (suspects-last).
     if cluster.rng.random() || victims.len() > 1 {
-        let sweep = cluster.check(None, None)?;
-        if !is_mended(&sweep.findings) {
-            return Err(format!("{victims:?} differ, and the check says {sweep:?}"));
+        let check = cluster.check(None, None)?;
+        if !is_mended(&check.findings) {
+            return Err(format!("{victims:?} differ, and the check says {check:?}"));
         }
     } else {
         cluster.configure("replica-check-interval", "1000");
@@ -160,7 +160,7 @@ impl Cluster {
         &mut self,
         range: Option<RangeId>,
         trust: Option<&'static str>,
-    ) -> Result<Sweep, String> {
+    ) -> Result<ConsistencyCheck, String> {
         let (id, done) = (
             self.rng.random_range(1..u64::MAX),
             Arc::new(OnceLock::new()),
@@ -169,7 +169,7 @@ impl Cluster {
         node.world.clone().spawn(async move {
             while result.get().is_none() {
                 match check(&node, range, trust, id).await {
-                    Ok(sweep) if sweep.done => drop(result.set(sweep)),
+                    Ok(check) if check.done => drop(result.set(check)),
                     _ => node.world.sleep(Duration::from_millis(500)).await,
                 }
             }
@@ -219,30 +219,30 @@ impl Cluster {
         let own = |node: usize| Some(Bytes::from(vec![node as u8]));
         all.clone()
             .for_each(|node| self.tamper(node, record, own(node)));
-        let sweep = self.check(Some(range.id), None)?;
+        let check = self.check(Some(range.id), None)?;
         let is_open =
             |it: &&Finding| (it.kind, it.state) == (FindingKind::NoMajority, FindingState::Open);
         let are_kept = all
             .clone()
             .all(|node| self.record(node, record) == own(node));
-        if sweep.findings.iter().filter(is_open).count() != all.len() || !are_kept {
-            return Err(format!("all replicas differ, and the check says {sweep:?}"));
+        if check.findings.iter().filter(is_open).count() != all.len() || !are_kept {
+            return Err(format!("all replicas differ, and the check says {check:?}"));
         }
         // As if the first node had sent snapshots to all but the second.
         (2..all.end).for_each(|node| self.tamper(node, record, own(0)));
         for trust in [None, Some("n1")] {
-            let sweep = self.check(Some(range.id), trust)?;
+            let check = self.check(Some(range.id), trust)?;
             let right = all.clone().filter(|it| self.record(*it, record) == own(1));
             if right.count() != trust.map_or(1, |_| all.len()) {
                 return Err(format!(
-                    "{trust:?} is trusted, and the check says {sweep:?}"
+                    "{trust:?} is trusted, and the check says {check:?}"
                 ));
             }
         }
-        let (sweep, findings) = (self.check(None, None)?, self.findings());
+        let (check, findings) = (self.check(None, None)?, self.findings());
         let are_closed = findings.iter().all(|it| it.state != FindingState::Open);
-        if !sweep.findings.is_empty() || !sweep.skipped.is_empty() || !are_closed {
-            return Err(format!("all replicas are equal: {sweep:?}, {findings:?}"));
+        if !check.findings.is_empty() || !check.skipped.is_empty() || !are_closed {
+            return Err(format!("all replicas are equal: {check:?}, {findings:?}"));
         }
         Ok(())
     }

@@ -73,7 +73,7 @@ pub fn failover(seed: u64, case: Case) -> Result<Time, String> {
 
 impl Cluster {
     fn time_without_leader(&mut self, case: Case) -> Result<Time, String> {
-        // The sweep wakes a range now and then, and the mark of its last batch stays for 30 s. Range 1 never rests, since all nodes read it.
+        // Garbage collection wakes a range now and then, and the mark of its last batch stays for 30 s. Range 1 never rests, since all nodes read it.
         let deadline = self.schedule.now() + 35 * SEC;
         while let Some(group) = self
             .views()

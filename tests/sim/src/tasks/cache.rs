@@ -1,4 +1,4 @@
-//! Redis as a cache: hashes with a record for each field, beside the product's sweep and eviction. The policy is a volatile one.
+//! Redis as a cache: hashes with a record for each field, beside the product's garbage collection and eviction. The policy is a volatile one.
 //!
 //! Each key has one client, which gives the key up after an unknown outcome. So it knows what the key holds. The checks:
 //! - A hash is whole or absent. It may be absent only if it has a TTL, and that is short or the data can reach `maxmemory`.
@@ -120,7 +120,7 @@ impl Clients<'_> {
                 hash.clear();
             }
             1 => {
-                // This blind write leaves the fields to the sweep, beside those of the next version.
+                // This blind write leaves the fields to garbage collection, beside those of the next version.
                 gateway.redis(&format!("SET {name} replaced")).await?;
                 let deleted = gateway.redis(&format!("DEL {name}")).await;
                 deleted.map_err(|error| RequestError::OutcomeUnknown(error.to_string()))?;

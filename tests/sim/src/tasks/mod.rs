@@ -2,7 +2,7 @@
 //!
 //! Their tasks run here, in the simulation's thread, whenever one of their calls is answered. `gateway.rs` is the backend that makes these
 //! calls. `clients.rs` and `consumer.rs` have the table's tasks and what they check, `search.rs` those of search. `cache.rs` checks the
-//! sweep and eviction, `restore.rs` restores and standbys, `table_jobs.rs` external jobs, and `metadata.rs` the nodes' copies of the metadata.
+//! garbage collection and eviction, `restore.rs` restores and standbys, `table_jobs.rs` external jobs, and `metadata.rs` the nodes' copies of the metadata.
 
 mod cache;
 mod clients;

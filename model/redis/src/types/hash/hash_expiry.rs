@@ -570,21 +570,21 @@ mod tests {
         assert!(keyspace.records.is_empty());
     }
 
-    /// Without a command on the hash, the sweep removes them.
+    /// Without a command on the hash, garbage collection removes them.
     #[test]
     fn fields_expire_while_nobody_looks() {
         let mut keyspace = Keyspace::new();
         keyspace.run("HSET h a 1 b 2 c 3");
         keyspace.run("HPEXPIRE h 10 FIELDS 2 a b");
         assert_eq!(keyspace.run("OBJECT ENCODING h"), "$10 listpackex ");
-        let sweep = |keyspace: &mut Keyspace| {
-            let sweep = [Internal::Sweep.name(), b"", b"1000"];
-            let reply = keyspace.run_args(&sweep.map(bytes::Bytes::copy_from_slice));
-            crate::internal::sweep::Page::parse(&reply).unwrap()
+        let collect_garbage = |keyspace: &mut Keyspace| {
+            let request = [Internal::Gc.name(), b"", b"1000"];
+            let reply = keyspace.run_args(&request.map(bytes::Bytes::copy_from_slice));
+            crate::internal::gc::Page::parse(&reply).unwrap()
         };
-        assert_eq!(sweep(&mut keyspace).removed, 0);
+        assert_eq!(collect_garbage(&mut keyspace).removed, 0);
         keyspace.now_ms += 10;
-        assert_eq!(sweep(&mut keyspace).removed, 2);
+        assert_eq!(collect_garbage(&mut keyspace).removed, 2);
         assert_eq!(keyspace.records.len(), 2);
         assert_eq!(keyspace.run("HGETALL h"), "*2 $1 c $1 3 ");
         // The hash is one record again when it changes.

@@ -16,7 +16,7 @@
 //!
 //! Invariants:
 //! - The number was never used before in this stream. So to destroy a group is to remove its record and its mark, whatever
-//!   is pending. The sweep collects the records behind a mark that is gone.
+//!   is pending. Garbage collection removes the records behind a mark that is gone.
 //! - No pending entry lies before the first pending id of its group, or of its consumer. So a group whose entries are
 //!   acknowledged in their order never steps over those that are gone.
 //! - No command on a group but `XGROUP`, and an `XREADGROUP` that leaves entries behind, writes the stream's metadata record. Requests that

@@ -30,7 +30,7 @@
 //!
 //! Invariants:
 //! - A new entry has a greater id than all entries before it, so its record is new.
-//! - No entry lies before the first id. What is there is garbage of a trim, for [`sweep`](crate::internal::sweep) to collect. So a
+//! - No entry lies before the first id. What is there is garbage of a trim, for [`gc`](crate::internal::gc) to collect. So a
 //!   queue whose entries are deleted in their order never steps over those that are gone.
 //! - A stream may be empty. Then its first id is 0-0, and all records of entries are garbage.
 
@@ -266,7 +266,7 @@ impl Stream {
         keys::version_prefix(&self.key, self.version + 1).into()
     }
 
-    /// For a sweep: whether one of its records is garbage, or else where the next record may be that could be garbage.
+    /// For garbage collection: whether one of its records is garbage, or else where the next record may be that could be garbage.
     pub fn judge(&self, key: &[u8]) -> Judged {
         let sub_key = &key[self.key.len() + keys::VERSION_BYTES..];
         match sub_key.first() {

@@ -1,5 +1,5 @@
 use crate::harness::Keyspace;
-use crate::internal::sweep;
+use crate::internal::gc;
 use crate::internal::Internal;
 use crate::layout::keys::{self, Database};
 use bytes::Bytes;
@@ -11,12 +11,12 @@ fn compare(keyspace: &mut Keyspace, lines: &[(&str, &str)]) {
     }
 }
 
-/// Sweeps to the end; returns how many records were removed.
-fn sweep_all(keyspace: &mut Keyspace) -> u64 {
+/// Collects garbage to the end; returns how many records were removed.
+fn collect_garbage(keyspace: &mut Keyspace) -> u64 {
     let (mut start, mut removed) = (Bytes::new(), 0);
     loop {
-        let args = [Internal::Sweep.arg(), start, Bytes::from_static(b"7")];
-        let page = sweep::Page::parse(&keyspace.run_args(&args)).expect("a page");
+        let args = [Internal::Gc.arg(), start, Bytes::from_static(b"7")];
+        let page = gc::Page::parse(&keyspace.run_args(&args)).expect("a page");
         removed += page.removed;
         if page.next.is_empty() {
             return removed;
@@ -191,7 +191,7 @@ fn a_group_delivers_each_entry_to_one_consumer() {
 
 /// Records are left behind by trims, destroyed groups and deleted streams, and only by them.
 #[test]
-fn a_sweep_removes_what_nobody_sees() {
+fn gc_removes_what_nobody_sees() {
     let mut keyspace = Keyspace::new();
     for n in 1..=500 {
         keyspace.run(&format!("XADD s {n} f v"));
@@ -207,7 +207,7 @@ fn a_sweep_removes_what_nobody_sees() {
     ] {
         assert!(!keyspace.run(line).starts_with('-'), "{line}");
     }
-    assert_eq!(sweep_all(&mut keyspace), 0);
+    assert_eq!(collect_garbage(&mut keyspace), 0);
     for (line, writes) in [
         ("XTRIM s MAXLEN 300", 1),
         ("XGROUP DESTROY s dead", 3),
@@ -219,9 +219,9 @@ fn a_sweep_removes_what_nobody_sees() {
     let ask = ["XINFO STREAM s FULL COUNT 0", "XPENDING s live - + 100"];
     let before = ask.map(|line| keyspace.run(line));
     // Entries, a consumer and its pending entries; of the deleted stream also a mark and a group.
-    assert_eq!(sweep_all(&mut keyspace), 200 + 101 + (500 + 101 + 2));
+    assert_eq!(collect_garbage(&mut keyspace), 200 + 101 + (500 + 101 + 2));
     assert_eq!(ask.map(|line| keyspace.run(line)), before);
-    assert_eq!(sweep_all(&mut keyspace), 0);
+    assert_eq!(collect_garbage(&mut keyspace), 0);
     assert_eq!(keyspace.records.len(), 1 + 300 + 2 + 101);
 }
 
@@ -352,5 +352,5 @@ fn entries_are_removed_with_or_without_regard_to_groups() {
             ("XLEN t", ":0"),
         ],
     );
-    assert_eq!(sweep_all(&mut keyspace), 0);
+    assert_eq!(collect_garbage(&mut keyspace), 0);
 }

@@ -1,7 +1,7 @@
 //! `XADD XDEL XTRIM XSETID`.
 //!
 //! A trim reads the entries that it removes, or those that stay if they are fewer. It deletes the records of up to
-//! [`DELETED_MAX`] entries. Others it leaves to the sweep: they lie before the stream's first id.
+//! [`DELETED_MAX`] entries. Others it leaves to garbage collection: they lie before the stream's first id.
 //!
 //! With `~`, Redis removes only whole nodes of its tree, which have up to 100 entries. Applications see that, so `~`
 //! removes entries by the hundred here, too.

@@ -8,7 +8,7 @@
 use crate::Node;
 use bytes::Bytes;
 use futures::future::{join4, join_all};
-use rangekv_model_redis::internal::sweep::{command_for, Page};
+use rangekv_model_redis::internal::gc::{command_for, Page};
 use rangekv_model_redis::layout::keys::{self, ClosedDatabases};
 use rangekv_proto::{EvaluatorId, RangeDescriptor};
 use rangekv_store::engine::statistics::Found;
@@ -36,7 +36,7 @@ const READERS: usize = 8;
 /// What one step of a recount reads.
 const RECOUNT_BYTES: usize = 1 << 20;
 
-/// Sweeps for as long as the process lives.
+/// Collects garbage for as long as the process lives.
 pub async fn run(node: Arc<Node>) {
     join4(
         expire(&node),
@@ -162,7 +162,7 @@ async fn collect(node: &Arc<Node>) {
     }
 }
 
-/// Goes through an index once, and sweeps the keys that it names. Returns the pause until the next pass.
+/// Goes through an index once, and collects the garbage of the keys that it names. Returns the pause until the next pass.
 async fn pass(
     node: &Arc<Node>,
     find: impl Fn(&Node, &Scope, &[u8]) -> Result<Found, String> + Copy + Send + 'static,
@@ -185,7 +185,7 @@ async fn pass(
         let of_ranges = found.keys.chunk_by(|a, b| scope.find(a) == scope.find(b));
         for owners in of_ranges.flat_map(|it| it.chunks(PAGE_RECORDS)) {
             if let Some((range, term)) = scope.find(&owners[0]).map(|at| &scope.led[at]) {
-                removed += sweep(node, range, *term, owners).await;
+                removed += collect_garbage(node, range, *term, owners).await;
             }
         }
         next = found.next;
@@ -204,7 +204,7 @@ async fn pass(
 
 /// Removes garbage of these keys of one range, which are in order. Returns the number of records. It stops early if the range has
 /// changed: the next pass finds the rest.
-pub(crate) async fn sweep(
+pub(crate) async fn collect_garbage(
     node: &Arc<Node>,
     range: &RangeDescriptor,
     term: u64,

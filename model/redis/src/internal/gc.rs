@@ -5,10 +5,10 @@
 //! the range), or only through those of the named keys, which are in order. It looks at no more than `limit` records, and removes those
 //! that no command can see any more. It answers a [`Page`]. A store sends the command only to itself, so it needs no cluster version.
 //!
-//! The sweep needs only the records themselves. So a `SET` over a huge collection stays a blind write of one record. The store's
+//! Garbage collection needs only the records themselves. So a `SET` over a huge collection stays a blind write of one record. The store's
 //! [statistics](rangekv_model::statistics) notice such writes, and name the keys.
 //!
-//! Invariant: a sweep removes only records that no command would have seen. It skips records of unknown types
+//! Invariant: garbage collection removes only records that no command would have seen. It skips records of unknown types
 //! and unknown sub-keys, because a later version may have written them.
 
 use super::paging;
@@ -37,7 +37,7 @@ pub fn command(layout: Layout, start: &Bytes, records_max: u32) -> Bytes {
 /// As [`command`], for the records of these keys only, unless there are none. Of an expired key, it removes only the metadata record.
 pub fn command_for(layout: Layout, owners: &[Bytes], start: &Bytes, records_max: u32) -> Bytes {
     let head = [
-        Internal::Sweep.arg(),
+        Internal::Gc.arg(),
         start.clone(),
         records_max.to_string().into(),
     ];
@@ -72,11 +72,11 @@ impl Page {
     }
 }
 
-/// The sweep reads so many live elements of one collection before it jumps over the others. A jump
+/// Garbage collection reads so many live elements of one collection before it jumps over the others. A jump
 /// costs as much as a few dozen records.
 const ELEMENTS_READ_MAX: usize = 32;
 
-/// The most fields of one hash that a page removes because they have expired. The next sweep removes others.
+/// The most fields of one hash that a page removes because they have expired. The next pass removes others.
 const FIELDS_MAX: usize = 10_000;
 
 /// A page ends after so many bytes of records, because garbage may be large.
@@ -87,13 +87,13 @@ fn owner(key: &[u8], value: &Value<&[u8]>, now_ms: u64) -> Owner {
     match types::of(value.kind) {
         None => Owner::Unknown(Bytes::copy_from_slice(key)),
         Some(_) if value.is_expired(now_ms) => Owner::None,
-        Some(data_type) => data_type.sweep(key, value),
+        Some(data_type) => data_type.collect_garbage(key, value),
     }
 }
 
 /// What a page has found so far.
 #[derive(Default)]
-struct Sweeper {
+struct GarbageCollector {
     now_ms: u64,
     /// The databases that are [closed](crate::closed_databases).
     closed: ClosedDatabases,
@@ -114,8 +114,8 @@ struct Sweeper {
     due: Vec<Bytes>,
 }
 
-impl Sweeper {
-    /// Where to go on if `key` lies in a database that is not swept.
+impl GarbageCollector {
+    /// Where to go on if `key` lies in a database that garbage collection skips.
     fn skip(&self, key: &[u8]) -> Option<Bytes> {
         let (slot, db) = keys::slot_and_database(key)?;
         self.closed.contains(db).then(|| db.slot_span(slot).end)
@@ -218,7 +218,7 @@ impl Sweeper {
 
 /// As [`RecordModel::has_garbage`]. An upload counts, because it may never be adopted.
 pub(crate) fn has_garbage(view: &dyn View, owner: &[u8]) -> bool {
-    let (mut page, is_found) = (Sweeper::default(), |it: &Sweeper| {
+    let (mut page, is_found) = (GarbageCollector::default(), |it: &GarbageCollector| {
         it.has_upload || !it.doomed.is_empty()
     });
     page.scan(
@@ -239,16 +239,16 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     {
         return Err(CommandError::OutsideRange);
     }
-    let mut page = Sweeper {
+    let mut page = GarbageCollector {
         now_ms: call.context.now_ms,
         closed: call.txn.closed(),
         full: call
             .context
             .cache
             .map_or(DatabaseSet::NONE, |it| it.full_databases()),
-        ..Sweeper::default()
+        ..GarbageCollector::default()
     };
-    let is_full = |it: &Sweeper| it.visited >= limit || it.bytes > PAGE_BYTES_MAX;
+    let is_full = |it: &GarbageCollector| it.visited >= limit || it.bytes > PAGE_BYTES_MAX;
     let next = if owners.is_empty() {
         page.scan(&*call.txn, (start, end), &is_full)
     } else {
@@ -302,13 +302,13 @@ mod tests {
     use crate::harness::Keyspace;
     use crate::layout::keys::Database;
 
-    /// Sweeps to the end in pages of `limit`; returns how many records were removed.
-    fn sweep(keyspace: &mut Keyspace, limit: usize) -> usize {
+    /// Collects garbage to the end in pages of `limit`; returns how many records were removed.
+    fn collect_garbage(keyspace: &mut Keyspace, limit: usize) -> usize {
         let mut start = Bytes::new();
         let mut removed = 0;
         loop {
             let limit = Bytes::from(limit.to_string());
-            let args = [Internal::Sweep.arg(), start.clone(), limit];
+            let args = [Internal::Gc.arg(), start.clone(), limit];
             let page = Page::parse(&keyspace.run_args(&args)).expect("a page");
             assert_eq!(page.removed as usize, keyspace.writes);
             removed += keyspace.writes;
@@ -316,7 +316,7 @@ mod tests {
             if next.is_empty() {
                 return removed;
             }
-            assert!(next > start, "a sweep goes forward");
+            assert!(next > start, "garbage collection goes forward");
             start = next;
         }
     }
@@ -354,10 +354,10 @@ mod tests {
             ];
             let before = ask.map(|line| keyspace.run(line));
             // The sorted set has two records for each member, and some counts.
-            assert!(sweep(&mut keyspace, limit) >= 200 + 100 + 90 + 200 + 100 + 200);
+            assert!(collect_garbage(&mut keyspace, limit) >= 200 + 100 + 90 + 200 + 100 + 200);
             assert_eq!(ask.map(|line| keyspace.run(line)), before);
             assert_eq!(keyspace.records.len(), 2 + 1 + 11 + 101, "limit {limit}");
-            assert_eq!(sweep(&mut keyspace, limit), 0);
+            assert_eq!(collect_garbage(&mut keyspace, limit), 0);
         }
     }
 
@@ -372,28 +372,28 @@ mod tests {
         }
         assert!(keyspace.records.len() > 6);
         keyspace.run("ZADD k 3 c");
-        sweep(&mut keyspace, 5);
+        collect_garbage(&mut keyspace, 5);
         assert_eq!(keyspace.records.len(), 1);
         let long = "x".repeat(5000);
         keyspace.run(&format!("ZADD k 4 {long}"));
-        assert_eq!(sweep(&mut keyspace, 5), 0);
+        assert_eq!(collect_garbage(&mut keyspace, 5), 0);
         assert_eq!(keyspace.run("ZCARD k"), ":4 ");
         assert_eq!(keyspace.run("ZRANGE k 0 0"), "*1 $1 a ");
     }
 
     #[test]
-    fn a_sweep_jumps_over_what_lives() {
+    fn gc_jumps_over_what_lives() {
         let mut keyspace = Keyspace::new();
         for n in 0..2000 {
             keyspace.run(&format!("SADD big {n}"));
         }
         keyspace.run("SET z v PXAT 5000000");
-        let sweep = [Internal::Sweep.name(), b"", b"100"].map(Bytes::from_static);
+        let request = [Internal::Gc.name(), b"", b"100"].map(Bytes::from_static);
         let expected = Page {
             next: Bytes::new(),
             removed: 0,
         };
-        assert_eq!(Page::parse(&keyspace.run_args(&sweep)), Some(expected));
+        assert_eq!(Page::parse(&keyspace.run_args(&request)), Some(expected));
     }
 
     #[test]
@@ -405,6 +405,6 @@ mod tests {
             .insert(key.clone(), Bytes::from_static(b"\xEE\0"));
         let element = [&keys::version_prefix(&key, 7)[..], b"x"].concat();
         keyspace.records.insert(element.into(), Bytes::new());
-        assert_eq!(sweep(&mut keyspace, 1), 0);
+        assert_eq!(collect_garbage(&mut keyspace, 1), 0);
     }
 }

@@ -437,7 +437,7 @@ planted-plain        sim      planted::plain
 planted-cross-range  sim      planted::cross_range
 planted-others       sim
 guides               process  acceptance::backups acceptance::docker acceptance::six
-hosts                process  acceptance::faults acceptance::placement acceptance::room acceptance::random
+hosts                process  acceptance::faults acceptance::placement acceptance::disk_space acceptance::random
 faults               process  faults::
 upgrade              process  last_release
 deployment           process  deployment::

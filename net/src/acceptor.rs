@@ -148,7 +148,7 @@ async fn accept(
 ) -> (TcpStream, SocketAddr) {
     use ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     loop {
-        if pre_auth.make_room(rules.unauthenticated_max) {
+        if pre_auth.evict_if_full(rules.unauthenticated_max) {
             match listener.accept().await {
                 Ok((tcp, address)) => {
                     if let Err(error) = tcp.set_nodelay(true) {

@@ -608,7 +608,7 @@ impl Dispatcher {
         let attempt = Attempt {
             now_ms,
             deadline_ms: call.deadline_ms,
-            tries: if busy && call.patient {
+            tries: if busy && call.waits_if_busy {
                 1
             } else {
                 call.attempts.tries

@@ -30,7 +30,7 @@ pub struct Owner {
 
 impl Owner {
     /// The owner of work that is never cancelled.
-    pub fn patient(user: UserTag) -> Owner {
+    pub fn uncancellable(user: UserTag) -> Owner {
         let is_waiting = Arc::new(|| true);
         Owner { user, is_waiting }
     }
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     fn register(shares: &Arc<Shares>, name: &str) -> Registration {
-        shares.register(Owner::patient(UserTag::of(name.as_bytes())))
+        shares.register(Owner::uncancellable(UserTag::of(name.as_bytes())))
     }
 
     #[test]

@@ -130,7 +130,7 @@ pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
         let is_indexing = has_had_files && first_rounds.next().is_some() || indexes.building() > 0;
         let membership_state = &node.heartbeats.membership_state;
         membership_state.is_indexing.store(is_indexing, Relaxed);
-        let searcher = Searcher::new(&node, Owner::patient(UserTag::default()));
+        let searcher = Searcher::new(&node, Owner::uncancellable(UserTag::default()));
         let indexed = indexed_databases(&node);
         indexes.follow_catalogs(&searcher, &indexed).await;
         if !has_threads && indexes.is_used() {

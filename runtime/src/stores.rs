@@ -145,7 +145,7 @@ impl Stores for NodeStores {
     }
 
     fn offload(&self, user: UserTag, job: Box<dyn FnOnce() + Send>) {
-        self.evaluations.submit(Owner::patient(user), job);
+        self.evaluations.submit(Owner::uncancellable(user), job);
     }
 
     fn reserve_memory(&self, bytes: usize) -> Option<Reservation> {

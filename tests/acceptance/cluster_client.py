@@ -11,11 +11,11 @@ import time
 from redis.cluster import RedisCluster
 from redis.exceptions import RedisError
 
-PATIENCE = 120  # seconds
+TIME_BUDGET = 120  # seconds
 
 
 def insist(what):
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIME_BUDGET
     while True:
         try:
             return what()
@@ -31,7 +31,7 @@ def with_several_owners(host, port):
 
     After `CLUSTER FAILOVER` one node may lead all ranges. It keeps them for `leader-transfer-cooldown`, 30 seconds.
     """
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIME_BUDGET
     while True:
         client = RedisCluster(host=host, port=port)
         # `get_primaries` leaves out an owner that the map names as a replica further down.
@@ -49,7 +49,7 @@ partial = pathlib.Path(f"{stop}.partial")
 partial.write_text(str(max(owners)))
 partial.rename(f"{stop}.owner")
 written, n = {}, 0
-deadline = time.monotonic() + 3 * PATIENCE
+deadline = time.monotonic() + 3 * TIME_BUDGET
 while not stop.exists() and time.monotonic() < deadline:
     n += 1
     key = f"client:{n % 500}"

@@ -8,7 +8,7 @@ import subprocess
 
 from drill import Drill as Base
 from drill import Skip, apart
-from lab import DEPLOY, PATIENCE, run
+from lab import DEPLOY, TIME_BUDGET, run
 from pages import block, replaced
 from typed import http, redis, settle, type_, until
 
@@ -96,7 +96,7 @@ class Drill(Base):
         config = self.lab.directory / "rangekv.toml"
         config.write_text(re.sub(r"(?m)^#(?=\w)", "", (DEPLOY / "systemd/rangekv.toml").read_text()))
         # The binary accepts the file's examples: it fails only because the address is not on this machine.
-        done = subprocess.run(["timeout", str(PATIENCE), self.lab.binary, "start", "--config", config], text=True, capture_output=True,
+        done = subprocess.run(["timeout", str(TIME_BUDGET), self.lab.binary, "start", "--config", config], text=True, capture_output=True,
                               env={"DATA_DIR": str(self.lab.directory / "systemd")})
         assert done.returncode == 1 and "10.0.0.11" in done.stderr, done
         if not shutil.which("systemd-analyze"):

@@ -8,7 +8,7 @@ import time
 
 from drill import Drill as Base
 from drill import Skip, diagnostics
-from lab import DEPLOY, PATIENCE, run
+from lab import DEPLOY, TIME_BUDGET, run
 from pages import block
 from typed import type_, until
 
@@ -20,7 +20,7 @@ class Drill(Base):
         self.namespace = None
         self.base = self.lab.directory / "six"
 
-    def here(self, command, ok=True, timeout=3 * PATIENCE, **more):
+    def here(self, command, ok=True, timeout=3 * TIME_BUDGET, **more):
         """Types a command in the network namespace of the six nodes."""
         quoted = command.replace("'", "'\\''")
         return type_(f"ip netns exec {self.namespace} bash -o pipefail -c '{quoted}'", ok=ok, timeout=timeout,

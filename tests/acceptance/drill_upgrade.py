@@ -10,7 +10,7 @@ import zlib
 
 from drill import Drill as Base
 from drill import Skip, only_with
-from lab import PATIENCE
+from lab import TIME_BUDGET
 from load import Load
 from typed import grpc, http, settle, type_, until
 
@@ -71,7 +71,7 @@ class Drill(Base):
             load.wait_for()
             for host in self.hosts:
                 assert self.version()[0] == before, "an old node is left"
-                type_(f"rangekv ctl --endpoints {host.grpc} store can-stop {host.name} --wait={PATIENCE}s", timeout=2 * PATIENCE)
+                type_(f"rangekv ctl --endpoints {host.grpc} store can-stop {host.name} --wait={TIME_BUDGET}s", timeout=2 * TIME_BUDGET)
                 status, seconds = host.stop()
                 assert status == 0, (host, status)
                 host.replace(self.argv(host))
@@ -81,7 +81,7 @@ class Drill(Base):
                 settle([host], keys=8)
             until("nothing holds the cluster's version back", lambda: self.version()[1] == 0)
             assert self.version()[0] == before, "the upgrade has finalized itself"
-            type_(f"rangekv ctl --endpoints {self.hosts[0].grpc} upgrade finalize --wait={PATIENCE}s", timeout=2 * PATIENCE)
+            type_(f"rangekv ctl --endpoints {self.hosts[0].grpc} upgrade finalize --wait={TIME_BUDGET}s", timeout=2 * TIME_BUDGET)
             assert self.version()[0] >= 13
             load.wait_for()
             gap = load.mark()
@@ -98,7 +98,7 @@ class Drill(Base):
             four.run(["/app", "--id", "u4", "--address", four.grpc, "--data-dir", four.data, "--join",
                       f"{one.grpc},{self.hosts[1].grpc}"])
             until("it holds replicas", lambda: self.held("u4") > 0)
-            type_(f"{ctl} store drain u4 --wait && {ctl} store remove u4", timeout=2 * PATIENCE)
+            type_(f"{ctl} store drain u4 --wait && {ctl} store remove u4", timeout=2 * TIME_BUDGET)
             assert self.held("u4") == 0
         print(f"    longest without a success {load.mark():.2f} s; {load.verdict()}")
         only_retryable(load)

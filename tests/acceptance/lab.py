@@ -21,7 +21,7 @@ ROOT = HERE.parents[1]
 DEPLOY = ROOT / "deploy"
 
 # Timeout for anything that must happen eventually, in seconds. Generous, because no row measures speed.
-PATIENCE = 120
+TIME_BUDGET = 120
 
 # The port of slow.py, and the packets that are redirected to it. Packets of slow.py itself are marked.
 RELAY = 15001
@@ -36,7 +36,7 @@ class Skip(Exception):
     """This row can't run here. The message says why."""
 
 
-def run(*command, check=True, timeout=PATIENCE, **more):
+def run(*command, check=True, timeout=TIME_BUDGET, **more):
     """Runs a program and returns its output as text."""
     done = subprocess.run(
         [str(word) for word in command], text=True, stdout=subprocess.PIPE,
@@ -155,7 +155,7 @@ class ContainerHost(Host):
             "--network", self.lab.tag, "--ip", self.ip, "--network-alias", self.name,
             "-v", f"{self.disk}:{self.data}", *variables, *flags, image or self.lab.image, *arguments)
 
-    def try_(self, arguments, environment=(), timeout=PATIENCE):
+    def try_(self, arguments, environment=(), timeout=TIME_BUDGET):
         """Runs a container until it exits. Returns its exit status and output."""
         variables = [word for name, value in dict(environment).items() for word in ("-e", f"{name}={value}")]
         done = subprocess.run(
@@ -176,7 +176,7 @@ class ContainerHost(Host):
     def stop(self):
         """Stops the node with SIGTERM. Returns its exit status and the seconds that it took."""
         began = time.monotonic()
-        run("docker", "stop", "--time", PATIENCE, self.container, timeout=2 * PATIENCE)
+        run("docker", "stop", "--time", TIME_BUDGET, self.container, timeout=2 * TIME_BUDGET)
         return self.state()["ExitCode"], time.monotonic() - began
 
     def kill(self):
@@ -204,7 +204,7 @@ class ContainerHost(Host):
     def exec(self, *arguments):
         """Runs the binary again in the node's container. Returns its exit status and output."""
         done = subprocess.run(["docker", "exec", self.container, "/app", *arguments],
-                              text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=PATIENCE)
+                              text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=TIME_BUDGET)
         return done.returncode, done.stdout
 
     def network(self):
@@ -310,7 +310,7 @@ class NamespaceHost(Host):
     def replace(self, arguments, image=None):
         self.run(arguments, image=image)
 
-    def try_(self, arguments, environment=(), timeout=PATIENCE):
+    def try_(self, arguments, environment=(), timeout=TIME_BUDGET):
         command, variables = self._command(arguments, environment)
         done = subprocess.run(command, env=variables, text=True, cwd=self.disk, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, timeout=timeout)
@@ -328,11 +328,11 @@ class NamespaceHost(Host):
     def stop(self):
         began = time.monotonic()
         self._signal(signal.SIGTERM)
-        return self.process.wait(PATIENCE), time.monotonic() - began
+        return self.process.wait(TIME_BUDGET), time.monotonic() - began
 
     def kill(self):
         self._signal(signal.SIGKILL)
-        self.process.wait(PATIENCE)
+        self.process.wait(TIME_BUDGET)
 
     def pause(self):
         self._signal(signal.SIGSTOP)

@@ -13,7 +13,7 @@ import threading
 import time
 from collections import Counter
 
-from lab import PATIENCE
+from lab import TIME_BUDGET
 
 # The load gives up on a node after these seconds, and counts an error. Nodes answer or refuse within five.
 CONNECT_MAX, REPLY_MAX = 2, 12
@@ -26,7 +26,7 @@ class Broken(Exception):
 class Connection:
     """A RESP client on one socket."""
 
-    def __init__(self, ip, connect_max=PATIENCE, reply_max=PATIENCE):
+    def __init__(self, ip, connect_max=TIME_BUDGET, reply_max=TIME_BUDGET):
         self.socket = socket.create_connection((ip, 6379), timeout=connect_max)
         self.socket.settimeout(reply_max)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -86,7 +86,7 @@ class Load:
         """Waits until `more` further commands have succeeded, at any rate."""
         enough = self.replies + more
         while self.replies < enough:
-            assert time.monotonic() - self.latest < PATIENCE, f"no success for {PATIENCE} s: {self.errors}"
+            assert time.monotonic() - self.latest < TIME_BUDGET, f"no success for {TIME_BUDGET} s: {self.errors}"
             time.sleep(0.01)
 
     def mark(self):
@@ -153,7 +153,7 @@ class Load:
             values = set()
             for ip in self.ips.values():
                 connection = Connection(ip)
-                deadline = time.monotonic() + PATIENCE
+                deadline = time.monotonic() + TIME_BUDGET
                 while isinstance(value := connection.ask(b"GET", key), str):
                     if time.monotonic() > deadline:
                         raise AssertionError(f"GET {key} through {ip}: {value}")

@@ -19,7 +19,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from lab import PATIENCE, ROOT
+from lab import TIME_BUDGET, ROOT
 from typed import Typed, until
 
 
@@ -64,7 +64,7 @@ class Terminal:
         out, err = self.outputs / "out", self.outputs / "err"
         status = self.ask(f"{{ eval {shlex.quote(line)}; }} </dev/null >{out} 2>{err}; echo $?")
         texts = [path.read_text(errors="replace") for path in (out, err)]
-        assert status is not None, f"`{command}`: no end after {PATIENCE} s, or the shell has ended\n{''.join(texts)[-2000:]}"
+        assert status is not None, f"`{command}`: no end after {TIME_BUDGET} s, or the shell has ended\n{''.join(texts)[-2000:]}"
         return Typed(command, status, texts[0].rstrip("\n"), texts[1], time.monotonic() - began)
 
     def start(self, command):
@@ -83,7 +83,7 @@ class Terminal:
     def ask(self, line):
         """Gives a line to bash, and returns the number that it prints, or None."""
         print(line, file=self.bash.stdin, flush=True)
-        if not select.select([self.bash.stdout], [], [], PATIENCE)[0]:
+        if not select.select([self.bash.stdout], [], [], TIME_BUDGET)[0]:
             # A late answer would be taken for that of the next command.
             os.kill(self.bash.pid, signal.SIGKILL)
             return None

@@ -9,7 +9,7 @@ import time
 
 import boto3
 from botocore.config import Config
-from lab import PATIENCE
+from lab import TIME_BUDGET
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.append(str(HERE.parent / "grpc"))
@@ -23,7 +23,7 @@ from reflection import Client, Refused  # noqa: E402
 clients = {}
 
 # Timeout for one request, in seconds. `until` has time for another one after it.
-REQUEST_MAX = PATIENCE // 2
+REQUEST_MAX = TIME_BUDGET // 2
 
 
 class Typed:
@@ -36,7 +36,7 @@ class Typed:
         return f"`{self.command}`: exit {self.status} after {self.seconds:.1f} s\n{self.out}{self.err}"
 
 
-def type_(command, ok=True, timeout=PATIENCE, cwd=None, environment=()):
+def type_(command, ok=True, timeout=TIME_BUDGET, cwd=None, environment=()):
     """Runs a command line in bash. With `ok` it must succeed, and its output without the last newline is returned."""
     began = time.monotonic()
     try:
@@ -52,9 +52,9 @@ def type_(command, ok=True, timeout=PATIENCE, cwd=None, environment=()):
     return typed
 
 
-def until(what, check, patience=PATIENCE):
+def until(what, check, time_budget=TIME_BUDGET):
     """Repeats `check` until it returns a true value, and returns that. Fails with the last result or error."""
-    deadline = time.monotonic() + patience
+    deadline = time.monotonic() + time_budget
     while True:
         try:
             last = check()
@@ -63,7 +63,7 @@ def until(what, check, patience=PATIENCE):
         except (AssertionError, OSError, KeyError, IndexError, ValueError, subprocess.TimeoutExpired) as error:
             last = error
         if time.monotonic() > deadline:
-            raise AssertionError(f"{what}: not after {patience} s; last: {last}")
+            raise AssertionError(f"{what}: not after {time_budget} s; last: {last}")
         time.sleep(0.05)
 
 

@@ -7,7 +7,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from clusters import BINARY, PATIENCE, Cluster, run, until
+from clusters import BINARY, TIME_BUDGET, Cluster, run, until
 
 ARCHIVE = "--from archive --backup-key keys"
 OLD_KEY, NEW_KEY = "1" * 32, "2" * 32
@@ -111,7 +111,7 @@ def clock_jump(cluster):
     cluster.wait_for_point()
     assert b"later-0" in cluster.restored(f"--at {cluster.windows()[-1]['last']}") and Path("archive/000000000001").exists()
     words = f"restore {ARCHIVE} --database 0 --as 8 --at @{in_gap:.3f} --endpoints {cluster.endpoints}".split()
-    assert "lies in a gap" in subprocess.run([BINARY, *words], capture_output=True, text=True, timeout=PATIENCE, check=True).stderr
+    assert "lies in a gap" in subprocess.run([BINARY, *words], capture_output=True, text=True, timeout=TIME_BUDGET, check=True).stderr
 
 
 def prune(cluster):

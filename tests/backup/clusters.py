@@ -13,16 +13,16 @@ from redis.retry import Retry
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "security"))
 
-from lab import BINARY, PATIENCE, ROOT, Node, launcher, rangekv, run, until  # noqa: E402, F401
+from lab import BINARY, TIME_BUDGET, ROOT, Node, launcher, rangekv, run, until  # noqa: E402, F401
 
 FAILURES = (redis.RedisError, botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError)
 
 
-class Patient(redis.Redis):
+class RetryingClient(redis.Redis):
     """Repeats the commands that have had no effect because a range had no leader."""
 
     def execute_command(self, *words, **options):
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIME_BUDGET
         while True:
             try:
                 return super().execute_command(*words, **options)
@@ -45,7 +45,7 @@ class Cluster(launcher.Cluster):
             until("the cluster serves", lambda: self.redis(n).exists(*range(16)) == 0)
 
     def redis(self, n=0, db=0):
-        return Patient(self.nodes[n].host, self.nodes[n].ports["Redis"], db, socket_timeout=PATIENCE, retry=Retry(NoBackoff(), 0))
+        return RetryingClient(self.nodes[n].host, self.nodes[n].ports["Redis"], db, socket_timeout=TIME_BUDGET, retry=Retry(NoBackoff(), 0))
 
     def dynamo(self, n=0, attempts=8):
         return self.nodes[n].dynamo(tls=False, key=False, attempts=attempts)

@@ -9,7 +9,7 @@ import sys
 import time
 from pathlib import Path
 
-from clusters import BINARY, PATIENCE, ROOT, Clients, Cluster, create_table, items, put, refused, run, until
+from clusters import BINARY, TIME_BUDGET, ROOT, Clients, Cluster, create_table, items, put, refused, run, until
 from events import events
 
 sys.path.append(str(ROOT / "tests/acceptance"))
@@ -52,7 +52,7 @@ def drill(cluster):
     script = "\n".join(typed).replace("/backups/kv", "archive").replace("5f0c21d7", event["id"])
     script = script.replace("rangekv", BINARY).replace("-h 10.0.0.11", f"-h {first.host} -p {first.ports['Redis']}")
     said = subprocess.run(["bash", "-ec", script], env=os.environ | {"RANGEKV_ENDPOINTS": cluster.endpoints}, text=True,
-                          stdout=subprocess.PIPE, timeout=PATIENCE, check=True).stdout
+                          stdout=subprocess.PIPE, timeout=TIME_BUDGET, check=True).stdout
     print(said)
     assert dump(client) == dump(cluster.redis(1, db=1)) == before and f"\n{len(before[0])}\n" in said
     assert client.xpending("stream", "workers")["pending"] == 1 and client.httl("hash", 7)[0] > 0
@@ -163,7 +163,7 @@ def some_keys(cluster):
         until("it asks", lambda: ("Overwrite these 3?" if typed else "give --overwrite") in Path("question").read_text())
         meanwhile()
         os.write(keyboard, typed)
-        return json.loads(process.communicate(timeout=PATIENCE)[0] or "null"), process.returncode
+        return json.loads(process.communicate(timeout=TIME_BUDGET)[0] or "null"), process.returncode
 
     client.delete("list", "string-1")
     client.hset("hash", 1, "wrong")

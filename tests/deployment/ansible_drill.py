@@ -91,9 +91,9 @@ def renew(site):
 def wrong_flag(site):
     """It takes one node down, and `can-stop` protects the others."""
     others = site.processes()[1:]
-    impatient = f"{PLAY} -e rangekv_wait_seconds=1"
-    site.play(impatient + """ -e '{"rangekv_flags": {"no-such-flag": 1}}'""", refusal="Connection refused")
-    site.play(impatient + """ -e '{"rangekv_flags": {"redis-threads": 2}}' --limit '!n1'""", refusal="without a majority")
+    short_timeout = f"{PLAY} -e rangekv_wait_seconds=1"
+    site.play(short_timeout + """ -e '{"rangekv_flags": {"no-such-flag": 1}}'""", refusal="Connection refused")
+    site.play(short_timeout + """ -e '{"rangekv_flags": {"redis-threads": 2}}' --limit '!n1'""", refusal="without a majority")
     assert site.processes()[1:] == others
     site.play()
     assert set(site.each("grep -h 'threads\\|such' /etc/rangekv/rangekv.toml")) == {"redis-threads = 1"}

@@ -4,7 +4,7 @@ import time
 
 from reflection import Refused
 
-PATIENCE = 120
+TIME_BUDGET = 120
 
 
 def refused(code, call, *args, **kwargs):
@@ -19,7 +19,7 @@ def refused(code, call, *args, **kwargs):
 
 def until(what, check):
     """Repeats `check` until it returns a true value. Fails with the last result or error."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIME_BUDGET
     while True:
         try:
             last = check()
@@ -28,5 +28,5 @@ def until(what, check):
         except (Refused, AssertionError) as error:
             last = error
         if time.monotonic() > deadline:
-            raise AssertionError(f"{what}: {last!r} after {PATIENCE} s")
+            raise AssertionError(f"{what}: {last!r} after {TIME_BUDGET} s")
         time.sleep(0.05)

@@ -39,7 +39,7 @@ drills! {
     guides,
     image,
     #[ignore = "long tier"] placement,
-    #[ignore = "long tier"] room,
+    #[ignore = "long tier"] disk_space,
     #[ignore = "long tier"] six,
     upgrade,
     vms,

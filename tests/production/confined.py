@@ -10,7 +10,7 @@ import redis
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "backup"))
 
-from clusters import PATIENCE, Cluster, refused, run, until  # noqa: E402
+from clusters import TIME_BUDGET, Cluster, refused, run, until  # noqa: E402
 
 
 class Tenant:
@@ -18,7 +18,7 @@ class Tenant:
 
     def __init__(self, cluster):
         node = cluster.nodes[1]
-        self.socket = socket.create_connection((node.host, node.ports["Redis"]), PATIENCE)
+        self.socket = socket.create_connection((node.host, node.ports["Redis"]), TIME_BUDGET)
         until("the node knows the user", lambda: "proto" in self.ask("HELLO 3 AUTH shop word"))
         assert self.ask("SELECT 3").startswith("+OK")
 
@@ -82,7 +82,7 @@ def library(cluster):
 def default_user(cluster):
     def is_closed():
         try:
-            urllib.request.urlopen(f"http://{cluster.nodes[1].address('key-value')}/kv/list", timeout=PATIENCE).close()
+            urllib.request.urlopen(f"http://{cluster.nodes[1].address('key-value')}/kv/list", timeout=TIME_BUDGET).close()
         except urllib.error.HTTPError as error:
             return error.code == 403
         return False

@@ -29,7 +29,7 @@ HERE = Path(__file__).resolve().parent
 sys.path.append(str(HERE.parent / "backup"))
 
 import failover_hosts as hosts  # noqa: E402
-from clusters import PATIENCE, ROOT, Clients, Cluster, Node, create_table, rangekv, refused, run, until  # noqa: E402
+from clusters import TIME_BUDGET, ROOT, Clients, Cluster, Node, create_table, rangekv, refused, run, until  # noqa: E402
 from lab import CA, context, secret  # noqa: E402
 
 # It has another `lab`.
@@ -288,8 +288,8 @@ class Proxy:
         self.wait_until_it_uses(site.nodes)
         secure = bool(self.tls)
         self.dynamo, self.redis = self.node.dynamo(tls=secure, key=secure), site.redis(self.node)
-        self.patient = self.node.dynamo(tls=secure, key=secure, attempts=8)
-        create_table(self.patient, "orders")
+        self.retrying_client = self.node.dynamo(tls=secure, key=secure, attempts=8)
+        create_table(self.retrying_client, "orders")
         self.numbers, self.items, self.keys, self.counters = itertools.count(), set(), set(), set()
 
     def ask(self, command):
@@ -343,7 +343,7 @@ class Proxy:
 
     def check(self):
         """Each acknowledged write is there, and no request was carried out twice."""
-        pages = self.patient.get_paginator("scan").paginate(TableName="orders", ConsistentRead=True)
+        pages = self.retrying_client.get_paginator("scan").paginate(TableName="orders", ConsistentRead=True)
         found = {int(item["id"]["N"]): item["a"]["N"] for page in pages for item in page["Items"]}
         assert self.items <= set(found) and set(found.values()) == {"1"}, (self.items - set(found), found)
         assert set(until("the keys are read", lambda: self.redis.mget(self.keys | self.counters))) == {b"1"}
@@ -659,7 +659,7 @@ def check_secure():
 
 def blocked_client(site, node, key, source=None):
     """A connection to a node or to HAProxy, which waits for `key` for ever."""
-    connection = socket.create_connection((node.host, node.ports["Redis"]), PATIENCE, source and (source, 0))
+    connection = socket.create_connection((node.host, node.ports["Redis"]), TIME_BUDGET, source and (source, 0))
     connection.sendall(f"CLIENT SETNAME {key}\r\nBLPOP {key} 0\r\n".encode())
     assert connection.recv(100) == b"+OK\r\n"
     until("the client is blocked", lambda: any("b" in it["flags"] for it in site.clients_called(key)))

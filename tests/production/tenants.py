@@ -9,7 +9,7 @@ import redis
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "backup"))
 
-from clusters import PATIENCE, Cluster, create_table, put, rangekv, refused, run, until  # noqa: E402
+from clusters import TIME_BUDGET, Cluster, create_table, put, rangekv, refused, run, until  # noqa: E402
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "acceptance"))
 
@@ -57,7 +57,7 @@ def limits(cluster):
     assert '"batch"' in cluster.ask("ctl user set batch requests=1", 1)
     admin.execute_command(*create)
     assert '"many"' in cluster.ask("ctl user set batch requests=many", 1)
-    client = redis.Redis(node.host, node.ports["Redis"], username="batch", password="word", socket_timeout=PATIENCE)
+    client = redis.Redis(node.host, node.ports["Redis"], username="batch", password="word", socket_timeout=TIME_BUDGET)
     connection = client.client_id()
     admin.set("value", "x" * 1000)
     for limit in "requests=400", "requests=0 bytes=400k":

@@ -12,12 +12,12 @@ from redis.retry import Retry
 faulthandler.dump_traceback_later(240, exit=True, file=sys.__stdout__)
 sys.stderr = sys.stdout
 
-PATIENCE = 120
+TIME_BUDGET = 120
 
 
 def connect(node, db=0):
     """A client that sends each command once. By default, redis-py repeats one that has taken five seconds."""
-    return redis.Redis(*node, db=db, decode_responses=True, socket_timeout=PATIENCE, retry=Retry(NoBackoff(), 0))
+    return redis.Redis(*node, db=db, decode_responses=True, socket_timeout=TIME_BUDGET, retry=Retry(NoBackoff(), 0))
 
 
 def order(*words):
@@ -29,7 +29,7 @@ def order(*words):
 
 def until(what, attempt):
     """Repeats `attempt` until it returns a true value. Fails with the last result or error."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIME_BUDGET
     while True:
         try:
             found = attempt()

@@ -27,7 +27,7 @@ sys.path.append(str(ROOT / "tests/launcher"))
 
 import launcher  # noqa: E402
 
-PATIENCE = launcher.TIME_BUDGET
+TIME_BUDGET = launcher.TIME_BUDGET
 
 for variable in [name for name in os.environ if name.lower().endswith("_proxy") or name.startswith("AWS_")]:
     del os.environ[variable]
@@ -35,7 +35,7 @@ for variable in [name for name in os.environ if name.lower().endswith("_proxy") 
 
 def rangekv(words, status=0, **environment):
     """Runs the binary, checks its exit status, and returns what it has printed."""
-    done = subprocess.run([BINARY, *words.split()], capture_output=True, text=True, env=environment, timeout=2 * PATIENCE)
+    done = subprocess.run([BINARY, *words.split()], capture_output=True, text=True, env=environment, timeout=2 * TIME_BUDGET)
     assert done.returncode == status, f"{words}: {done.returncode} {done.stdout} {done.stderr}"
     return done.stderr if status else done.stdout
 
@@ -52,7 +52,7 @@ def access_key():
 
 def until(what, check):
     """Repeats `check` until it returns a true value."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIME_BUDGET
     while True:
         try:
             if last := check():
@@ -86,7 +86,7 @@ class Node(launcher.Node):
         return rangekv(f"ctl --endpoints {self.address()} {words}", status, **environment)
 
     def connect(self, frontend, tls=None):
-        plain = socket.create_connection((self.host, self.ports[frontend]), PATIENCE)
+        plain = socket.create_connection((self.host, self.ports[frontend]), TIME_BUDGET)
         return tls.wrap_socket(plain, server_hostname=self.host) if tls else plain
 
     def http(self, frontend, request, tls=None, token=None, body=None):
@@ -105,8 +105,8 @@ class Node(launcher.Node):
             options |= {"username": "default", "password": secret("redis-password")}
         if certificate:
             options |= {"ssl_certfile": f"{certificate}.crt", "ssl_keyfile": f"{certificate}.key"}
-        return redis.Redis(self.host, self.ports["Redis"], retry=Retry(NoBackoff(), 0), socket_timeout=PATIENCE,
-                           socket_connect_timeout=PATIENCE, **options)
+        return redis.Redis(self.host, self.ports["Redis"], retry=Retry(NoBackoff(), 0), socket_timeout=TIME_BUDGET,
+                           socket_connect_timeout=TIME_BUDGET, **options)
 
     def dynamo(self, tls=True, key=True, certificate=None, attempts=1):
         """A client that repeats nothing, unless it has more `attempts`."""

@@ -7,7 +7,7 @@ import threading
 import time
 from pathlib import Path
 
-from lab import CA, PATIENCE, Node, context, launcher, rangekv, run, secret, until
+from lab import CA, TIME_BUDGET, Node, context, launcher, rangekv, run, secret, until
 
 nodes = [Node(f"n{n}") for n in (1, 2, 3)]
 
@@ -44,7 +44,7 @@ def go_on(loads):
 
 def restart_each(loads, flags, login):
     for node, load in zip(nodes, loads):
-        node.ctl(f"store can-stop {node.name} --wait={PATIENCE}s {login}")
+        node.ctl(f"store can-stop {node.name} --wait={TIME_BUDGET}s {login}")
         with load.away:
             node.stop()
             node.start(f"--id {node.name} --secure certs-{node.name} {flags}")
@@ -112,7 +112,7 @@ def check():
     new.start(f"--id n4 --secure certs-n4 --join {nodes[0].address()}")
     new.wait()
     moved = json.loads(new.ctl("--secure certs --json range list"))[-1]["id"]
-    until("a range moves", lambda: new.ctl(f"--secure certs range move {moved} n1 n4 --wait={PATIENCE}s"))
+    until("a range moves", lambda: new.ctl(f"--secure certs range move {moved} n1 n4 --wait={TIME_BUDGET}s"))
     long = bytes(range(256)) * 20_000
     assert new.redis().set("long", long) and all(node.redis().get("long") == long for node in nodes)
     go_on(loads)

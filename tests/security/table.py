@@ -12,7 +12,7 @@ from pathlib import Path
 import botocore.exceptions
 import grpc
 import redis
-from lab import CA, PATIENCE, ROOT, Node, access_key, context, rangekv, run, secret, until
+from lab import CA, TIME_BUDGET, ROOT, Node, access_key, context, rangekv, run, secret, until
 
 sys.path.append(str(ROOT / "tests/grpc"))
 from checks import refused  # noqa: E402
@@ -69,7 +69,7 @@ class Caller:
         address = node.address()
         with grpc.secure_channel(address, self.credentials, own) if self.tls else grpc.insecure_channel(address, own) as channel:
             try:
-                next(channel.unary_stream(f"/{method}")(message, PATIENCE, list(self.headers.items())))
+                next(channel.unary_stream(f"/{method}")(message, TIME_BUDGET, list(self.headers.items())))
                 return True
             except grpc.RpcError as error:
                 return self.passes(method, Refused(error))

@@ -12,7 +12,7 @@ from redis.retry import Retry
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "backup"))
 
-from clusters import BINARY, PATIENCE, ROOT, Clients, Cluster, rangekv, refused, run, until  # noqa: E402, F401
+from clusters import BINARY, TIME_BUDGET, ROOT, Clients, Cluster, rangekv, refused, run, until  # noqa: E402, F401
 from launcher import draw_host, draw_ports, spawn  # noqa: E402
 
 # `./x` installs them beside the build products.
@@ -30,7 +30,7 @@ class Raw(redis.Redis):
     """Sends words as they are, and leaves replies as they are."""
 
     def __init__(self, host, port, **more):
-        super().__init__(host, port, protocol=2, retry=Retry(NoBackoff(), 0), socket_timeout=PATIENCE, **more)
+        super().__init__(host, port, protocol=2, retry=Retry(NoBackoff(), 0), socket_timeout=TIME_BUDGET, **more)
         self.response_callbacks.clear()
 
     def __call__(self, *words):
@@ -121,7 +121,7 @@ class Import:
 
     def end(self, status=0):
         """Waits for its end. Returns its result, or else its error."""
-        out = self.process.communicate(timeout=PATIENCE)[0]
+        out = self.process.communicate(timeout=TIME_BUDGET)[0]
         assert self.process.returncode == status, f"{self.process.returncode}: {self.log.read_text()}"
         return json.loads(out) if out else self.log.read_text().splitlines()[-1]
 

@@ -186,9 +186,9 @@ def failures(cluster):
     one, other = (Import(cluster, f"{source.url}/{db} --follow").wait_until_ready() for db in range(2))
     one.cut_over("--database 0")
     other.cut_over("--database 1 --pause 0")
-    impatient = source.connect()
-    impatient.connection_pool.connection_kwargs["socket_timeout"] = 2
-    refused("TimeoutError", impatient, "SET", "a", 4)
+    short_timeout = source.connect()
+    short_timeout.connection_pool.connection_kwargs["socket_timeout"] = 2
+    refused("TimeoutError", short_timeout, "SET", "a", 4)
     source.kill()
     empty(cluster)
 

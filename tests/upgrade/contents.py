@@ -16,7 +16,7 @@ from redis.retry import Retry
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "backup"))
 
-from clusters import PATIENCE, Patient, index, refused, until, wait_for_table  # noqa: E402
+from clusters import TIME_BUDGET, RetryingClient, index, refused, until, wait_for_table  # noqa: E402
 from lab import access_key  # noqa: E402
 
 # `read` leaves this database out, and all tables and users whose names begin so.
@@ -28,9 +28,9 @@ FAR_MS = 4_102_444_800_000
 STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
 
 
-def commands(node, db=0, kind=Patient, **login):
+def commands(node, db=0, kind=RetryingClient, **login):
     """A function that sends a Redis command to a node, and returns the reply as it came."""
-    client = kind(node.host, node.ports["Redis"], db, protocol=2, socket_timeout=PATIENCE, retry=Retry(NoBackoff(), 0), **login)
+    client = kind(node.host, node.ports["Redis"], db, protocol=2, socket_timeout=TIME_BUDGET, retry=Retry(NoBackoff(), 0), **login)
     client.response_callbacks.clear()
     return client.execute_command
 
@@ -55,7 +55,7 @@ def check_unfinalized(node, version):
 
 def finalize(node):
     # A new leader of the placement driver refuses until it has heard all stores.
-    done = json.loads(until("the upgrade is finalized", lambda: node.ctl(f"--json upgrade finalize --wait={PATIENCE}s")))
+    done = json.loads(until("the upgrade is finalized", lambda: node.ctl(f"--json upgrade finalize --wait={TIME_BUDGET}s")))
     assert (done["state"], done["cluster_version"], done["waiting_features"]) == ("finalized", max(FILLS), []), done
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 import botocore.auth
 
 import contents
-from clusters import PATIENCE, Node, rangekv, run, until
+from clusters import TIME_BUDGET, Node, rangekv, run, until
 
 RELEASES = Path(__file__).resolve().parent / "releases"
 
@@ -73,7 +73,7 @@ def check_old_versions_are_refused(directory):
         # Root gives a directory to the user of that variable.
         for environment in {}, {"RANGEKV_USER": "65532"}:
             node.start(f"--id {node.name}", **environment)
-            assert node.process.wait(PATIENCE) != 0
+            assert node.process.wait(TIME_BUDGET) != 0
             assert f"has cluster version {version}," in node.log() and "under release 0.2.0 first" in node.log(), node.log()
             assert files_of(copy) == before
     shutil.rmtree(copy)

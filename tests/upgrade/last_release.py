@@ -19,7 +19,7 @@ import botocore.exceptions
 import redis
 
 import contents
-from clusters import BINARY, PATIENCE, Clients, Cluster, Node, index, items, put, run, until, wait_for_table
+from clusters import BINARY, TIME_BUDGET, Clients, Cluster, Node, index, items, put, run, until, wait_for_table
 from contents import SCRATCH, SCRATCH_DB
 
 RELEASE = sys.argv[2]
@@ -39,7 +39,7 @@ class Upgraded(Cluster):
         super().start(node, flags)
 
     def replace(self, node, binary):
-        node.ctl(f"store can-stop {node.name} --wait={PATIENCE}s")
+        node.ctl(f"store can-stop {node.name} --wait={TIME_BUDGET}s")
         node.stop()
         self.restart(node, binary)
 
@@ -64,10 +64,10 @@ class Upgraded(Cluster):
             if node.name not in holders:
                 follower = next(name for name in holders if name != names.get(it["leader"]))
                 if it["id"] == 1:
-                    self.order(f"placement members add {node.name} --wait={PATIENCE}s")
-                    self.order(f"placement members remove {follower} --wait={PATIENCE}s")
+                    self.order(f"placement members add {node.name} --wait={TIME_BUDGET}s")
+                    self.order(f"placement members remove {follower} --wait={TIME_BUDGET}s")
                 else:
-                    self.order(f"range move {it['id']} {follower} {node.name} --wait={PATIENCE}s")
+                    self.order(f"range move {it['id']} {follower} {node.name} --wait={TIME_BUDGET}s")
             self.order(f"range transfer-leader {it['id']} {node.name}")
 
 
@@ -183,12 +183,12 @@ def check_notifications(one, other, key):
         subscriber.execute_command("CLIENT", "ID")
         listener = subscriber.parse_response()
         subscriber.subscribe(f"__keyspace@{SCRATCH_DB}__:{key}", "__redis__:invalidate")
-        assert [subscriber.get_message(timeout=PATIENCE)["type"] for _ in range(2)] == ["subscribe"] * 2
+        assert [subscriber.get_message(timeout=TIME_BUDGET)["type"] for _ in range(2)] == ["subscribe"] * 2
         assert there("CLIENT", "TRACKING", "ON", "REDIRECT", listener) and there("GET", key) is None
         here("SET", key, 1)
         missing = [b"set", [key.encode()]]
         while missing:
-            message = subscriber.get_message(timeout=PATIENCE)
+            message = subscriber.get_message(timeout=TIME_BUDGET)
             assert message, f"{other.name} has not heard of {missing}"
             missing = [data for data in missing if data != message["data"]]
     for node in one, other:
@@ -213,9 +213,9 @@ def check_between(one, other):
         assert tracking.execute_command("EVAL", "return redis.call('SCARD', KEYS[1])", 1, name) == 3
     with there.__self__.pubsub() as subscriber:
         subscriber.subscribe(name)
-        assert subscriber.get_message(timeout=PATIENCE)["type"] == "subscribe"
+        assert subscriber.get_message(timeout=TIME_BUDGET)["type"] == "subscribe"
         here("PUBLISH", name, "hello")
-        assert subscriber.get_message(timeout=PATIENCE)["data"] == b"hello"
+        assert subscriber.get_message(timeout=TIME_BUDGET)["data"] == b"hello"
     check_notifications(one, other, f"{name}-watched")
     # A cursor is valid on every node.
     cursor, keys = 0, set()
@@ -281,7 +281,7 @@ def check_rollback(cluster, clients, before, expected):
     until("no check is urgent", lambda: cluster.ask("ctl status")["health"] not in ("urgent", "critical"))
 
     # The release replays the log of today's program.
-    joined.ctl(f"store can-stop --wait={PATIENCE}s")
+    joined.ctl(f"store can-stop --wait={TIME_BUDGET}s")
     joined.kill()
     if is_gated:
         check_finalize_is_refused(n2, joined)
@@ -362,7 +362,7 @@ def check():
 
 def version_at(node):
     """The cluster version as one node knows it."""
-    with urllib.request.urlopen(f"http://{node.address('status')}/metrics", timeout=PATIENCE) as answer:
+    with urllib.request.urlopen(f"http://{node.address('status')}/metrics", timeout=TIME_BUDGET) as answer:
         return json.load(answer)["rangekv_cluster_version"]["samples"][0]["value"]
 
 
@@ -370,7 +370,7 @@ def check_release_is_refused(cluster, node):
     node.stop()
     node.binary = RELEASE
     cluster.start(node)
-    assert node.process.wait(PATIENCE) != 0 and "is closed to programs that don't support cluster version" in node.log()
+    assert node.process.wait(TIME_BUDGET) != 0 and "is closed to programs that don't support cluster version" in node.log()
     node.binary = BINARY
     cluster.start(node)
     until("the node is back", lambda: contents.commands(node)("GET", "number") == b"42")

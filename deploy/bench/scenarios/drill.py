@@ -17,7 +17,7 @@ of the worst window, the slowest request (all in ms), error replies, and request
 Then follows what the stores sent each other: whole ranges (snapshots), or what was missed (reads of up to 1 MiB from
 the log). The status is 1 if keys are missing after a step, or if the cluster does not become well.
 
-A step that fails, or takes more than a quarter of --patience, leaves the stores' logs and stacks (tests/launcher/diagnostics.py).
+A step that fails, or takes more than a quarter of --time-budget, leaves the stores' logs and stacks (tests/launcher/diagnostics.py).
 """
 import argparse
 import collections
@@ -74,7 +74,7 @@ class Drill:
         def attempt():
             with contextlib.suppress(OSError, resp.Error):
                 return is_so()
-        return self.cluster.wait(what, attempt, self.args.patience)
+        return self.cluster.wait(what, attempt, self.args.time_budget)
 
     def sent(self):
         """What the stores have counted, by process id and the names in SENT."""
@@ -103,7 +103,7 @@ class Drill:
             load = pool.submit(self.load, over)
             try:
                 time.sleep(0.5)
-                with diagnostics.keep_if_slow(self.args.patience / 4, f"drill {name}", self.describe):
+                with diagnostics.keep_if_slow(self.args.time_budget / 4, f"drill {name}", self.describe):
                     note = change()
                     if ends_well:
                         self.wait("all replicas are well", self.cluster.is_healthy)
@@ -265,7 +265,7 @@ def main():
     parser.add_argument("--window", type=int, default=5, metavar="SECONDS")
     parser.add_argument("--rest", type=float, default=14, metavar="SECONDS", help="the time after each step")
     parser.add_argument("--load-for", type=int, default=3600, metavar="SECONDS", help="a longer step ends without requests")
-    parser.add_argument("--patience", type=int, default=3600, metavar="SECONDS", help="how long a step may take")
+    parser.add_argument("--time-budget", type=int, default=3600, metavar="SECONDS", help="how long a step may take")
     args = parser.parse_args()
     for step in set(args.steps) - set(STEPS):
         parser.error(f"no step '{step}': expected one of {', '.join(STEPS)}")

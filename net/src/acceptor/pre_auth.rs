@@ -68,7 +68,7 @@ impl UnauthenticatedSet {
 
 impl PreAuthLimit {
     /// Ends a connection if there are more than `count_max`. Returns false if it is too early for that.
-    pub fn make_room(&self, count_max: usize) -> bool {
+    pub fn evict_if_full(&self, count_max: usize) -> bool {
         let mut unauthenticated_set = self.0.lock();
         if unauthenticated_set.count <= count_max {
             return true;

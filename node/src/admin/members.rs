@@ -165,7 +165,7 @@ impl Cluster<'_> {
                     (ChangeStatus::Vain(why), _) => return Err(Failure::Refused(why)),
                     (ChangeStatus::Between, _) => "a membership change is half done".into(),
                     (ChangeStatus::Order(_), None) if given == TRIES_MAX => {
-                        let why = format!("range {range} is not as wished after {given} operators");
+                        let why = format!("range {range} is not as requested after {given} operators");
                         return Err(Failure::Refused(why));
                     }
                     (ChangeStatus::Order(change), None) => match self.order(range, change).await {

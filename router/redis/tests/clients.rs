@@ -402,9 +402,9 @@ fn info_has_what_monitoring_tools_read() {
 
 /// A node that never finishes a node request.
 #[derive(Default)]
-struct Patient(Mutex<Option<u64>>, Mutex<std::sync::Weak<()>>);
+struct WaitingNode(Mutex<Option<u64>>, Mutex<std::sync::Weak<()>>);
 
-impl Node for Patient {
+impl Node for WaitingNode {
     fn unix_micros(&self) -> u64 {
         0
     }
@@ -421,7 +421,7 @@ impl Node for Patient {
 #[test]
 fn a_client_in_a_wait_is_blocked() {
     let world = World::new(14, 3, Faults::default());
-    let node = Arc::new(Patient::default());
+    let node = Arc::new(WaitingNode::default());
     let frontend = crate::common::frontend(Config::default(), Default::default(), node.clone());
     let frontend = Arc::new(frontend);
     let (mut waiting, mut other) = (common::session(&frontend, 1), common::session(&frontend, 2));
@@ -447,7 +447,7 @@ fn a_client_in_a_wait_is_blocked() {
 
 #[test]
 fn client_unblock_ends_a_wait() {
-    let node = Arc::new(Patient::default());
+    let node = Arc::new(WaitingNode::default());
     let frontend = Arc::new(crate::common::frontend(
         Config::default(),
         Arc::default(),
@@ -460,10 +460,10 @@ fn client_unblock_ends_a_wait() {
     for (how, expected) in [("ERROR", "-UNBLOCKED "), ("TIMEOUT", ":2")] {
         waiting.send("WAIT 9 0");
         waiting.step();
-        assert_eq!(node.1.lock().strong_count(), 1, "the errand goes on");
+        assert_eq!(node.1.lock().strong_count(), 1, "the node request goes on");
         assert_eq!(other.ask(&format!("CLIENT UNBLOCK 1 {how}")), ":1\r\n");
         waiting.step();
-        assert_eq!(node.1.lock().strong_count(), 0, "the errand ends");
+        assert_eq!(node.1.lock().strong_count(), 0, "the node request ends");
         let token = node.0.lock().expect("the node was asked");
         let World { session, fake, .. } = &mut waiting;
         session.on_response(token, Ok(":2\r\n".into()), 1, &**fake);
@@ -482,7 +482,7 @@ fn a_wait_is_slow_neither_for_its_command_nor_for_those_behind_it() {
         "WAITAOF 1 9 0",
     ] {
         for (set_us, entries) in [(1_000, ":0\r\n"), (20_000, ":1\r\n")] {
-            let node = Arc::new(Patient::default());
+            let node = Arc::new(WaitingNode::default());
             let cache = Arc::default();
             let fake = Fake::new(15, 3, Faults::default(), Arc::clone(&cache));
             let frontend = Arc::new(common::frontend(Config::default(), cache, node.clone()));

@@ -366,7 +366,7 @@ fn a_pipeline_of_large_strings_may_be_written_before_it_is_read() {
             buffer.extend_from_slice(&client.typed.pop_front().unwrap_or_default());
         }
         client.world.step();
-        client.world.session.make_room();
+        client.world.session.renew_turn_budget();
     }
     let replies = client.replies();
     assert_eq!(replies.len(), 2 * PAIRS);

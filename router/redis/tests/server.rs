@@ -334,7 +334,7 @@ impl Node for NearItsLimit {
 #[tokio::test]
 async fn a_connection_that_is_closed_for_memory_gets_its_replies_unless_they_pile_up() {
     rangekv_model::memory::set_safety(|_| IS_UNSAFE.with_borrow(|it| !it.load(Ordering::Relaxed)));
-    let patience = Duration::from_secs(60);
+    let time_budget = Duration::from_secs(60);
     let (small, large) = (
         "$1\r\nv\r\n",
         format!("$200000\r\n{}\r\n", "v".repeat(200_000)),
@@ -350,12 +350,12 @@ async fn a_connection_that_is_closed_for_memory_gets_its_replies_unless_they_pil
         let mut stream = TcpStream::connect(server.address).await.unwrap();
         let pops = b"PING\r\nLPOP a\r\nLPOP b\r\nLPOP c\r\n";
         exchange(&mut stream, pops, b"+PONG\r\n").await;
-        let [a, b, c] = [(); 3].map(|()| work.recv_timeout(patience).expect("a pop"));
+        let [a, b, c] = [(); 3].map(|()| work.recv_timeout(time_budget).expect("a pop"));
         let answer =
             |(_, token, sink): Work, reply: &str| sink.complete(token, Ok(reply.to_owned().into()));
         let refusal = || {
             refusals
-                .recv_timeout(patience)
+                .recv_timeout(time_budget)
                 .expect("the connection grows")
         };
 

@@ -33,7 +33,7 @@ pub struct Call {
     /// The call ends at this time at the latest, in milliseconds.
     pub deadline_ms: u64,
     /// Whether the call waits for a busy range until the deadline.
-    pub patient: bool,
+    pub waits_if_busy: bool,
     /// Whether the call goes to the range that holds the keys just before `key` instead.
     pub(super) is_before_key: bool,
     pub(super) attempts: Attempts,
@@ -86,7 +86,7 @@ impl Call {
             read_only,
             command,
             deadline_ms,
-            patient: false,
+            waits_if_busy: false,
             is_before_key: false,
             attempts,
         }

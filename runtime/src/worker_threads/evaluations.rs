@@ -249,7 +249,7 @@ mod tests {
         let evaluations = Evaluations::start(MemoryWatch::new(), 0).unwrap();
         let (_never, endless) = unbounded::<()>();
         for _ in 0..count {
-            let (endless, owner) = (endless.clone(), Owner::patient(UserTag::default()));
+            let (endless, owner) = (endless.clone(), Owner::uncancellable(UserTag::default()));
             evaluations.submit(owner, Box::new(move || _ = endless.recv()));
         }
         let (done, ended) = unbounded();
@@ -259,12 +259,12 @@ mod tests {
 
     #[test]
     fn a_job_does_not_wait_for_jobs_that_never_end() {
-        run_behind(2 * THREADS_MIN, Owner::patient(UserTag::default()));
+        run_behind(2 * THREADS_MIN, Owner::uncancellable(UserTag::default()));
     }
 
     #[test]
     fn a_job_does_not_wait_for_the_queue_of_another_user() {
-        run_behind(4 * THREADS_MAX, Owner::patient(UserTag::of(b"other")));
+        run_behind(4 * THREADS_MAX, Owner::uncancellable(UserTag::of(b"other")));
     }
 
     #[test]

@@ -685,7 +685,7 @@ impl<W> LockTable<W> {
 
     /// Removes the requests that have waited for one and the same transaction for `limit_ns`. So a queue that moves may be of any
     /// length. Returns them in the order of their arrival, each with a lock key that it has waited for.
-    pub fn take_impatient(
+    pub fn take_timed_out(
         &mut self,
         now_ns: u64,
         limit_ns: impl Fn(Who) -> u64,

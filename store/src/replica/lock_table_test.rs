@@ -109,15 +109,15 @@ fn a_request_times_out_only_when_its_queue_stands_still() {
     }
     table.ask("last", Who::Command, touched(&[("a", Write)]));
     for by in 0..5 {
-        assert!(table.0.take_impatient(9 * by, |_| 10).is_empty());
+        assert!(table.0.take_timed_out(9 * by, |_| 10).is_empty());
         table.unlock("a", by);
         let turn = table.0.next_turn(true).expect("it is free");
         table.lock("a", by + 1, Hold::Exclusive);
         table.0.end_turn(turn.place);
     }
-    assert!(table.0.take_impatient(45, |_| 10).is_empty());
-    assert!(table.0.take_impatient(54, |_| 10).is_empty());
-    assert_eq!(table.0.take_impatient(55, |_| 10), [("last", lock_key("a"))]);
+    assert!(table.0.take_timed_out(45, |_| 10).is_empty());
+    assert!(table.0.take_timed_out(54, |_| 10).is_empty());
+    assert_eq!(table.0.take_timed_out(55, |_| 10), [("last", lock_key("a"))]);
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn who_waits_too_long_for_a_transaction_is_found() {
     let behind: Vec<_> = table.0.requests().copied().collect();
     assert_eq!(behind, ["a", "behind a", "b"]);
     assert_eq!(table.0.awaited_since(&lock_key("a")), Some(0));
-    let taken = table.0.take_impatient(0, |_| 0);
+    let taken = table.0.take_timed_out(0, |_| 0);
     assert_eq!(taken, [("a", lock_key("a")), ("behind a", lock_key("a"))]);
     assert_eq!(table.0.waiting(), 1);
 }
@@ -237,8 +237,8 @@ fn who_waits_again_hides_nobody_who_waits_too_long() {
     table.ask("late", Who::Command, touched(&[("a", Write)]));
     let again = touched(&[("a", Write)]);
     table.0.wait("early", Who::Command, early, again, true, 10);
-    assert_eq!(table.0.take_impatient(9, |_| 0), [("late", lock_key("a"))]);
-    assert_eq!(table.0.take_impatient(10, |_| 0), [("early", lock_key("a"))]);
+    assert_eq!(table.0.take_timed_out(9, |_| 0), [("late", lock_key("a"))]);
+    assert_eq!(table.0.take_timed_out(10, |_| 0), [("early", lock_key("a"))]);
 }
 
 /// What happens next in a random run.

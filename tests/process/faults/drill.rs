@@ -7,13 +7,13 @@ use std::process::Command;
 #[test]
 #[ignore = "long tier"]
 fn every_step_of_the_drill_ends_well() {
-    run("--keys 10000 --ranges 8 --rate 300 --away 2 --limp-period 0.4 --window 1 --rest 0 --patience 120");
+    run("--keys 10000 --ranges 8 --rate 300 --away 2 --limp-period 0.4 --window 1 --rest 0 --time-budget 120");
 }
 
 #[test]
 #[ignore = "long tier"]
 fn every_step_ends_well_with_more_data_and_longer_absences() {
-    run("--keys 200000 --rate 1000 --away 10,60 --rest 5 --patience 900");
+    run("--keys 200000 --rate 1000 --away 10,60 --rest 5 --time-budget 900");
 }
 
 fn run(flags: &str) {

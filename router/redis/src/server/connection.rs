@@ -263,7 +263,7 @@ impl Connection {
                 Ok(Next::Close)
             };
         }
-        self.session.make_room();
+        self.session.renew_turn_budget();
         let is_stuck = unsent > 0
             && self.ready.read
             && !self.session.accepts_more()

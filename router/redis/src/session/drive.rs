@@ -247,7 +247,7 @@ impl Session {
         self.pipeline.set_reply(number, reply, now_ms);
     }
 
-    /// If this command may have waited at its client's wish, times the commands behind it from now on, and returns true.
+    /// If this command may have waited at its client's request, times the commands behind it from now on, and returns true.
     #[inline]
     fn discount_wait(&mut self, number: u64) -> bool {
         let waits = self.pipeline.command(number).is_some_and(|it| {

@@ -35,7 +35,7 @@ impl Session {
     }
 
     /// Allows the next turn to make replies. Called after each turn.
-    pub fn make_room(&mut self) {
+    pub fn renew_turn_budget(&mut self) {
         self.output.turn_bytes_max = self.output.buffer.len() + TURN_BYTES;
         if let Some(throttle) = &mut self.throttle {
             throttle.replies_bytes = self.output.buffer.len();

@@ -218,7 +218,7 @@ fn sort_fetches_what_its_patterns_name_in_other_ranges() {
             format!("*{}\r\n{all}", texts.len())
         };
         // Of several busy ranges one may refuse all tries. Then nothing was done.
-        let patient = |world: &mut World, line: &str| loop {
+        let with_retries = |world: &mut World, line: &str| loop {
             let reply = world.ask(line);
             if !reply.starts_with("-TRYAGAIN") {
                 return reply;
@@ -237,11 +237,11 @@ fn sort_fetches_what_its_patterns_name_in_other_ranges() {
                 ),
                 ("SORT l DESC GET none*", "nil nil nil nil"),
             ] {
-                assert_eq!(patient(&mut world, line), bulks(expected), "{line}");
+                assert_eq!(with_retries(&mut world, line), bulks(expected), "{line}");
             }
-            assert_eq!(patient(&mut world, "SORT l BY w* STORE l2"), ":4\r\n");
-            assert_eq!(patient(&mut world, "LRANGE l2 0 -1"), bulks("4 2 3 1"));
-            let failed = patient(&mut world, "SORT l BY hw*->f");
+            assert_eq!(with_retries(&mut world, "SORT l BY w* STORE l2"), ":4\r\n");
+            assert_eq!(with_retries(&mut world, "LRANGE l2 0 -1"), bulks("4 2 3 1"));
+            let failed = with_retries(&mut world, "SORT l BY hw*->f");
             assert_eq!(
                 failed,
                 "-ERR One or more scores can't be converted into double\r\n"

@@ -82,7 +82,7 @@ fn run(world: &mut World, all: &mut [Connection], time_ms: u64) -> usize {
             it.session.pump(now, stores);
             it.session.end_turn(|| now * 1_000);
             let output = it.session.replies().split().freeze();
-            it.session.make_room();
+            it.session.renew_turn_budget();
             let replies = rangekv_router_redis::reply::sequence(&output)
                 .unwrap()
                 .0

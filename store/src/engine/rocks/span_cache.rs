@@ -111,7 +111,7 @@ impl SpanCache {
         scan: impl FnOnce(Visitor<'_>),
     ) {
         let mut known = self.known.lock();
-        if bytes > SPAN_BYTES_MAX / 2 || known.under_way > 0 || !known.make_room(bytes, start) {
+        if bytes > SPAN_BYTES_MAX / 2 || known.under_way > 0 || !known.evict_to_fit(bytes, start) {
             return;
         }
         let begun = known.begun;
@@ -171,7 +171,7 @@ impl Known {
     }
 
     /// Whether the memory budget allows so many bytes. Now and then the neighbours of `key` yield.
-    fn make_room(&mut self, bytes: usize, key: &[u8]) -> bool {
+    fn evict_to_fit(&mut self, bytes: usize, key: &[u8]) -> bool {
         let is_full = |known: &Known| known.bytes + bytes > BYTES_MAX;
         self.refused += u64::from(is_full(self));
         while is_full(self) && self.refused.is_multiple_of(REPLACE_EVERY) {
@@ -179,7 +179,7 @@ impl Known {
                 .span_cache
                 .range::<[u8], _>((Included(key), Unbounded))
                 .chain(&self.span_cache);
-            let (start, _) = next.next().expect("only cached spans take room");
+            let (start, _) = next.next().expect("only cached spans take memory");
             self.take(&start.clone());
         }
         !is_full(self)

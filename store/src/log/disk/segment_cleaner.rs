@@ -88,7 +88,7 @@ impl Janitor {
     fn end(&mut self) -> io::Result<()> {
         self.background_jobs = None;
         let ended = self.thread.take().map(JoinHandle::join);
-        ended.map_or(Ok(()), |ended| ended.expect("chores do not panic"))
+        ended.map_or(Ok(()), |ended| ended.expect("background jobs do not panic"))
     }
 
     fn failure(&mut self) -> io::Error {

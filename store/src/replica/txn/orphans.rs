@@ -174,14 +174,14 @@ impl Replica {
             !participant.locked.is_empty() && now_ns >= participant.since_ns + OLD_NS
         };
         lead.txns.old = lead.txns.participants.values().filter(is_old).count();
-        let impatient = lead.table.take_impatient(now_ns, |who| match who {
+        let timed_out = lead.table.take_timed_out(now_ns, |who| match who {
             Who::Attempt(attempt) if attempt.is_group() => GROUP_WAITS_NS,
             Who::Attempt(_) | Who::Command => WAITS_NS,
         });
         for attempt in over {
             self.drop_steps(attempt);
         }
-        for (waiter, lock_key) in impatient {
+        for (waiter, lock_key) in timed_out {
             ctx.metrics.activity.waited(&lock_key, WAITS_NS);
             if let Body::Txn(_) = waiter.request.body {
                 self.count_wait(ctx, WAITS_NS);

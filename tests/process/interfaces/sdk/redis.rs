@@ -300,11 +300,11 @@ fn published(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResult<()> {
 async fn asynchronous(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResult<()> {
     let opened = client(&cluster.nodes[1], protocol);
     // By default this client waits only half a second for a reply.
-    let patient = AsyncConnectionConfig::new()
+    let long_timeouts = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(TIME_BUDGET))
         .set_response_timeout(Some(TIME_BUDGET));
     let con = opened
-        .get_multiplexed_async_connection_with_config(&patient)
+        .get_multiplexed_async_connection_with_config(&long_timeouts)
         .await?;
     // Many tasks share one connection.
     let tasks: Vec<_> = (0..100)
@@ -351,7 +351,7 @@ async fn asynchronous(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResu
     match protocol {
         ProtocolVersion::RESP3 => {
             let (pushed, mut pushes) = tokio::sync::mpsc::unbounded_channel::<PushInfo>();
-            let config = patient.set_push_sender(pushed);
+            let config = long_timeouts.set_push_sender(pushed);
             let mut con = opened
                 .get_multiplexed_async_connection_with_config(&config)
                 .await?;

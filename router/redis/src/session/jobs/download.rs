@@ -163,7 +163,7 @@ impl Download {
         let key = keys::record_key(get.context.db, &get.args[1]);
         let question = self.question(get, &frontend.downloading.whole_max[0]);
         let mut call = Call::new(id, key, EvaluatorId::REDIS, true, question, deadline_ms);
-        call.patient = true;
+        call.waits_if_busy = true;
         cx.calls.refresh();
         let route = cx.calls.lookup(&call.key);
         match cx.calls.start(call, route, now_ms, cx.stores) {

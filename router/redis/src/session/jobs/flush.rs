@@ -82,7 +82,7 @@ impl Flush {
                 keyspace_scan.page(),
                 deadline_ms,
             );
-            call.patient = true;
+            call.waits_if_busy = true;
             self.asked.insert(part, keyspace_scan);
             // Only reads are answered at once.
             calls.start(call, route, cx.now_ms, cx.stores);

@@ -559,7 +559,7 @@ impl Job for Scanning {
             };
             let (key, page) = (self.scan.at().clone(), self.scan.page());
             let mut call = Call::new(id, key, EvaluatorId::REDIS, true, page, deadline_ms);
-            call.patient = true;
+            call.waits_if_busy = true;
             cx.calls.refresh();
             let route = cx.calls.lookup(&call.key);
             let outcome = cx

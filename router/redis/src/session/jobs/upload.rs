@@ -334,7 +334,7 @@ impl Session {
             let deadline_ms = now_ms + self.frontend.config.deadline_ms;
             let key = arriving.record.clone();
             let mut call = Call::new(id, key, EvaluatorId::REDIS, false, command, deadline_ms);
-            call.patient = true;
+            call.waits_if_busy = true;
             arriving.calls += 1;
             arriving.sent += 1;
             arriving.in_flight += 1;

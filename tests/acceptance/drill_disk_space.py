@@ -11,7 +11,7 @@ from typed import dynamo, redis, settle, until
 
 DISK_MIB = 480  # of these, 256 are the node's reserve
 VALUE_BYTES = 96_000  # as much as fits on a command line
-PATIENCE = 360  # seconds until the state engine has compacted the deleted data
+TIME_BUDGET = 360  # seconds until the state engine has compacted the deleted data
 
 
 class Drill(Base):
@@ -52,6 +52,6 @@ class Drill(Base):
         items.delete_table(TableName="other")
         until("the table is gone", lambda: items.list_tables()["TableNames"] == ["small"])
         assert redis(one, "FLUSHALL") == "OK"
-        until("there is room again", lambda: redis(one, "SET", "more", "x") == "OK", PATIENCE)
+        until("there is room again", lambda: redis(one, "SET", "more", "x") == "OK", TIME_BUDGET)
         items.delete_table(TableName="small")
         print(f"    {written} values were written before the first was refused")

@@ -137,7 +137,7 @@ pub trait Backend: Send + Sync + 'static {
         async { Ok(false) }
     }
 
-    /// Whether the operator has listed this bucket for imports and exports.
+    /// Whether the administrator has listed this bucket for imports and exports.
     fn has_bucket(&self, _name: &str) -> bool {
         false
     }

@@ -8,7 +8,7 @@
 //!   make progress, and remove what was there when the command came.
 //! - A span begins and ends between keys, never among the elements of one. A key at which a page ended may have a new
 //!   value by now.
-//! - Elements without a key stay for the [`gc`](super::gc), unless a span covers them. A span also covers values
+//! - Elements without a key stay for [`gc`](super::gc), unless a span covers them. A span also covers values
 //!   that are still [arriving](super::upload): their marks and their chunks go together.
 
 use super::paging::{bounds, limit, page_of_number};

@@ -87,7 +87,7 @@ fn owner(key: &[u8], value: &Value<&[u8]>, now_ms: u64) -> Owner {
     match types::of(value.kind) {
         None => Owner::Unknown(Bytes::copy_from_slice(key)),
         Some(_) if value.is_expired(now_ms) => Owner::None,
-        Some(data_type) => data_type.collect_garbage(key, value),
+        Some(data_type) => data_type.live_records(key, value),
     }
 }
 

@@ -644,8 +644,8 @@ mod tests {
     /// Collects all garbage; returns how many records were removed.
     fn collect_garbage(keyspace: &mut Keyspace) -> usize {
         let before = keyspace.records.len();
-        let request = keyspace.run_args(&command(&[Internal::Gc.name(), b"", b"1000000"]));
-        assert!(Page::parse(&request).unwrap().next.is_empty(), "one page");
+        let reply = keyspace.run_args(&command(&[Internal::Gc.name(), b"", b"1000000"]));
+        assert!(Page::parse(&reply).unwrap().next.is_empty(), "one page");
         before - keyspace.records.len()
     }
 

@@ -123,7 +123,7 @@ impl<T: CollectionType> DataType for T {
         Ok(())
     }
 
-    fn collect_garbage(&self, key: &[u8], value: &Value<&[u8]>) -> Owner {
+    fn live_records(&self, key: &[u8], value: &Value<&[u8]>) -> Owner {
         let Some(meta) = Meta::parse(value) else {
             return Owner::Unknown(Bytes::copy_from_slice(key));
         };

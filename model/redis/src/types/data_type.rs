@@ -95,7 +95,7 @@ pub(crate) trait DataType {
     }
 
     /// Tells the [garbage collector](crate::internal::gc) which records under `key` are live.
-    fn collect_garbage(&self, key: &[u8], value: &Value<&[u8]>) -> Owner;
+    fn live_records(&self, key: &[u8], value: &Value<&[u8]>) -> Owner;
 }
 
 /// What a key's metadata record says about the records under the key.

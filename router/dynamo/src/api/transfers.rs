@@ -1,7 +1,7 @@
 //! Imports and exports of tables: ImportTable, ExportTableToPointInTime, and their Describe and List operations.
 //!
 //! The frontend only checks requests and writes records. Nodes find the records, and do the work (`node/src/jobs/`). They use their
-//! own credentials for S3, so a request can name only a bucket that the operator has listed.
+//! own credentials for S3, so a request can name only a bucket that the administrator has listed.
 
 use super::backups::{members, read_time, recoverable_time, usable};
 use super::encryption;
@@ -28,7 +28,7 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// SDKs refuse a shorter `NextToken` of ListImports.
 const PAGE_TOKEN_BYTES: usize = 112;
 
-/// The failure code of an import or export that an operator has cancelled.
+/// The failure code of an import or export that an administrator has cancelled.
 pub const CANCELLED: &str = "Cancelled";
 
 /// The parameter of ImportTable that defines its table.
@@ -102,7 +102,7 @@ pub(crate) const EXPORT: Direction = Direction {
 /// The files that an import reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Input {
-    /// One that the operator has listed.
+    /// One that the administrator has listed.
     pub bucket: String,
     /// The beginning of their keys.
     pub prefix: String,

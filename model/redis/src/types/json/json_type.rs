@@ -75,7 +75,7 @@ impl DataType for Documents {
         self.put_with_version(call, to, value, 0)
     }
 
-    fn collect_garbage(&self, _: &[u8], _: &Value<&[u8]>) -> Owner {
+    fn live_records(&self, _: &[u8], _: &Value<&[u8]>) -> Owner {
         Owner::None
     }
 }

@@ -92,7 +92,7 @@ impl DataType for Streams {
         Ok(())
     }
 
-    fn collect_garbage(&self, key: &[u8], value: &Value<&[u8]>) -> Owner {
+    fn live_records(&self, key: &[u8], value: &Value<&[u8]>) -> Owner {
         let key = Bytes::copy_from_slice(key);
         let Some(stream) = Stream::parse(&key, value) else {
             return Owner::Unknown(key);

@@ -141,7 +141,7 @@ impl DataType for Strings {
         text.copy_to(call, to.clone())
     }
 
-    fn collect_garbage(&self, key: &[u8], value: &Value<&[u8]>) -> Owner {
+    fn live_records(&self, key: &[u8], value: &Value<&[u8]>) -> Owner {
         if value.kind == ValueKind::String {
             return Owner::None;
         }

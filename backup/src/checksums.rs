@@ -7,10 +7,10 @@
 //! for each key that was written since the full backup began. Beyond [`KEYS_MAX`], buckets are given up, others each time.
 
 use crate::archive::{Archive, REPLACED};
-use crate::environment::{persist, World};
-use crate::pb::{Batch, Checksums, Verification, Span};
+use crate::environment::{persist, BackupEnvironment};
+use crate::pb::{Batch, Checksums, Span, Verification};
 use crate::replay::is_data;
-use crate::spans::{span, Spans};
+use crate::spans::{span, DisjointSpans};
 use crate::{writes, Error};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
@@ -70,10 +70,10 @@ pub fn add_span(
 }
 
 /// Sums batches from the last to the first.
-struct Backwards {
+struct ReverseChecksummer {
     checksums: Checksums,
     /// By later batches.
-    cleared: Spans,
+    cleared: DisjointSpans,
     /// The hashes of the keys that later batches write, each XOR `order`.
     written: BTreeSet<u128>,
     /// Decides which buckets are given up first.
@@ -82,7 +82,7 @@ struct Backwards {
     buckets: usize,
 }
 
-impl Backwards {
+impl ReverseChecksummer {
     fn add(&mut self, batch: &Batch) -> Option<()> {
         let mut all = Vec::new();
         writes::decode(batch.writes.clone(), |write| all.push(write))?;
@@ -123,11 +123,11 @@ pub async fn compare(
     archive: &Archive,
     verification: Verification,
     expected: &Checksums,
-    pace: Option<(&dyn World, u64)>,
+    pace: Option<(&dyn BackupEnvironment, u64)>,
 ) -> Result<Verification, Error> {
-    let mut sum = Backwards {
+    let mut sum = ReverseChecksummer {
         checksums: empty(expected.excluded.clone()),
-        cleared: Spans::default(),
+        cleared: DisjointSpans::default(),
         written: BTreeSet::new(),
         order: u128::from(verification.time_ms ^ verification.object) << 120,
         buckets: BUCKETS,

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use prost::Message;
 use rangekv_model::cache::CacheState;
-use rangekv_model::database::{ClosedDatabases, Database, DatabaseSet, Layout};
-use rangekv_model::eval::{Context, Evaluator, Txn, LockKeyChange};
+use rangekv_model::database::{ClosedDatabases, Database, DatabaseLayout, DatabaseSet};
+use rangekv_model::eval::{Context, Evaluator, LockKeyChange, Txn};
 use rangekv_model::keyspace::TABLE_TAG;
 use rangekv_model_dynamo::keys as items;
 use rangekv_model_redis::closed_databases as redis;
@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::Arc;
 
 /// The records of the metadata, by name.
-pub type Records = BTreeMap<String, Bytes>;
+pub type MetadataEntries = BTreeMap<String, Bytes>;
 
 /// The names of the records of restores begin with this.
 const PREFIX: &str = "restore/";
@@ -56,7 +56,7 @@ pub fn is_user(name: &str) -> bool {
 }
 
 /// The restores among `records`, by name.
-pub fn restores(records: &Records) -> BTreeMap<String, Restore> {
+pub fn restores(records: &MetadataEntries) -> BTreeMap<String, Restore> {
     let restore = |(name, record): (&String, &Bytes)| {
         let name = name.strip_prefix(PREFIX)?.to_owned();
         Some((name, Restore::decode(record.clone()).ok()?))
@@ -65,19 +65,19 @@ pub fn restores(records: &Records) -> BTreeMap<String, Restore> {
 }
 
 /// How many restores and imports have ended.
-pub fn ended(records: &Records) -> u64 {
+pub fn ended(records: &MetadataEntries) -> u64 {
     let count = |record: &Bytes| u64::decode(record.clone()).ok();
     records.get(ENDED).and_then(count).unwrap_or(0)
 }
 
 /// The stores that are fenced.
-pub fn fenced(records: &Records) -> Vec<StoreId> {
+pub fn fenced(records: &MetadataEntries) -> Vec<StoreId> {
     let store = |name: &String| name.strip_prefix(FENCED)?.parse().ok().map(StoreId);
     records.keys().filter_map(store).collect()
 }
 
 /// Fences a store while there is a restore, or ends its fence.
-pub fn set_fenced(records: &mut Records, store: StoreId, is_fenced: bool) {
+pub fn set_fenced(records: &mut MetadataEntries, store: StoreId, is_fenced: bool) {
     let name = format!("{FENCED}{}", store.0);
     if is_fenced && !restores(records).is_empty() {
         records.insert(name, Bytes::new());
@@ -88,7 +88,7 @@ pub fn set_fenced(records: &mut Records, store: StoreId, is_fenced: bool) {
 
 /// Begins, changes or ends a restore. The error says why not, and nothing is changed then. It begins none if the sender's count of
 /// [`ended`] ones is out of date.
-pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String> {
+pub fn set_restore(records: &mut MetadataEntries, set: &SetRestore) -> Result<(), String> {
     let mut all = restores(records);
     let (present, name) = (all.remove(&set.name), format!("{PREFIX}{}", set.name));
     let owner = |restore: &Option<Restore>| restore.as_ref().map_or(0, |it| it.owner);
@@ -146,7 +146,7 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
 }
 
 /// Tells the job that loads a standby to finish. Returns false if the cluster is no standby.
-pub fn promote(records: &mut Records) -> bool {
+pub fn promote(records: &mut MetadataEntries) -> bool {
     let standby = restores(records).remove(CLUSTER);
     let standby = standby.filter(|it| it.standby.is_some() && it.is_checked);
     standby.is_some_and(|mut standby| {
@@ -157,7 +157,7 @@ pub fn promote(records: &mut Records) -> bool {
 }
 
 /// If the last restore was a standby that has opened during a failure: its point and its loss, for people.
-pub fn promotion_loss(records: &Records) -> Option<String> {
+pub fn promotion_loss(records: &MetadataEntries) -> Option<String> {
     let last = Restore::decode(records.get(PROMOTED)?.clone()).ok()?;
     let (time, failure) = (crate::time_text(last.point_ms), last.standby?.failure);
     Some(format!(
@@ -166,7 +166,7 @@ pub fn promotion_loss(records: &Records) -> Option<String> {
 }
 
 /// Asks an import to cut over. Nothing happens if it has ended.
-pub fn cut_over(records: &mut Records, cutover: &Cutover) {
+pub fn cut_over(records: &mut MetadataEntries, cutover: &Cutover) {
     let record = restores(records).remove(&cutover.name);
     if let Some(mut record) = record.filter(|it| it.import.is_some()) {
         record.cutover = Some(cutover.clone());
@@ -241,7 +241,7 @@ pub fn next_part(scope: &Scope, key: &[u8]) -> Option<Bytes> {
 
 /// The scopes that restores and imports have closed, as one store knows them. The default has nothing closed.
 #[derive(Default)]
-pub struct Closed {
+pub struct ClosedScopes {
     /// Whether `loading` has anything. Commands take no lock otherwise.
     is_loading: AtomicBool,
     loading: RwLock<ClosedDatabases>,
@@ -252,9 +252,9 @@ pub struct Closed {
     restores: RwLock<BTreeMap<String, Restore>>,
 }
 
-impl Closed {
+impl ClosedScopes {
     /// Heeds a new copy of the metadata.
-    pub fn follow(&self, records: &Records) {
+    pub fn follow(&self, records: &MetadataEntries) {
         let mut known = self.restores.write();
         *known = restores(records);
         let mut loading = ClosedDatabases::default();
@@ -266,7 +266,7 @@ impl Closed {
         *self.loading.write() = loading;
         self.is_loading
             .store(loading != ClosedDatabases::default(), Ordering::SeqCst);
-        let more = last_database(records).saturating_sub(Layout::DEFAULT.last());
+        let more = last_database(records).saturating_sub(DatabaseLayout::DEFAULT.last());
         self.more_databases.store(more, Ordering::SeqCst);
         self.cluster
             .store(known.contains_key(CLUSTER), Ordering::SeqCst);
@@ -278,8 +278,10 @@ impl Closed {
     }
 
     /// The Redis databases that the cluster has.
-    pub fn layout(&self) -> Layout {
-        Layout::up_to(Layout::DEFAULT.last() + self.more_databases.load(Ordering::Relaxed))
+    pub fn layout(&self) -> DatabaseLayout {
+        DatabaseLayout::up_to(
+            DatabaseLayout::DEFAULT.last() + self.more_databases.load(Ordering::Relaxed),
+        )
     }
 
     /// What is closed of Redis's data.
@@ -315,8 +317,8 @@ impl Closed {
     }
 }
 
-/// The Redis model of a store, behind its [`Closed`], and with its node's access statistics.
-pub struct GuardedRedis(pub Arc<Closed>, pub Option<Arc<dyn CacheState>>);
+/// The Redis model of a store, behind its [`ClosedScopes`], and with its node's access statistics.
+pub struct GuardedRedis(pub Arc<ClosedScopes>, pub Option<Arc<dyn CacheState>>);
 
 impl Evaluator for GuardedRedis {
     fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
@@ -339,7 +341,12 @@ impl Evaluator for GuardedRedis {
         RedisModel.named(command)
     }
 
-    fn change(&self, command: &Bytes, lock_key: &Bytes, records: [Option<Bytes>; 2]) -> LockKeyChange {
+    fn change(
+        &self,
+        command: &Bytes,
+        lock_key: &Bytes,
+        records: [Option<Bytes>; 2],
+    ) -> LockKeyChange {
         RedisModel.change(command, lock_key, records)
     }
 

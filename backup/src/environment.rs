@@ -11,10 +11,10 @@ use rangekv_proto::StoreId;
 use std::future::Future;
 
 /// The result of a call, later.
-pub type Call<T> = LocalBoxFuture<'static, Result<T, String>>;
+pub type CallFuture<T> = LocalBoxFuture<'static, Result<T, String>>;
 
 /// The clock and the random numbers of a backup or restore.
-pub trait World {
+pub trait BackupEnvironment {
     /// Monotonic microseconds.
     fn now_us(&self) -> u64;
 
@@ -27,7 +27,7 @@ pub trait World {
 
 /// Calls `attempt` again after errors that pass, so that one lost answer does not end an hour of work. The pauses begin at 40 ms, and grow fourfold.
 pub(crate) async fn persist<T, F: Future<Output = Result<T, Error>>>(
-    world: &dyn World,
+    world: &dyn BackupEnvironment,
     tries_max: u32,
     attempt: impl Fn() -> F,
 ) -> Result<T, Error> {
@@ -41,38 +41,38 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T, Error>>>(
 }
 
 /// A cluster that is read.
-pub trait Source {
+pub trait SourceCluster {
     /// Asks any store about the cluster. [`ask`](Self::ask) reaches the stores of the last description.
-    fn describe(&self) -> Call<Description>;
+    fn describe(&self) -> CallFuture<Description>;
 
     /// Asks one store. The question leaves even if nobody waits for the answer.
-    fn ask(&self, store: StoreId, question: question::Kind) -> Call<answer::Kind>;
+    fn ask(&self, store: StoreId, question: question::Kind) -> CallFuture<answer::Kind>;
 }
 
 /// A cluster that is restored into.
-pub trait Destination: Source {
+pub trait DestinationCluster: SourceCluster {
     /// Gives an order to any store. After an error it may still take effect.
-    fn order(&self, order: order::Kind) -> Call<Outcome>;
+    fn order(&self, order: order::Kind) -> CallFuture<Outcome>;
 }
 
 /// A directory or a bucket: objects by name.
-pub trait Target {
+pub trait ArchiveStorage {
     /// Where it is, for people.
     fn name(&self) -> &str;
 
     /// Stores an object durably, unless the name is taken. Returns whether it was free. After an error the object may
     /// be there or not, and may still appear.
-    fn create(&self, name: &str, bytes: Bytes) -> Call<bool>;
+    fn create(&self, name: &str, bytes: Bytes) -> CallFuture<bool>;
 
     /// An object; `None` if there is none.
-    fn get(&self, name: &str) -> Call<Option<Bytes>>;
+    fn get(&self, name: &str) -> CallFuture<Option<Bytes>>;
 
     /// Names and sizes of the objects whose names sort behind `after`, in any order.
-    fn list(&self, after: &str) -> Call<Vec<(String, u64)>>;
+    fn list(&self, after: &str) -> CallFuture<Vec<(String, u64)>>;
 
     /// Removes an object, if it is there.
-    fn delete(&self, name: &str) -> Call<()>;
+    fn delete(&self, name: &str) -> CallFuture<()>;
 }
 
 /// A callback that gets the bytes done, and about how many there are in all.
-pub type Progress<'a> = &'a dyn Fn(u64, u64);
+pub type ProgressCallback<'a> = &'a dyn Fn(u64, u64);

@@ -16,8 +16,8 @@ pub mod environment;
 pub mod archive;
 pub mod checksums;
 pub mod deletions;
-pub mod page;
 pub mod log_shipper;
+pub mod page;
 
 pub mod replay;
 pub mod restore;

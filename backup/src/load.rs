@@ -4,7 +4,7 @@
 //! - loads-use-the-log: no file is ingested, so the next backup has what a restore has written.
 //! - load-stays-inside: a load writes only records of the scope that its owner has closed.
 
-use crate::closed_scopes::{self, Closed};
+use crate::closed_scopes::{self, ClosedScopes};
 use crate::pb::load::Kind;
 use crate::pb::{Load, Loaded, Scope, Span};
 use crate::writes;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::layout::value::Value;
+use rangekv_model_redis::layout::value::ValueRecord;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub const RECORDS_MAX: usize = 1_000;
 pub const BYTES_MAX: usize = 200 << 10;
 
 /// Commands are `Load`, replies `Loaded`, both in protobuf.
-pub struct LoadModel(pub Arc<Closed>);
+pub struct LoadModel(pub Arc<ClosedScopes>);
 
 impl Evaluator for LoadModel {
     fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
@@ -109,7 +109,10 @@ impl LoadModel {
         };
         loaded.records = records.into();
         // load-stays-inside
-        if !txn.written().all(|key| closed_scopes::contains(&closed, key)) {
+        if !txn
+            .written()
+            .all(|key| closed_scopes::contains(&closed, key))
+        {
             return Err("this store does not know that the restore has closed these keys".into());
         }
         Ok(loaded)
@@ -119,7 +122,7 @@ impl LoadModel {
 /// Counts the record if it is a key's own, or that of the functions. Returns the key behind the elements, if it is one of them.
 fn count(loaded: &mut Loaded, key: &[u8], record: &[u8], now_ms: u64) -> Option<Bytes> {
     let is_own = keys::is_metadata(key);
-    if is_own && Value::parse(record).is_expired(now_ms) {
+    if is_own && ValueRecord::parse(record).is_expired(now_ms) {
         loaded.expired += 1;
     } else if is_own || key == keys::FUNCTIONS && !record.is_empty() {
         loaded.keys += 1;
@@ -131,10 +134,15 @@ fn count(loaded: &mut Loaded, key: &[u8], record: &[u8], now_ms: u64) -> Option<
 }
 
 /// A callback for each record. It returns the bytes that it keeps of the value, and may name a later key at which to go on.
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> (usize, Option<Bytes>);
+type RecordVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> (usize, Option<Bytes>);
 
 /// Visits the first records of `scope` in `span`. Returns the key up to which that is done.
-fn scan(view: &dyn View, scope: &Scope, Span { mut start, end }: Span, visit: Visit<'_>) -> Bytes {
+fn scan(
+    view: &dyn View,
+    scope: &Scope,
+    Span { mut start, end }: Span,
+    visit: RecordVisitor<'_>,
+) -> Bytes {
     let (mut records, mut bytes) = (0, 0);
     let is_full = |records, bytes| records >= RECORDS_MAX || bytes >= BYTES_MAX;
     while start < end && !is_full(records, bytes) {

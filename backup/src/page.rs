@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rangekv_model::eval::View;
 use rangekv_proto::RangeId;
 use rangekv_store::bugs::{self, Bug};
-use rangekv_store::meta::{self, Applied};
+use rangekv_store::meta::{self, ApplyState};
 use std::ops::ControlFlow;
 
 /// The most bytes that a page may be asked to have.
@@ -20,7 +20,7 @@ pub fn read(state: &dyn View, wanted: &ReadPage) -> Result<Page, String> {
     let descriptor = state.get(&meta::descriptor_key(range));
     let descriptor = descriptor.and_then(|record| meta::decode_descriptor(&record));
     let applied = state.get(&meta::applied_key(range));
-    let applied = applied.and_then(|record| Applied::decode(&record));
+    let applied = applied.and_then(|record| ApplyState::decode(&record));
     let Some(((_, descriptor), applied)) = descriptor.zip(applied) else {
         return Err(format!("range {range} is not here"));
     };

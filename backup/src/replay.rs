@@ -4,13 +4,13 @@
 //! full backup gives the same state whatever was there before.
 //!
 //! Invariant (old-records-are-skipped): a full backup of release 0.2.0 may have begun before the databases migrated, and then has
-//! [interleaved](keys::is_interleaved) records. The replay [of a point](Replay::of_point) leaves them out. It refuses a point that needs them.
+//! [interleaved](keys::is_interleaved) records. The replay [of a point](ArchiveReplay::of_point) leaves them out. It refuses a point that needs them.
 
 use crate::archive::points::RestorePoint;
-use crate::archive::{Archive, Fetched};
+use crate::archive::{Archive, FetchedObject};
 use crate::closed_scopes;
 use crate::pb::{ArchivePosition, Batch, Scope, Span};
-use crate::spans::{intersection, span, Spans};
+use crate::spans::{intersection, span, DisjointSpans};
 use crate::writes::{self, Write};
 use crate::Error;
 use bytes::Bytes;
@@ -26,7 +26,7 @@ const AHEAD: usize = 4;
 
 /// The selection of records to replay, and their new keys.
 #[derive(Clone, Debug)]
-pub enum Mapping {
+pub enum KeyMapping {
     /// All data of clients, under its own keys.
     Cluster,
     /// All Redis databases, and the functions.
@@ -63,20 +63,20 @@ pub(crate) fn is_data(key: &[u8]) -> bool {
     is_redis(key) || items::table_of(key).is_some() && !items::is_plan(key)
 }
 
-impl Mapping {
+impl KeyMapping {
     /// The part of the destination that is written.
     pub fn scope(&self) -> Scope {
         let mut scope = Scope::default();
         match self {
-            Mapping::Cluster => scope = closed_scopes::whole_cluster(),
-            Mapping::Redis => {
+            KeyMapping::Cluster => scope = closed_scopes::whole_cluster(),
+            KeyMapping::Redis => {
                 scope = closed_scopes::scope_of_databases(DatabaseSet::ALL);
                 scope.functions = true;
             }
-            Mapping::Database { to, .. } => {
+            KeyMapping::Database { to, .. } => {
                 scope = closed_scopes::scope_of_databases(DatabaseSet::from_iter([*to]))
             }
-            Mapping::Tables(ids) => scope.tables.extend(ids.iter().map(|(_, to)| to)),
+            KeyMapping::Tables(ids) => scope.tables.extend(ids.iter().map(|(_, to)| to)),
         }
         scope.tables.sort_unstable();
         scope
@@ -87,13 +87,13 @@ impl Mapping {
         match self {
             // plans-are-made-anew: they lie where ranges began.
             _ if items::is_plan(&key) => None,
-            Mapping::Cluster => is_data(&key).then_some(key),
-            Mapping::Redis => is_redis(&key).then_some(key),
-            Mapping::Database { from, to } => {
+            KeyMapping::Cluster => is_data(&key).then_some(key),
+            KeyMapping::Redis => is_redis(&key).then_some(key),
+            KeyMapping::Database { from, to } => {
                 let [from, to] = [*from, *to].map(Database::new);
                 from.contains(&key).then(|| from.translate(&key, to))
             }
-            Mapping::Tables(ids) => {
+            KeyMapping::Tables(ids) => {
                 let table = items::table_of(&key)?;
                 let (_, to) = ids.iter().find(|(from, _)| *from == table)?;
                 Some(in_table(&key, *to))
@@ -102,15 +102,15 @@ impl Mapping {
     }
 
     /// Adds the spans of the destination whose records of the [scope](Self::scope) correspond to those of `cleared`.
-    fn add_spans(&self, cleared: &Span, spans: &mut Spans) {
+    fn add_spans(&self, cleared: &Span, spans: &mut DisjointSpans) {
         match self {
-            Mapping::Cluster | Mapping::Redis => spans.add(cleared.clone()),
-            Mapping::Database { from, to } => {
+            KeyMapping::Cluster | KeyMapping::Redis => spans.add(cleared.clone()),
+            KeyMapping::Database { from, to } => {
                 let [from, to] = [*from, *to].map(Database::new);
                 let [start, end] = [&cleared.start, &cleared.end].map(|it| from.translate(it, to));
                 spans.add(span(start, end));
             }
-            Mapping::Tables(ids) => {
+            KeyMapping::Tables(ids) => {
                 for (from, to) in ids {
                     let whole = table_span(*from);
                     let bound = |key: Bytes| match key {
@@ -127,9 +127,9 @@ impl Mapping {
 
 /// The combined effect of some batches: first the spans are cleared, then the writes follow, in any order.
 #[derive(Debug, Default)]
-pub struct Changes {
+pub struct ReplayedChanges {
     /// Only the records of the mapping's scope go.
-    pub cleared: Spans,
+    pub cleared: DisjointSpans,
     /// In key order, and each key once.
     pub writes: Vec<Write>,
     /// The place behind the last batch.
@@ -140,9 +140,9 @@ pub struct Changes {
     pub stored_bytes: u64,
 }
 
-impl Changes {
-    pub(crate) fn add(&mut self, batch: &Batch, mapping: &Mapping) -> Option<()> {
-        let mut cleared = Spans::default();
+impl ReplayedChanges {
+    pub(crate) fn add(&mut self, batch: &Batch, mapping: &KeyMapping) -> Option<()> {
+        let mut cleared = DisjointSpans::default();
         for span in &batch.cleared {
             mapping.add_spans(span, &mut cleared);
         }
@@ -174,12 +174,12 @@ pub fn order(position: ArchivePosition) -> (u64, u32) {
 }
 
 /// Reads a part of an archive back, as changes of a cluster, a database or a table.
-pub struct Replay<'a> {
+pub struct ArchiveReplay<'a> {
     archive: &'a Archive,
-    mapping: &'a Mapping,
+    mapping: &'a KeyMapping,
     /// Whether interleaved records stay. Only a comparison with checksums needs them.
     is_raw: bool,
-    fetched: LocalBoxStream<'a, (u64, Result<Fetched, Error>)>,
+    fetched: LocalBoxStream<'a, (u64, Result<FetchedObject, Error>)>,
     /// The archive's random number.
     id: u64,
     from: ArchivePosition,
@@ -192,18 +192,18 @@ pub struct Replay<'a> {
     full_backup_max: u64,
 }
 
-impl<'a> Replay<'a> {
+impl<'a> ArchiveReplay<'a> {
     /// Replays what clients saw at `point`. `from` is its start, or a place that a replay of an earlier point has reached.
     pub fn of_point(
         archive: &'a Archive,
         point: &RestorePoint,
-        mapping: &'a Mapping,
+        mapping: &'a KeyMapping,
         from: ArchivePosition,
-    ) -> Result<Replay<'a>, Error> {
+    ) -> Result<ArchiveReplay<'a>, Error> {
         point.check_age()?;
-        Ok(Replay {
+        Ok(ArchiveReplay {
             is_raw: false,
-            ..Replay::raw(archive, point.archive, mapping, from, point.end)
+            ..ArchiveReplay::raw(archive, point.archive, mapping, from, point.end)
         })
     }
 
@@ -211,13 +211,13 @@ impl<'a> Replay<'a> {
     pub(crate) fn raw(
         archive: &'a Archive,
         id: u64,
-        mapping: &'a Mapping,
+        mapping: &'a KeyMapping,
         from: ArchivePosition,
         to: ArchivePosition,
-    ) -> Replay<'a> {
+    ) -> ArchiveReplay<'a> {
         let fetch = move |number| async move { (number, archive.fetch(number).await) };
         let numbers = stream::iter(from.object..=to.object);
-        Replay {
+        ArchiveReplay {
             archive,
             mapping,
             is_raw: true,
@@ -233,15 +233,15 @@ impl<'a> Replay<'a> {
 
     /// Leaves out the pages of all full backups after this one. The result must be the same.
     pub fn of_one_full_backup(self, full_backup_max: u64) -> Self {
-        Replay {
+        ArchiveReplay {
             full_backup_max,
             ..self
         }
     }
 
     /// The next changes; `None` at the end. After an error the replay must not go on.
-    pub async fn next(&mut self) -> Result<Option<Changes>, Error> {
-        let (mut changes, mut bytes) = (None::<Changes>, 0);
+    pub async fn next(&mut self) -> Result<Option<ReplayedChanges>, Error> {
+        let (mut changes, mut bytes) = (None::<ReplayedChanges>, 0);
         while bytes < BYTES_MAX {
             let Some((number, fetched)) = self.fetched.next().await else {
                 break;
@@ -261,7 +261,11 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns the bytes of the object's batches. The error is its fault.
-    fn add(&mut self, fetched: Fetched, changes: &mut Changes) -> Result<usize, String> {
+    fn add(
+        &mut self,
+        fetched: FetchedObject,
+        changes: &mut ReplayedChanges,
+    ) -> Result<usize, String> {
         let stored = self.archive.open(fetched)?;
         let object = &stored.object;
         // chain-or-error

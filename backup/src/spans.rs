@@ -26,9 +26,9 @@ pub fn successor(key: &[u8]) -> Bytes {
 
 /// Ends by their starts. Invariant: no span is empty, and no two overlap or touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Spans(BTreeMap<Bytes, Bytes>);
+pub struct DisjointSpans(BTreeMap<Bytes, Bytes>);
 
-impl Spans {
+impl DisjointSpans {
     /// Adds the keys of a span.
     pub fn add(&mut self, Span { mut start, mut end }: Span) {
         if start >= end {
@@ -90,15 +90,15 @@ impl Spans {
     }
 }
 
-impl Extend<Span> for Spans {
+impl Extend<Span> for DisjointSpans {
     fn extend<I: IntoIterator<Item = Span>>(&mut self, spans: I) {
         spans.into_iter().for_each(|span| self.add(span));
     }
 }
 
-impl FromIterator<Span> for Spans {
+impl FromIterator<Span> for DisjointSpans {
     fn from_iter<I: IntoIterator<Item = Span>>(spans: I) -> Self {
-        let mut all = Spans::default();
+        let mut all = DisjointSpans::default();
         all.extend(spans);
         all
     }
@@ -112,7 +112,7 @@ mod tests {
     proptest! {
         #[test]
         fn spans_are_a_set_of_keys(changes in prop::collection::vec((any::<bool>(), 0..12u8, 0..12u8), 0..12)) {
-            let (mut spans, mut keys) = (Spans::default(), [false; 12]);
+            let (mut spans, mut keys) = (DisjointSpans::default(), [false; 12]);
             for (adds, start, end) in changes {
                 let changed = span(vec![start], vec![end]);
                 let first = (start..end).find(|key| keys[usize::from(*key)]);

@@ -7,11 +7,11 @@
 //! Invariant (retention-is-no-fault): a check that fails at an object which retention has given up meanwhile goes on with the points
 //! that remain. Both begin with the oldest object, so what the check has read is gone, too.
 
-use crate::archive::contents::{is_sound, Contents};
+use crate::archive::contents::{is_sound, ArchiveContents};
 use crate::archive::{bytes_of, Archive};
-use crate::environment::Progress;
+use crate::environment::ProgressCallback;
 use crate::pb::{ArchivePosition, Catalog, Checksums};
-use crate::replay::{Changes, Mapping, Replay};
+use crate::replay::{ArchiveReplay, KeyMapping, ReplayedChanges};
 use crate::restore::{closed_databases, everything, is_whole};
 use crate::{checksums, time_text, Error};
 use rangekv_model::eval::View;
@@ -27,7 +27,7 @@ use std::ops::{ControlFlow, RangeBounds};
 
 /// The result of a deep check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct DeepCheckSummary {
     /// The time of the restore point, ms since the Unix epoch.
     pub time_ms: u64,
     /// Redis keys, expired ones included.
@@ -45,14 +45,17 @@ pub struct Checked {
 }
 
 /// The key schema of a table, and its complete indexes.
-pub type Layout = (KeySchema, Vec<Index>);
+pub type TableSchemas = (KeySchema, Vec<Index>);
 
 /// Reads a table's record. The error says what is wrong with it.
-pub type LayoutOf<'a> = &'a dyn Fn(&TableRecord) -> Result<Layout, String>;
+pub type SchemaParser<'a> = &'a dyn Fn(&TableRecord) -> Result<TableSchemas, String>;
 
 /// Reads all objects that a listed point needs, and checks their checksums, their chain and their batches. Any fault is an error, unless
 /// the cluster has noted it, and has made a new full backup since.
-pub async fn verify(archive: &Archive, progress: Progress<'_>) -> Result<Contents, Error> {
+pub async fn verify(
+    archive: &Archive,
+    progress: ProgressCallback<'_>,
+) -> Result<ArchiveContents, Error> {
     beside_retention(archive, &archive.contents().await?, async |contents| {
         archive.point(&contents.listing, None).await?;
         // The checksums of a single backup lie behind its last point.
@@ -74,7 +77,10 @@ pub async fn verify(archive: &Archive, progress: Progress<'_>) -> Result<Content
 }
 
 /// As [`verify`], for the backup of a table. Returns `false` if it has no restore point, or is being deleted.
-pub async fn verify_table(archive: &Archive, progress: Progress<'_>) -> Result<bool, Error> {
+pub async fn verify_table(
+    archive: &Archive,
+    progress: ProgressCallback<'_>,
+) -> Result<bool, Error> {
     let Some((oldest, _)) = archive.list(0).await?.pop_first() else {
         return Ok(false);
     };
@@ -93,8 +99,8 @@ pub async fn verify_table(archive: &Archive, progress: Progress<'_>) -> Result<b
 /// Runs `check` if `contents` has no new fault, and again on what remains whenever retention overtakes it (retention-is-no-fault).
 async fn beside_retention<T>(
     archive: &Archive,
-    contents: &Contents,
-    check: impl AsyncFn(&Contents) -> Result<T, Error>,
+    contents: &ArchiveContents,
+    check: impl AsyncFn(&ArchiveContents) -> Result<T, Error>,
 ) -> Result<T, Error> {
     let mut contents = contents.clone();
     loop {
@@ -120,7 +126,7 @@ async fn beside_retention<T>(
 }
 
 /// The first fault that the cluster has not both noted and overcome by a new full backup.
-fn new_fault(contents: &Contents) -> Option<&(u64, String)> {
+fn new_fault(contents: &ArchiveContents) -> Option<&(u64, String)> {
     let index = &contents.newest.object;
     let newest = index.windows.last().map_or(0, |it| it.full_backup);
     let mut faults = contents.faults.iter();
@@ -132,9 +138,9 @@ fn new_fault(contents: &Contents) -> Option<&(u64, String)> {
 /// Reads the objects that the listed points of these full backups need.
 async fn read_through(
     archive: &Archive,
-    contents: &Contents,
+    contents: &ArchiveContents,
     full_backups: impl RangeBounds<u64>,
-    progress: Progress<'_>,
+    progress: ProgressCallback<'_>,
 ) -> Result<(), Error> {
     let windows = contents
         .windows
@@ -154,14 +160,14 @@ async fn read_through(
         .iter()
         .map(|(first, last)| bytes_of(&contents.listing, *first..=*last.max(first)))
         .sum();
-    let (mut done, nothing) = (0, Mapping::Tables(Vec::new()));
+    let (mut done, nothing) = (0, KeyMapping::Tables(Vec::new()));
     for (first, object) in runs {
         let batches = archive.read(object).await?.object.batches.len() as u32;
         let (id, end) = (
             contents.newest.object.archive,
             ArchivePosition { object, batches },
         );
-        let mut replay = Replay::raw(archive, id, &nothing, start_of(first), end);
+        let mut replay = ArchiveReplay::raw(archive, id, &nothing, start_of(first), end);
         while let Some(changes) = replay.next().await? {
             done += changes.stored_bytes;
             progress(done, total);
@@ -175,7 +181,7 @@ async fn read_through(
 pub async fn prune(
     archive: &Archive,
     (from_ms, now_ms): (u64, u64),
-    progress: Progress<'_>,
+    progress: ProgressCallback<'_>,
 ) -> Result<(usize, u64), Error> {
     let contents = archive.contents().await?;
     let (index, listing) = (&contents.newest.object, &contents.listing);
@@ -200,8 +206,8 @@ fn start_of(object: u64) -> ArchivePosition {
     ArchivePosition { object, batches: 0 }
 }
 
-/// Writes the changes of [`Mapping::Cluster`] to an engine.
-pub fn apply(changes: Changes, engine: &dyn StateEngine) {
+/// Writes the changes of [`KeyMapping::Cluster`] to an engine.
+pub fn apply(changes: ReplayedChanges, engine: &dyn StateEngine) {
     let mut batch = WriteBatch {
         puts: changes.writes,
         delete_ranges: Vec::new(),
@@ -221,10 +227,10 @@ pub fn apply(changes: Changes, engine: &dyn StateEngine) {
 /// Replays the newest restore point into a scratch engine, and checks its records there. `scratch` is overwritten.
 pub async fn verify_deep(
     archive: &Archive,
-    contents: &Contents,
-    (scratch, layout_of): (&dyn StateEngine, LayoutOf<'_>),
-    progress: Progress<'_>,
-) -> Result<Checked, Error> {
+    contents: &ArchiveContents,
+    (scratch, layout_of): (&dyn StateEngine, SchemaParser<'_>),
+    progress: ProgressCallback<'_>,
+) -> Result<DeepCheckSummary, Error> {
     beside_retention(archive, contents, async |contents| {
         replay_newest(archive, contents, (scratch, layout_of), progress).await
     })
@@ -233,10 +239,10 @@ pub async fn verify_deep(
 
 async fn replay_newest(
     archive: &Archive,
-    contents: &Contents,
-    (scratch, layout_of): (&dyn StateEngine, LayoutOf<'_>),
-    progress: Progress<'_>,
-) -> Result<Checked, Error> {
+    contents: &ArchiveContents,
+    (scratch, layout_of): (&dyn StateEngine, SchemaParser<'_>),
+    progress: ProgressCallback<'_>,
+) -> Result<DeepCheckSummary, Error> {
     let point = archive.point(&contents.listing, None).await?;
     point.check_age()?;
     let verified = archive.checksums(&contents.newest.object, &point).await?;
@@ -265,7 +271,7 @@ async fn replay_newest(
             .map(|(verification, sums)| (verification.end.unwrap_or_default(), Some(sums)));
         let mut from = start_of(full_backup);
         for (to, expected) in stop.into_iter().chain([(point.end, None)]) {
-            let replay = Replay::raw(archive, point.archive, &Mapping::Cluster, from, to);
+            let replay = ArchiveReplay::raw(archive, point.archive, &KeyMapping::Cluster, from, to);
             let mut replay = replay.of_one_full_backup(full_backup);
             while let Some(changes) = replay.next().await? {
                 done += changes.stored_bytes;
@@ -286,7 +292,7 @@ async fn replay_newest(
             "it has other records than a replay from the previous full backup".into(),
         ));
     }
-    Ok(Checked {
+    Ok(DeepCheckSummary {
         time_ms: point.time_ms,
         is_compared: earlier.is_some(),
         checksums_ms: verified.map(|(verification, _)| verification.time_ms),
@@ -304,13 +310,13 @@ fn digest(view: &dyn View, excluded: &[u64]) -> Result<Checksums, Error> {
 pub fn check(
     view: &dyn View,
     catalog: &Catalog,
-    layout_of: LayoutOf<'_>,
-) -> Result<Checked, String> {
-    let mut checked = Checked {
+    layout_of: SchemaParser<'_>,
+) -> Result<DeepCheckSummary, String> {
+    let mut checked = DeepCheckSummary {
         // Half a restore has half collections.
         keys: check_all(view, closed_databases(catalog))?,
-        excluded: crate::restore::excluded(catalog, &Mapping::Cluster.scope()),
-        ..Checked::default()
+        excluded: crate::restore::excluded(catalog, &KeyMapping::Cluster.scope()),
+        ..DeepCheckSummary::default()
     };
     for table in catalog.tables.iter().filter(|table| is_whole(table)) {
         let counts = layout_of(table).and_then(|layout| check_table(view, table.id, &layout));
@@ -341,7 +347,11 @@ fn each_item(
 }
 
 /// Returns the numbers of items, and of entries in indexes.
-fn check_table(view: &dyn View, id: u32, (schema, indexes): &Layout) -> Result<(u64, u64), String> {
+fn check_table(
+    view: &dyn View,
+    id: u32,
+    (schema, indexes): &TableSchemas,
+) -> Result<(u64, u64), String> {
     let mut expected = vec![0; indexes.len()];
     let items = each_item(view, id, |key, record| {
         let item = decode_item(record)

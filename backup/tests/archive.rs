@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use proptest::prelude::*;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::replay::Mapping;
+use rangekv_backup::replay::KeyMapping;
 use rangekv_backup::restore::everything;
 use rangekv_backup::spans::span;
 use rangekv_backup::{checksums, verify, Error};
@@ -48,7 +48,7 @@ fn restored(target: &Rc<Memory>, keys: &str, second: u64) -> Result<u8, Error> {
     let (_, records) = replay(
         &archive(target, keys),
         Some(second * 1_000),
-        &Mapping::Cluster,
+        &KeyMapping::Cluster,
     )?;
     Ok(records.values().next().unwrap()[0])
 }
@@ -311,7 +311,7 @@ fn clocks_that_were_wrong_misdate_only_their_own_points() {
         let found = [1_005, 1_030, 1_051, 1_055, 1_070].map(|second| restored(&target, "", second));
         assert_eq!(found, [1, 2, 3, 5, 6].map(Ok));
         assert_eq!(
-            replay(&archive(&target, ""), None, &Mapping::Cluster)
+            replay(&archive(&target, ""), None, &KeyMapping::Cluster)
                 .unwrap()
                 .0,
             1_060_000
@@ -489,11 +489,11 @@ proptest! {
                 let (_, db, name) = keys::decode(key)?;
                 Some((keys::record_key(Database::new(to(db.number)?), &name), value.clone()))
             }));
-            prop_assert_eq!(replay(&archive, Some(last_ms), &Mapping::Cluster).unwrap(), (*time_ms, seen(&Some)));
+            prop_assert_eq!(replay(&archive, Some(last_ms), &KeyMapping::Cluster).unwrap(), (*time_ms, seen(&Some)));
             prop_assert!(!verify_point(&target, *time_ms, &checksums_of(state)).has_failed);
             prop_assert_eq!(verify_point(&target, *time_ms, &checksums_of(&points[0].1)).has_failed, *state != points[0].1);
             for (from, to) in [(0, 255), (1, 0), (2, 16)] {
-                let found = replay(&archive, Some(*time_ms), &Mapping::Database { from, to });
+                let found = replay(&archive, Some(*time_ms), &KeyMapping::Database { from, to });
                 prop_assert_eq!(found.unwrap().1, seen(&|db| (db == from).then_some(to)));
             }
         }
@@ -512,7 +512,7 @@ proptest! {
         forged.extend_from_slice(ring::digest::digest(&ring::digest::SHA256, &forged).as_ref());
         target.objects.borrow_mut().insert(name(number), forged.into());
         for at_ms in [Some(number * 10_000), Some(65_000), None] {
-            drop(replay(&archive(&target, ""), at_ms, &Mapping::Cluster));
+            drop(replay(&archive(&target, ""), at_ms, &KeyMapping::Cluster));
         }
         drop(block_on(verify::verify(&archive(&target, ""), &|_, _| {})));
     }

@@ -2,7 +2,7 @@
 
 use super::memory::{archive, Counting, Memory};
 use futures::executor::block_on;
-use rangekv_backup::archive::writer::Writer;
+use rangekv_backup::archive::writer::ArchiveWriter;
 use rangekv_backup::deletions::{add, find, DELETIONS_MAX};
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::backup::{Catalog, Deletion, PointId};
@@ -51,7 +51,7 @@ fn a_burst_through_several_nodes_begins_at_the_first() {
 #[test]
 fn the_announced_point_counts_and_not_the_clocks() {
     let target = Rc::<Memory>::default();
-    let opened = Writer::open(
+    let opened = ArchiveWriter::open(
         Rc::new(archive(&target, "")),
         Rc::<Counting>::default(),
         1,

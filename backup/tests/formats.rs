@@ -3,7 +3,7 @@
 
 use super::memory::{archive, replay, Memory};
 use futures::executor::block_on;
-use rangekv_backup::replay::Mapping;
+use rangekv_backup::replay::KeyMapping;
 use std::rc::Rc;
 
 #[test]
@@ -21,7 +21,7 @@ fn format_1_is_read_but_a_point_below_version_13_is_refused() {
     let checked = block_on(archive.checked_point(None));
     for error in [
         checked.err(),
-        replay(&archive, None, &Mapping::Cluster).err(),
+        replay(&archive, None, &KeyMapping::Cluster).err(),
     ] {
         let why = error.expect("it is refused").to_string();
         assert!(

@@ -3,16 +3,16 @@
 use super::memory::Records;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_backup::closed_scopes::{self, Closed, GuardedRedis};
+use rangekv_backup::closed_scopes::{self, ClosedScopes, GuardedRedis};
 use rangekv_backup::load::LoadModel;
-use rangekv_backup::replay::Mapping;
+use rangekv_backup::replay::KeyMapping;
 use rangekv_backup::spans::span;
 use rangekv_backup::writes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::blocking::await_command;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::gc;
-use rangekv_model_redis::layout::keys::{self, Database, Layout};
+use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
 use rangekv_proto::backup::load::Kind;
 use rangekv_proto::backup::{Cutover, Import, Load, Loaded, Restore, Scope, SetRestore};
 use rangekv_proto::ClusterVersion;
@@ -21,8 +21,8 @@ use std::sync::Arc;
 #[derive(Default)]
 struct Store {
     records: Records,
-    metadata: closed_scopes::Records,
-    closed: Arc<Closed>,
+    metadata: closed_scopes::MetadataEntries,
+    closed: Arc<ClosedScopes>,
     now_ms: u64,
     /// The database that restores close.
     restored: u8,
@@ -166,7 +166,7 @@ fn gc_passes_a_closed_database_by() {
     store.now_ms = 100;
     store.evaluate(
         &GuardedRedis(store.closed.clone(), None),
-        gc::command(Layout::DEFAULT, &Bytes::new(), 100),
+        gc::command(DatabaseLayout::DEFAULT, &Bytes::new(), 100),
     );
     assert_eq!(
         Vec::from_iter(store.records.into_keys()),
@@ -199,7 +199,7 @@ fn an_import_excludes_what_overlaps_it_and_cannot_erase_a_cutover() {
             ..Restore::default()
         }),
     };
-    let (mut store, all) = (Store::default(), Mapping::Redis.scope());
+    let (mut store, all) = (Store::default(), KeyMapping::Redis.scope());
     store.hand_over(0, 1).unwrap();
     let refusal = closed_scopes::set_restore(&mut store.metadata, &import("all", all.clone(), 0));
     assert_eq!(
@@ -213,7 +213,7 @@ fn an_import_excludes_what_overlaps_it_and_cannot_erase_a_cutover() {
         "an import from old is under way"
     );
 
-    let mut records = closed_scopes::Records::new();
+    let mut records = closed_scopes::MetadataEntries::new();
     let request = Cutover {
         name: "all".into(),
         id: 5,
@@ -224,7 +224,10 @@ fn an_import_excludes_what_overlaps_it_and_cannot_erase_a_cutover() {
     closed_scopes::set_restore(&mut records, &import("all", all.clone(), 0)).unwrap();
     closed_scopes::cut_over(&mut records, &request);
     closed_scopes::set_restore(&mut records, &import("all", all, 9)).unwrap();
-    assert_eq!(closed_scopes::restores(&records)["all"].cutover, Some(request));
+    assert_eq!(
+        closed_scopes::restores(&records)["all"].cutover,
+        Some(request)
+    );
     store.closed.follow(&records);
     assert!(store.closed.has_all_databases() && !store.closed.has_cluster());
 }
@@ -268,7 +271,7 @@ fn reads_of_large_records_end_early_and_go_on() {
 /// Otherwise the next run finds the scope unchecked and not empty, and opens half a restore.
 #[test]
 fn a_new_owner_that_has_read_an_earlier_record_changes_only_the_owner() {
-    let mut records = closed_scopes::Records::new();
+    let mut records = closed_scopes::MetadataEntries::new();
     for (expected, owner, revision, is_checked) in
         [(0, 7, 1, false), (7, 7, 2, true), (7, 8, 2, false)]
     {
@@ -306,7 +309,11 @@ fn a_late_copy_of_the_first_write_does_not_begin_an_ended_restore_again() {
         }),
         ended,
     };
-    let (mut records, begin, end) = (closed_scopes::Records::new(), set(0, Some(7), 0), set(7, None, 0));
+    let (mut records, begin, end) = (
+        closed_scopes::MetadataEntries::new(),
+        set(0, Some(7), 0),
+        set(7, None, 0),
+    );
     for (set, owner, ended) in [
         (&begin, Some(7), 0),
         (&begin, Some(7), 0),

@@ -4,8 +4,8 @@ use super::memory::{archive, Counting, Memory};
 use futures::executor::block_on;
 use futures::future::ready;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::environment::{Call, Source, World};
-use rangekv_backup::log_shipper::{Settings, LogShipper};
+use rangekv_backup::environment::{BackupEnvironment, CallFuture, SourceCluster};
+use rangekv_backup::log_shipper::{LogShipper, Settings};
 use rangekv_backup::{checksums, verify, Error};
 use rangekv_proto::backup::entries::{Entry, OfRange};
 use rangekv_proto::backup::{
@@ -27,8 +27,8 @@ struct Store {
     refuses_sums: Cell<bool>,
 }
 
-impl Source for Store {
-    fn describe(&self) -> Call<Description> {
+impl SourceCluster for Store {
+    fn describe(&self) -> CallFuture<Description> {
         let stores = vec![StoreAddress {
             store: 1,
             ..StoreAddress::default()
@@ -40,7 +40,7 @@ impl Source for Store {
         })))
     }
 
-    fn ask(&self, store: StoreId, question: question::Kind) -> Call<answer::Kind> {
+    fn ask(&self, store: StoreId, question: question::Kind) -> CallFuture<answer::Kind> {
         let log = self.log.borrow();
         let (index, term) = (log.len() as u64, log.last().map_or(0, |entry| entry.term));
         let answer = match question {
@@ -57,9 +57,9 @@ impl Source for Store {
                     })
                         .into(),
                 );
-                let timeline = log
-                    .iter()
-                    .fold(1, |hash, it| timeline_hash_after(hash, it.term, &it.payload));
+                let timeline = log.iter().fold(1, |hash, it| {
+                    timeline_hash_after(hash, it.term, &it.payload)
+                });
                 let applied = Some(LogPosition {
                     index,
                     term,
@@ -152,7 +152,11 @@ fn a_target_that_removes_nothing_still_gets_points() {
 }
 
 /// Makes steps until `is_done`.
-fn step_until(store: &Store, log_shipper: &mut LogShipper, mut is_done: impl FnMut(&mut LogShipper) -> bool) {
+fn step_until(
+    store: &Store,
+    log_shipper: &mut LogShipper,
+    mut is_done: impl FnMut(&mut LogShipper) -> bool,
+) {
     assert!((0..200).any(|_| {
         block_on(store.world.sleep(100_000));
         block_on(log_shipper.step(false)).is_ok() && is_done(log_shipper)
@@ -172,7 +176,9 @@ fn reopen(store: &Rc<Store>, archive: Archive, keep_ms: u64) -> Result<LogShippe
 #[test]
 fn an_error_that_only_the_checksums_show_is_neither_listed_nor_restored() {
     let (store, target, mut log_shipper) = shipping();
-    step_until(&store, &mut log_shipper, |it| it.points().verification.is_some());
+    step_until(&store, &mut log_shipper, |it| {
+        it.points().verification.is_some()
+    });
     let verified_ms = log_shipper.points().verification.unwrap().time_ms;
     store.has_secret.set(true);
     let mut log_shipper = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
@@ -220,7 +226,9 @@ fn a_full_target_is_freed_by_a_shorter_time_or_by_a_person() {
         let mut log_shipper = reopen(&store, archive(&target, ""), 3_600_000).unwrap();
         log_shipper.want_full_backup(2);
         step_until(&store, &mut log_shipper, |it| {
-            it.points().verification.is_some_and(|it| it.full_backup > 1)
+            it.points()
+                .verification
+                .is_some_and(|it| it.full_backup > 1)
         });
         let second = *log_shipper.stored().last().unwrap();
         step_until(&store, &mut log_shipper, |it| {
@@ -245,8 +253,12 @@ fn a_full_target_is_freed_by_a_shorter_time_or_by_a_person() {
         } else {
             log_shipper = reopen(&store, archive(&target, ""), 1_000).unwrap();
         }
-        step_until(&store, &mut log_shipper, |it| it.stored()[0].full_backup > 1);
-        let names_prune = log_shipper.take_incident().map(|it| it.contains("backup prune"));
+        step_until(&store, &mut log_shipper, |it| {
+            it.stored()[0].full_backup > 1
+        });
+        let names_prune = log_shipper
+            .take_incident()
+            .map(|it| it.contains("backup prune"));
         assert_eq!(names_prune, prunes.then_some(true));
         block_on(verify::verify(&archive(&target, ""), &|_, _| {})).unwrap();
     }
@@ -284,7 +296,9 @@ fn two_full_backups() -> (Rc<Store>, Rc<Memory>, LogShipper, u64) {
     step_until(&store, &mut log_shipper, |it| it.end().unwrap().1 > 2);
     log_shipper.want_full_backup(2);
     step_until(&store, &mut log_shipper, |it| {
-        it.points().verification.is_some_and(|it| it.full_backup > 1)
+        it.points()
+            .verification
+            .is_some_and(|it| it.full_backup > 1)
     });
     let second = log_shipper.stored().last().unwrap().full_backup;
     (store, target, log_shipper, second)

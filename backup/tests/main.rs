@@ -4,5 +4,5 @@ mod archive;
 mod deletions;
 mod formats;
 mod load;
-mod memory;
 mod log_shipper;
+mod memory;

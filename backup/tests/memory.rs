@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use futures::executor::block_on;
 use futures::future::{ready, LocalBoxFuture};
-use rangekv_backup::archive::writer::Writer;
-use rangekv_backup::archive::{Archive, Keys};
-use rangekv_backup::environment::{Call, Target, World};
-use rangekv_backup::replay::{Mapping, Replay};
+use rangekv_backup::archive::writer::ArchiveWriter;
+use rangekv_backup::archive::{Archive, EncryptionKeys};
+use rangekv_backup::environment::{ArchiveStorage, BackupEnvironment, CallFuture};
+use rangekv_backup::replay::{ArchiveReplay, KeyMapping};
 use rangekv_backup::{verify, Error};
 use rangekv_model::eval::View;
 use rangekv_store::engine::mem::MemEngine;
@@ -33,12 +33,12 @@ pub struct Memory {
     pub becomes: RefCell<BTreeMap<usize, BTreeMap<String, Bytes>>>,
 }
 
-impl Target for Memory {
+impl ArchiveStorage for Memory {
     fn name(&self) -> &str {
         "memory"
     }
 
-    fn create(&self, name: &str, bytes: Bytes) -> Call<bool> {
+    fn create(&self, name: &str, bytes: Bytes) -> CallFuture<bool> {
         if self.is_full.get() {
             return Box::pin(ready(Err("no space left".into())));
         }
@@ -52,7 +52,7 @@ impl Target for Memory {
         Box::pin(ready(Ok(is_free)))
     }
 
-    fn get(&self, name: &str) -> Call<Option<Bytes>> {
+    fn get(&self, name: &str) -> CallFuture<Option<Bytes>> {
         let (mut reads, mut becomes) = (self.reads.borrow_mut(), self.becomes.borrow_mut());
         if let Some(objects) = becomes.remove(&reads.len()) {
             self.objects.replace(objects);
@@ -61,7 +61,7 @@ impl Target for Memory {
         Box::pin(ready(Ok(self.objects.borrow().get(name).cloned())))
     }
 
-    fn list(&self, after: &str) -> Call<Vec<(String, u64)>> {
+    fn list(&self, after: &str) -> CallFuture<Vec<(String, u64)>> {
         let objects = self.objects.borrow();
         let later = objects.iter().filter(|(name, _)| &name[..] > after);
         Box::pin(ready(Ok(later
@@ -69,7 +69,7 @@ impl Target for Memory {
             .collect())))
     }
 
-    fn delete(&self, name: &str) -> Call<()> {
+    fn delete(&self, name: &str) -> CallFuture<()> {
         if self.refuses_deletes.get() {
             return Box::pin(ready(Err("access denied".into())));
         }
@@ -83,7 +83,7 @@ impl Target for Memory {
 #[derive(Default)]
 pub struct Counting(Cell<u64>);
 
-impl World for Counting {
+impl BackupEnvironment for Counting {
     fn now_us(&self) -> u64 {
         self.0.get()
     }
@@ -102,15 +102,20 @@ impl World for Counting {
 /// The archive in `target`. `keys` is the text of a key file; empty = there is none.
 pub fn archive(target: &Rc<Memory>, keys: &str) -> Archive {
     let keys = if keys.is_empty() {
-        Keys::default()
+        EncryptionKeys::default()
     } else {
-        Keys::parse(keys.as_bytes()).unwrap()
+        EncryptionKeys::parse(keys.as_bytes()).unwrap()
     };
     Archive::new(target.clone(), keys)
 }
 
-pub fn writer(target: &Rc<Memory>, keys: &str, cluster: u64, name: &str) -> Result<Writer, Error> {
-    let opened = Writer::open(
+pub fn writer(
+    target: &Rc<Memory>,
+    keys: &str,
+    cluster: u64,
+    name: &str,
+) -> Result<ArchiveWriter, Error> {
+    let opened = ArchiveWriter::open(
         Rc::new(archive(target, keys)),
         Rc::<Counting>::default(),
         cluster,
@@ -123,12 +128,12 @@ pub fn writer(target: &Rc<Memory>, keys: &str, cluster: u64, name: &str) -> Resu
 pub fn replay(
     archive: &Archive,
     at_ms: Option<u64>,
-    mapping: &Mapping,
+    mapping: &KeyMapping,
 ) -> Result<(u64, Records), Error> {
     let (engine, mut records) = (MemEngine::new(), Records::new());
     let time_ms = block_on(async {
         let point = archive.point(&archive.list(0).await?, at_ms).await?;
-        let mut replay = Replay::of_point(archive, &point, mapping, point.start)?;
+        let mut replay = ArchiveReplay::of_point(archive, &point, mapping, point.start)?;
         while let Some(changes) = replay.next().await? {
             verify::apply(changes, &engine);
         }

@@ -6,7 +6,7 @@
 //! - sound-full-backup-stays: objects are removed only before a full backup that is verified, has no fault and was just read, oldest first. That needs no
 //!   write, so a full target can be freed.
 
-use super::{name_of, object_codec, Archive, Listing, Stored, REPLACED};
+use super::{name_of, object_codec, Archive, ObjectSizes, StoredObject, REPLACED};
 use crate::pb::{Object, Verification, Window};
 use crate::{time_text, Error};
 use futures::{stream, StreamExt, TryStreamExt};
@@ -18,18 +18,18 @@ const DELETES_MAX: usize = 16;
 
 /// The restore points and the faults of an archive.
 #[derive(Clone)]
-pub struct Contents {
+pub struct ArchiveContents {
     /// The newest object that can be read.
-    pub newest: Rc<Stored>,
+    pub newest: Rc<StoredObject>,
     /// The points that can be restored, oldest first.
     pub windows: Vec<Window>,
     /// By the first objects of full backups: the first bad object that follows, and its fault.
     pub faults: BTreeMap<u64, (u64, String)>,
     /// All objects.
-    pub listing: Listing,
+    pub listing: ObjectSizes,
 }
 
-impl Contents {
+impl ArchiveContents {
     /// The first object of the oldest full backup that retention has not given up; 0 = there is no point.
     pub fn first_needed(&self) -> u64 {
         let windows = unpruned(&self.newest.object, &self.listing);
@@ -75,7 +75,7 @@ pub(super) fn as_of<'a>(object: &'a Object, window: &Window) -> Option<&'a Windo
 
 impl Archive {
     /// Reads the newest object, and a few for each fault. Fails if none can be read.
-    pub async fn contents(&self) -> Result<Contents, Error> {
+    pub async fn contents(&self) -> Result<ArchiveContents, Error> {
         let listing = self.list(0).await?;
         let (newest, unreadable) = self.newest_readable(&listing).await?;
         let mut faults = self.faults(&newest.object, &listing).await?;
@@ -99,7 +99,7 @@ impl Archive {
                 _ => windows.push(*window),
             }
         }
-        Ok(Contents {
+        Ok(ArchiveContents {
             newest,
             windows,
             faults,
@@ -107,11 +107,11 @@ impl Archive {
         })
     }
 
-    /// As in [`Contents`], for the windows of `index`.
+    /// As in [`ArchiveContents`], for the windows of `index`.
     pub(crate) async fn faults(
         &self,
         index: &Object,
-        listing: &Listing,
+        listing: &ObjectSizes,
     ) -> Result<BTreeMap<u64, (u64, String)>, Error> {
         let ends = unpruned(index, listing).map(|it| (it.full_backup, it.last_object));
         let mut faults = BTreeMap::new();
@@ -132,7 +132,7 @@ impl Archive {
     pub(crate) async fn first_fault(
         &self,
         index: &Object,
-        listing: &Listing,
+        listing: &ObjectSizes,
         numbers: std::ops::RangeInclusive<u64>,
     ) -> Result<Option<(u64, String)>, Error> {
         for number in numbers.clone() {
@@ -161,7 +161,7 @@ impl Archive {
     }
 
     /// Removes the objects before the full backup that begins at `kept` (sound-full-backup-stays).
-    pub async fn remove_before(&self, listing: &Listing, kept: u64) -> Result<(), Error> {
+    pub async fn remove_before(&self, listing: &ObjectSizes, kept: u64) -> Result<(), Error> {
         let old = listing.range(..kept).map(|(number, _)| name_of(*number));
         let deletes = stream::iter(old).map(|name| self.target.delete(&name));
         let deleted = deletes.buffered(DELETES_MAX).try_collect().await;
@@ -172,7 +172,7 @@ impl Archive {
 /// The windows of `index`, without those of the oldest full backups if nothing is left of them.
 pub(crate) fn unpruned<'a>(
     index: &'a Object,
-    listing: &Listing,
+    listing: &ObjectSizes,
 ) -> impl Iterator<Item = &'a Window> {
     let mut firsts = index.windows.iter().map(|it| it.full_backup);
     let oldest = firsts

@@ -6,16 +6,16 @@
 //! Invariant (chain-or-error): a reader follows numbers and checksums. A missing or damaged object is an error that names
 //! it, and names the last point that can still be restored.
 
-mod point_before_deletion;
 pub mod contents;
-pub mod points;
 mod object_codec;
+mod point_before_deletion;
+pub mod points;
 pub mod writer;
 
-pub use object_codec::Keys;
+pub use object_codec::EncryptionKeys;
 pub(crate) use object_codec::{DAMAGED, ENCRYPTED, NEWER};
 
-use crate::environment::Target;
+use crate::environment::ArchiveStorage;
 use crate::pb::Object;
 use crate::Error;
 use bytes::Bytes;
@@ -39,15 +39,15 @@ pub(crate) const REPLACED: &str = "is not the one that the next object follows";
 const SEARCH_READS_MAX: usize = 64;
 
 /// The sizes of objects, bytes, by their numbers.
-pub type Listing = BTreeMap<u64, u64>;
+pub type ObjectSizes = BTreeMap<u64, u64>;
 
 /// The size of the objects with these numbers, bytes.
-pub fn bytes_of(listing: &Listing, numbers: impl std::ops::RangeBounds<u64>) -> u64 {
+pub fn bytes_of(listing: &ObjectSizes, numbers: impl std::ops::RangeBounds<u64>) -> u64 {
     listing.range(numbers).map(|(_, bytes)| bytes).sum()
 }
 
 /// An object that was read.
-pub struct Stored {
+pub struct StoredObject {
     /// Its content.
     pub object: Object,
     /// The next object names it by this.
@@ -58,10 +58,10 @@ pub struct Stored {
 
 /// An archive in its directory or bucket, from which single objects are read.
 pub struct Archive {
-    target: Rc<dyn Target>,
-    keys: Keys,
+    target: Rc<dyn ArchiveStorage>,
+    keys: EncryptionKeys,
     /// The last object that was read. A search, the catalog and the replay often need the same one.
-    last: RefCell<Option<Rc<Stored>>>,
+    last: RefCell<Option<Rc<StoredObject>>>,
     /// See [`expecting`](Self::expecting).
     expected: (u64, u64),
     is_forced: bool,
@@ -76,7 +76,7 @@ fn name_of(number: u64) -> String {
 
 impl Archive {
     /// The archive in `target`, which may have no object yet.
-    pub fn new(target: Rc<dyn Target>, keys: Keys) -> Archive {
+    pub fn new(target: Rc<dyn ArchiveStorage>, keys: EncryptionKeys) -> Archive {
         Archive {
             target,
             keys,
@@ -117,7 +117,7 @@ impl Archive {
     }
 
     /// The objects behind number `after`. Other files don't count.
-    pub async fn list(&self, after: u64) -> Result<Listing, Error> {
+    pub async fn list(&self, after: u64) -> Result<ObjectSizes, Error> {
         // Whoever lists wants to know what the target has now.
         self.last.take();
         let all = self.target.list(&name_of(after)).await;
@@ -129,7 +129,7 @@ impl Archive {
     }
 
     /// Reads an object.
-    pub async fn read(&self, number: u64) -> Result<Rc<Stored>, Error> {
+    pub async fn read(&self, number: u64) -> Result<Rc<StoredObject>, Error> {
         match self.try_read(number).await? {
             Ok(stored) => Ok(stored),
             Err(fault) => Err(self.fault(number, fault).await),
@@ -168,22 +168,30 @@ impl Archive {
     }
 
     /// Begins to fetch an object, for [`open`](Self::open).
-    pub(crate) fn fetch(&self, number: u64) -> LocalBoxFuture<'static, Result<Fetched, Error>> {
+    pub(crate) fn fetch(
+        &self,
+        number: u64,
+    ) -> LocalBoxFuture<'static, Result<FetchedObject, Error>> {
         let last = self.last.borrow().clone();
         if let Some(last) = last.filter(|last| last.object.number == number) {
-            return Box::pin(async { Ok(Fetched::Known(last)) });
+            return Box::pin(async { Ok(FetchedObject::Known(last)) });
         }
         let get = self.target.get(&name_of(number));
-        Box::pin(async move { Ok(Fetched::Sealed(number, get.await.map_err(Error::Target)?)) })
+        Box::pin(async move {
+            Ok(FetchedObject::Sealed(
+                number,
+                get.await.map_err(Error::Target)?,
+            ))
+        })
     }
 
     /// Decodes an object. The error is its fault, as the end of a sentence.
-    pub(crate) fn open(&self, fetched: Fetched) -> Result<Rc<Stored>, String> {
+    pub(crate) fn open(&self, fetched: FetchedObject) -> Result<Rc<StoredObject>, String> {
         let (number, sealed) = match fetched {
-            Fetched::Known(stored) => return Ok(stored),
-            Fetched::Sealed(number, sealed) => (number, sealed.ok_or(MISSING)?),
+            FetchedObject::Known(stored) => return Ok(stored),
+            FetchedObject::Sealed(number, sealed) => (number, sealed.ok_or(MISSING)?),
         };
-        let stored = Rc::new(Stored {
+        let stored = Rc::new(StoredObject {
             object: object_codec::open(&sealed, number, &self.keys)?,
             checksum: object_codec::checksum(&sealed),
             bytes: sealed.len() as u64,
@@ -193,7 +201,10 @@ impl Archive {
     }
 
     /// The inner error is the object's fault.
-    pub(crate) async fn try_read(&self, number: u64) -> Result<Result<Rc<Stored>, String>, Error> {
+    pub(crate) async fn try_read(
+        &self,
+        number: u64,
+    ) -> Result<Result<Rc<StoredObject>, String>, Error> {
         Ok(self.open(self.fetch(number).await?))
     }
 
@@ -202,7 +213,7 @@ impl Archive {
         &self,
         index: &Object,
         number: u64,
-    ) -> Result<Result<Rc<Stored>, String>, Error> {
+    ) -> Result<Result<Rc<StoredObject>, String>, Error> {
         Ok(match self.try_read(number).await? {
             Ok(it) if it.object.archive != index.archive => {
                 Err(format!("{DAMAGED}: it comes from another archive"))
@@ -237,9 +248,9 @@ impl Archive {
 }
 
 /// An object that is not decoded yet.
-pub(crate) enum Fetched {
+pub(crate) enum FetchedObject {
     /// Its number, and its bytes unless it is missing.
     Sealed(u64, Option<Bytes>),
     /// It was read last.
-    Known(Rc<Stored>),
+    Known(Rc<StoredObject>),
 }

@@ -44,12 +44,12 @@ const ZSTD_LEVEL: i32 = 1;
 
 /// The secrets of `--backup-key`. The first one encrypts, all of them decrypt. The default has none.
 #[derive(Clone, Default)]
-pub struct Keys(Vec<Vec<u8>>);
+pub struct EncryptionKeys(Vec<Vec<u8>>);
 
-impl Keys {
+impl EncryptionKeys {
     /// Reads a file with one secret on each line. Empty lines and lines that begin with `#` don't count. A file that is
     /// not text is one secret. The error says what is wrong, and shows no secret.
-    pub fn parse(file: &[u8]) -> Result<Keys, String> {
+    pub fn parse(file: &[u8]) -> Result<EncryptionKeys, String> {
         let secrets: Vec<Vec<u8>> = match std::str::from_utf8(file) {
             Ok(text) => {
                 let lines = text.lines().map(str::trim);
@@ -59,7 +59,7 @@ impl Keys {
             Err(_) => vec![file.to_vec()],
         };
         match secrets.iter().map(Vec::len).min() {
-            Some(SECRET_BYTES_MIN..) => Ok(Keys(secrets)),
+            Some(SECRET_BYTES_MIN..) => Ok(EncryptionKeys(secrets)),
             shortest => Err(format!(
                 "it has a key of {} bytes; expected {SECRET_BYTES_MIN} or more, as from `openssl rand -hex 32`",
                 shortest.unwrap_or(0)
@@ -119,7 +119,7 @@ fn associated(prefix: &[u8], number: u64) -> Aad<Vec<u8>> {
 }
 
 /// The bytes of `object`. `salt` is random.
-pub(super) fn seal(object: &Object, keys: &Keys, salt: u128) -> Bytes {
+pub(super) fn seal(object: &Object, keys: &EncryptionKeys, salt: u128) -> Bytes {
     let (secret, salt) = (keys.0.first(), salt.to_be_bytes());
     let mut out = [MAGIC, &[FORMAT], &keys.id().to_be_bytes(), &salt].concat();
     let body = zstd::bulk::compress(&object.encode_to_vec(), ZSTD_LEVEL);
@@ -146,7 +146,7 @@ pub(super) fn checksum(sealed: &[u8]) -> Bytes {
 }
 
 /// The reverse of [`seal`]. The error is the end of a sentence about the object.
-pub(super) fn open(sealed: &[u8], number: u64, keys: &Keys) -> Result<Object, String> {
+pub(super) fn open(sealed: &[u8], number: u64, keys: &EncryptionKeys) -> Result<Object, String> {
     let damaged = |why: &str| format!("{DAMAGED}: {why}");
     let (content, checksum) = sealed.split_at(sealed.len().saturating_sub(SHA256_OUTPUT_LEN));
     if content.len() < PREFIX_BYTES || !content.starts_with(MAGIC) {

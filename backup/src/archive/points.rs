@@ -4,7 +4,7 @@
 //! over one window finds the point for a time.
 
 use super::contents::{as_of, doubt, verifications_of};
-use super::{Archive, Listing, Stored, SEARCH_READS_MAX};
+use super::{Archive, ObjectSizes, StoredObject, SEARCH_READS_MAX};
 use crate::pb::{ArchivePosition, Catalog, Checksums, Object, Point, Verification, Window};
 use crate::replay::order;
 use crate::{checksums, time_text, Error};
@@ -54,7 +54,7 @@ impl RestorePoint {
 }
 
 /// An object that can't be read: its number and its fault.
-type Unreadable = Option<(u64, String)>;
+type UnreadableObject = Option<(u64, String)>;
 
 impl Archive {
     /// As [`point`](Self::point), for a restore or an export. Fails unless the point is [listed](super::contents), and the objects give the
@@ -62,7 +62,7 @@ impl Archive {
     pub async fn checked_point(
         &self,
         at_ms: Option<u64>,
-    ) -> Result<(RestorePoint, Listing), Error> {
+    ) -> Result<(RestorePoint, ObjectSizes), Error> {
         let listing = self.list(0).await?;
         let (newest, _) = self.newest_readable(&listing).await?;
         let (index, point) = (&newest.object, self.point(&listing, at_ms).await?);
@@ -135,7 +135,7 @@ impl Archive {
     /// The last point that is not after `at_ms`, or the newest one. `listing` has at least the newest object.
     pub async fn point(
         &self,
-        listing: &Listing,
+        listing: &ObjectSizes,
         at_ms: Option<u64>,
     ) -> Result<RestorePoint, Error> {
         if let Some(chosen) = self.chosen.as_ref().filter(|it| Some(it.time_ms) == at_ms) {
@@ -200,8 +200,8 @@ impl Archive {
     /// The newest object that can be read, and the one behind it if that can't.
     pub(super) async fn newest_readable(
         &self,
-        listing: &Listing,
-    ) -> Result<(Rc<Stored>, Unreadable), Error> {
+        listing: &ObjectSizes,
+    ) -> Result<(Rc<StoredObject>, UnreadableObject), Error> {
         let (mut newest, mut behind) = (None, None);
         for number in listing.keys().rev().take(SEARCH_READS_MAX) {
             match self.try_read(*number).await? {
@@ -220,7 +220,7 @@ impl Archive {
         &self,
         window: &Window,
         at_ms: u64,
-    ) -> Result<(Option<u64>, Unreadable), Error> {
+    ) -> Result<(Option<u64>, UnreadableObject), Error> {
         let (mut low, mut high) = (window.full_backup, window.last_object + 1);
         let (mut holder, mut unreadable) = (None, None);
         while low < high {
@@ -247,7 +247,11 @@ impl Archive {
     }
 
     /// Adds its catalog to a point of `holder`.
-    pub async fn complete(&self, holder: &Stored, point: Point) -> Result<RestorePoint, Error> {
+    pub async fn complete(
+        &self,
+        holder: &StoredObject,
+        point: Point,
+    ) -> Result<RestorePoint, Error> {
         let with_catalog = self.read(point.catalog_object).await?;
         let Some(catalog) = with_catalog.object.catalogs.get(point.catalog as usize) else {
             let fault = "is damaged: it lacks a catalog".into();

@@ -8,10 +8,10 @@
 //!   it knows to have been used.
 
 use super::{name_of, object_codec, Archive, MARKER, SEARCH_READS_MAX};
-use crate::environment::World;
+use crate::environment::BackupEnvironment;
 use crate::pb::{
-    ArchivePosition, Batch, Catalog, Checkpoint, Checksums, Deletion, Object, Point, Verification, Span,
-    Window,
+    ArchivePosition, Batch, Catalog, Checkpoint, Checksums, Deletion, Object, Point, Span,
+    Verification, Window,
 };
 use crate::{writes, Error};
 use bytes::Bytes;
@@ -26,9 +26,9 @@ const MARKER_TEXT: &str =
 pub const GAP_MS: u64 = 30_000;
 
 /// Appends objects to an archive, in the order of their numbers.
-pub struct Writer {
+pub struct ArchiveWriter {
     archive: Rc<Archive>,
-    world: Rc<dyn World>,
+    world: Rc<dyn BackupEnvironment>,
     /// The archive's uptime, less the time of `world`, ms.
     clock_ms: u64,
     /// The next object, without its last batch.
@@ -45,14 +45,14 @@ pub struct Writer {
     catalog: Option<(Catalog, u64, u32)>,
 }
 
-impl Writer {
+impl ArchiveWriter {
     /// Prepares to write behind the archive's newest object. Also returns that object's checkpoint, unless it is lost. `name` says who writes.
     pub async fn open(
         archive: Rc<Archive>,
-        world: Rc<dyn World>,
+        world: Rc<dyn BackupEnvironment>,
         cluster: u64,
         name: String,
-    ) -> Result<(Writer, Option<Checkpoint>), Error> {
+    ) -> Result<(ArchiveWriter, Option<Checkpoint>), Error> {
         let mut open = Object {
             archive: world.random() as u64,
             cluster,
@@ -71,7 +71,8 @@ impl Writer {
         if let Some(&last) = listing.keys().next_back() {
             let (newest, unreadable) = archive.newest_readable(&listing).await?;
             // Another key or a newer program may read it, and its points must not be forgotten.
-            if let Some((number, fault)) = unreadable.filter(|it| !it.1.starts_with(object_codec::DAMAGED))
+            if let Some((number, fault)) =
+                unreadable.filter(|it| !it.1.starts_with(object_codec::DAMAGED))
             {
                 return Err(archive.fault(number, fault).await);
             }
@@ -125,7 +126,7 @@ impl Writer {
                 archive.name()
             )));
         }
-        let writer = Writer {
+        let writer = ArchiveWriter {
             archive,
             clock_ms: open.uptime_ms.wrapping_sub(world.now_us() / 1_000),
             world,
@@ -340,7 +341,10 @@ impl Writer {
         {
             verifications.pop_if(|it| !it.has_failed);
         }
-        verifications.push(Verification { object, ..verification });
+        verifications.push(Verification {
+            object,
+            ..verification
+        });
         self.open.checksums = Some(checksums);
     }
 

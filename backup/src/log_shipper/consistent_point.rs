@@ -11,7 +11,7 @@
 //!   is the proof of Raft's ReadIndex (Ongaro's thesis, §6.4), and it wakes no range.
 //! - ranges-tile: the counted ranges cover the keyspace exactly.
 
-use crate::environment::{Source, World};
+use crate::environment::{BackupEnvironment, SourceCluster};
 use crate::pb::{answer, question, Barrier, Held, Led};
 use futures::future::{join_all, select, Either};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -51,8 +51,8 @@ impl ConsistentPoint {
 
 /// Tries once. Stores stand still for `limit_us` at most, and have half of that time to report. The error says why there is no consistent point.
 pub(crate) async fn take(
-    source: &dyn Source,
-    world: &dyn World,
+    source: &dyn SourceCluster,
+    world: &dyn BackupEnvironment,
     stores: &[StoreId],
     limit_us: u64,
     pins: bool,
@@ -100,12 +100,20 @@ pub(crate) async fn take(
             silent.insert(store, "its barrier ended too early".into());
         }
     }
-    prove(&reports).map(|consistent_point| ConsistentPoint { id, ..consistent_point }).map_err(|why| {
-        let silent = silent
-            .iter()
-            .map(|(store, why)| format!("; store {store}: {why}"));
-        format!("no consistent point of the cluster: {why}{}", silent.collect::<String>())
-    })
+    prove(&reports)
+        .map(|consistent_point| ConsistentPoint {
+            id,
+            ..consistent_point
+        })
+        .map_err(|why| {
+            let silent = silent
+                .iter()
+                .map(|(store, why)| format!("; store {store}: {why}"));
+            format!(
+                "no consistent point of the cluster: {why}{}",
+                silent.collect::<String>()
+            )
+        })
 }
 
 /// The consistent point that these reports of one instant prove.
@@ -204,7 +212,15 @@ mod tests {
 
     #[test]
     fn a_leader_counts_only_with_a_majority_that_knows_no_later_term() {
-        assert!(is_consistent_point(&[6, 6]) && is_consistent_point(&[6, 5]) && is_consistent_point(&[6, 7, 6]));
-        assert!(!is_consistent_point(&[6]) && !is_consistent_point(&[6, 7]) && !is_consistent_point(&[6, 7, 7]));
+        assert!(
+            is_consistent_point(&[6, 6])
+                && is_consistent_point(&[6, 5])
+                && is_consistent_point(&[6, 7, 6])
+        );
+        assert!(
+            !is_consistent_point(&[6])
+                && !is_consistent_point(&[6, 7])
+                && !is_consistent_point(&[6, 7, 7])
+        );
     }
 }

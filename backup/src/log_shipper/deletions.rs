@@ -2,7 +2,7 @@
 
 use super::LogShipper;
 use crate::deletions::{add, DELETIONS_MAX};
-use crate::environment::Call;
+use crate::environment::CallFuture;
 use crate::pb::{answer, question, Deletion, PointId};
 use futures::future::select;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 
 #[derive(Default)]
-pub(super) struct Reports {
+pub(super) struct DeletionReports {
     /// Each call ends within its time limit.
-    asked: FuturesUnordered<Call<(StoreId, answer::Kind)>>,
+    asked: FuturesUnordered<CallFuture<(StoreId, answer::Kind)>>,
     /// The last answer of each store.
     known: BTreeMap<StoreId, Vec<Deletion>>,
 }
@@ -21,7 +21,7 @@ pub(super) struct Reports {
 impl LogShipper {
     /// Follows a new point. Waits for a twentieth of a step at most: later answers count the next time.
     pub(super) async fn collect_deletions(&mut self) {
-        let (writer, Reports { asked, known }) = (&mut self.sink.writer, &mut self.reports);
+        let (writer, DeletionReports { asked, known }) = (&mut self.sink.writer, &mut self.reports);
         let point = PointId {
             archive: writer.index().archive,
             object: writer.number(),

@@ -11,24 +11,26 @@
 
 use super::consistent_point::{descriptor, ConsistentPoint};
 use super::spans_of;
-use crate::environment::Source;
+use crate::environment::SourceCluster;
 use crate::pb::read_entries::LogSpan;
 use crate::pb::{answer, entries, question, Led, LogPosition, ReadEntries, Span};
-use crate::spans::{span, Spans};
+use crate::spans::{span, DisjointSpans};
 use crate::writes::Write;
 use crate::Error;
 use bytes::Bytes;
 use futures::future::join_all;
 use rangekv_proto::{RangeDescriptor, StoreId, INITIAL_INDEX, INITIAL_TERM};
 use rangekv_store::bugs::{self, Bug};
-use rangekv_store::payload::{self, Payload};
+use rangekv_store::payload::{self, EntryPayload};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// States of ranges: the range, the index and the timeline hash of each.
-pub(crate) type Seen = BTreeSet<(u64, u64, u64)>;
+pub(crate) type SeenRangeStates = BTreeSet<(u64, u64, u64)>;
 
 /// The states of the ranges at a consistent point.
-pub(crate) fn states(consistent_point: &ConsistentPoint) -> impl Iterator<Item = (u64, u64, u64)> + '_ {
+pub(crate) fn states(
+    consistent_point: &ConsistentPoint,
+) -> impl Iterator<Item = (u64, u64, u64)> + '_ {
     let state = |led: &Led| {
         led.applied
             .map(|it| (descriptor(led).id.0, it.index, it.timeline))
@@ -45,20 +47,20 @@ pub(crate) trait WriteSink {
 }
 
 /// Reads the logs of all ranges from one consistent point to the next.
-pub(crate) struct Logs<'a> {
+pub(crate) struct RangeLogReader<'a> {
     consistent_point: &'a ConsistentPoint,
     /// The ranges of the new consistent point, by id. A range is removed when its log is taken up.
     unreached: BTreeMap<u64, &'a Led>,
     /// The ranges that are being followed, by id.
-    cursors: BTreeMap<u64, Cursor<'a>>,
-    gaps: Spans,
-    seen: &'a Seen,
+    cursors: BTreeMap<u64, LogCursor<'a>>,
+    gaps: DisjointSpans,
+    seen: &'a SeenRangeStates,
     /// A range whose timeline has forked.
     pub forked: Option<u64>,
 }
 
 /// A place in the log of one range.
-struct Cursor<'a> {
+struct LogCursor<'a> {
     goal: &'a Led,
     /// The last entry that was taken.
     at: LogPosition,
@@ -72,10 +74,14 @@ struct Cursor<'a> {
     is_refused: bool,
 }
 
-impl<'a> Logs<'a> {
+impl<'a> RangeLogReader<'a> {
     /// Begins at the ranges of `last`.
-    pub fn new(last: &ConsistentPoint, consistent_point: &'a ConsistentPoint, seen: &'a Seen) -> Logs<'a> {
-        let mut logs = Logs {
+    pub fn new(
+        last: &ConsistentPoint,
+        consistent_point: &'a ConsistentPoint,
+        seen: &'a SeenRangeStates,
+    ) -> RangeLogReader<'a> {
+        let mut logs = RangeLogReader {
             consistent_point,
             unreached: consistent_point
                 .ranges
@@ -83,7 +89,7 @@ impl<'a> Logs<'a> {
                 .map(|led| (descriptor(led).id.0, led))
                 .collect(),
             cursors: BTreeMap::new(),
-            gaps: Spans::default(),
+            gaps: DisjointSpans::default(),
             seen,
             forked: None,
         };
@@ -113,7 +119,7 @@ impl<'a> Logs<'a> {
                 self.forked = Some(range);
             }
             self.check_timeline(range, at);
-            let cursor = Cursor {
+            let cursor = LogCursor {
                 goal,
                 at,
                 end,
@@ -136,7 +142,7 @@ impl<'a> Logs<'a> {
     }
 
     /// Keeps a cursor, unless it has arrived or never will.
-    fn go_on(&mut self, range: u64, cursor: Cursor<'a>) {
+    fn go_on(&mut self, range: u64, cursor: LogCursor<'a>) {
         let goal = cursor.goal.applied.unwrap_or_default();
         let bounds = descriptor(cursor.goal);
         if cursor.at.index < goal.index && !cursor.holders.is_empty() {
@@ -151,7 +157,7 @@ impl<'a> Logs<'a> {
     /// Passes up to `bytes_max` of entries from each store on. Returns false if all logs were read before.
     pub async fn read(
         &mut self,
-        source: &dyn Source,
+        source: &dyn SourceCluster,
         bytes_max: u64,
         sink: &mut dyn WriteSink,
     ) -> Result<bool, Error> {
@@ -234,7 +240,7 @@ impl<'a> Logs<'a> {
 
     fn pass_on(
         &mut self,
-        cursor: &mut Cursor<'a>,
+        cursor: &mut LogCursor<'a>,
         entry: entries::Entry,
         sink: &mut dyn WriteSink,
     ) -> Result<(), String> {
@@ -254,14 +260,14 @@ impl<'a> Logs<'a> {
             return Ok(());
         }
         match payload::decode(entry.payload).map_err(|error| error.to_string())? {
-            Payload::Data { writes, .. } => sink.write_all(writes),
-            Payload::Clear { .. } if bugs::active(Bug::ClearNotPassed) => {}
-            Payload::Clear { spans, .. } => {
+            EntryPayload::Data { writes, .. } => sink.write_all(writes),
+            EntryPayload::Clear { .. } if bugs::active(Bug::ClearNotPassed) => {}
+            EntryPayload::Clear { spans, .. } => {
                 for (start, end) in spans {
                     sink.clear(span(start, end));
                 }
             }
-            Payload::Chunk(mut chunk) => {
+            EntryPayload::Chunk(mut chunk) => {
                 if chunk.number == 0 {
                     cursor.chunks.clear();
                 }
@@ -270,7 +276,7 @@ impl<'a> Logs<'a> {
                     sink.write_all(std::mem::take(&mut cursor.chunks));
                 }
             }
-            Payload::Split(split) => {
+            EntryPayload::Split(split) => {
                 let born = LogPosition {
                     index: INITIAL_INDEX,
                     term: INITIAL_TERM,
@@ -279,7 +285,7 @@ impl<'a> Logs<'a> {
                 let end = std::mem::replace(&mut cursor.end, split.key);
                 self.take_up(split.new_range, born, end);
             }
-            Payload::MergeCommit(commit) => {
+            EntryPayload::MergeCommit(commit) => {
                 let absorbed =
                     RangeDescriptor::from(&commit.source.ok_or("a merge without a source")?);
                 if !bugs::active(Bug::MergeWithoutGap) {
@@ -287,13 +293,13 @@ impl<'a> Logs<'a> {
                 }
                 cursor.end = absorbed.end;
             }
-            Payload::Merge(_) | Payload::Checksum(_) => {}
+            EntryPayload::Merge(_) | EntryPayload::Checksum(_) => {}
         }
         Ok(())
     }
 
     /// The keys whose state at the new consistent point is not known.
-    pub fn into_gaps(mut self) -> Spans {
+    pub fn into_gaps(mut self) -> DisjointSpans {
         for led in self.unreached.into_values() {
             self.gaps.extend(spans_of(&descriptor(led)));
         }

@@ -7,10 +7,10 @@
 
 use super::consistent_point::descriptor;
 use super::{failure, sink, LogShipper, DAY_MS};
-use crate::archive::contents::{is_sound, verifications_of, unpruned};
+use crate::archive::contents::{is_sound, unpruned, verifications_of};
 use crate::archive::{Archive, DAMAGED, REPLACED};
-use crate::environment::{persist, Source, World};
-use crate::pb::{answer, question, Checksums, Led, Object, Verification, ReadSums};
+use crate::environment::{persist, BackupEnvironment, SourceCluster};
+use crate::pb::{answer, question, Checksums, Led, Object, ReadSums, Verification};
 use crate::spans::span;
 use crate::{checksums, time_text, Error};
 use bytes::Bytes;
@@ -44,13 +44,13 @@ const EXCLUDED_MAX: usize = 100_000;
 type Task<T> = MaybeDone<LocalBoxFuture<'static, Result<T, Error>>>;
 
 /// A bad object, and its fault.
-type Fault = (u64, String);
+type ObjectFault = (u64, String);
 
 /// The work that is under way, or whose result is not taken yet.
-pub(super) struct Tasks {
-    tidying: Task<Tidied>,
+pub(super) struct ArchiveTasks {
+    tidying: Task<PruneOutcome>,
     /// Also yields an older object that can't be read.
-    verifying: Task<(Verification, Checksums, Option<Fault>)>,
+    verifying: Task<(Verification, Checksums, Option<ObjectFault>)>,
     /// Stores stand still for the log shipper, so its thread must decode no object.
     pub is_paused: bool,
 }
@@ -58,12 +58,12 @@ pub(super) struct Tasks {
 /// The background work on an archive: finding damage, removing old objects and verifying points. Times are monotonic.
 #[derive(Default)]
 pub(super) struct ArchiveMaintenance {
-    pub tasks: Rc<RefCell<Tasks>>,
+    pub tasks: Rc<RefCell<ArchiveTasks>>,
     tidy_us: u64,
     verify_us: u64,
     /// The first object of the last listing.
     oldest: u64,
-    read_back: ReadBack,
+    read_back: ArchiveScrubber,
     /// When the last verification began, and its full backup.
     began: (u64, u64),
     /// Verifications in a row that have found a fault.
@@ -81,22 +81,22 @@ pub(super) struct ArchiveMaintenance {
 }
 
 /// The result of listing and pruning an archive.
-struct Tidied {
+struct PruneOutcome {
     objects: u64,
     oldest: u64,
     /// By full backups.
-    faults: BTreeMap<u64, Fault>,
+    faults: BTreeMap<u64, ObjectFault>,
     /// The oldest full backup that is still wanted.
     kept: u64,
     removed: Result<(), Error>,
-    read_back: ReadBack,
+    read_back: ArchiveScrubber,
     /// The time for reading back was too short.
     is_unfinished: bool,
 }
 
 /// Reads stored objects again, at [`READ_RATE`].
 #[derive(Clone, Default)]
-struct ReadBack {
+struct ArchiveScrubber {
     /// The full backup that retention reads.
     full_backup: u64,
     /// The object behind the last sound one, and the checksum that it must name.
@@ -104,15 +104,15 @@ struct ReadBack {
     previous: Option<Bytes>,
 }
 
-impl ReadBack {
+impl ArchiveScrubber {
     /// Returns the fault of this object, or of the one before.
     async fn read(
         &mut self,
         archive: &Archive,
-        world: &dyn World,
+        world: &dyn BackupEnvironment,
         index: &Object,
         number: u64,
-    ) -> Result<Option<Fault>, Error> {
+    ) -> Result<Option<ObjectFault>, Error> {
         let stored = match persist(world, 4, || archive.try_read_own(index, number)).await? {
             Ok(stored) => stored,
             Err(fault) => return Ok(Some((number, fault))),
@@ -122,7 +122,7 @@ impl ReadBack {
         let is_chained = windows.any(|it| it.full_backup < number && number <= it.last_object);
         let previous = self.previous.as_ref().filter(|_| self.next == number);
         if is_chained && previous.is_some_and(|it| *it != stored.object.previous) {
-            *self = ReadBack::default();
+            *self = ArchiveScrubber::default();
             return Ok(Some((number - 1, REPLACED.into())));
         }
         (self.next, self.previous) = (number + 1, Some(stored.checksum.clone()));
@@ -131,9 +131,9 @@ impl ReadBack {
     }
 }
 
-impl Default for Tasks {
-    fn default() -> Tasks {
-        Tasks {
+impl Default for ArchiveTasks {
+    fn default() -> ArchiveTasks {
+        ArchiveTasks {
             tidying: MaybeDone::Gone,
             verifying: MaybeDone::Gone,
             is_paused: false,
@@ -148,7 +148,7 @@ fn poll<T>(task: &mut Task<T>, context: &mut Context<'_>) -> Poll<()> {
     }
 }
 
-impl Tasks {
+impl ArchiveTasks {
     pub fn poll(&mut self, context: &mut Context<'_>) {
         if !self.is_paused {
             let _ = (
@@ -164,7 +164,10 @@ impl LogShipper {
     pub fn failure(&self) -> Option<String> {
         let maintenance = &self.maintenance;
         // Each restart of a store may cost one verification.
-        let lasting = maintenance.verification_error.as_ref().filter(|it| it.0 > 1);
+        let lasting = maintenance
+            .verification_error
+            .as_ref()
+            .filter(|it| it.0 > 1);
         let unverified = lasting.map(|it| format!("no restore point can be verified: {}", it.1));
         let untidy = maintenance.tidy_error.as_ref().map(Error::to_string);
         maintenance.given_up.clone().or(unverified).or(untidy)
@@ -196,7 +199,11 @@ impl LogShipper {
     /// Takes the results of the tasks, and begins a listing if one is due. The target `may_be_full` if it has refused an object.
     pub(super) fn keep_up(&mut self, may_be_full: bool) {
         if let Some(taken) = self.take_verification() {
-            let before = self.maintenance.verification_error.take().map_or(0, |it| it.0);
+            let before = self
+                .maintenance
+                .verification_error
+                .take()
+                .map_or(0, |it| it.0);
             self.maintenance.verification_error = taken.err().map(|error| (before + 1, error));
         }
         let (tasks, now_us) = (self.maintenance.tasks.clone(), self.world.now_us());
@@ -235,7 +242,7 @@ impl LogShipper {
         }
     }
 
-    fn take_tidied(&mut self, tidied: Tidied) -> Result<(), Error> {
+    fn take_tidied(&mut self, tidied: PruneOutcome) -> Result<(), Error> {
         self.maintenance.read_back = tidied.read_back;
         if tidied.is_unfinished {
             self.maintenance.tidy_us = 0;
@@ -258,7 +265,8 @@ impl LogShipper {
         }
         self.maintenance.unsound = tidied.faults.keys().copied().collect();
         // While the oldest objects are going, `backup prune` may be at work.
-        let is_pruning = std::mem::replace(&mut self.maintenance.oldest, tidied.oldest) != tidied.oldest;
+        let is_pruning =
+            std::mem::replace(&mut self.maintenance.oldest, tidied.oldest) != tidied.oldest;
         for fault in tidied.faults.into_values() {
             if !is_pruning || fault.0 >= tidied.oldest.min(self.oldest_needed()) {
                 self.heed(fault);
@@ -269,10 +277,11 @@ impl LogShipper {
     }
 
     /// nothing-builds-on-damage
-    fn heed(&mut self, (number, fault): Fault) {
+    fn heed(&mut self, (number, fault): ObjectFault) {
         let why = format!("object {number:012} of {} {fault}", self.archive.name());
         if self.sink.writer.note_damage(number) {
-            self.maintenance.incident = Some(format!("{why}. The restore points that need it are lost"));
+            self.maintenance.incident =
+                Some(format!("{why}. The restore points that need it are lost"));
             self.due.store_us = 0;
         }
         if number >= self.oldest_needed() && !bugs::active(Bug::DamageIgnored) {
@@ -296,8 +305,8 @@ impl LogShipper {
         let (full_backups, maintenance) = (&self.full_backups, &self.maintenance);
         let is_complete = full_backups.next_full_backup != 0 && self.unread.is_empty();
         // A fault that lasts must not have the cluster read all its data without a pause.
-        let is_new =
-            (is_complete || full_backups.full_backup != maintenance.began.1) && maintenance.failures < 2;
+        let is_new = (is_complete || full_backups.full_backup != maintenance.began.1)
+            && maintenance.failures < 2;
         let is_free = self.settings.verify_every_us.is_some() && !self.is_verifying();
         let may_be_point = self.gaps.is_empty() && !self.consistent_point.ranges.is_empty();
         is_free && may_be_point && (is_new || self.world.now_us() >= maintenance.verify_us)
@@ -322,7 +331,10 @@ impl LogShipper {
             self.world.clone(),
             self.archive.clone(),
         );
-        let (ranges, index) = (self.consistent_point.ranges.clone(), self.sink.writer.index().clone());
+        let (ranges, index) = (
+            self.consistent_point.ranges.clone(),
+            self.sink.writer.index().clone(),
+        );
         let is_urgent = !self.settings.resumes;
         let wanted = ReadSums {
             barrier: self.consistent_point.id,
@@ -364,8 +376,13 @@ impl LogShipper {
                 self.sink.writer.verification(verification, sums);
                 self.due.store_us = 0;
                 older.into_iter().for_each(|fault| self.heed(fault));
-                match (verification.full_backup == self.oldest_needed(), verification.has_failed) {
-                    (true, false) => (self.maintenance.failures, self.maintenance.given_up) = (0, None),
+                match (
+                    verification.full_backup == self.oldest_needed(),
+                    verification.has_failed,
+                ) {
+                    (true, false) => {
+                        (self.maintenance.failures, self.maintenance.given_up) = (0, None)
+                    }
                     (true, true) => {
                         (self.maintenance.failures, self.trusts_followers) =
                             (self.maintenance.failures + 1, false);
@@ -384,7 +401,8 @@ impl LogShipper {
                 self.heed((number, fault));
             }
             Err(error) => {
-                self.maintenance.verify_us = now_us + (now_us - self.maintenance.began.0).max(least_us / 6);
+                self.maintenance.verify_us =
+                    now_us + (now_us - self.maintenance.began.0).max(least_us / 6);
                 return Some(Err(error));
             }
         }
@@ -394,12 +412,12 @@ impl LogShipper {
 
 /// Looks for faults, also in the objects from `needed` on. Removes what no restore to an uptime from `from_ms` on needs.
 async fn tidy(
-    (archive, world): (Rc<Archive>, Rc<dyn World>),
-    mut read_back: ReadBack,
+    (archive, world): (Rc<Archive>, Rc<dyn BackupEnvironment>),
+    mut read_back: ArchiveScrubber,
     index: Object,
     needed: u64,
     (from_ms, may_be_full): (Option<u64>, bool),
-) -> Result<Tidied, Error> {
+) -> Result<PruneOutcome, Error> {
     let listing = archive.list(0).await?;
     let mut faults = archive.faults(&index, &listing).await?;
     let latest = archive
@@ -432,9 +450,9 @@ async fn tidy(
     }
     // If it can, an object first tells readers that these points are given up.
     let unlisted = index.windows.first().map_or(0, |it| it.full_backup);
-    let before =
-        if may_be_full { kept } else { unlisted } + u64::from(bugs::active(Bug::FullBackupRemovedEarly));
-    Ok(Tidied {
+    let before = if may_be_full { kept } else { unlisted }
+        + u64::from(bugs::active(Bug::FullBackupRemovedEarly));
+    Ok(PruneOutcome {
         objects: listing.len() as u64,
         oldest: listing.keys().next().copied().unwrap_or(0),
         faults: faults.split_off(&kept),
@@ -448,11 +466,14 @@ async fn tidy(
 /// Reads about as many objects of older full backups as `verification` has read, from a random one on. Returns one that is bad.
 async fn scrub(
     archive: &Archive,
-    world: &dyn World,
+    world: &dyn BackupEnvironment,
     index: &Object,
     verification: Verification,
-) -> Option<Fault> {
-    let (oldest, mut read_back) = (index.windows.first()?.full_backup, ReadBack::default());
+) -> Option<ObjectFault> {
+    let (oldest, mut read_back) = (
+        index.windows.first()?.full_backup,
+        ArchiveScrubber::default(),
+    );
     let first = oldest + (world.random() as u64).checked_rem(verification.full_backup - oldest)?;
     let count = verification.end?.object - verification.full_backup + 16;
     for number in (first..verification.full_backup)
@@ -470,8 +491,8 @@ async fn scrub(
 
 /// The checksums of the ranges that `store` has led at the barrier of `wanted`.
 async fn sum_store(
-    source: &dyn Source,
-    world: &dyn World,
+    source: &dyn SourceCluster,
+    world: &dyn BackupEnvironment,
     store: u64,
     ranges: &[Led],
     wanted: &ReadSums,

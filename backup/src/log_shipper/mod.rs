@@ -15,21 +15,21 @@
 pub(crate) mod consistent_point;
 mod deletions;
 pub(crate) mod entries;
-mod sink;
 mod maintenance;
+mod sink;
 
 use self::consistent_point::{descriptor, ConsistentPoint};
-use self::entries::{Logs, Seen};
-use self::sink::Sink;
+use self::entries::{RangeLogReader, SeenRangeStates};
 use self::maintenance::ArchiveMaintenance;
-use crate::archive::writer::{Writer, GAP_MS};
+use self::sink::ArchiveSink;
+use crate::archive::writer::{ArchiveWriter, GAP_MS};
 use crate::archive::Archive;
-use crate::environment::{Source, World};
+use crate::environment::{BackupEnvironment, SourceCluster};
 use crate::pb::{
     answer, checkpoint, question, Checkpoint, Description, Led, Page, ReadPage, Span, StoredPoints,
     Window,
 };
-use crate::spans::{span, Spans};
+use crate::spans::{span, DisjointSpans};
 use crate::Error;
 use futures::future::{join_all, poll_fn, FutureExt};
 use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
@@ -134,7 +134,7 @@ pub struct LogShipperMetrics {
 
 /// The times at which the periodic steps are next due, monotonic µs.
 #[derive(Default)]
-struct Due {
+struct DueTimes {
     point_us: u64,
     /// The earliest time of the next consistent point.
     hurried_point_us: u64,
@@ -144,30 +144,30 @@ struct Due {
 
 /// Reads a running cluster into an archive.
 pub struct LogShipper {
-    source: Rc<dyn Source>,
-    world: Rc<dyn World>,
+    source: Rc<dyn SourceCluster>,
+    world: Rc<dyn BackupEnvironment>,
     archive: Rc<Archive>,
     settings: Settings,
-    sink: Sink,
+    sink: ArchiveSink,
     stores: Vec<StoreId>,
     /// The last consistent point whose entries are all written.
     consistent_point: ConsistentPoint,
-    gaps: Spans,
+    gaps: DisjointSpans,
     /// What the full backup that is being read still lacks.
-    unread: Spans,
+    unread: DisjointSpans,
     /// The rest of the checkpoint: its consistent point and its spans are empty.
     full_backups: Checkpoint,
-    due: Due,
+    due: DueTimes,
     barrier_us: u64,
     /// Tries in a row that gave no consistent point.
     failures: u32,
     metrics: LogShipperMetrics,
     /// The states behind the last consistent point of which the archive has something.
-    seen: Seen,
+    seen: SeenRangeStates,
     /// Pages come from followers, since leaders have more to do. After a fork or a failed verification, a follower may be the cause.
     trusts_followers: bool,
     maintenance: ArchiveMaintenance,
-    reports: deletions::Reports,
+    reports: deletions::DeletionReports,
 }
 
 /// The keys of a range's locks and data.
@@ -197,7 +197,7 @@ fn failure(answer: Result<answer::Kind, String>) -> String {
 }
 
 /// Describes a cluster. Fails if its version is too old for this program.
-pub async fn describe(source: &dyn Source) -> Result<Description, Error> {
+pub async fn describe(source: &dyn SourceCluster) -> Result<Description, Error> {
     let description = source.describe().await.map_err(Error::Cluster)?;
     let version = ClusterVersion(description.cluster_version);
     let least = ClusterVersion::OLDEST;
@@ -212,14 +212,14 @@ pub async fn describe(source: &dyn Source) -> Result<Description, Error> {
 impl LogShipper {
     /// Prepares to write behind the archive's newest object.
     pub async fn open(
-        source: Rc<dyn Source>,
+        source: Rc<dyn SourceCluster>,
         archive: Rc<Archive>,
-        world: Rc<dyn World>,
+        world: Rc<dyn BackupEnvironment>,
         settings: Settings,
     ) -> Result<LogShipper, Error> {
         let (cluster, name) = (describe(&*source).await?.cluster, settings.name.clone());
         let (writer, checkpoint) =
-            Writer::open(archive.clone(), world.clone(), cluster, name).await?;
+            ArchiveWriter::open(archive.clone(), world.clone(), cluster, name).await?;
         let has_lost_end = settings.resumes && checkpoint.is_none() && writer.number() > 1;
         let mut full_backups = checkpoint.filter(|_| settings.resumes).unwrap_or_default();
         let mut log_shipper = LogShipper {
@@ -227,7 +227,7 @@ impl LogShipper {
             world,
             archive,
             settings,
-            sink: Sink::new(writer),
+            sink: ArchiveSink::new(writer),
             stores: Vec::new(),
             consistent_point: ConsistentPoint {
                 ranges: std::mem::take(&mut full_backups.consistent_point),
@@ -241,7 +241,7 @@ impl LogShipper {
                 .map(|it| (it.range, it.index, it.timeline))
                 .collect(),
             full_backups,
-            due: Due::default(),
+            due: DueTimes::default(),
             barrier_us: *BARRIER_US.start(),
             failures: 0,
             metrics: LogShipperMetrics::default(),
@@ -253,7 +253,10 @@ impl LogShipper {
             log_shipper.gaps.add(sink::in_memory());
         }
         if has_lost_end {
-            let (number, name) = (log_shipper.sink.writer.number() - 1, log_shipper.archive.name());
+            let (number, name) = (
+                log_shipper.sink.writer.number() - 1,
+                log_shipper.archive.name(),
+            );
             log_shipper.begin_anew(format!(
                 "object {number:012} of {name} is missing or damaged"
             ));
@@ -517,7 +520,7 @@ impl LogShipper {
         self.seen.extend(entries::states(&consistent_point));
         let mut seen = self.seen.clone();
         seen.extend(entries::states(&self.consistent_point));
-        let mut logs = Logs::new(&self.consistent_point, &consistent_point, &seen);
+        let mut logs = RangeLogReader::new(&self.consistent_point, &consistent_point, &seen);
         while logs
             .read(&*self.source, self.settings.entries_bytes, &mut self.sink)
             .await?
@@ -534,7 +537,8 @@ impl LogShipper {
         }
         self.seen.clear();
         let gaps = logs.into_gaps();
-        self.metrics.breaks += u64::from(!gaps.is_empty() && !self.consistent_point.ranges.is_empty());
+        self.metrics.breaks +=
+            u64::from(!gaps.is_empty() && !self.consistent_point.ranges.is_empty());
         self.gaps.extend(gaps.iter());
         self.gaps.remove(&sink::excluded());
         self.consistent_point = consistent_point;
@@ -559,7 +563,8 @@ impl LogShipper {
         {
             return Ok(false);
         }
-        self.sink.point(&self.consistent_point, full_backups.full_backup)?;
+        self.sink
+            .point(&self.consistent_point, full_backups.full_backup)?;
         self.metrics.points += 1;
         if let Some(keep_ms) = self.settings.keep_ms.filter(|_| !is_verifying) {
             let is_old = time_ms >= full_backups.full_backup_ms + keep_ms.min(7 * DAY_MS);

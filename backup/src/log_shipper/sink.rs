@@ -7,7 +7,7 @@
 
 use super::consistent_point::ConsistentPoint;
 use super::entries::WriteSink;
-use crate::archive::writer::Writer;
+use crate::archive::writer::ArchiveWriter;
 use crate::closed_scopes;
 use crate::pb::{Catalog, Span};
 use crate::spans::span;
@@ -26,8 +26,8 @@ use rangekv_store::payload;
 use std::collections::BTreeMap;
 
 /// Sends clients' writes to the archive, and keeps locks and range 1 in memory.
-pub(super) struct Sink {
-    pub writer: Writer,
+pub(super) struct ArchiveSink {
+    pub writer: ArchiveWriter,
     /// The records of [`in_memory`].
     memory: BTreeMap<Bytes, Bytes>,
     /// Bytes that have gone to the archive since this was last taken.
@@ -59,7 +59,7 @@ fn damaged(what: &str) -> Error {
     ))
 }
 
-impl WriteSink for Sink {
+impl WriteSink for ArchiveSink {
     fn write_all(&mut self, writes: Vec<Write>) {
         writes.into_iter().for_each(|write| self.write(write));
     }
@@ -75,9 +75,9 @@ impl WriteSink for Sink {
     }
 }
 
-impl Sink {
-    pub fn new(writer: Writer) -> Sink {
-        Sink {
+impl ArchiveSink {
+    pub fn new(writer: ArchiveWriter) -> ArchiveSink {
+        ArchiveSink {
             writer,
             memory: BTreeMap::new(),
             bytes: 0,
@@ -110,13 +110,21 @@ impl Sink {
     }
 
     /// Makes `consistent_point` a restore point. All up to the consistent point has been written.
-    pub fn point(&mut self, consistent_point: &ConsistentPoint, full_backup: u64) -> Result<(), Error> {
+    pub fn point(
+        &mut self,
+        consistent_point: &ConsistentPoint,
+        full_backup: u64,
+    ) -> Result<(), Error> {
         let catalog = self.catalog()?;
         if !bugs::active(Bug::LocksNotSettled) {
             self.write_all(self.committed()?);
         }
-        self.writer
-            .point(consistent_point.time_ms, full_backup, consistent_point.cluster_version, catalog);
+        self.writer.point(
+            consistent_point.time_ms,
+            full_backup,
+            consistent_point.cluster_version,
+            catalog,
+        );
         Ok(())
     }
 
@@ -248,7 +256,10 @@ mod tests {
             boot: 1,
             number: Attempt::GROUP,
         };
-        (locks::key(&anchor.lock_key, group, 0), locks::encode(&record))
+        (
+            locks::key(&anchor.lock_key, group, 0),
+            locks::encode(&record),
+        )
     }
 
     #[test]

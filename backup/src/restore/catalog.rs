@@ -3,12 +3,12 @@
 //! Invariant (plans-are-made-anew): plans lie where ranges begin, so none is loaded. A table is `creating` until its plan is
 //! published. An index that was being filled begins again, and a stream begins anew under a new ARN.
 
-use super::loader::{Loader, Site};
+use super::loader::{BulkLoader, RestoreSite};
 use crate::archive::points::RestorePoint;
 use crate::closed_scopes::{databases, scope_of_databases, whole_cluster, STAGING_TABLE};
 use crate::pb::{order, Catalog, Scope};
 use crate::replay::table_span;
-use crate::spans::{span, Spans};
+use crate::spans::{span, DisjointSpans};
 use crate::{time_text, Error};
 use rangekv_model_dynamo::keys::{self, table_end};
 use rangekv_model_dynamo::restore_record::is_loading;
@@ -22,7 +22,7 @@ pub(super) fn command(kind: Kind) -> order::Kind {
 }
 
 /// All records in the destination's catalog.
-pub async fn tables(site: Site<'_>) -> Result<Vec<TableRecord>, Error> {
+pub async fn tables(site: RestoreSite<'_>) -> Result<Vec<TableRecord>, Error> {
     Ok(site
         .order(command(Kind::ReadTables(ReadTables {})))
         .await?
@@ -81,7 +81,7 @@ pub(super) fn make_plan(table: &mut TableRecord) {
 }
 
 /// Waits until clients can use these tables. The leader of range 1 publishes their plans.
-pub(super) async fn published(site: Site<'_>, ids: &[u32]) -> Result<(), Error> {
+pub(super) async fn published(site: RestoreSite<'_>, ids: &[u32]) -> Result<(), Error> {
     let read_catalog = || async {
         let mut tables = tables(site).await?.into_iter();
         match tables.find(|it| it.creating && !it.deleting && ids.contains(&it.id)) {
@@ -131,8 +131,8 @@ fn revived(table: &TableRecord, now_ms: u64) -> TableRecord {
 
 /// Removes the records that clients could not see, and adds the tables. Returns their names. It may be repeated.
 pub(super) async fn restore(
-    site: Site<'_>,
-    loader: &mut Loader<'_>,
+    site: RestoreSite<'_>,
+    loader: &mut BulkLoader<'_>,
     catalog: &Catalog,
 ) -> Result<Vec<String>, Error> {
     let tables = catalog.tables.iter().filter(|table| is_whole(table));
@@ -145,7 +145,7 @@ pub(super) async fn restore(
         loader.record.loaded = None;
         loader.note().await?;
         let all = span(table_end(keys::TOKENS), keys::table_start(STAGING_TABLE));
-        let mut unused = Spans::from_iter([all]);
+        let mut unused = DisjointSpans::from_iter([all]);
         kept.iter().for_each(|id| unused.remove(&table_span(*id)));
         loader.clear(&whole_cluster(), unused.iter()).await?;
         let closed = closed_databases(catalog);

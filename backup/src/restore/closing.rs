@@ -5,8 +5,8 @@
 
 use super::loader::PAUSE_US;
 use crate::closed_scopes::databases;
-use crate::replay::Mapping;
-use crate::restore::{self, everything, table, Loader, Site};
+use crate::replay::KeyMapping;
+use crate::restore::{self, everything, table, BulkLoader, RestoreSite};
 use crate::{log_shipper, Error};
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::import::Phase;
@@ -28,7 +28,7 @@ pub const MAY_OPEN: &str = "The destination stays closed. If the source is lost,
 
 /// Some imports of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Chosen {
+pub enum ImportSelection {
     /// All of them.
     All,
     /// That which loads this Redis database.
@@ -38,20 +38,23 @@ pub enum Chosen {
 }
 
 /// The time of the cluster, ms since the Unix epoch.
-pub async fn time_ms(site: Site<'_>) -> Result<u64> {
+pub async fn time_ms(site: RestoreSite<'_>) -> Result<u64> {
     Ok(log_shipper::describe(site.destination).await?.time_ms)
 }
 
 /// The records of the chosen imports, by name. Fails if there is none.
-pub async fn find(site: Site<'_>, chosen: &Chosen) -> Result<BTreeMap<String, Restore>> {
+pub async fn find(
+    site: RestoreSite<'_>,
+    chosen: &ImportSelection,
+) -> Result<BTreeMap<String, Restore>> {
     let mut all = site.records().await?;
     let tables = restore::tables(site).await?;
     all.retain(|_, record| {
         let scope = record.scope.clone().unwrap_or_default();
         let is_chosen = match chosen {
-            Chosen::All => true,
-            Chosen::Database(db) => databases(&scope).contains(*db),
-            Chosen::Table(name) => tables
+            ImportSelection::All => true,
+            ImportSelection::Database(db) => databases(&scope).contains(*db),
+            ImportSelection::Table(name) => tables
                 .iter()
                 .any(|it| it.name == *name && scope.tables.contains(&it.id)),
         };
@@ -64,9 +67,9 @@ pub async fn find(site: Site<'_>, chosen: &Chosen) -> Result<BTreeMap<String, Re
     });
     if all.is_empty() {
         let which = match chosen {
-            Chosen::All => String::new(),
-            Chosen::Database(db) => format!(" into database {db}"),
-            Chosen::Table(name) => format!(" into the table {name}"),
+            ImportSelection::All => String::new(),
+            ImportSelection::Database(db) => format!(" into database {db}"),
+            ImportSelection::Table(name) => format!(" into the table {name}"),
         };
         return Err(Error::Refused(format!("no import{which} is under way")));
     }
@@ -92,7 +95,7 @@ fn is_job(table: &TableRecord) -> bool {
 }
 
 /// Fails if the process of the record `name` still writes it. That takes some seconds to find out.
-async fn check_ended(site: Site<'_>, name: &str, record: &Restore) -> Result<()> {
+async fn check_ended(site: RestoreSite<'_>, name: &str, record: &Restore) -> Result<()> {
     // A record from the future says nothing of its age, so it is watched for the whole time.
     let age_ms = time_ms(site).await?.saturating_sub(record.noted_ms);
     let until_us = site.world.now_us() + SILENT_MS.saturating_sub(age_ms) * 1_000;
@@ -111,11 +114,11 @@ async fn check_ended(site: Site<'_>, name: &str, record: &Restore) -> Result<()>
 
 /// Writes the record `name` of an import from `source`, or takes the record over from an earlier process.
 async fn take_over<'a>(
-    site: Site<'a>,
+    site: RestoreSite<'a>,
     name: &str,
     scope: Scope,
     source: &str,
-) -> Result<Loader<'a>> {
+) -> Result<BulkLoader<'a>> {
     let earlier = site.record(name).await?;
     if let Some(earlier) = &earlier {
         if earlier.what != source {
@@ -139,11 +142,11 @@ async fn take_over<'a>(
         point_ms: 0,
         ..earlier.unwrap_or_default()
     };
-    Loader::take_over(site, name, record).await
+    BulkLoader::take_over(site, name, record).await
 }
 
 /// Fails if the Redis databases of `scope` have data.
-pub async fn check_empty(site: Site<'_>, scope: &Scope) -> Result<()> {
+pub async fn check_empty(site: RestoreSite<'_>, scope: &Scope) -> Result<()> {
     match site.some_data(scope).await? {
         None => Ok(()),
         Some(found) => Err(Error::Refused(format!(
@@ -154,13 +157,13 @@ pub async fn check_empty(site: Site<'_>, scope: &Scope) -> Result<()> {
 
 /// Closes the Redis databases of `mapping`, which must be empty.
 pub async fn close_databases<'a>(
-    site: Site<'a>,
-    mapping: &Mapping,
+    site: RestoreSite<'a>,
+    mapping: &KeyMapping,
     source: &str,
-) -> Result<Loader<'a>> {
+) -> Result<BulkLoader<'a>> {
     let scope = mapping.scope();
     let name = match mapping {
-        Mapping::Database { to, .. } => format!("Redis database {to}"),
+        KeyMapping::Database { to, .. } => format!("Redis database {to}"),
         _ => "Redis keyspace".to_owned(),
     };
     restore::check_layout(&log_shipper::describe(site.destination).await?, mapping)?;
@@ -191,7 +194,11 @@ pub async fn close_databases<'a>(
 }
 
 /// Fails if a table of this name exists, unless it waits for an import from `source`. Returns that table.
-pub async fn check_free(site: Site<'_>, name: &str, source: &str) -> Result<Option<TableRecord>> {
+pub async fn check_free(
+    site: RestoreSite<'_>,
+    name: &str,
+    source: &str,
+) -> Result<Option<TableRecord>> {
     let mut tables = restore::tables(site).await?.into_iter();
     let waits = |it: &TableRecord| {
         !it.deleting && it.restore.as_ref().is_some_and(|it| it.import == source)
@@ -206,12 +213,12 @@ pub async fn check_free(site: Site<'_>, name: &str, source: &str) -> Result<Opti
 
 /// Becomes the one who loads a table that waits for its items.
 pub async fn close_table<'a>(
-    site: Site<'a>,
+    site: RestoreSite<'a>,
     table: &TableRecord,
     source: &str,
-) -> Result<Loader<'a>> {
+) -> Result<BulkLoader<'a>> {
     let ids = table.indexes.iter().map(|index| index.id).chain([table.id]);
-    let scope = Mapping::Tables(ids.map(|id| (id, id)).collect()).scope();
+    let scope = KeyMapping::Tables(ids.map(|id| (id, id)).collect()).scope();
     let mut loader = take_over(site, &table::record_name(table.id), scope, source).await?;
     // Another process may have finished it since `table` was read.
     let current = table::current(site, table.id).await?;
@@ -221,7 +228,7 @@ pub async fn close_table<'a>(
 }
 
 /// Removes what an import has loaded, and its table. Then opens the destination.
-pub async fn discard(site: Site<'_>, mut loader: Loader<'_>) -> Result<()> {
+pub async fn discard(site: RestoreSite<'_>, mut loader: BulkLoader<'_>) -> Result<()> {
     let scope = loader.record.scope.clone().unwrap_or_default();
     // A cut-over takes the end of a record for its success. So it must see first that this import can't be opened.
     loader
@@ -246,7 +253,7 @@ pub async fn discard(site: Site<'_>, mut loader: Loader<'_>) -> Result<()> {
 }
 
 /// Gives up the chosen imports, whether their processes run or not. Returns their sources.
-pub async fn abort(site: Site<'_>, chosen: &Chosen) -> Result<Vec<String>> {
+pub async fn abort(site: RestoreSite<'_>, chosen: &ImportSelection) -> Result<Vec<String>> {
     let (now_ms, found) = (time_ms(site).await?, find(site, chosen).await?);
     if found.values().any(|record| is_asked(record, now_ms)) {
         // The request of a cut-over that has ended lapses.
@@ -267,7 +274,7 @@ pub async fn abort(site: Site<'_>, chosen: &Chosen) -> Result<Vec<String>> {
                 .import
                 .get_or_insert_default()
                 .set_phase(Phase::Copying);
-            Loader::take_over(site, &name, record).await
+            BulkLoader::take_over(site, &name, record).await
         };
         // The first try may only stop an import that runs (record-never-goes-back).
         let loader = site.persist(take_over).await?;
@@ -278,7 +285,7 @@ pub async fn abort(site: Site<'_>, chosen: &Chosen) -> Result<Vec<String>> {
 }
 
 /// Waits until all frontends serve the scope of the record `name`, which another process has ended.
-pub async fn wait_until_served(site: Site<'_>, name: &str, record: &Restore) -> Result<()> {
+pub async fn wait_until_served(site: RestoreSite<'_>, name: &str, record: &Restore) -> Result<()> {
     site.wait_for_stores(name).await?;
     super::catalog::published(site, &record.scope.clone().unwrap_or_default().tables).await
 }
@@ -291,8 +298,8 @@ fn is_asked(record: &Restore, now_ms: u64) -> bool {
 
 /// Gives a table that has all its items the other settings of `wanted`, and opens it.
 pub async fn open_table(
-    site: Site<'_>,
-    loader: Loader<'_>,
+    site: RestoreSite<'_>,
+    loader: BulkLoader<'_>,
     table: &TableRecord,
     wanted: &TableRecord,
 ) -> Result<()> {

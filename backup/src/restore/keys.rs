@@ -7,16 +7,16 @@
 //! - only-what-was-compared: a key whose value or expiry is no longer that of the comparison stays as it is.
 //! - sent-once: no write is sent again. A client may have removed the restored key meanwhile, as a worker takes a job.
 
-use super::{check_database, check_whole, find, Observer, Site};
+use super::{check_database, check_whole, find, RestoreObserver, RestoreSite};
 use crate::archive::{bytes_of, Archive};
 use crate::pb::{order, restore_keys::Key, RestoreKeys};
-use crate::replay::{Mapping, Replay};
+use crate::replay::{ArchiveReplay, KeyMapping};
 use crate::spans::successor;
 use crate::{log_shipper, time_text, verify, Error};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::internal::{serialized_value, Internal};
+use rangekv_model_redis::internal::{serialized_value, InternalCommand};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply::{self, parse};
 use rangekv_model_redis::{glob, RedisModel};
@@ -51,7 +51,7 @@ pub enum KeyState {
 /// A restore of some keys into a Redis database that goes on serving.
 pub struct KeyRestore<'a> {
     /// The cluster.
-    pub site: Site<'a>,
+    pub site: RestoreSite<'a>,
     /// It is empty at first.
     pub scratch: &'a dyn StateEngine,
     /// As in `KEYS`. A key must match one of them.
@@ -68,15 +68,15 @@ impl KeyRestore<'_> {
         &self,
         archive: &Archive,
         at_ms: Option<u64>,
-        observer: &dyn Observer,
+        observer: &dyn RestoreObserver,
     ) -> Result<u64, Error> {
         let ((point, listing), (from, to)) =
             (find(self.site, archive, at_ms).await?, self.databases);
         check_database(&log_shipper::describe(self.site.destination).await?, to)?;
-        check_whole(&point, &Mapping::Database { from, to: from }.scope())?;
+        check_whole(&point, &KeyMapping::Database { from, to: from }.scope())?;
         observer.chosen(point.time_ms, false);
-        let mapping = Mapping::Database { from, to };
-        let mut replay = Replay::of_point(archive, &point, &mapping, point.start)?;
+        let mapping = KeyMapping::Database { from, to };
+        let mut replay = ArchiveReplay::of_point(archive, &point, &mapping, point.start)?;
         let (mut done, total) = (0, bytes_of(&listing, point.start.object..=point.end.object));
         while let Some(mut changes) = replay.next().await? {
             changes.writes.retain(|(key, _)| self.matches(key));
@@ -98,7 +98,7 @@ impl KeyRestore<'_> {
             let outcome = self.site.order(self.order(&keys, point.time_ms)).await?;
             let mut compared = WriteBatch::default();
             for (Key { name, .. }, live) in keys.iter().zip(outcome.replies) {
-                let stored = self.evaluate(Internal::Digest, name, now_ms);
+                let stored = self.evaluate(InternalCommand::Digest, name, now_ms);
                 let live = bulk(&live).map_err(Error::Refused)?;
                 let state = match stored.map_err(Error::Refused)? {
                     stored if stored.is_empty() => KeyState::Expired,
@@ -138,7 +138,7 @@ impl KeyRestore<'_> {
                     next = [&[COMPARED], &key.name[..]].concat().into();
                     break;
                 }
-                match self.evaluate(Internal::Take, &key.name, now_ms) {
+                match self.evaluate(InternalCommand::Take, &key.name, now_ms) {
                     Ok(value) if value.is_empty() => (self.report)(&key.name, KeyState::Expired),
                     Ok(value) => {
                         bytes += value.len();
@@ -197,7 +197,12 @@ impl KeyRestore<'_> {
     }
 
     /// What a command answers about a key of the backup; empty if the key has expired.
-    fn evaluate(&self, command: Internal, name: &Bytes, now_ms: u64) -> Result<Bytes, String> {
+    fn evaluate(
+        &self,
+        command: InternalCommand,
+        name: &Bytes,
+        now_ms: u64,
+    ) -> Result<Bytes, String> {
         let context = Context {
             now_ms,
             latest_ms: now_ms,

@@ -12,16 +12,16 @@
 //!   One write of the record commits them, and any owner can then apply them without the archive.
 
 use crate::archive::points::RestorePoint;
-use crate::archive::{bytes_of, Archive, Listing};
+use crate::archive::{bytes_of, Archive, ObjectSizes};
 use crate::closed_scopes::{whole_cluster, STAGING_TABLE};
+use crate::environment::{BackupEnvironment, DestinationCluster, ProgressCallback};
 use crate::load::{BYTES_MAX, RECORDS_MAX};
-use crate::environment::{Destination, Progress, World};
 use crate::pb::load::Kind;
 use crate::pb::{
     answer, order, question, Batch, Catalog, Describe, Load, Loaded, Outcome, Restore, Scope,
     SetRestore, Span,
 };
-use crate::replay::{self, table_span, Changes, Mapping, Replay};
+use crate::replay::{self, table_span, ArchiveReplay, KeyMapping, ReplayedChanges};
 use crate::spans::{span, successor};
 use crate::writes::{self, Write};
 use crate::{log_shipper, Error};
@@ -65,7 +65,7 @@ pub fn everything() -> Span {
 
 /// For how long the process of `record` has not written it, in ms, at the cluster's time `now_ms`.
 ///
-/// A record from the future counts as old, too: its process may have found no [agreed time](Site::agreed_time_ms).
+/// A record from the future counts as old, too: its process may have found no [agreed time](RestoreSite::agreed_time_ms).
 /// If that process is in fact alive, it is fenced when another one takes over.
 pub fn silent_ms(record: &Restore, now_ms: u64) -> u64 {
     now_ms.abs_diff(record.noted_ms)
@@ -82,9 +82,9 @@ fn staged_span() -> Span {
 }
 
 /// The records that stage `changes` behind the `count` that there are.
-fn staged(mut changes: Changes, count: &mut u64) -> Changes {
+fn staged(mut changes: ReplayedChanges, count: &mut u64) -> ReplayedChanges {
     // The source may have been a standby itself.
-    let (own, mut records) = (staged_span(), Changes::default());
+    let (own, mut records) = (staged_span(), ReplayedChanges::default());
     changes.cleared.remove(&own);
     changes.writes.retain(|(key, _)| *key < own.start);
     let mut cleared: Vec<Span> = changes.cleared.iter().collect();
@@ -108,14 +108,14 @@ fn undecodable() -> Error {
 
 /// The place where a restore goes.
 #[derive(Clone, Copy)]
-pub struct Site<'a> {
+pub struct RestoreSite<'a> {
     /// The cluster that is restored into.
-    pub destination: &'a dyn Destination,
+    pub destination: &'a dyn DestinationCluster,
     /// The clock of this process.
-    pub world: &'a dyn World,
+    pub world: &'a dyn BackupEnvironment,
 }
 
-impl Site<'_> {
+impl RestoreSite<'_> {
     /// Calls `attempt` again after errors that pass, for a minute.
     pub async fn persist<T, F: Future<Output = Result<T, Error>>>(
         self,
@@ -136,7 +136,7 @@ impl Site<'_> {
     /// A store that has just started goes by its own clock, which may be hours wrong. So this is the first time on which two stores
     /// agree. If there is none, it is that of the store to which the process talks.
     pub async fn agreed_time_ms(self) -> Result<u64, Error> {
-        let Site { destination, world } = self;
+        let RestoreSite { destination, world } = self;
         let described = self.persist(|| log_shipper::describe(destination)).await?;
         let uptime_ms = || (world.now_us() / 1_000) as i64;
         let mut chosen = described.time_ms as i64 - uptime_ms();
@@ -193,7 +193,7 @@ impl Site<'_> {
 
     /// Waits until the stores that answer have heard of the end of the record `name`.
     pub(super) async fn wait_for_stores(self, name: &str) -> Result<(), Error> {
-        let Site { destination, world } = self;
+        let RestoreSite { destination, world } = self;
         let until_us = world.now_us() + OPEN_FOR_US;
         let described = self.persist(|| log_shipper::describe(destination)).await?;
         let mut stores = described.stores;
@@ -298,8 +298,8 @@ impl Site<'_> {
 }
 
 /// The process that owns a restore or an import.
-pub struct Loader<'a> {
-    site: Site<'a>,
+pub struct BulkLoader<'a> {
+    site: RestoreSite<'a>,
     name: String,
     /// As it was last written, or is to be.
     pub record: Restore,
@@ -308,19 +308,19 @@ pub struct Loader<'a> {
     /// How many restores and imports have ended in the destination, as far as this process has heard.
     ended: u64,
     noted_us: u64,
-    /// The time of the destination, less that of [`World::now_us`], ms.
+    /// The time of the destination, less that of [`BackupEnvironment::now_us`], ms.
     clock_ms: u64,
 }
 
-impl<'a> Loader<'a> {
+impl<'a> BulkLoader<'a> {
     /// Writes `record` under a new owner. Its present owner is the one in the destination, or 0.
     pub async fn take_over(
-        site: Site<'a>,
+        site: RestoreSite<'a>,
         name: &str,
         record: Restore,
-    ) -> Result<Loader<'a>, Error> {
+    ) -> Result<BulkLoader<'a>, Error> {
         let time_ms = site.agreed_time_ms().await?;
-        let mut loader = Loader {
+        let mut loader = BulkLoader {
             site,
             name: name.to_owned(),
             record,
@@ -409,8 +409,8 @@ impl<'a> Loader<'a> {
         &self,
         archive: &'r Archive,
         point: &RestorePoint,
-        mapping: &'r Mapping,
-    ) -> Result<(Replay<'r>, Restore), Error> {
+        mapping: &'r KeyMapping,
+    ) -> Result<(ArchiveReplay<'r>, Restore), Error> {
         let mut record = self.record.clone();
         let [loaded, end] = [record.loaded, record.end].map(Option::unwrap_or_default);
         let mut expected = vec![
@@ -418,7 +418,7 @@ impl<'a> Loader<'a> {
             (end.object, record.end_checksum.clone()),
         ];
         record.has_separate_databases =
-            point.catalog.has_separate_databases && !matches!(mapping, Mapping::Tables(_));
+            point.catalog.has_separate_databases && !matches!(mapping, KeyMapping::Tables(_));
         let mut goes_on = record.has_separate_databases == self.record.has_separate_databases
             && replay::order(point.start) < replay::order(loaded)
             && replay::order(end) <= replay::order(point.end);
@@ -437,7 +437,7 @@ impl<'a> Loader<'a> {
         expected.push((point.end.object, holder.checksum.clone()));
         (record.loaded, record.point_ms) = (Some(from), point.time_ms);
         (record.end, record.end_checksum) = (Some(point.end), holder.checksum.clone());
-        let mut replay = Replay::of_point(archive, point, mapping, from)?;
+        let mut replay = ArchiveReplay::of_point(archive, point, mapping, from)?;
         replay.expected = expected;
         Ok((replay, record))
     }
@@ -446,9 +446,9 @@ impl<'a> Loader<'a> {
     pub async fn load(
         &mut self,
         archive: &Archive,
-        (point, listing): (&RestorePoint, &Listing),
-        mapping: &Mapping,
-        progress: Progress<'_>,
+        (point, listing): (&RestorePoint, &ObjectSizes),
+        mapping: &KeyMapping,
+        progress: ProgressCallback<'_>,
     ) -> Result<(), Error> {
         self.apply_staged().await?;
         let (mut replay, planned) = self.plan(archive, point, mapping).await?;
@@ -468,11 +468,11 @@ impl<'a> Loader<'a> {
         } else {
             self.clear(&scope, [staged_span()]).await?;
         }
-        let mut catalog = scope.is_cluster.then(|| Changes {
+        let mut catalog = scope.is_cluster.then(|| ReplayedChanges {
             writes: vec![(staging_key(0), Some(point.catalog.encode_to_vec().into()))],
             end: point.end,
             checksum: planned.end_checksum.clone(),
-            ..Changes::default()
+            ..ReplayedChanges::default()
         });
         let mut next = replay.next().await?;
         while let Some(mut changes) = next.or_else(|| catalog.take()) {
@@ -510,12 +510,12 @@ impl<'a> Loader<'a> {
         let (Span { start, end }, scope) = (staged_span(), whole_cluster());
         let (mut ranges, read) = (each_range(start..end), Kind::Read(scope.clone()));
         while !ranges.is_done() {
-            let (mut changes, mut bytes) = (Changes::default(), 0);
+            let (mut changes, mut bytes) = (ReplayedChanges::default(), 0);
             while !ranges.is_done() && bytes < replay::BYTES_MAX {
                 for (_, record) in self.site.read(&mut ranges, &read).await? {
                     let batch = record.and_then(|it| Batch::decode(it).ok());
                     bytes += batch.as_ref().map_or(0, Batch::encoded_len);
-                    let added = batch.and_then(|it| changes.add(&it, &Mapping::Cluster));
+                    let added = batch.and_then(|it| changes.add(&it, &KeyMapping::Cluster));
                     added.ok_or_else(undecodable)?;
                 }
             }
@@ -533,15 +533,15 @@ impl<'a> Loader<'a> {
         scope: &Scope,
         spans: impl IntoIterator<Item = Span>,
     ) -> Result<(), Error> {
-        let changes = Changes {
+        let changes = ReplayedChanges {
             cleared: spans.into_iter().collect(),
-            ..Changes::default()
+            ..ReplayedChanges::default()
         };
         self.apply(&changes, scope).await
     }
 
     /// Clears the records of `scope` in the spans of `changes`, and then writes. After an error it may be called again.
-    pub async fn apply(&mut self, changes: &Changes, scope: &Scope) -> Result<(), Error> {
+    pub async fn apply(&mut self, changes: &ReplayedChanges, scope: &Scope) -> Result<(), Error> {
         let mut until_us = None;
         loop {
             let error = match self.try_to_apply(changes, scope).await {
@@ -558,7 +558,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    async fn try_to_apply(&self, changes: &Changes, scope: &Scope) -> Result<(), Error> {
+    async fn try_to_apply(&self, changes: &ReplayedChanges, scope: &Scope) -> Result<(), Error> {
         let load = |(span, kind)| self.site.load_all(self.record.owner, span, kind);
         let clears = changes
             .cleared

@@ -17,20 +17,20 @@ pub mod table;
 
 pub use catalog::{check_whole, excluded, new_stream, tables};
 pub(crate) use catalog::{closed_databases, is_whole};
-pub use loader::{everything, silent_ms, Loader, Site};
+pub use loader::{everything, silent_ms, BulkLoader, RestoreSite};
 
 use crate::archive::points::RestorePoint;
-use crate::archive::{Archive, Listing, Stored};
+use crate::archive::{Archive, ObjectSizes, StoredObject};
 use crate::closed_scopes::{CLUSTER, STAGING_TABLE};
 use crate::pb::{order, ArchivePosition, Catalog, Description, Point, Restore, Scope, Standby};
-use crate::replay::{self, table_span, Mapping};
+use crate::replay::{self, table_span, KeyMapping};
 use crate::{log_shipper, time_text, Error};
 use rangekv_model_redis::layout::keys::DATABASES_DEFAULT;
 use std::rc::Rc;
 
 /// The data to restore: a cluster or one database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum RestoreScope {
     /// All databases, functions and tables.
     Cluster {
         /// Also Redis's users and DynamoDB's access keys.
@@ -47,7 +47,7 @@ pub enum Part {
 
 /// The choice of a restore point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum PointSelector {
     /// The newest one, or that of the restore which is taken up.
     Newest,
     /// The last one that is not after this time, ms since the Unix epoch.
@@ -55,7 +55,7 @@ pub enum When {
 }
 
 /// A receiver of a restore's progress and warnings.
-pub trait Observer {
+pub trait RestoreObserver {
     /// The restore has chosen this point, ms since the Unix epoch. `resumes`: an earlier run has loaded a part of it.
     fn chosen(&self, time_ms: u64, resumes: bool);
     /// As [`Progress`](crate::environment::Progress).
@@ -66,7 +66,7 @@ pub trait Observer {
 
 /// The result of a finished restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoreOutcome {
     /// The time of its restore point, ms since the Unix epoch.
     pub time_ms: u64,
     /// Of one database: the keys that are alive, and those that have expired since.
@@ -75,43 +75,45 @@ pub struct Restored {
     pub tables: Vec<String>,
 }
 
-impl Part {
+impl RestoreScope {
     /// The name of its record in the destination.
     fn name(self) -> String {
         match self {
-            Part::Cluster { .. } => CLUSTER.into(),
-            Part::Database { to, .. } => format!("database {to}"),
+            RestoreScope::Cluster { .. } => CLUSTER.into(),
+            RestoreScope::Database { to, .. } => format!("database {to}"),
         }
     }
 
     fn what(self) -> String {
         match self {
-            Part::Cluster { .. } => "all data".into(),
-            Part::Database { from, .. } => format!("database {from}"),
+            RestoreScope::Cluster { .. } => "all data".into(),
+            RestoreScope::Database { from, .. } => format!("database {from}"),
         }
     }
 
-    fn mapping(self) -> Mapping {
+    fn mapping(self) -> KeyMapping {
         match self {
-            Part::Cluster { .. } => Mapping::Cluster,
-            Part::Database { from, to } => Mapping::Database { from, to },
+            RestoreScope::Cluster { .. } => KeyMapping::Cluster,
+            RestoreScope::Database { from, to } => KeyMapping::Database { from, to },
         }
     }
 
     fn abort_command(self) -> String {
         match self {
-            Part::Cluster { .. } => "`rangekv restore --abort`".into(),
-            Part::Database { to, .. } => format!("`rangekv restore --abort --database {to}`"),
+            RestoreScope::Cluster { .. } => "`rangekv restore --abort`".into(),
+            RestoreScope::Database { to, .. } => {
+                format!("`rangekv restore --abort --database {to}`")
+            }
         }
     }
 }
 
 /// The last point that is not after `at_ms`, if it passes its [checks](Archive::checked_point) and the destination can read its records.
 pub async fn find(
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     archive: &Archive,
     at_ms: Option<u64>,
-) -> Result<(RestorePoint, Listing), Error> {
+) -> Result<(RestorePoint, ObjectSizes), Error> {
     let (point, listing) = archive.checked_point(at_ms).await?;
     check_version(site, &point).await?;
     Ok((point, listing))
@@ -122,7 +124,7 @@ async fn point_at(
     archive: &Archive,
     end: ArchivePosition,
     time_ms: u64,
-) -> Result<Option<(Rc<Stored>, Point)>, Error> {
+) -> Result<Option<(Rc<StoredObject>, Point)>, Error> {
     let holder = archive.read(end.object).await?;
     let mut points = holder.object.points.iter().copied();
     let point = points.find(|it| (it.batches, it.time_ms) == (end.batches, time_ms));
@@ -131,10 +133,10 @@ async fn point_at(
 
 /// The point of an interrupted restore. Its time alone may name another one, because clocks can go back.
 async fn find_again(
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     archive: &Archive,
     record: &Restore,
-) -> Result<(RestorePoint, Listing), Error> {
+) -> Result<(RestorePoint, ObjectSizes), Error> {
     let (listing, end) = (archive.list(0).await?, record.end.unwrap_or_default());
     if listing.contains_key(&end.object) {
         if let Some((holder, point)) = point_at(archive, end, record.point_ms).await? {
@@ -145,8 +147,10 @@ async fn find_again(
 }
 
 /// old-archives-restore
-async fn check_version(site: Site<'_>, point: &RestorePoint) -> Result<(), Error> {
-    let version = log_shipper::describe(site.destination).await?.cluster_version;
+async fn check_version(site: RestoreSite<'_>, point: &RestorePoint) -> Result<(), Error> {
+    let version = log_shipper::describe(site.destination)
+        .await?
+        .cluster_version;
     point.check_age()?;
     if version < point.cluster_version {
         return Err(Error::Refused(format!(
@@ -174,24 +178,27 @@ fn check_database(destination: &Description, to: u8) -> Result<(), Error> {
 }
 
 /// Fails unless the clients of `destination` may select the database that `mapping` writes.
-pub fn check_layout(destination: &Description, mapping: &Mapping) -> Result<(), Error> {
+pub fn check_layout(destination: &Description, mapping: &KeyMapping) -> Result<(), Error> {
     match mapping {
-        Mapping::Database { to, .. } => check_database(destination, *to),
+        KeyMapping::Database { to, .. } => check_database(destination, *to),
         _ => Ok(()),
     }
 }
 
 /// Restores a cluster or a database from a restore point of the archive.
 pub async fn restore(
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     archive: &Archive,
-    (part, when): (Part, When),
-    observer: &dyn Observer,
-) -> Result<Restored, Error> {
-    check_layout(&log_shipper::describe(site.destination).await?, &part.mapping())?;
+    (part, when): (RestoreScope, PointSelector),
+    observer: &dyn RestoreObserver,
+) -> Result<RestoreOutcome, Error> {
+    check_layout(
+        &log_shipper::describe(site.destination).await?,
+        &part.mapping(),
+    )?;
     let earlier = site.record(&part.name()).await?;
     let found = match (when, &earlier) {
-        (When::At(at_ms), _) => find(site, archive, Some(at_ms)).await,
+        (PointSelector::At(at_ms), _) => find(site, archive, Some(at_ms)).await,
         (_, Some(it)) if it.standby.is_none() || it.is_loaded => {
             find_again(site, archive, it).await
         }
@@ -207,16 +214,16 @@ pub async fn restore(
         (Err(error), Some(mut it))
             if (it.is_whole || it.is_staged)
                 && (it.standby.is_none() || it.is_promoted)
-                && [When::Newest, When::At(it.point_ms)].contains(&when) =>
+                && [PointSelector::Newest, PointSelector::At(it.point_ms)].contains(&when) =>
         {
             observer.warning(&error.to_string());
             it.standby = None;
-            return finish(site, Loader::take_over(site, CLUSTER, it).await?, part).await;
+            return finish(site, BulkLoader::take_over(site, CLUSTER, it).await?, part).await;
         }
         (found, _) => found?,
     };
     let source = match part {
-        Part::Database { from, .. } => Part::Database { from, to: from },
+        RestoreScope::Database { from, .. } => RestoreScope::Database { from, to: from },
         cluster => cluster,
     };
     let (mapping, source) = (part.mapping(), source.mapping().scope());
@@ -245,12 +252,16 @@ pub async fn restore(
 }
 
 /// Opens a destination whose point is loaded. It needs no archive, and may be repeated.
-async fn finish(site: Site<'_>, mut loader: Loader<'_>, part: Part) -> Result<Restored, Error> {
+async fn finish(
+    site: RestoreSite<'_>,
+    mut loader: BulkLoader<'_>,
+    part: RestoreScope,
+) -> Result<RestoreOutcome, Error> {
     loader.apply_staged().await?;
-    let (scope, mut restored) = (part.mapping().scope(), Restored::default());
+    let (scope, mut restored) = (part.mapping().scope(), RestoreOutcome::default());
     restored.time_ms = loader.record.point_ms;
     match part {
-        Part::Cluster { users } => {
+        RestoreScope::Cluster { users } => {
             let catalog = site.kept_catalog().await?;
             restored.tables = catalog::restore(site, &mut loader, &catalog).await?;
             let added = Catalog {
@@ -261,7 +272,7 @@ async fn finish(site: Site<'_>, mut loader: Loader<'_>, part: Part) -> Result<Re
             site.order(order::Kind::AddUsers(added)).await?;
             loader.clear(&scope, [table_span(STAGING_TABLE)]).await?;
         }
-        Part::Database { .. } => {
+        RestoreScope::Database { .. } => {
             let counted = site.count(&scope, true).await?;
             restored.keys = Some((counted.keys, counted.expired));
             // Fails if the restore was aborted meanwhile, which `open` would take for its own earlier try.
@@ -274,12 +285,12 @@ async fn finish(site: Site<'_>, mut loader: Loader<'_>, part: Part) -> Result<Re
 
 /// Closes the destination, or takes over the `earlier` restore that has closed it.
 async fn close<'a>(
-    site: Site<'a>,
-    part: Part,
+    site: RestoreSite<'a>,
+    part: RestoreScope,
     earlier: Option<Restore>,
     point: &RestorePoint,
     standby: Option<Standby>,
-) -> Result<Loader<'a>, Error> {
+) -> Result<BulkLoader<'a>, Error> {
     let (name, scope) = (part.name(), part.mapping().scope());
     let is_earlier = |it: &Restore| {
         (it.end.map(replay::order), it.point_ms) < (Some(replay::order(point.end)), point.time_ms)
@@ -322,7 +333,7 @@ async fn close<'a>(
         }
     };
     record.standby = standby;
-    let mut loader = Loader::take_over(site, &name, record).await?;
+    let mut loader = BulkLoader::take_over(site, &name, record).await?;
     if !loader.record.is_checked {
         let checked = async {
             loader.confirm().await?;
@@ -337,7 +348,11 @@ async fn close<'a>(
     Ok(loader)
 }
 
-async fn check_empty(site: Site<'_>, part: Part, scope: &Scope) -> Result<(), Error> {
+async fn check_empty(
+    site: RestoreSite<'_>,
+    part: RestoreScope,
+    scope: &Scope,
+) -> Result<(), Error> {
     let mut found = site.some_data(scope).await?;
     if found.is_none() && scope.is_cluster {
         let mut tables = catalog::tables(site).await?.into_iter();
@@ -347,20 +362,19 @@ async fn check_empty(site: Site<'_>, part: Part, scope: &Scope) -> Result<(), Er
     }
     let Some(found) = found else { return Ok(()) };
     Err(Error::Refused(match part {
-        Part::Cluster { .. } => format!(
+        RestoreScope::Cluster { .. } => format!(
             "the cluster is not empty: it has {found}. Restore into an empty cluster, or restore a part beside what is there, \
              with --database or --table"
         ),
-        Part::Database { to, .. } => format!("database {to} is not empty: it has {found}. Name an empty one with --as"),
+        RestoreScope::Database { to, .. } => format!("database {to} is not empty: it has {found}. Name an empty one with --as"),
     }))
 }
 
 /// Removes what a restore into the cluster, or into this database, has loaded. Then opens it.
-pub async fn abort(site: Site<'_>, database: Option<u8>) -> Result<(), Error> {
+pub async fn abort(site: RestoreSite<'_>, database: Option<u8>) -> Result<(), Error> {
     log_shipper::describe(site.destination).await?;
-    let part = database.map_or(Part::Cluster { users: false }, |to| Part::Database {
-        from: to,
-        to,
+    let part = database.map_or(RestoreScope::Cluster { users: false }, |to| {
+        RestoreScope::Database { from: to, to }
     });
     let name = part.name();
     let take_over = || async {
@@ -380,7 +394,7 @@ pub async fn abort(site: Site<'_>, database: Option<u8>) -> Result<(), Error> {
             standby: None,
             ..record
         };
-        Loader::take_over(site, &name, record).await
+        BulkLoader::take_over(site, &name, record).await
     };
     // The first try may only stop a restore that runs (record-never-goes-back).
     let mut loader = site.persist(take_over).await?;

@@ -3,13 +3,13 @@
 //! A command [begins](begin) it, and a job of the cluster [follows](follow) the archive. A promotion needs no archive, because a cluster
 //! that has one point can always reach a whole point by itself (whole-stays-whole, in `loader.rs`).
 
-use super::loader::{Loader, Site, PAUSE_US};
-use super::{check_version, close, find, finish, excluded, Observer, Part};
+use super::loader::{BulkLoader, RestoreSite, PAUSE_US};
+use super::{check_version, close, excluded, find, finish, RestoreObserver, RestoreScope};
 use crate::archive::points::RestorePoint;
-use crate::archive::{Archive, Listing};
+use crate::archive::{Archive, ObjectSizes};
 use crate::closed_scopes::{whole_cluster, CLUSTER};
 use crate::pb::{Restore, Standby};
-use crate::replay::Mapping;
+use crate::replay::KeyMapping;
 use crate::{time_text, Error};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -28,17 +28,24 @@ const REMEDY: &str = ". The standby stays closed until its nodes have that key o
 
 /// Makes an empty cluster a standby, or gives a standby new settings. Waits until its job has loaded a point, and returns the time of that.
 pub async fn begin(
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     archive: &Archive,
     standby: Standby,
-    observer: &dyn Observer,
+    observer: &dyn RestoreObserver,
 ) -> Result<u64, Error> {
     let (point, _) = find(site, archive, None).await?;
     let users = standby.users;
     // The first try may only stop a job that runs (record-never-goes-back).
     let hand_over = || async {
         let (earlier, standby) = (site.record(CLUSTER).await?, Some(standby.clone()));
-        let mut loader = close(site, Part::Cluster { users }, earlier, &point, standby).await?;
+        let mut loader = close(
+            site,
+            RestoreScope::Cluster { users },
+            earlier,
+            &point,
+            standby,
+        )
+        .await?;
         observer.chosen(point.time_ms, loader.record.loaded.is_some());
         loader.note().await
     };
@@ -68,16 +75,16 @@ pub async fn begin(
 /// `gave_up_at` is the time of the point at which this node has last given up. Its own mount may be at fault, and the job goes from node to
 /// node. So a promotion does without the archive only when the job has come back with that same point (failed-job-moves-on).
 pub async fn follow(
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     open: impl FnOnce(&Standby) -> Result<Archive, Error>,
     gave_up_at: &AtomicU64,
-    observer: &dyn Observer,
+    observer: &dyn RestoreObserver,
 ) -> Result<Option<u64>, Error> {
     let record = site.record(CLUSTER).await?.unwrap_or_default();
     let Some(standby) = record.standby.clone().filter(|_| record.is_checked) else {
         return Ok(None);
     };
-    let mut loader = Loader::take_over(site, CLUSTER, record).await?;
+    let mut loader = BulkLoader::take_over(site, CLUSTER, record).await?;
     let (archive, mut seen, mut failed_us) = (open(&standby), None, None);
     // A promotion that was interrupted has given up its place in the archive, but has its point.
     let is_opening =
@@ -123,17 +130,17 @@ pub async fn follow(
         .filter(|why| !why.is_empty())
         .for_each(|why| observer.warning(why));
     let users = standby.users;
-    let restored = finish(site, loader, Part::Cluster { users }).await?;
+    let restored = finish(site, loader, RestoreScope::Cluster { users }).await?;
     Ok(Some(restored.time_ms))
 }
 
 /// Loads the newest point that can be read. `seen` has the newest objects, if all their points are loaded.
 async fn catch_up(
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     archive: &Archive,
-    loader: &mut Loader<'_>,
-    seen: &mut Option<Listing>,
-    observer: &dyn Observer,
+    loader: &mut BulkLoader<'_>,
+    seen: &mut Option<ObjectSizes>,
+    observer: &dyn RestoreObserver,
 ) -> Result<(), Error> {
     let (before, end) = (seen.take(), loader.record.end.unwrap_or_default());
     let mut listing = archive.list(end.object.saturating_sub(1)).await?;
@@ -175,16 +182,16 @@ async fn catch_up(
 }
 
 /// Whether the standby has the point of this time, or a later one. It only decides whether a point is worth loading.
-fn is_at(loader: &Loader<'_>, time_ms: u64) -> bool {
+fn is_at(loader: &BulkLoader<'_>, time_ms: u64) -> bool {
     loader.record.is_whole && loader.record.point_ms >= time_ms
 }
 
 async fn advance(
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     archive: &Archive,
-    loader: &mut Loader<'_>,
-    (point, listing): (RestorePoint, Listing),
-    observer: &dyn Observer,
+    loader: &mut BulkLoader<'_>,
+    (point, listing): (RestorePoint, ObjectSizes),
+    observer: &dyn RestoreObserver,
 ) -> Result<(), Error> {
     let refused = |why: &str| Err(Error::Refused(format!("{} {why}", archive.name())));
     if point.archive != loader.record.archive {
@@ -206,7 +213,7 @@ async fn advance(
         .clear();
     let progress = |done, all| observer.progress(done, all);
     loader
-        .load(archive, (&point, &listing), &Mapping::Cluster, &progress)
+        .load(archive, (&point, &listing), &KeyMapping::Cluster, &progress)
         .await?;
     let now_ms = loader.time_ms();
     let standby = loader.record.standby.get_or_insert_default();

@@ -4,14 +4,14 @@
 //! entries from the archive if it was complete there, and by a backfill otherwise. Deleting the table aborts its restore.
 
 use super::catalog::{self, command, ids, is_whole};
-use super::loader::{everything, silent_ms, Loader, Site};
-use super::{find, Observer, Restored};
+use super::loader::{everything, silent_ms, BulkLoader, RestoreSite};
+use super::{find, RestoreObserver, RestoreOutcome};
 use crate::archive::points::RestorePoint;
-use crate::archive::writer::Writer;
-use crate::archive::{Archive, Listing};
-use crate::environment::World;
+use crate::archive::writer::ArchiveWriter;
+use crate::archive::{Archive, ObjectSizes};
+use crate::environment::BackupEnvironment;
 use crate::pb::{Catalog, Restore};
-use crate::replay::{table_span, Mapping, Replay};
+use crate::replay::{table_span, ArchiveReplay, KeyMapping};
 use crate::{log_shipper, time_text, Error};
 use rangekv_model_dynamo::restore_record::{copy_of, is_defined_as, is_loading};
 use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
@@ -31,7 +31,7 @@ pub fn source<'a>(
     is_meant: impl Fn(&TableRecord) -> bool,
 ) -> Result<&'a TableRecord, Error> {
     let meant = point.catalog.tables.iter().filter(|table| is_meant(table));
-    let meant = Mapping::Tables(meant.map(|it| (it.id, it.id)).collect());
+    let meant = KeyMapping::Tables(meant.map(|it| (it.id, it.id)).collect());
     catalog::check_whole(point, &meant.scope())?;
     let tables = || point.catalog.tables.iter().filter(|table| is_whole(table));
     tables().find(|table| is_meant(table)).ok_or_else(|| {
@@ -49,12 +49,12 @@ pub fn source<'a>(
 
 /// Restores the table `name` as the new table `new_name`, or takes up such a restore. `uuid` is for the new table.
 pub async fn restore(
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     archive: &Archive,
     (name, new_name, uuid): (&str, &str, String),
     at_ms: Option<u64>,
-    observer: &dyn Observer,
-) -> Result<Restored, Error> {
+    observer: &dyn RestoreObserver,
+) -> Result<RestoreOutcome, Error> {
     let now_ms = log_shipper::describe(site.destination).await?.time_ms;
     let mut tables = catalog::tables(site).await?.into_iter();
     let existing = tables.find(|table| table.name == new_name);
@@ -88,7 +88,7 @@ pub async fn restore(
         }
     };
     load(site, archive, (&point, &listing), &table, observer).await?;
-    Ok(Restored {
+    Ok(RestoreOutcome {
         time_ms: point.time_ms,
         tables: vec![table.name],
         keys: None,
@@ -97,10 +97,10 @@ pub async fn restore(
 
 /// Loads a table that DynamoDB's frontend has made for a restore.
 pub async fn restore_job(
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     archive: &Archive,
     table: &TableRecord,
-    observer: &dyn Observer,
+    observer: &dyn RestoreObserver,
 ) -> Result<(), Error> {
     let at_ms = table.restore.as_ref().map(|it| it.time_ms);
     let (point, listing) = find(site, archive, at_ms).await?;
@@ -129,11 +129,11 @@ pub fn is_left_over(restore: &Restore, tables: &[TableRecord], now_ms: u64) -> b
 }
 
 async fn load(
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     archive: &Archive,
-    (point, listing): (&RestorePoint, &Listing),
+    (point, listing): (&RestorePoint, &ObjectSizes),
     table: &TableRecord,
-    observer: &dyn Observer,
+    observer: &dyn RestoreObserver,
 ) -> Result<(), Error> {
     let wanted = table.restore.clone().unwrap_or_default();
     let source = source(point, &wanted.source_name, |it| it.id == wanted.source_id)?;
@@ -149,7 +149,7 @@ async fn load(
         .iter()
         .filter_map(pair)
         .chain([(source.id, table.id)]);
-    let mapping = Mapping::Tables(pairs.collect());
+    let mapping = KeyMapping::Tables(pairs.collect());
     let (name, scope) = (record_name(table.id), mapping.scope());
 
     let earlier = site.record(&name).await?.unwrap_or_default();
@@ -162,7 +162,7 @@ async fn load(
         ..earlier
     };
     observer.chosen(point.time_ms, record.loaded.is_some());
-    let mut loader = Loader::take_over(site, &name, record).await?;
+    let mut loader = BulkLoader::take_over(site, &name, record).await?;
     // Another process may have finished the restore since `table` was read.
     if !loader.record.is_loaded
         && current(site, table.id)
@@ -190,7 +190,7 @@ async fn load(
 }
 
 /// Adds a table to the catalog. Returns its record, with its ids.
-pub async fn create(site: Site<'_>, table: TableRecord) -> Result<TableRecord, Error> {
+pub async fn create(site: RestoreSite<'_>, table: TableRecord) -> Result<TableRecord, Error> {
     let create = command(Kind::CreateTable(CreateTable {
         record: Some(table),
     }));
@@ -199,14 +199,14 @@ pub async fn create(site: Site<'_>, table: TableRecord) -> Result<TableRecord, E
 }
 
 /// The record of the table with this id; `None` if it was deleted.
-pub async fn current(site: Site<'_>, id: u32) -> Result<Option<TableRecord>, Error> {
+pub async fn current(site: RestoreSite<'_>, id: u32) -> Result<Option<TableRecord>, Error> {
     let mut tables = catalog::tables(site).await?.into_iter();
     Ok(tables.find(|it| it.id == id && !it.deleting))
 }
 
 /// Changes the record of a table that is being loaded. Returns false if the table was deleted.
 pub async fn amend(
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     id: u32,
     edit: impl Fn(&mut TableRecord),
 ) -> Result<bool, Error> {
@@ -231,8 +231,8 @@ pub async fn amend(
 
 /// Gives a loaded table to its clients. `complete` makes its record one of a table that is not loading.
 pub async fn open(
-    site: Site<'_>,
-    mut loader: Loader<'_>,
+    site: RestoreSite<'_>,
+    mut loader: BulkLoader<'_>,
     table: &TableRecord,
     complete: impl Fn(&mut TableRecord),
 ) -> Result<(), Error> {
@@ -264,20 +264,21 @@ pub async fn copy(
     from: &Archive,
     (table, at_ms): (&TableRecord, u64),
     to: Rc<Archive>,
-    world: Rc<dyn World>,
+    world: Rc<dyn BackupEnvironment>,
 ) -> Result<(), Error> {
     let (point, _) = from.checked_point(Some(at_ms)).await?;
     let table = source(&point, &table.name, |it| it.id == table.id)?;
-    let (mut writer, _) = Writer::open(to, world, point.cluster, "a table's backup".into()).await?;
+    let (mut writer, _) =
+        ArchiveWriter::open(to, world, point.cluster, "a table's backup".into()).await?;
     if !writer.stored().is_empty() {
         return Ok(());
     }
     let (full_backup, mapping) = (
         writer.number(),
-        Mapping::Tables(ids(table).map(|id| (id, id)).collect()),
+        KeyMapping::Tables(ids(table).map(|id| (id, id)).collect()),
     );
     ids(table).for_each(|id| writer.clear(table_span(id)));
-    let mut replay = Replay::of_point(from, &point, &mapping, point.start)?;
+    let mut replay = ArchiveReplay::of_point(from, &point, &mapping, point.start)?;
     while let Some(changes) = replay.next().await? {
         changes.cleared.iter().for_each(|span| writer.clear(span));
         changes

@@ -1,9 +1,9 @@
 //! Finds the keys or items that differ between a source and the destination.
 //!
-//! Each side is read in whatever order it has. A [`Summary`] of each value goes to the scratch engine, which sorts them. Then one pass over
+//! Each side is read in whatever order it has. A [`ValueSummary`] of each value goes to the scratch engine, which sorts them. Then one pass over
 //! both sides finds what only one has, and what is not the same.
 
-use crate::Observer;
+use crate::TransferObserver;
 use bytes::Bytes;
 use rangekv_backup::spans::successor;
 use rangekv_backup::time_text;
@@ -19,14 +19,14 @@ const LISTED_MAX: u64 = 1_000;
 
 /// The first byte of a side's keys in the scratch engine. They lie behind all records of a cluster.
 #[derive(Clone, Copy)]
-pub enum Side {
+pub enum ComparisonSide {
     Source = 0xF0,
     Destination = 0xF2,
 }
 
 /// The properties of a value that are compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Summary {
+pub struct ValueSummary {
     /// Its type, for people.
     pub kind: Bytes,
     /// When it expires, ms since the Unix epoch.
@@ -34,16 +34,16 @@ pub struct Summary {
     pub digest: u128,
 }
 
-impl Summary {
+impl ValueSummary {
     fn encode(&self) -> Vec<u8> {
         let expiry = self.expires_at_ms.unwrap_or(0).to_le_bytes();
         [&self.digest.to_le_bytes()[..], &expiry, &self.kind].concat()
     }
 
-    fn decode(record: &[u8]) -> Option<Summary> {
+    fn decode(record: &[u8]) -> Option<ValueSummary> {
         let (digest, rest) = record.split_first_chunk()?;
         let (expiry, kind) = rest.split_first_chunk()?;
-        Some(Summary {
+        Some(ValueSummary {
             kind: Bytes::copy_from_slice(kind),
             expires_at_ms: Some(u64::from_le_bytes(*expiry)).filter(|at| *at != 0),
             digest: u128::from_le_bytes(*digest),
@@ -52,23 +52,23 @@ impl Summary {
 }
 
 /// Collects the summaries of one side.
-pub struct Summaries<'a> {
+pub struct SummaryCollector<'a> {
     engine: &'a dyn StateEngine,
-    side: Side,
+    side: ComparisonSide,
     batch: WriteBatch,
     bytes: usize,
 }
 
-impl<'a> Summaries<'a> {
+impl<'a> SummaryCollector<'a> {
     /// Forgets the earlier summaries of `side`.
-    pub fn new(engine: &'a dyn StateEngine, side: Side) -> Self {
+    pub fn new(engine: &'a dyn StateEngine, side: ComparisonSide) -> Self {
         let mut batch = WriteBatch::default();
         if !page(engine, side as u8, &[]).is_empty() {
             batch
                 .delete_ranges
                 .push((vec![side as u8].into(), vec![side as u8 + 1].into()));
         }
-        Summaries {
+        SummaryCollector {
             engine,
             side,
             batch,
@@ -77,7 +77,7 @@ impl<'a> Summaries<'a> {
     }
 
     /// Adds the value whose record has the key `id`, or replaces it.
-    pub fn add(&mut self, id: &[u8], summary: &Summary) {
+    pub fn add(&mut self, id: &[u8], summary: &ValueSummary) {
         self.batch
             .put([&[self.side as u8], id].concat(), summary.encode());
         self.bytes += id.len();
@@ -96,7 +96,7 @@ impl<'a> Summaries<'a> {
 /// Forgets the value `id` on both sides.
 pub fn excuse(engine: &dyn StateEngine, id: &[u8]) {
     let mut batch = WriteBatch::default();
-    for side in [Side::Source, Side::Destination] {
+    for side in [ComparisonSide::Source, ComparisonSide::Destination] {
         batch.delete([&[side as u8], id].concat());
     }
     engine.write(&batch);
@@ -123,31 +123,34 @@ pub fn records(engine: &dyn StateEngine, tag: u8) -> impl Iterator<Item = (Bytes
     pages.flatten()
 }
 
-fn all(engine: &dyn StateEngine, side: Side) -> impl Iterator<Item = (Bytes, Summary)> + '_ {
+fn all(
+    engine: &dyn StateEngine,
+    side: ComparisonSide,
+) -> impl Iterator<Item = (Bytes, ValueSummary)> + '_ {
     records(engine, side as u8)
-        .map(|(id, it)| (id, Summary::decode(&it).expect("we have written it")))
+        .map(|(id, it)| (id, ValueSummary::decode(&it).expect("we have written it")))
 }
 
 /// A value as both sides have it.
-pub struct Pair {
+pub struct SummaryPair {
     pub id: Bytes,
-    pub source: Option<Summary>,
-    pub destination: Option<Summary>,
+    pub source: Option<ValueSummary>,
+    pub destination: Option<ValueSummary>,
 }
 
 /// The allowed difference between the expiry times of the two sides.
 #[derive(Clone, Copy, Default)]
-pub struct Tolerance {
+pub struct ExpiryTolerance {
     /// Expiry times may differ by so much, ms.
     pub expiry_ms: u64,
     /// A value that has expired at this time counts as absent, ms since the Unix epoch.
     pub now_ms: u64,
 }
 
-impl Pair {
+impl SummaryPair {
     /// What differs, as the end of a sentence about the value; `None` = nothing does.
-    pub fn difference(&self, tolerance: Tolerance) -> Option<String> {
-        let is_live = |it: &&Summary| it.expires_at_ms.is_none_or(|at| at > tolerance.now_ms);
+    pub fn difference(&self, tolerance: ExpiryTolerance) -> Option<String> {
+        let is_live = |it: &&ValueSummary| it.expires_at_ms.is_none_or(|at| at > tolerance.now_ms);
         let (source, ours) = match (&self.source, &self.destination) {
             (Some(source), Some(ours)) if is_live(&source) || is_live(&ours) => (source, ours),
             (Some(source), None) if is_live(&source) => {
@@ -180,9 +183,9 @@ impl Pair {
 }
 
 /// All values of both sides, in order.
-pub fn pairs(engine: &dyn StateEngine) -> impl Iterator<Item = Pair> + '_ {
-    let mut source = all(engine, Side::Source).peekable();
-    let mut ours = all(engine, Side::Destination).peekable();
+pub fn pairs(engine: &dyn StateEngine) -> impl Iterator<Item = SummaryPair> + '_ {
+    let mut source = all(engine, ComparisonSide::Source).peekable();
+    let mut ours = all(engine, ComparisonSide::Destination).peekable();
     std::iter::from_fn(move || {
         let order = match (source.peek(), ours.peek()) {
             (Some(one), Some(other)) => one.0.cmp(&other.0),
@@ -192,7 +195,7 @@ pub fn pairs(engine: &dyn StateEngine) -> impl Iterator<Item = Pair> + '_ {
         let source = source.next_if(|_| order.is_le());
         let ours = ours.next_if(|_| order.is_ge());
         let id = source.as_ref().or(ours.as_ref())?.0.clone();
-        Some(Pair {
+        Some(SummaryPair {
             id,
             source: source.map(|it| it.1),
             destination: ours.map(|it| it.1),
@@ -202,15 +205,20 @@ pub fn pairs(engine: &dyn StateEngine) -> impl Iterator<Item = Pair> + '_ {
 
 /// The result of a comparison.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Compared {
+pub struct ComparisonResult {
     /// Keys, items and libraries that one side has at least.
     pub values: u64,
     /// Those of them that differ.
     pub differences: u64,
 }
 
-impl Compared {
-    pub(crate) fn add_difference(&mut self, name: &str, how: &str, observer: &dyn Observer) {
+impl ComparisonResult {
+    pub(crate) fn add_difference(
+        &mut self,
+        name: &str,
+        how: &str,
+        observer: &dyn TransferObserver,
+    ) {
         self.differences += 1;
         if self.differences <= LISTED_MAX {
             let json = serde_json::json!({ "differs": name, "how": how });
@@ -222,11 +230,11 @@ impl Compared {
 /// Tells the `observer` what differs. `name` says for people which value an id stands for.
 pub fn list(
     engine: &dyn StateEngine,
-    tolerance: Tolerance,
+    tolerance: ExpiryTolerance,
     name: impl Fn(&[u8]) -> String,
-    observer: &dyn Observer,
-) -> Compared {
-    let mut compared = Compared::default();
+    observer: &dyn TransferObserver,
+) -> ComparisonResult {
+    let mut compared = ComparisonResult::default();
     for pair in pairs(engine) {
         compared.values += 1;
         if let Some(how) = pair.difference(tolerance) {
@@ -241,8 +249,12 @@ mod tests {
     use super::*;
     use rangekv_store::engine::mem::MemEngine;
 
-    fn summary(kind: &'static str, expires_at_ms: Option<u64>, digest: u128) -> Option<Summary> {
-        Some(Summary {
+    fn summary(
+        kind: &'static str,
+        expires_at_ms: Option<u64>,
+        digest: u128,
+    ) -> Option<ValueSummary> {
+        Some(ValueSummary {
             kind: kind.into(),
             expires_at_ms,
             digest,
@@ -251,7 +263,7 @@ mod tests {
 
     #[test]
     fn type_value_and_expiry_count_in_both_directions() {
-        let tolerance = Tolerance {
+        let tolerance = ExpiryTolerance {
             expiry_ms: 5,
             now_ms: 100,
         };
@@ -290,7 +302,7 @@ mod tests {
                 "",
             ),
         ] {
-            let found = Pair {
+            let found = SummaryPair {
                 id: Bytes::new(),
                 source,
                 destination,
@@ -307,8 +319,12 @@ mod tests {
     #[test]
     fn sides_are_joined_over_many_pages_and_forgotten() {
         let engine = MemEngine::default();
-        for (side, step) in [(Side::Source, 1), (Side::Source, 2), (Side::Destination, 3)] {
-            let mut summaries = Summaries::new(&engine, side);
+        for (side, step) in [
+            (ComparisonSide::Source, 1),
+            (ComparisonSide::Source, 2),
+            (ComparisonSide::Destination, 3),
+        ] {
+            let mut summaries = SummaryCollector::new(&engine, side);
             for n in (0..30_000u32).step_by(step).rev() {
                 summaries.add(&n.to_be_bytes(), &summary("set", None, 0).unwrap());
             }

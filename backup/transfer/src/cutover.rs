@@ -2,9 +2,9 @@
 //!
 //! The request is a part of an import's record. It lapses unless it is renewed. So a command that was interrupted causes no cut-over later.
 
-use crate::{Cluster, Error, Result};
-use rangekv_backup::restore::closing::{self, Chosen, HOLDS_MS, SILENT_MS};
-use rangekv_backup::restore::{silent_ms, Loader};
+use crate::{Error, ImportCluster, Result};
+use rangekv_backup::restore::closing::{self, ImportSelection, HOLDS_MS, SILENT_MS};
+use rangekv_backup::restore::{silent_ms, BulkLoader};
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::{order, Cutover, Restore};
 use std::collections::BTreeMap;
@@ -15,16 +15,16 @@ const RENEW_EVERY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An import that is done.
-pub struct Done {
+pub struct FinishedImport {
     /// Where it came from.
     pub source: String,
     /// The source is a Redis.
     pub is_redis: bool,
 }
 
-impl Done {
-    fn of(record: &Restore) -> Done {
-        Done {
+impl FinishedImport {
+    fn of(record: &Restore) -> FinishedImport {
+        FinishedImport {
             source: record.what.clone(),
             is_redis: closing::is_redis(record),
         }
@@ -66,12 +66,12 @@ fn obstacle(record: &Restore, (before_ms, after_ms): (u64, u64)) -> Option<(Stri
 
 /// Cuts the chosen imports over, at about the same time. With `waits`, imports that are not ready yet are waited for.
 pub fn cut_over(
-    cluster: Cluster<'_>,
-    chosen: &Chosen,
+    cluster: ImportCluster<'_>,
+    chosen: &ImportSelection,
     wanted: &Cutover,
     waits: bool,
-) -> Result<Vec<Done>> {
-    let Cluster { site, process } = cluster;
+) -> Result<Vec<FinishedImport>> {
+    let ImportCluster { site, process } = cluster;
     let waiting = loop {
         let now_ms = || cluster.wait(closing::time_ms(site));
         let (before_ms, all, after_ms) = (
@@ -121,15 +121,16 @@ pub fn cut_over(
 ///
 /// The end of a record means that its destination is open, if the request still holds: [`closing::discard`] waits until it does not.
 fn await_all(
-    cluster: Cluster<'_>,
+    cluster: ImportCluster<'_>,
     mut waiting: BTreeMap<String, Restore>,
     request: &Cutover,
-) -> Result<Vec<Done>> {
+) -> Result<Vec<FinishedImport>> {
     const UNKNOWN: &str =
         "The cut-over may have taken place: `rangekv ctl status` and the import's output show that";
-    let Cluster { site, process } = cluster;
+    let ImportCluster { site, process } = cluster;
     let unknown = |error: Error| error.reworded(|why| format!("{why}. {UNKNOWN}"));
-    let (mut renewed, mut done, mut refusals) = (None::<Instant>, Vec::<Done>::new(), Vec::new());
+    let (mut renewed, mut done, mut refusals) =
+        (None::<Instant>, Vec::<FinishedImport>::new(), Vec::new());
     let time_ms = || cluster.wait(closing::time_ms(site)).map_err(unknown);
     let mut now_ms = time_ms()?;
     while !waiting.is_empty() {
@@ -162,7 +163,7 @@ fn await_all(
                 .is_some_and(|it| it.id == request.id && it.until_ms > now_ms);
             let refusal = match all.get(name) {
                 None if holds => {
-                    done.push(Done::of(earlier));
+                    done.push(FinishedImport::of(earlier));
                     return false;
                 }
                 None => Some(format!(
@@ -192,7 +193,10 @@ fn await_all(
 }
 
 /// Opens the chosen copies of Redis as they are. Their processes must have ended by themselves, after the copy was complete.
-pub fn open_without_source(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<Done>> {
+pub fn open_without_source(
+    cluster: ImportCluster<'_>,
+    chosen: &ImportSelection,
+) -> Result<Vec<FinishedImport>> {
     let all = cluster.wait(closing::find(cluster.site, chosen))?;
     if let Some(record) = all.values().find(|it| !closing::may_open_alone(it)) {
         return Err(Error::Refused(format!(
@@ -202,10 +206,10 @@ pub fn open_without_source(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<
         )));
     }
     let open = |(name, record): (String, Restore)| {
-        let done = Done::of(&record);
+        let done = FinishedImport::of(&record);
         let loader = cluster
             .process
-            .wait(Loader::take_over(cluster.site, &name, record))?;
+            .wait(BulkLoader::take_over(cluster.site, &name, record))?;
         cluster.process.wait(loader.open()).map(|()| done)
     };
     all.into_iter().map(open).collect()

@@ -4,11 +4,11 @@
 //! the import's record every second, and looks for a request to cut over. One batch is under way while the next one is made.
 
 use crate::spool::Spool;
-use crate::{join, Cluster, Error, Process, Result};
+use crate::{join, Error, ImportCluster, Result, TransferContext};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_backup::replay::Changes;
-use rangekv_backup::restore::{closing, everything, last_database, table, Loader};
+use rangekv_backup::replay::ReplayedChanges;
+use rangekv_backup::restore::{closing, everything, last_database, table, BulkLoader};
 use rangekv_backup::writes::Write;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::load::Kind;
@@ -28,7 +28,7 @@ const NOTE_EVERY: Duration = Duration::from_secs(1);
 /// and read this often while the import is ready for its cut-over.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// In an attempt to [cut over](Destination::cut_over): the value of a result. Its error refuses the cut-over, and the import goes on.
+/// In an attempt to [cut over](ImportDestination::cut_over): the value of a result. Its error refuses the cut-over, and the import goes on.
 macro_rules! or_refuse {
     ($result:expr) => {
         match $result {
@@ -40,10 +40,10 @@ macro_rules! or_refuse {
 pub(crate) use or_refuse;
 
 /// Some records, and the key up to which there are no others.
-pub type Page = (Vec<Write>, Bytes);
+pub type RecordPage = (Vec<Write>, Bytes);
 
-enum Request {
-    Change(Changes),
+enum DestinationRequest {
+    Change(ReplayedChanges),
     /// Writes the import's record at once.
     Note,
     /// The first records from this key on.
@@ -53,7 +53,7 @@ enum Request {
 }
 
 #[derive(Default)]
-struct Shared {
+struct SharedImportState {
     status: Import,
     /// The changes that wait.
     spools: Vec<Arc<Spool>>,
@@ -61,15 +61,15 @@ struct Shared {
 }
 
 /// The handle through which an import's thread reads and writes its closed scope in the cluster.
-pub struct Destination<'a> {
+pub struct ImportDestination<'a> {
     /// Its `stop` is set when the cluster fails, too.
-    pub process: Process<'a>,
+    pub process: TransferContext<'a>,
     /// The highest Redis database that its clients could select when the work began.
     pub last_database: u8,
-    requests: Sender<(Request, Sender<Page>)>,
+    requests: Sender<(DestinationRequest, Sender<RecordPage>)>,
     /// The end of the last write.
-    written: Cell<Option<Receiver<Page>>>,
-    shared: Arc<Mutex<Shared>>,
+    written: Cell<Option<Receiver<RecordPage>>>,
+    shared: Arc<Mutex<SharedImportState>>,
     /// The time of the cluster at an instant, ms since the Unix epoch.
     clock: (u64, Instant),
 }
@@ -78,15 +78,15 @@ fn time_ms((then_ms, then): (u64, Instant)) -> u64 {
     then_ms + then.elapsed().as_millis() as u64
 }
 
-impl Destination<'_> {
-    fn send(&self, request: Request) -> Receiver<Page> {
+impl ImportDestination<'_> {
+    fn send(&self, request: DestinationRequest) -> Receiver<RecordPage> {
         let (sender, answer) = mpsc::channel();
         // If nobody serves any more, the answer fails.
         drop(self.requests.send((request, sender)));
         answer
     }
 
-    fn answer(answer: Receiver<Page>) -> Result<Page> {
+    fn answer(answer: Receiver<RecordPage>) -> Result<RecordPage> {
         answer
             .recv()
             .map_err(|_| Error::Refused("the destination has failed".into()))
@@ -96,11 +96,12 @@ impl Destination<'_> {
     pub fn write(&self, writes: Vec<Write>) -> Result<()> {
         self.flush()?;
         if !writes.is_empty() {
-            let changes = Changes {
+            let changes = ReplayedChanges {
                 writes,
-                ..Changes::default()
+                ..ReplayedChanges::default()
             };
-            self.written.set(Some(self.send(Request::Change(changes))));
+            self.written
+                .set(Some(self.send(DestinationRequest::Change(changes))));
         }
         Ok(())
     }
@@ -113,25 +114,25 @@ impl Destination<'_> {
 
     /// Removes all records, and forgets how far the import was.
     pub fn clear(&self) -> Result<()> {
-        *self.shared.lock() = Shared::default();
-        let changes = Changes {
+        *self.shared.lock() = SharedImportState::default();
+        let changes = ReplayedChanges {
             cleared: [everything()].into_iter().collect(),
-            ..Changes::default()
+            ..ReplayedChanges::default()
         };
         // The record first: nobody must take the rest for a complete copy.
-        Self::answer(self.send(Request::Note))?;
-        Self::answer(self.send(Request::Change(changes))).map(drop)
+        Self::answer(self.send(DestinationRequest::Note))?;
+        Self::answer(self.send(DestinationRequest::Change(changes))).map(drop)
     }
 
     /// The first records from `start` on. A page may be empty. The last one ends where [`everything`] does.
-    pub fn read(&self, start: Bytes) -> Result<Page> {
-        Self::answer(self.send(Request::Read(start)))
+    pub fn read(&self, start: Bytes) -> Result<RecordPage> {
+        Self::answer(self.send(DestinationRequest::Read(start)))
     }
 
     /// The records with these keys, which are in order.
     pub fn get(&self, keys: impl Iterator<Item = Bytes>) -> Result<Vec<Write>> {
         let keys = keys.map(|key| (key, None)).collect();
-        Ok(Self::answer(self.send(Request::Get(keys)))?.0)
+        Ok(Self::answer(self.send(DestinationRequest::Get(keys)))?.0)
     }
 
     /// The time of the cluster, ms since the Unix epoch. It never runs backwards.
@@ -155,7 +156,7 @@ impl Destination<'_> {
             status.set_phase(Phase::Following);
             status.differences = differences;
         });
-        Self::answer(self.send(Request::Note))?;
+        Self::answer(self.send(DestinationRequest::Note))?;
         let text = match differences {
             0 => "ready for `rangekv import cutover`; following the source until then".to_owned(),
             n => format!("{n} keys or items differ: only `rangekv import cutover --force` goes on; following the source until then"),
@@ -212,19 +213,21 @@ impl Destination<'_> {
 
 /// Runs `work` on a thread of its own, and serves it. Without a `loader` it may only read `scope`.
 pub fn serve<T: Send>(
-    cluster: Cluster<'_>,
-    (scope, loader): (&Scope, Option<&mut Loader<'_>>),
-    work: impl FnOnce(&Destination<'_>) -> Result<T> + Send,
+    cluster: ImportCluster<'_>,
+    (scope, loader): (&Scope, Option<&mut BulkLoader<'_>>),
+    work: impl FnOnce(&ImportDestination<'_>) -> Result<T> + Send,
 ) -> Result<T> {
-    let (shared, (requests, queue)) = (Arc::<Mutex<Shared>>::default(), mpsc::channel());
+    let (shared, (requests, queue)) = (Arc::<Mutex<SharedImportState>>::default(), mpsc::channel());
     let process = cluster.process.child();
     let stop = process.stop.clone();
-    let described = cluster.wait(rangekv_backup::log_shipper::describe(cluster.site.destination))?;
+    let described = cluster.wait(rangekv_backup::log_shipper::describe(
+        cluster.site.destination,
+    ))?;
     let time_ms = match &loader {
         Some(loader) => loader.time_ms(),
         None => cluster.wait(cluster.site.agreed_time_ms())?,
     };
-    let destination = Destination {
+    let destination = ImportDestination {
         process,
         last_database: last_database(&described),
         requests,
@@ -232,7 +235,7 @@ pub fn serve<T: Send>(
         shared: shared.clone(),
         clock: (time_ms, Instant::now()),
     };
-    let mut server = Server {
+    let mut server = DestinationServer {
         cluster,
         scope,
         loader,
@@ -254,19 +257,19 @@ pub fn serve<T: Send>(
     })
 }
 
-struct Server<'a, 'l> {
-    cluster: Cluster<'a>,
+struct DestinationServer<'a, 'l> {
+    cluster: ImportCluster<'a>,
     scope: &'a Scope,
-    loader: Option<&'a mut Loader<'l>>,
-    shared: &'a Mutex<Shared>,
+    loader: Option<&'a mut BulkLoader<'l>>,
+    shared: &'a Mutex<SharedImportState>,
     /// When the record was last written, and read.
     noted: Instant,
     looked: Instant,
 }
 
-impl Server<'_, '_> {
+impl DestinationServer<'_, '_> {
     /// Ends when the work has ended.
-    fn run(&mut self, queue: Receiver<(Request, Sender<Page>)>) -> Result<()> {
+    fn run(&mut self, queue: Receiver<(DestinationRequest, Sender<RecordPage>)>) -> Result<()> {
         loop {
             match queue.recv_timeout(POLL_INTERVAL / 4) {
                 // Nobody waits if the work has failed meanwhile.
@@ -289,7 +292,7 @@ impl Server<'_, '_> {
         self.shared.lock().status.phase() == Phase::Following
     }
 
-    fn persist(&mut self, request: &Request) -> Result<Page> {
+    fn persist(&mut self, request: &DestinationRequest) -> Result<RecordPage> {
         loop {
             match self.try_once(request) {
                 Err(Error::Unavailable(why)) if self.waits_for_cluster() => {
@@ -301,22 +304,22 @@ impl Server<'_, '_> {
         }
     }
 
-    fn try_once(&mut self, request: &Request) -> Result<Page> {
-        let Cluster { site, process } = self.cluster;
+    fn try_once(&mut self, request: &DestinationRequest) -> Result<RecordPage> {
+        let ImportCluster { site, process } = self.cluster;
         match request {
-            Request::Read(start) => {
+            DestinationRequest::Read(start) => {
                 let kind = Kind::Read(self.scope.clone());
                 let mut ranges = each_range(start.clone()..everything().end);
                 let records = process.wait(site.read(&mut ranges, &kind))?;
                 Ok((records, ranges.rest.start))
             }
-            Request::Get(keys) => Ok((process.wait(site.get(keys))?, Bytes::new())),
-            Request::Note => self.note().map(|()| Page::default()),
-            Request::Change(changes) => {
+            DestinationRequest::Get(keys) => Ok((process.wait(site.get(keys))?, Bytes::new())),
+            DestinationRequest::Note => self.note().map(|()| RecordPage::default()),
+            DestinationRequest::Change(changes) => {
                 let loader = self.loader.as_mut().expect("only an import writes");
                 process
                     .wait(loader.apply(changes, self.scope))
-                    .map(|()| Page::default())
+                    .map(|()| RecordPage::default())
             }
         }
     }
@@ -330,7 +333,7 @@ impl Server<'_, '_> {
 
     /// Writes and reads the record, as far as that is due.
     fn tend(&mut self) -> Result<()> {
-        let (Cluster { site, process }, is_ready) = (self.cluster, self.waits_for_cluster());
+        let (ImportCluster { site, process }, is_ready) = (self.cluster, self.waits_for_cluster());
         let Some(name) = self.loader.as_ref().map(|it| it.name().to_owned()) else {
             return Ok(());
         };
@@ -351,7 +354,7 @@ impl Server<'_, '_> {
     }
 }
 
-impl Shared {
+impl SharedImportState {
     fn with_lag(&self) -> Import {
         let mut status = self.status.clone();
         for lag in self.spools.iter().map(|spool| spool.lag()) {
@@ -364,7 +367,7 @@ impl Shared {
 }
 
 /// Ends an import that has failed. Half a copy is removed. A complete one stays closed, since its source may be lost.
-pub fn give_up(cluster: Cluster<'_>, mut loader: Loader<'_>, error: Error) -> Error {
+pub fn give_up(cluster: ImportCluster<'_>, mut loader: BulkLoader<'_>, error: Error) -> Error {
     const STAYS: &str = "The destination stays closed. Run the command again to begin anew, or `rangekv import abort` to give up";
     let may_open = closing::may_open_alone(&loader.record);
     let status = loader.record.import.get_or_insert_default();

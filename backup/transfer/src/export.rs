@@ -2,7 +2,7 @@
 //!
 //! The point is first replayed into the scratch engine. So the files are of one moment, and the cluster pins nothing while they are written.
 
-use crate::{wall_ms, Error, Process, Result, Scratch, Unit};
+use crate::{wall_ms, Error, ProgressUnit, Result, ScratchSpace, TransferContext};
 use base64::prelude::{Engine, BASE64_STANDARD};
 use bytes::Bytes;
 use flate2::write::GzEncoder;
@@ -11,7 +11,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use rangekv_backup::archive::points::RestorePoint;
 use rangekv_backup::archive::{bytes_of, Archive};
-use rangekv_backup::replay::{Mapping, Replay};
+use rangekv_backup::replay::{ArchiveReplay, KeyMapping};
 use rangekv_backup::restore::table;
 use rangekv_backup::{time_text, verify};
 use rangekv_model::eval::View;
@@ -19,12 +19,12 @@ use rangekv_model_dynamo::codec::decode_item;
 use rangekv_model_dynamo::keys::{is_plan, table_end, table_start};
 use rangekv_model_dynamo::value::item_size;
 use rangekv_model_redis::layout::keys::{FUNCTIONS, SLOTS};
-use rangekv_model_redis::rdb::file::{self, Fault, Selection, Written};
+use rangekv_model_redis::rdb::file::{self, ExportSelection, FileSummary, RdbFileError};
 use rangekv_model_redis::rdb::Dialect;
 use rangekv_proto::hex::hex;
 use rangekv_proto::ClusterVersion;
 use rangekv_router_dynamo::json::ItemText;
-use rangekv_router_dynamo::transfers::{manifest_folder, Output};
+use rangekv_router_dynamo::transfers::{manifest_folder, ExportOutput};
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -63,18 +63,18 @@ impl Bucket {
 }
 
 /// A restore point that is exported.
-pub struct Export<'a> {
+pub struct PointExport<'a> {
     archive: &'a Archive,
     point: RestorePoint,
     /// The size of the objects that it needs.
     bytes: u64,
-    scratch: Scratch<'a>,
-    process: &'a Process<'a>,
+    scratch: ScratchSpace<'a>,
+    process: &'a TransferContext<'a>,
 }
 
 /// The data that an RDB file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum RdbScope {
     /// All databases, and the libraries of functions.
     All,
     /// The keys of one database.
@@ -94,13 +94,13 @@ pub struct TableFiles {
     pub bytes: u64,
 }
 
-impl<'a> Export<'a> {
+impl<'a> PointExport<'a> {
     /// The last point that is not after `at_ms`, or the newest one.
     pub fn of(
         archive: &'a Archive,
         at_ms: Option<u64>,
-        scratch: Scratch<'a>,
-        process: &'a Process<'a>,
+        scratch: ScratchSpace<'a>,
+        process: &'a TransferContext<'a>,
     ) -> Result<Self> {
         let (point, listing) = process.wait(archive.checked_point(at_ms))?;
         let version = ClusterVersion(point.cluster_version);
@@ -111,7 +111,7 @@ impl<'a> Export<'a> {
             )));
         }
         let bytes = bytes_of(&listing, point.start.object..=point.end.object);
-        Ok(Export {
+        Ok(PointExport {
             archive,
             point,
             bytes,
@@ -125,25 +125,25 @@ impl<'a> Export<'a> {
         self.point.time_ms
     }
 
-    fn replay(&self, mapping: &Mapping) -> Result<()> {
-        let (Export { point, process, .. }, mut done) = (self, 0);
-        let mut replay = Replay::of_point(self.archive, point, mapping, point.start)?;
+    fn replay(&self, mapping: &KeyMapping) -> Result<()> {
+        let (PointExport { point, process, .. }, mut done) = (self, 0);
+        let mut replay = ArchiveReplay::of_point(self.archive, point, mapping, point.start)?;
         while let Some(changes) = process.wait(replay.next())? {
             process.stop.check()?;
             done += changes.stored_bytes;
             verify::apply(changes, self.scratch.engine);
             process
                 .observer
-                .progress("sorting", Unit::Bytes, done, self.bytes);
+                .progress("sorting", ProgressUnit::Bytes, done, self.bytes);
         }
         Ok(())
     }
 
     /// Writes a part of Redis's data to an empty file. It has the oldest version that holds the data, and none that `dialect` can't read.
-    pub fn rdb(&self, part: Part, dialect: Dialect, out: &mut File) -> Result<Written> {
+    pub fn rdb(&self, part: RdbScope, dialect: Dialect, out: &mut File) -> Result<FileSummary> {
         let mapping = match part {
-            Part::Database(db) => Mapping::Database { from: db, to: db },
-            Part::All | Part::Functions => Mapping::Redis,
+            RdbScope::Database(db) => KeyMapping::Database { from: db, to: db },
+            RdbScope::All | RdbScope::Functions => KeyMapping::Redis,
         };
         rangekv_backup::restore::check_whole(&self.point, &mapping.scope())?;
         self.replay(&mapping)?;
@@ -156,7 +156,7 @@ impl<'a> Export<'a> {
                 let total = reached.get().map_or(0, estimate);
                 self.process
                     .observer
-                    .progress("writing", Unit::Keys, keys, total);
+                    .progress("writing", ProgressUnit::Keys, keys, total);
             }
         };
         let functions = BTreeMap::from_iter(
@@ -165,12 +165,12 @@ impl<'a> Export<'a> {
                 .get(FUNCTIONS)
                 .map(|it| (Bytes::from(FUNCTIONS), it)),
         );
-        let view: &dyn View = if part == Part::Functions {
+        let view: &dyn View = if part == RdbScope::Functions {
             &functions
         } else {
             self.scratch.engine
         };
-        let selection = Selection {
+        let selection = ExportSelection {
             view,
             dialect,
             now_ms: self.point.time_ms,
@@ -178,18 +178,18 @@ impl<'a> Export<'a> {
         };
         let written = file::write(
             &selection,
-            Box::new(Stoppable(out.try_clone()?, self.process.stop.clone())),
+            Box::new(StoppableFile(out.try_clone()?, self.process.stop.clone())),
         );
         let written = written.map_err(|fault| match fault {
-            Fault::Data(why) => Error::Refused(format!("{why}: name the server with --for")),
-            Fault::Io(error) => error.into(),
+            RdbFileError::Data(why) => Error::Refused(format!("{why}: name the server with --for")),
+            RdbFileError::Io(error) => error.into(),
         })?;
         file::lower_version(out, written.version)?;
         Ok(written)
     }
 
     /// Writes a table in DynamoDB's JSON, with its manifests. Writing the same export again gives the same items in the same files.
-    pub fn table(&self, name: &str, bucket: &Bucket, output: &Output) -> Result<TableFiles> {
+    pub fn table(&self, name: &str, bucket: &Bucket, output: &ExportOutput) -> Result<TableFiles> {
         let table = table::source(&self.point, name, |it| it.name == name)?;
         let folder = manifest_folder(&output.prefix, &output.id);
         let put = |name: &str, bytes: Vec<u8>| {
@@ -210,7 +210,7 @@ impl<'a> Export<'a> {
             put(&format!("{name}.json"), text.into())
         };
         put("_started", Vec::new())?;
-        self.replay(&Mapping::Tables(vec![(table.id, table.id)]))?;
+        self.replay(&KeyMapping::Tables(vec![(table.id, table.id)]))?;
 
         let mut files = TableFiles::default();
         let mut list = Vec::new();
@@ -242,7 +242,7 @@ impl<'a> Export<'a> {
             list.push(json!({ "itemCount": items, "md5Checksum": BASE64_STANDARD.encode(sum), "etag": hex(&sum), "dataFileS3Key": key }));
             self.process
                 .observer
-                .progress("writing", Unit::Keys, files.items, 0);
+                .progress("writing", ProgressUnit::Keys, files.items, 0);
         }
         let list_key = put_manifest(
             "manifest-files",
@@ -286,9 +286,9 @@ fn write_item(out: &mut impl Write, key: &[u8], record: &[u8]) -> Result<u64> {
 }
 
 /// A file whose writes fail when the process is to stop.
-struct Stoppable(File, crate::Stop);
+struct StoppableFile(File, crate::StopFlag);
 
-impl Write for Stoppable {
+impl Write for StoppableFile {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.1.check().map_err(std::io::Error::other)?;
         self.0.write(bytes)

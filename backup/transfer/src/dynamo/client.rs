@@ -1,6 +1,6 @@
 //! Calls DynamoDB's API, or another server of it. `object_store` finds the credentials and signs, so no SDK is needed.
 
-use crate::{Error, Process, Result};
+use crate::{Error, Result, TransferContext};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpConnector, HttpRequest, ReqwestConnector};
 use object_store::ClientOptions;
@@ -32,7 +32,7 @@ pub struct Client {
 }
 
 /// The body of an answer. The error is the name of an exception that no other try avoids, and a sentence about it.
-pub type Answer = std::result::Result<Json, (String, String)>;
+pub type ApiAnswer = std::result::Result<Json, (String, String)>;
 
 /// An error with its causes.
 fn explained(error: &dyn std::error::Error) -> String {
@@ -123,7 +123,12 @@ impl Client {
     }
 
     /// One try. The outer error may pass.
-    pub fn try_once(&self, process: &Process<'_>, operation: &str, body: &Json) -> Result<Answer> {
+    pub fn try_once(
+        &self,
+        process: &TransferContext<'_>,
+        operation: &str,
+        body: &Json,
+    ) -> Result<ApiAnswer> {
         let (target, refused) = (target_of(operation), |why: String| Error::Refused(why));
         let url = &self.endpoints[usize::from(target != TARGET)];
         let unavailable = |error: &dyn std::error::Error| {
@@ -203,7 +208,12 @@ impl Client {
     }
 
     /// Tries until the server answers.
-    pub fn ask(&self, process: &Process<'_>, operation: &str, body: &Json) -> Result<Answer> {
+    pub fn ask(
+        &self,
+        process: &TransferContext<'_>,
+        operation: &str,
+        body: &Json,
+    ) -> Result<ApiAnswer> {
         let (began, mut pause) = (Instant::now(), Duration::from_millis(50));
         loop {
             process.stop.check()?;
@@ -221,7 +231,12 @@ impl Client {
     }
 
     /// The body of an answer that must succeed.
-    pub fn call(&self, process: &Process<'_>, operation: &str, body: &Json) -> Result<Json> {
+    pub fn call(
+        &self,
+        process: &TransferContext<'_>,
+        operation: &str,
+        body: &Json,
+    ) -> Result<Json> {
         self.ask(process, operation, body)?
             .map_err(|(_, why)| Error::Refused(why))
     }

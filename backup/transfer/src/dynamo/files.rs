@@ -1,18 +1,18 @@
 //! Reads the files under a prefix of a bucket into a new table, for DynamoDB's `ImportTable`. A bad item is counted and left out.
 
-use super::items::{Items, Layout};
-use crate::destination::{self, Destination};
+use super::items::{ItemLayout, ItemWriter};
+use crate::destination::{self, ImportDestination};
 use crate::export::{Bucket, MANIFESTS};
-use crate::{Cluster, Error, Process, Result};
+use crate::{Error, ImportCluster, Result, TransferContext};
 use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
 use object_store::{GetOptions, ObjectMeta};
-use rangekv_backup::restore::Loader;
+use rangekv_backup::restore::BulkLoader;
 use rangekv_model_dynamo::value::Item;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::json;
-use rangekv_router_dynamo::transfers::{Compression, Format, Input};
+use rangekv_router_dynamo::transfers::{Compression, Format, ImportInput};
 use serde_json::{json, Value as Json};
 use std::io::{self, BufRead, BufReader, Read};
 
@@ -28,17 +28,17 @@ const LOGGED_MAX: u64 = 100;
 /// Replaces the records of `table` by the items of the files. Returns `job` with their counts; its `failure` is about the first bad item.
 /// The inner error is one of the files, the outer one of the cluster.
 pub fn load(
-    cluster: Cluster<'_>,
-    (table, loader): (&TableRecord, &mut Loader<'_>),
-    (bucket, input): (&Bucket, &Input),
+    cluster: ImportCluster<'_>,
+    (table, loader): (&TableRecord, &mut BulkLoader<'_>),
+    (bucket, input): (&Bucket, &ImportInput),
     job: TableTransfer,
 ) -> Result<Result<TableTransfer>> {
     let scope = loader.record.scope.clone().unwrap_or_default();
-    let layout = Layout::of(table)?;
+    let layout = ItemLayout::of(table)?;
     destination::serve(cluster, (&scope, Some(loader)), |destination| {
         destination.clear()?;
-        let items = Items::new(destination, &layout);
-        let mut files = Files {
+        let items = ItemWriter::new(destination, &layout);
+        let mut files = FileImporter {
             destination,
             items,
             input,
@@ -49,15 +49,15 @@ pub fn load(
     })
 }
 
-struct Files<'a> {
-    destination: &'a Destination<'a>,
-    items: Items<'a>,
-    input: &'a Input,
+struct FileImporter<'a> {
+    destination: &'a ImportDestination<'a>,
+    items: ItemWriter<'a>,
+    input: &'a ImportInput,
     /// `failure` is about the first bad item.
     job: TableTransfer,
 }
 
-impl Files<'_> {
+impl FileImporter<'_> {
     fn read_all(&mut self, bucket: &Bucket) -> Result<()> {
         let (process, prefix) = (&self.destination.process, &self.input.prefix);
         // A prefix may end inside a name.
@@ -89,7 +89,7 @@ impl Files<'_> {
         for file in files.iter().filter(|file| file.size > 0) {
             let name = file.location.as_ref();
             let read = self.read(
-                Download {
+                FileDownload {
                     bucket,
                     file,
                     process,
@@ -104,7 +104,7 @@ impl Files<'_> {
         Ok(())
     }
 
-    fn read(&mut self, download: Download<'_>, name: &str) -> Result<()> {
+    fn read(&mut self, download: FileDownload<'_>, name: &str) -> Result<()> {
         let mut file: Box<dyn BufRead> = match self.input.compression {
             Compression::None => Box::new(BufReader::new(download)),
             Compression::Gzip => {
@@ -248,17 +248,17 @@ fn parse(item: &Json) -> std::result::Result<Item, String> {
 }
 
 /// A file of a bucket, fetched range by range.
-struct Download<'a> {
+struct FileDownload<'a> {
     bucket: &'a Bucket,
     file: &'a ObjectMeta,
-    process: &'a Process<'a>,
+    process: &'a TransferContext<'a>,
     /// The version of the first part.
     first: Option<ObjectMeta>,
     at: u64,
     rest: Bytes,
 }
 
-impl Read for Download<'_> {
+impl Read for FileDownload<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if self.rest.is_empty() && self.at < self.file.size {
             self.process.stop.check().map_err(io::Error::other)?;

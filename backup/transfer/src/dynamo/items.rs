@@ -2,7 +2,7 @@
 //!
 //! The import is the only writer there. So it can read the old items of a batch, and then write all changes blindly.
 
-use crate::destination::{Destination, BATCH_BYTES, RECORD_BYTES};
+use crate::destination::{ImportDestination, BATCH_BYTES, RECORD_BYTES};
 use crate::{Error, Result};
 use bytes::Bytes;
 use rangekv_model_dynamo::codec::{decode_item, encode_item};
@@ -16,16 +16,16 @@ use rangekv_router_dynamo::table::{check_key, layout};
 use std::collections::BTreeMap;
 
 /// A table's id, key schema and indexes.
-pub struct Layout {
+pub struct ItemLayout {
     pub id: u32,
     pub schema: KeySchema,
     pub indexes: Vec<Index>,
 }
 
-impl Layout {
-    pub fn of(table: &TableRecord) -> Result<Layout> {
+impl ItemLayout {
+    pub fn of(table: &TableRecord) -> Result<ItemLayout> {
         let (schema, indexes) = layout(table).map_err(Error::Refused)?;
-        Ok(Layout {
+        Ok(ItemLayout {
             id: table.id,
             schema,
             indexes,
@@ -54,16 +54,16 @@ impl Layout {
 }
 
 /// Writes items and their index entries into a closed table.
-pub struct Items<'a> {
-    destination: &'a Destination<'a>,
-    pub layout: &'a Layout,
+pub struct ItemWriter<'a> {
+    destination: &'a ImportDestination<'a>,
+    pub layout: &'a ItemLayout,
     pending: BTreeMap<Bytes, Option<Item>>,
     bytes: usize,
 }
 
-impl<'a> Items<'a> {
-    pub fn new(destination: &'a Destination<'a>, layout: &'a Layout) -> Self {
-        Items {
+impl<'a> ItemWriter<'a> {
+    pub fn new(destination: &'a ImportDestination<'a>, layout: &'a ItemLayout) -> Self {
+        ItemWriter {
             destination,
             layout,
             pending: BTreeMap::new(),

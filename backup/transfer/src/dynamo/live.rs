@@ -4,13 +4,15 @@
 //! says, whatever the scan has seen.
 
 use super::client::Client;
-use super::items::{Items, Layout};
-use super::stream::{Reached, StreamReader};
-use super::Imported;
-use crate::compare::{self, Compared, Side, Summaries, Summary, Tolerance};
-use crate::destination::{or_refuse, Destination};
+use super::items::{ItemLayout, ItemWriter};
+use super::stream::{StreamProgress, StreamReader};
+use super::TableImportSummary;
+use crate::compare::{
+    self, ComparisonResult, ComparisonSide, ExpiryTolerance, SummaryCollector, ValueSummary,
+};
+use crate::destination::{or_refuse, ImportDestination};
 use crate::spool::Reader;
-use crate::{join, Error, Result, Scratch, Unit};
+use crate::{join, Error, ProgressUnit, Result, ScratchSpace};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_dynamo::codec::encode_item;
@@ -34,20 +36,20 @@ const QUIET_WITHIN: Duration = Duration::from_secs(10);
 const IDLE: Duration = Duration::from_millis(20);
 
 /// A table of the source, on its way into a table here.
-pub struct Copy<'a> {
+pub struct TableCopy<'a> {
     pub client: &'a Client,
     /// The source's name of the table, and about how many items it has.
     pub name: &'a str,
     pub items: u64,
     /// Parts of the table that are scanned at the same time.
     pub segments: u32,
-    pub layout: &'a Layout,
-    pub scratch: Scratch<'a>,
-    pub destination: &'a Destination<'a>,
+    pub layout: &'a ItemLayout,
+    pub scratch: ScratchSpace<'a>,
+    pub destination: &'a ImportDestination<'a>,
 }
 
-fn summary(record: &[u8]) -> Summary {
-    Summary {
+fn summary(record: &[u8]) -> ValueSummary {
+    ValueSummary {
         kind: Bytes::new(),
         expires_at_ms: None,
         digest: keys::digest(record),
@@ -55,7 +57,7 @@ fn summary(record: &[u8]) -> Summary {
 }
 
 /// An item of an answer, with its record key.
-fn item_of(layout: &Layout, json: &Json) -> Result<(Bytes, Item)> {
+fn item_of(layout: &ItemLayout, json: &Json) -> Result<(Bytes, Item)> {
     let item = stored_item(json).map_err(|error| error.message);
     let found = item.and_then(|item| Ok((layout.key_of(&item)?, item)));
     found.map_err(|why| {
@@ -66,14 +68,14 @@ fn item_of(layout: &Layout, json: &Json) -> Result<(Bytes, Item)> {
     })
 }
 
-impl Copy<'_> {
+impl TableCopy<'_> {
     /// Passes all items of the source to `take`, by consistent reads. Returns their number.
     fn scan(
         &self,
         doing: &'static str,
         mut take: impl FnMut(Bytes, Item) -> Result<()>,
     ) -> Result<u64> {
-        let Copy {
+        let TableCopy {
             client,
             name,
             segments,
@@ -111,7 +113,7 @@ impl Copy<'_> {
                 }
                 process
                     .observer
-                    .progress(doing, Unit::Keys, count, self.items);
+                    .progress(doing, ProgressUnit::Keys, count, self.items);
                 Ok(())
             });
             process.stop.set();
@@ -122,8 +124,8 @@ impl Copy<'_> {
     /// Copies all items. With `summaries` of them, they can be compared without another scan.
     fn copy(
         &self,
-        items: &mut Items<'_>,
-        mut summaries: Option<&mut Summaries<'_>>,
+        items: &mut ItemWriter<'_>,
+        mut summaries: Option<&mut SummaryCollector<'_>>,
     ) -> Result<u64> {
         let count = self.scan("copying", |key, item| {
             summaries
@@ -132,13 +134,13 @@ impl Copy<'_> {
             self.destination.report(|status| status.keys += 1);
             items.set(key, Some(item))
         })?;
-        summaries.into_iter().for_each(Summaries::flush);
+        summaries.into_iter().for_each(SummaryCollector::flush);
         items.flush().map(|()| count)
     }
 
     /// Makes the summaries of the source, by a scan.
     pub fn summarize_source(&self) -> Result<()> {
-        let mut summaries = Summaries::new(self.scratch.engine, Side::Source);
+        let mut summaries = SummaryCollector::new(self.scratch.engine, ComparisonSide::Source);
         self.scan("scanning again", |key, item| {
             summaries.add(&key, &summary(&encode_item(&item)));
             Ok(())
@@ -148,8 +150,10 @@ impl Copy<'_> {
     }
 
     pub fn summarize_destination(&self) -> Result<()> {
-        let (mut summaries, mut count) =
-            (Summaries::new(self.scratch.engine, Side::Destination), 0);
+        let (mut summaries, mut count) = (
+            SummaryCollector::new(self.scratch.engine, ComparisonSide::Destination),
+            0,
+        );
         let mut next = keys::table_start(self.layout.id);
         let end = keys::table_end(self.layout.id);
         while next < end {
@@ -163,31 +167,34 @@ impl Copy<'_> {
                     count += 1;
                 }
             }
-            self.destination
-                .process
-                .observer
-                .progress("comparing", Unit::Keys, count, self.items);
+            self.destination.process.observer.progress(
+                "comparing",
+                ProgressUnit::Keys,
+                count,
+                self.items,
+            );
             next = page_end;
         }
         summaries.flush();
         Ok(())
     }
 
-    pub fn list_differences(&self) -> Compared {
+    pub fn list_differences(&self) -> ComparisonResult {
         let observer = self.destination.process.observer;
         compare::list(
             self.scratch.engine,
-            Tolerance::default(),
+            ExpiryTolerance::default(),
             |key| self.layout.name_of(key),
             observer,
         )
     }
 
     /// Copies the table once.
-    pub fn once(&self, compares: bool) -> Result<Imported> {
-        let mut summaries = compares.then(|| Summaries::new(self.scratch.engine, Side::Source));
+    pub fn once(&self, compares: bool) -> Result<TableImportSummary> {
+        let mut summaries =
+            compares.then(|| SummaryCollector::new(self.scratch.engine, ComparisonSide::Source));
         let items = self.copy(
-            &mut Items::new(self.destination, self.layout),
+            &mut ItemWriter::new(self.destination, self.layout),
             summaries.as_mut(),
         )?;
         let compared = compares
@@ -201,7 +208,7 @@ impl Copy<'_> {
                 "{differences} items differ after the copy"
             )));
         }
-        Ok(Imported {
+        Ok(TableImportSummary {
             items,
             changes: 0,
             compared,
@@ -209,21 +216,22 @@ impl Copy<'_> {
     }
 
     /// Copies the table, and applies the stream with this ARN until a cut-over finds it quiet.
-    pub fn follow(&self, arn: &str, compares: bool) -> Result<Imported> {
+    pub fn follow(&self, arn: &str, compares: bool) -> Result<TableImportSummary> {
         let process = &self.destination.process.child();
         let stream_reader = StreamReader::begin(self.client, arn, process)?;
         let records = Reader::new(self.scratch.directory, process.stop.clone());
         let spool = records.spool.clone();
-        let reached = &Mutex::new(Reached {
+        let reached = &Mutex::new(StreamProgress {
             as_of: Instant::now(),
             written: Instant::now(),
         });
         self.destination.watch(vec![spool.clone()]);
         std::thread::scope(|threads| {
-            let stream_reader = threads.spawn(move || spool.end(stream_reader.run(process, &spool, reached)));
-            let items = Items::new(self.destination, self.layout);
+            let stream_reader =
+                threads.spawn(move || spool.end(stream_reader.run(process, &spool, reached)));
+            let items = ItemWriter::new(self.destination, self.layout);
             // Dropping it stops the stream reader.
-            let followed = Follower {
+            let followed = TableFollower {
                 copy: self,
                 items,
                 records,
@@ -237,17 +245,17 @@ impl Copy<'_> {
     }
 }
 
-struct Follower<'a> {
-    copy: &'a Copy<'a>,
-    items: Items<'a>,
+struct TableFollower<'a> {
+    copy: &'a TableCopy<'a>,
+    items: ItemWriter<'a>,
     records: Reader,
-    reached: &'a Mutex<Reached>,
+    reached: &'a Mutex<StreamProgress>,
     /// Records so far.
     changes: u64,
 }
 
-impl Follower<'_> {
-    fn run(mut self, compares: bool) -> Result<Imported> {
+impl TableFollower<'_> {
+    fn run(mut self, compares: bool) -> Result<TableImportSummary> {
         let destination = self.copy.destination;
         let items = self.copy.copy(&mut self.items, None)?;
         self.apply(false)?;
@@ -259,7 +267,7 @@ impl Follower<'_> {
         {
             self.apply(false)?;
         }
-        Ok(Imported {
+        Ok(TableImportSummary {
             items,
             changes: self.changes,
             compared,
@@ -297,7 +305,7 @@ impl Follower<'_> {
     }
 
     /// The destination stands still while both sides are read. An item that differs then must have a record on its way.
-    fn compare(&mut self) -> Result<Compared> {
+    fn compare(&mut self) -> Result<ComparisonResult> {
         self.copy
             .destination
             .report(|status| status.set_phase(Phase::Comparing));
@@ -317,7 +325,7 @@ impl Follower<'_> {
     fn await_quiet(&mut self, request: &Cutover) -> Result<std::result::Result<(), String>> {
         let began = Instant::now();
         loop {
-            let Reached { as_of, written } = *self.reached.lock();
+            let StreamProgress { as_of, written } = *self.reached.lock();
             self.apply(false)?;
             or_refuse!(self.copy.destination.check_wanted(request));
             if as_of >= began.max(written) + STREAM_DELAY {

@@ -11,11 +11,11 @@ mod stream;
 
 pub use client::Client;
 
-use self::items::Layout;
-use crate::compare::Compared;
-use crate::destination::{self, Destination};
-use crate::{Cluster, Error, Process, Result, Scratch};
-use rangekv_backup::replay::Mapping;
+use self::items::ItemLayout;
+use crate::compare::ComparisonResult;
+use crate::destination::{self, ImportDestination};
+use crate::{Error, ImportCluster, Result, ScratchSpace, TransferContext};
+use rangekv_backup::replay::KeyMapping;
 use rangekv_backup::restore::{self, closing, table};
 use rangekv_model_dynamo::restore_record::awaiting_import;
 use rangekv_proto::internal::TableRecord;
@@ -40,22 +40,22 @@ pub struct DynamoTransfer<'a> {
     /// Parts of the table that are scanned at the same time; at least 1.
     pub segments: u32,
     /// For the changes that wait, and for the comparison.
-    pub scratch: Scratch<'a>,
+    pub scratch: ScratchSpace<'a>,
 }
 
 /// The result of a finished import.
 #[derive(Clone, Debug, Default)]
-pub struct Imported {
+pub struct TableImportSummary {
     /// Items that the scan has found.
     pub items: u64,
     /// Records of the stream.
     pub changes: u64,
     /// `None` = nothing was compared.
-    pub compared: Option<Compared>,
+    pub compared: Option<ComparisonResult>,
 }
 
 /// A table of the source.
-struct Described {
+struct SourceTable {
     /// As it is to be here.
     record: TableRecord,
     /// About so many.
@@ -120,7 +120,7 @@ impl DynamoTransfer<'_> {
         format!("dynamodb://{} at {}", self.name, self.client.endpoint())
     }
 
-    fn describe(&self, process: &Process<'_>, now_ms: u64) -> Result<Described> {
+    fn describe(&self, process: &TransferContext<'_>, now_ms: u64) -> Result<SourceTable> {
         let (client, named) = (self.client, json!({ "TableName": self.name }));
         // Only once, so that a wrong address fails at once.
         let table = client
@@ -196,7 +196,7 @@ impl DynamoTransfer<'_> {
                 self.name
             )
         });
-        Ok(Described {
+        Ok(SourceTable {
             record,
             items: table["ItemCount"].as_u64().unwrap_or(0),
             stream,
@@ -206,10 +206,10 @@ impl DynamoTransfer<'_> {
     fn copy<'a>(
         &'a self,
         items: u64,
-        layout: &'a Layout,
-        destination: &'a Destination<'a>,
-    ) -> live::Copy<'a> {
-        live::Copy {
+        layout: &'a ItemLayout,
+        destination: &'a ImportDestination<'a>,
+    ) -> live::TableCopy<'a> {
+        live::TableCopy {
             client: self.client,
             name: self.name,
             items,
@@ -221,9 +221,9 @@ impl DynamoTransfer<'_> {
     }
 
     /// Creates the table, copies, follows if that is wanted, and opens.
-    pub fn import(&self, cluster: Cluster<'_>) -> Result<Imported> {
-        let (Cluster { site, process }, source) = (cluster, self.source());
-        let Described {
+    pub fn import(&self, cluster: ImportCluster<'_>) -> Result<TableImportSummary> {
+        let (ImportCluster { site, process }, source) = (cluster, self.source());
+        let SourceTable {
             record,
             items,
             stream,
@@ -238,8 +238,8 @@ impl DynamoTransfer<'_> {
             None => process.wait(table::create(site, awaiting_import(&record, &source)))?,
         };
         let mut loader = cluster.wait(closing::close_table(cluster.site, &table, &source))?;
-        let layout = Layout::of(&table)?;
-        let mut imported = Imported::default();
+        let layout = ItemLayout::of(&table)?;
+        let mut imported = TableImportSummary::default();
         // Otherwise an earlier process has ended in the middle of the cut-over.
         if !loader.record.is_loaded {
             let scope = loader.record.scope.clone().unwrap_or_default();
@@ -268,7 +268,7 @@ impl DynamoTransfer<'_> {
     }
 
     /// Tells the observer all that would stop an import. Changes nothing. Returns the number of these things.
-    pub fn check(&self, cluster: Cluster<'_>) -> Result<u64> {
+    pub fn check(&self, cluster: ImportCluster<'_>) -> Result<u64> {
         let process = cluster.process;
         let mut found = Vec::from_iter(self.describe(process, 0)?.stream.err());
         let first = json!({ "TableName": self.name, "Limit": 1 });
@@ -299,8 +299,8 @@ impl DynamoTransfer<'_> {
 
     /// Tells the observer which items differ between the source and the table here. Changes nothing. An item that is written meanwhile may
     /// differ.
-    pub fn compare(&self, cluster: Cluster<'_>) -> Result<Compared> {
-        let (Cluster { site, process }, name) = (cluster, self.new_name);
+    pub fn compare(&self, cluster: ImportCluster<'_>) -> Result<ComparisonResult> {
+        let (ImportCluster { site, process }, name) = (cluster, self.new_name);
         let items = self
             .describe(process, cluster.wait(closing::time_ms(cluster.site))?)?
             .items;
@@ -308,12 +308,15 @@ impl DynamoTransfer<'_> {
             .wait(restore::tables(site))?
             .into_iter()
             .find(|it| it.name == name && !it.deleting);
-        let layout = Layout::of(
+        let layout = ItemLayout::of(
             &table.ok_or_else(|| Error::Refused(format!("RangeKV has no table {name}")))?,
         )?;
         destination::serve(
             cluster,
-            (&Mapping::Tables(vec![(layout.id, layout.id)]).scope(), None),
+            (
+                &KeyMapping::Tables(vec![(layout.id, layout.id)]).scope(),
+                None,
+            ),
             |destination| {
                 let copy = self.copy(items, &layout, destination);
                 copy.summarize_source()?;

@@ -4,7 +4,7 @@
 
 use super::client::Client;
 use crate::spool::Spool;
-use crate::{join, Error, Process, Result};
+use crate::{join, Error, Result, TransferContext};
 use parking_lot::Mutex;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
@@ -26,14 +26,14 @@ const CHILD_LAG_MAX: Duration = Duration::from_secs(10);
 
 /// The time up to which the stream is read.
 #[derive(Clone, Copy)]
-pub struct Reached {
+pub struct StreamProgress {
     /// All records that the stream showed then are in the spool.
     pub as_of: Instant,
     /// When a record last arrived, other than one of an item that has expired.
     pub written: Instant,
 }
 
-struct Shard {
+struct ShardCursor {
     parent: Option<String>,
     /// `None` = none has been asked for, or it has expired.
     iterator: Option<String>,
@@ -46,27 +46,34 @@ struct Shard {
 
 /// Reads the stream of a source table into a spool.
 pub struct StreamReader<'a> {
-    stream: Stream<'a>,
-    shards: BTreeMap<String, Shard>,
+    stream: StreamClient<'a>,
+    shards: BTreeMap<String, ShardCursor>,
 }
 
 #[derive(Clone, Copy)]
-struct Stream<'a> {
+struct StreamClient<'a> {
     client: &'a Client,
     arn: &'a str,
 }
 
 impl<'a> StreamReader<'a> {
     /// When it returns, each later write of the table is going to be read.
-    pub fn begin(client: &'a Client, arn: &'a str, process: &Process<'_>) -> Result<StreamReader<'a>> {
+    pub fn begin(
+        client: &'a Client,
+        arn: &'a str,
+        process: &TransferContext<'_>,
+    ) -> Result<StreamReader<'a>> {
         let mut stream_reader = StreamReader {
-            stream: Stream { client, arn },
+            stream: StreamClient { client, arn },
             shards: BTreeMap::new(),
         };
         for (id, is_closed) in stream_reader.list(process)? {
             let iterator = (!is_closed).then(|| {
-                stream_reader.stream
-                    .iterator(process, &id, json!({ "ShardIteratorType": "LATEST" }))
+                stream_reader.stream.iterator(
+                    process,
+                    &id,
+                    json!({ "ShardIteratorType": "LATEST" }),
+                )
             });
             let shard = stream_reader.shards.get_mut(&id).expect("it was listed");
             (shard.iterator, shard.is_done) = (iterator.transpose()?, is_closed);
@@ -75,7 +82,7 @@ impl<'a> StreamReader<'a> {
     }
 
     /// Adds the shards that are new. Returns the ids of all, and whether they are closed.
-    fn list(&mut self, process: &Process<'_>) -> Result<BTreeMap<String, bool>> {
+    fn list(&mut self, process: &TransferContext<'_>) -> Result<BTreeMap<String, bool>> {
         let (mut request, mut listed) = (json!({ "StreamArn": self.stream.arn }), BTreeMap::new());
         loop {
             let description = self
@@ -94,7 +101,7 @@ impl<'a> StreamReader<'a> {
             for shard in description["Shards"].as_array().into_iter().flatten() {
                 let id = shard["ShardId"].as_str().unwrap_or_default();
                 let parent = shard["ParentShardId"].as_str();
-                let new = || Shard {
+                let new = || ShardCursor {
                     parent: parent.map(str::to_owned),
                     iterator: None,
                     last: None,
@@ -120,7 +127,7 @@ impl<'a> StreamReader<'a> {
                 .values()
                 .any(|it| it.parent.as_ref() == Some(id))
         };
-        let is_recent = |it: &Shard| it.ended.is_some_and(|at| at.elapsed() < CHILD_LAG_MAX);
+        let is_recent = |it: &ShardCursor| it.ended.is_some_and(|at| at.elapsed() < CHILD_LAG_MAX);
         self.shards
             .iter()
             .any(|(id, it)| is_recent(it) && !has_child(id))
@@ -129,16 +136,16 @@ impl<'a> StreamReader<'a> {
     /// Reads until it fails or is stopped.
     pub fn run(
         mut self,
-        process: &Process<'_>,
+        process: &TransferContext<'_>,
         spool: &Spool,
-        reached: &Mutex<Reached>,
+        reached: &Mutex<StreamProgress>,
     ) -> Result<()> {
         // One thread at a time writes to a spool.
         let spool = Mutex::new(spool);
         loop {
             let began = Instant::now();
             self.list(process)?;
-            let is_ready = |it: &Shard| {
+            let is_ready = |it: &ShardCursor| {
                 it.parent
                     .as_ref()
                     .and_then(|id| self.shards.get(id))
@@ -171,8 +178,13 @@ impl<'a> StreamReader<'a> {
     }
 }
 
-impl Stream<'_> {
-    fn iterator(&self, process: &Process<'_>, id: &str, mut request: Json) -> Result<String> {
+impl StreamClient<'_> {
+    fn iterator(
+        &self,
+        process: &TransferContext<'_>,
+        id: &str,
+        mut request: Json,
+    ) -> Result<String> {
         (request["StreamArn"], request["ShardId"]) = (self.arn.into(), id.into());
         let answer = self
             .client
@@ -187,10 +199,10 @@ impl Stream<'_> {
     /// Reads records of a shard. Returns whether that were all that it has, and it goes on.
     fn read(
         &self,
-        process: &Process<'_>,
-        (id, shard): (&String, &mut Shard),
+        process: &TransferContext<'_>,
+        (id, shard): (&String, &mut ShardCursor),
         spool: &Mutex<&Spool>,
-        reached: &Mutex<Reached>,
+        reached: &Mutex<StreamProgress>,
     ) -> Result<bool> {
         for _ in 0..ANSWERS_MAX {
             let iterator = match (&shard.iterator, &shard.last) {

@@ -1,8 +1,8 @@
 //! The command line of `rangekv bench`, and checks that clap can't make.
 
 use super::keys::Distribution;
-use super::load::{Load, Mix, Op};
-use super::pace::Stop;
+use super::load::{BenchLoad, CommandMix, Op};
+use super::pace::StopCondition;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub struct BenchArgs {
 
     /// Command that each request sends.
     #[arg(long, visible_alias = "workload", value_parser = command_parser(), default_value = "set")]
-    pub command: Command,
+    pub command: OpChoice,
 
     /// Share of reads, 0.0 to 1.0 [with --command mixed; default: 0.5].
     #[arg(long, value_name = "SHARE")]
@@ -70,8 +70,8 @@ pub struct BenchArgs {
     pub key_prefix: Option<String>,
 
     /// How requests spread over the keys.
-    #[arg(long, value_enum, default_value_t = Spread::Uniform)]
-    pub distribution: Spread,
+    #[arg(long, value_enum, default_value_t = DistributionKind::Uniform)]
+    pub distribution: DistributionKind,
 
     /// Steepness of --distribution zipf.
     #[arg(long, value_name = "EXPONENT", default_value_t = 0.99)]
@@ -143,9 +143,9 @@ pub enum Protocol {
 }
 
 /// The operation of each request; `None` = GET or SET.
-pub type Command = Option<Op>;
+pub type OpChoice = Option<Op>;
 
-fn command_parser() -> impl TypedValueParser<Value = Command> {
+fn command_parser() -> impl TypedValueParser<Value = OpChoice> {
     let ops = Op::value_variants().iter().flat_map(Op::to_possible_value);
     let mixed = PossibleValue::new("mixed").help("GET or SET, see --reads");
     PossibleValuesParser::new(ops.chain([mixed])).map(|name| Op::from_str(&name, false).ok())
@@ -153,7 +153,7 @@ fn command_parser() -> impl TypedValueParser<Value = Command> {
 
 /// How requests spread over the keys.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spread {
+pub enum DistributionKind {
     /// Every key equally often.
     Uniform,
     /// A few keys very often, see --zipf-exponent.
@@ -166,28 +166,28 @@ pub enum Spread {
 
 impl BenchArgs {
     /// The load to generate. An error names the flag to change.
-    pub fn load(&self) -> Result<Load, String> {
+    pub fn load(&self) -> Result<BenchLoad, String> {
         self.check()?;
         let mix = match self.command {
-            _ if !self.words.is_empty() => Mix::Only(Op::Custom),
-            Some(op) => Mix::Only(op),
-            None => Mix::Mixed {
+            _ if !self.words.is_empty() => CommandMix::Only(Op::Custom),
+            Some(op) => CommandMix::Only(op),
+            None => CommandMix::Mixed {
                 reads: self.reads.unwrap_or(0.5),
             },
         };
         let distribution = match self.distribution {
-            Spread::Uniform => Distribution::Uniform,
-            Spread::Zipf => Distribution::Zipf {
+            DistributionKind::Uniform => Distribution::Uniform,
+            DistributionKind::Zipf => Distribution::Zipf {
                 exponent: self.zipf_exponent,
             },
-            Spread::Hot => Distribution::Hot {
+            DistributionKind::Hot => Distribution::Hot {
                 share: self.hot_share,
             },
-            Spread::Sequential => Distribution::Sequential,
+            DistributionKind::Sequential => Distribution::Sequential,
         };
         let key_prefix = self.command.map_or("key:", Op::key_prefix);
         let commands = self.words.split(|word| word == ";");
-        Ok(Load {
+        Ok(BenchLoad {
             mix,
             custom: commands
                 .filter(|words| !words.is_empty())
@@ -203,10 +203,10 @@ impl BenchArgs {
     }
 
     /// When the run ends.
-    pub fn stop(&self) -> Stop {
+    pub fn stop(&self) -> StopCondition {
         match self.requests {
-            Some(requests) => Stop::Requests(requests),
-            None => Stop::After(self.duration),
+            Some(requests) => StopCondition::Requests(requests),
+            None => StopCondition::After(self.duration),
         }
     }
 
@@ -317,7 +317,7 @@ mod tests {
         bench: BenchArgs,
     }
 
-    fn parse(flags: &str) -> Result<Load, String> {
+    fn parse(flags: &str) -> Result<BenchLoad, String> {
         let words = std::iter::once("bench").chain(flags.split_whitespace());
         Cli::try_parse_from(words)
             .map_err(|error| error.to_string())?
@@ -372,7 +372,7 @@ mod tests {
     #[test]
     fn custom_words_become_one_request() {
         let flags = "-k 2 -d 0 --distribution sequential -- A {__key__}x ; B __other__ v__value__";
-        let mut requests = crate::load::Requests::new(&parse(flags).unwrap(), 0, 1);
+        let mut requests = crate::load::RequestGenerator::new(&parse(flags).unwrap(), 0, 1);
         let (drawn, mut out) = (requests.draw(), Vec::new());
         requests.encode_resp(drawn, &mut out);
         assert_eq!(
@@ -385,10 +385,10 @@ mod tests {
     #[test]
     fn defaults_are_valid() {
         let load = parse("").unwrap();
-        assert_eq!(load.mix, Mix::Only(Op::Set));
+        assert_eq!(load.mix, CommandMix::Only(Op::Set));
         assert_eq!(
             parse("--command mixed").unwrap().mix,
-            Mix::Mixed { reads: 0.5 }
+            CommandMix::Mixed { reads: 0.5 }
         );
     }
 }

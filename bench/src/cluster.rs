@@ -12,13 +12,13 @@ const SLOTS: usize = 16_384;
 
 /// The nodes that own slots, and the owner of each slot.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Owners {
+pub struct SlotOwners {
     pub nodes: Vec<SocketAddr>,
     /// For each slot, the index of its owner in `nodes`.
     by_slot: Vec<u16>,
 }
 
-impl Owners {
+impl SlotOwners {
     /// Index in `nodes` of a slot's owner.
     pub fn of(&self, slot: u16) -> usize {
         self.by_slot[slot as usize].into()
@@ -26,8 +26,8 @@ impl Owners {
 
     /// Two nodes that own half of the slots each.
     #[cfg(test)]
-    pub fn halves(first: SocketAddr, second: SocketAddr) -> Owners {
-        Owners {
+    pub fn halves(first: SocketAddr, second: SocketAddr) -> SlotOwners {
+        SlotOwners {
             nodes: vec![first, second],
             by_slot: (0..SLOTS)
                 .map(|slot| u16::from(slot >= SLOTS / 2))
@@ -36,7 +36,7 @@ impl Owners {
     }
 
     /// Parses the reply of the node `asked`.
-    fn parse(text: &str, asked: SocketAddr) -> Result<Owners, String> {
+    fn parse(text: &str, asked: SocketAddr) -> Result<SlotOwners, String> {
         let (mut nodes, mut by_slot) = (Vec::new(), vec![None; SLOTS]);
         for line in text.lines() {
             let bad = || format!("CLUSTER NODES of {asked} says {line:?}");
@@ -71,7 +71,7 @@ impl Owners {
         let unowned = by_slot.iter().position(Option::is_none);
         let by_slot: Option<Vec<u16>> = by_slot.into_iter().collect();
         match by_slot {
-            Some(by_slot) => Ok(Owners { nodes, by_slot }),
+            Some(by_slot) => Ok(SlotOwners { nodes, by_slot }),
             None => Err(format!(
                 "--cluster: {asked} knows no owner of slot {}",
                 unowned.unwrap_or_default()
@@ -81,11 +81,11 @@ impl Owners {
 }
 
 /// Asks the endpoints in turn until one answers.
-pub fn owners(endpoints: &[SocketAddr], timeout: Duration) -> Result<Owners, String> {
+pub fn owners(endpoints: &[SocketAddr], timeout: Duration) -> Result<SlotOwners, String> {
     let mut error = String::new();
     for endpoint in endpoints {
         match ask(*endpoint, timeout) {
-            Ok(text) => return Owners::parse(&text, *endpoint),
+            Ok(text) => return SlotOwners::parse(&text, *endpoint),
             Err(e) => error = format!("--cluster: {endpoint}: {e}"),
         }
     }
@@ -120,8 +120,8 @@ mod tests {
 
     const ASKED: &str = "10.0.0.9:7000";
 
-    fn parse(text: &str) -> Result<Owners, String> {
-        Owners::parse(text, ASKED.parse().unwrap())
+    fn parse(text: &str) -> Result<SlotOwners, String> {
+        SlotOwners::parse(text, ASKED.parse().unwrap())
     }
 
     #[test]

@@ -8,11 +8,11 @@
 //! When a connection breaks, its requests in flight fail, and it is opened again after a pause. A
 //! run can therefore measure a failover instead of ending with it.
 
-use super::cluster::Owners;
-use super::load::{Op, Requests};
-use super::pace::{nanos, Admitted, Pace};
-use super::resp::{Reply, ReplyScanner};
-use super::tally::Tally;
+use super::cluster::SlotOwners;
+use super::load::{Op, RequestGenerator};
+use super::pace::{nanos, AdmittedRequest, RequestPacer};
+use super::resp::{ReplyScanner, ScannedReply};
+use super::tally::BenchResults;
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::Timespec;
@@ -37,16 +37,16 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 const EVENTS_MAX: usize = 256;
 
 /// The work of one thread.
-pub struct Driver {
+pub struct RespDriver {
     /// The server of each connection. The connections of one client are next to each other.
     pub endpoints: Vec<SocketAddr>,
     /// Which of a client's connections serves a slot. `None` = each client has only one.
-    pub owners: Option<Arc<Owners>>,
+    pub owners: Option<Arc<SlotOwners>>,
     /// The database of all connections.
     pub database: u8,
-    pub requests: Requests,
+    pub requests: RequestGenerator,
     /// When requests are due, and when the run ends.
-    pub pace: Pace,
+    pub pace: RequestPacer,
     /// Whether requests are due by the clock, rather than when their client is free.
     pub open_loop: bool,
     /// Greatest number of requests in flight per client.
@@ -56,17 +56,17 @@ pub struct Driver {
 }
 
 /// Established connections that wait for the start of the run.
-pub struct Connected {
-    driver: Driver,
+pub struct ConnectedDriver {
+    driver: RespDriver,
     poll: Poll,
-    connections: Vec<Connection>,
+    connections: Vec<RespConnection>,
 }
 
-struct Connection {
+struct RespConnection {
     endpoint: SocketAddr,
-    link: Link,
+    link: SocketState,
     scanner: ReplyScanner,
-    in_flight: VecDeque<InFlight>,
+    in_flight: VecDeque<InFlightRequest>,
     out: Vec<u8>,
     /// Number of bytes of `out` that were already sent.
     out_sent: usize,
@@ -78,20 +78,20 @@ struct Connection {
 struct Client {
     /// Number of requests in flight on all of the client's connections.
     in_flight: usize,
-    /// Whether the client is in the queue `Run::idle`.
+    /// Whether the client is in the queue `DriverRun::idle`.
     queued: bool,
 }
 
-enum Link {
+enum SocketState {
     Up(Socket),
     Connecting(Socket, /* give up at */ u64),
     Down(/* try again at */ u64),
 }
 
-struct InFlight {
+struct InFlightRequest {
     op: Op,
     replies_left: usize,
-    request: Admitted,
+    request: AdmittedRequest,
     sent_at: u64,
 }
 
@@ -99,7 +99,7 @@ struct Poll {
     epoll: OwnedFd,
 }
 
-impl Driver {
+impl RespDriver {
     /// Number of connections of each client.
     fn per_client(&self) -> usize {
         self.owners.as_ref().map_or(1, |owners| owners.nodes.len())
@@ -122,26 +122,26 @@ impl Driver {
     }
 
     /// Opens all connections. An error names the server that can't be reached.
-    pub fn connect(self) -> Result<Connected, String> {
+    pub fn connect(self) -> Result<ConnectedDriver, String> {
         let poll = Poll::new().map_err(|error| format!("can't make an epoll: {error}"))?;
-        let connections = self.endpoints.iter().map(|&endpoint| Connection {
+        let connections = self.endpoints.iter().map(|&endpoint| RespConnection {
             endpoint,
-            link: Link::Down(0),
+            link: SocketState::Down(0),
             scanner: ReplyScanner::default(),
             in_flight: VecDeque::with_capacity(self.pipeline),
             out: Vec::new(),
             out_sent: 0,
             watches_write: false,
         });
-        let mut connections: Vec<Connection> = connections.collect();
+        let mut connections: Vec<RespConnection> = connections.collect();
         for (index, connection) in connections.iter_mut().enumerate() {
             let failed = |error| format!("can't connect to {}: {error}", connection.endpoint);
             let socket = connect_blocking(connection.endpoint).map_err(failed)?;
             self.select(&socket).map_err(failed)?;
             poll.add(&socket, index, EventFlags::IN).map_err(failed)?;
-            connection.link = Link::Up(socket);
+            connection.link = SocketState::Up(socket);
         }
-        Ok(Connected {
+        Ok(ConnectedDriver {
             driver: self,
             poll,
             connections,
@@ -149,11 +149,11 @@ impl Driver {
     }
 }
 
-impl Connected {
+impl ConnectedDriver {
     /// Runs the load. Times count from `start`, which all threads of a run share.
-    pub fn run(self, start: Instant) -> Result<Tally, String> {
-        let mut run = Run {
-            tally: Tally::new(self.driver.pace.warm_at()),
+    pub fn run(self, start: Instant) -> Result<BenchResults, String> {
+        let mut run = DriverRun {
+            tally: BenchResults::new(self.driver.pace.warm_at()),
             idle: VecDeque::with_capacity(self.connections.len()),
             clients: vec![Client::default(); self.connections.len() / self.driver.per_client()],
             driver: self.driver,
@@ -168,11 +168,11 @@ impl Connected {
     }
 }
 
-struct Run {
-    driver: Driver,
+struct DriverRun {
+    driver: RespDriver,
     poll: Poll,
-    connections: Vec<Connection>,
-    tally: Tally,
+    connections: Vec<RespConnection>,
+    tally: BenchResults,
     start: Instant,
     housekeeping_at: u64,
     clients: Vec<Client>,
@@ -180,7 +180,7 @@ struct Run {
     idle: VecDeque<usize>,
 }
 
-impl Run {
+impl DriverRun {
     fn run(&mut self) -> std::io::Result<()> {
         let mut buffer = vec![0; READ_BYTES_MAX];
         let mut events = Vec::with_capacity(EVENTS_MAX);
@@ -248,14 +248,14 @@ impl Run {
         self.flush_all(client);
     }
 
-    fn enqueue(&mut self, client: usize, request: Admitted, sent_at: u64) {
+    fn enqueue(&mut self, client: usize, request: AdmittedRequest, sent_at: u64) {
         let drawn = self.driver.requests.draw();
         let owners = self.driver.owners.as_ref();
         let owner = owners.map_or(0, |o| o.of(self.driver.requests.slot(drawn)));
         let index = client * self.driver.per_client() + owner;
         let connection = &mut self.connections[index];
         self.driver.requests.encode_resp(drawn, &mut connection.out);
-        connection.in_flight.push_back(InFlight {
+        connection.in_flight.push_back(InFlightRequest {
             op: drawn.op,
             replies_left: self.driver.requests.replies,
             request,
@@ -271,7 +271,7 @@ impl Run {
 
     /// Adds a client to the queue if it can send a request.
     fn make_idle(&mut self, client: usize) {
-        let is_up = |c: &Connection| matches!(c.link, Link::Up(_));
+        let is_up = |c: &RespConnection| matches!(c.link, SocketState::Up(_));
         let up = self.connections[self.connections_of(client)]
             .iter()
             .all(is_up);
@@ -297,7 +297,7 @@ impl Run {
 
     fn flush(&mut self, index: usize) {
         let connection = &mut self.connections[index];
-        let Link::Up(socket) = &connection.link else {
+        let SocketState::Up(socket) = &connection.link else {
             return;
         };
         while connection.out_sent < connection.out.len() {
@@ -329,7 +329,7 @@ impl Run {
 
     fn on_event(&mut self, index: usize, flags: EventFlags, buffer: &mut [u8]) {
         match &self.connections[index].link {
-            Link::Up(_) => {
+            SocketState::Up(_) => {
                 if flags.contains(EventFlags::OUT) {
                     self.flush(index);
                 }
@@ -337,19 +337,19 @@ impl Run {
                     self.receive(index, buffer);
                 }
             }
-            Link::Connecting(socket, _) => match socket.take_error() {
+            SocketState::Connecting(socket, _) => match socket.take_error() {
                 Ok(None) => self.finish_connecting(index),
                 Ok(Some(error)) | Err(error) => {
                     self.break_up(index, "CONNECT", &error.to_string());
                 }
             },
-            Link::Down(_) => {}
+            SocketState::Down(_) => {}
         }
     }
 
     fn receive(&mut self, index: usize, buffer: &mut [u8]) {
         let connection = &mut self.connections[index];
-        let Link::Up(socket) = &connection.link else {
+        let SocketState::Up(socket) = &connection.link else {
             return;
         };
         let received = match (&*socket).read(buffer) {
@@ -415,7 +415,7 @@ impl Run {
         connection.out_sent = 0;
         connection.watches_write = false;
         // Closing the socket also removes it from the epoll.
-        connection.link = Link::Down(now + nanos(RECONNECT_AFTER));
+        connection.link = SocketState::Down(now + nanos(RECONNECT_AFTER));
         if std::mem::take(&mut self.clients[client].queued) {
             self.idle.retain(|&queued| queued != client);
         }
@@ -427,17 +427,19 @@ impl Run {
         for index in 0..self.connections.len() {
             let connection = &self.connections[index];
             match &connection.link {
-                Link::Up(_) => {
+                SocketState::Up(_) => {
                     let oldest = connection.in_flight.front();
                     if oldest.is_some_and(|sent| now.saturating_sub(sent.sent_at) >= timeout) {
                         self.break_up(index, "TIMEOUT", "no reply within --timeout");
                     }
                 }
-                Link::Connecting(_, give_up_at) if now >= *give_up_at => {
+                SocketState::Connecting(_, give_up_at) if now >= *give_up_at => {
                     self.break_up(index, "CONNECT", "no answer within --timeout");
                 }
-                Link::Down(again_at) if now >= *again_at => self.begin_connecting(index, now),
-                Link::Connecting(..) | Link::Down(_) => {}
+                SocketState::Down(again_at) if now >= *again_at => {
+                    self.begin_connecting(index, now)
+                }
+                SocketState::Connecting(..) | SocketState::Down(_) => {}
             }
         }
     }
@@ -450,7 +452,7 @@ impl Run {
         match begun {
             Ok(socket) => {
                 let give_up_at = now + nanos(self.driver.timeout);
-                self.connections[index].link = Link::Connecting(socket, give_up_at);
+                self.connections[index].link = SocketState::Connecting(socket, give_up_at);
             }
             Err(error) => self.break_up(index, "CONNECT", &error.to_string()),
         }
@@ -458,14 +460,15 @@ impl Run {
 
     fn finish_connecting(&mut self, index: usize) {
         let connection = &mut self.connections[index];
-        let down = Link::Down(0);
-        let Link::Connecting(socket, _) = std::mem::replace(&mut connection.link, down) else {
+        let down = SocketState::Down(0);
+        let SocketState::Connecting(socket, _) = std::mem::replace(&mut connection.link, down)
+        else {
             return;
         };
         let selected = self.driver.select(&socket);
         match selected.and_then(|()| self.poll.modify(&socket, index, EventFlags::IN)) {
             Ok(()) => {
-                connection.link = Link::Up(socket);
+                connection.link = SocketState::Up(socket);
                 self.make_idle(index / self.driver.per_client());
             }
             Err(error) => self.break_up(index, "CONNECT", &error.to_string()),
@@ -510,17 +513,17 @@ impl Run {
     }
 }
 
-fn record(tally: &mut Tally, sent: &InFlight, reply: Reply<'_>, now: u64) {
+fn record(tally: &mut BenchResults, sent: &InFlightRequest, reply: ScannedReply<'_>, now: u64) {
     if !sent.request.measured {
         return;
     }
     match reply {
-        Reply::Value => tally.succeeded(sent.op, sent.request.due_at, now),
-        Reply::Null => {
+        ScannedReply::Value => tally.succeeded(sent.op, sent.request.due_at, now),
+        ScannedReply::Null => {
             tally.nulls += 1;
             tally.succeeded(sent.op, sent.request.due_at, now);
         }
-        Reply::Error(text) => {
+        ScannedReply::Error(text) => {
             let text = String::from_utf8_lossy(text);
             let kind = text.split(' ').next().unwrap_or_default();
             tally.failed(kind, &text, now);
@@ -588,8 +591,8 @@ fn connect_nonblocking(endpoint: SocketAddr) -> std::io::Result<Socket> {
 #[cfg(test)]
 mod tests {
     use super::super::keys::Distribution;
-    use super::super::load::{Load, Mix};
-    use super::super::pace::Stop;
+    use super::super::load::{BenchLoad, CommandMix};
+    use super::super::pace::StopCondition;
     use super::*;
     use std::net::{TcpListener, TcpStream};
 
@@ -629,9 +632,9 @@ mod tests {
         }
     }
 
-    fn load(distribution: Distribution) -> Load {
-        Load {
-            mix: Mix::Only(Op::Get),
+    fn load(distribution: Distribution) -> BenchLoad {
+        BenchLoad {
+            mix: CommandMix::Only(Op::Get),
             custom: Vec::new(),
             collections: 1,
             distribution,
@@ -643,28 +646,37 @@ mod tests {
     }
 
     /// Runs with a timeout that no request reaches, even on a busy machine.
-    fn run(endpoint: SocketAddr, pipeline: usize, stop: Stop, rate: Option<f64>) -> Tally {
+    fn run(
+        endpoint: SocketAddr,
+        pipeline: usize,
+        stop: StopCondition,
+        rate: Option<f64>,
+    ) -> BenchResults {
         run_with_timeout(endpoint, pipeline, stop, rate, Duration::from_secs(60))
     }
 
     /// Runs against a server that does not reply.
-    fn run_into_timeouts(endpoint: SocketAddr, stop: Stop, rate: Option<f64>) -> Tally {
+    fn run_into_timeouts(
+        endpoint: SocketAddr,
+        stop: StopCondition,
+        rate: Option<f64>,
+    ) -> BenchResults {
         run_with_timeout(endpoint, 1, stop, rate, Duration::from_millis(200))
     }
 
     fn run_with_timeout(
         endpoint: SocketAddr,
         pipeline: usize,
-        stop: Stop,
+        stop: StopCondition,
         rate: Option<f64>,
         timeout: Duration,
-    ) -> Tally {
-        let driver = Driver {
+    ) -> BenchResults {
+        let driver = RespDriver {
             database: 0,
             endpoints: vec![endpoint; 2],
             owners: None,
-            requests: Requests::new(&load(Distribution::Uniform), 0, 1),
-            pace: Pace::new(Duration::ZERO, stop, rate),
+            requests: RequestGenerator::new(&load(Distribution::Uniform), 0, 1),
+            pace: RequestPacer::new(Duration::ZERO, stop, rate),
             open_loop: rate.is_some(),
             pipeline,
             timeout,
@@ -680,7 +692,7 @@ mod tests {
             _ => Some(b"-BUSY try again\r\n"),
         });
         for (pipeline, rate) in [(1, None), (4, None), (1, Some(5e3)), (4, Some(5e3))] {
-            let tally = run(endpoint, pipeline, Stop::Requests(400), rate);
+            let tally = run(endpoint, pipeline, StopCondition::Requests(400), rate);
             assert_eq!(tally.succeeded_total() + tally.errors["BUSY"].count, 400);
             assert_eq!(tally.errors["BUSY"].example, "BUSY try again");
             assert!(
@@ -697,19 +709,19 @@ mod tests {
         // One node has all values, the other has none.
         let full = serve(|_| Some(b"$2\r\nhi\r\n"));
         let empty = serve(|_| Some(b"$-1\r\n"));
-        let owners = Owners::halves(full, empty);
+        let owners = SlotOwners::halves(full, empty);
         let key = |n| format!("key:{n:012}");
         let slot_of = |n| rangekv_model::slots::slot(key(n).as_bytes());
         let absent = (0..10).filter(|n| owners.of(slot_of(*n)) == 1).count();
         assert!((1..10).contains(&absent));
         for (pipeline, rate) in [(1, None), (4, None), (4, Some(5e3))] {
             let clients = 3;
-            let driver = Driver {
+            let driver = RespDriver {
                 database: 0,
                 endpoints: owners.nodes.repeat(clients),
                 owners: Some(Arc::new(owners.clone())),
-                requests: Requests::new(&load(Distribution::Sequential), 0, 1),
-                pace: Pace::new(Duration::ZERO, Stop::Requests(400), rate),
+                requests: RequestGenerator::new(&load(Distribution::Sequential), 0, 1),
+                pace: RequestPacer::new(Duration::ZERO, StopCondition::Requests(400), rate),
                 open_loop: rate.is_some(),
                 pipeline,
                 timeout: Duration::from_secs(60),
@@ -723,7 +735,7 @@ mod tests {
     #[test]
     fn connects_again_after_a_hang_up() {
         let endpoint = serve(|n| (n < 10).then_some(b"$2\r\nhi\r\n"));
-        let tally = run(endpoint, 1, Stop::Requests(44), None);
+        let tally = run(endpoint, 1, StopCondition::Requests(44), None);
         assert_eq!(tally.succeeded_total(), 40);
         assert_eq!(tally.errors["CONNECTION"].count, 4);
     }
@@ -731,7 +743,7 @@ mod tests {
     #[test]
     fn a_request_without_a_reply_times_out() {
         let endpoint = serve(|n| Some(if n == 0 { b"" } else { b"+\r\n" }));
-        let tally = run_into_timeouts(endpoint, Stop::Requests(2), None);
+        let tally = run_into_timeouts(endpoint, StopCondition::Requests(2), None);
         assert_eq!(
             (tally.succeeded_total(), tally.errors["TIMEOUT"].count),
             (0, 2)
@@ -741,7 +753,7 @@ mod tests {
     #[test]
     fn what_was_due_but_never_sent_is_an_error() {
         let endpoint = serve(|_| Some(b""));
-        let stop = Stop::After(Duration::from_millis(100));
+        let stop = StopCondition::After(Duration::from_millis(100));
         let tally = run_into_timeouts(endpoint, stop, Some(1_000.0));
         assert_eq!(tally.errors["TIMEOUT"].count, 100);
     }
@@ -749,7 +761,7 @@ mod tests {
     #[test]
     fn a_reply_that_nobody_asked_for_is_an_error() {
         let endpoint = serve(|n| (n == 0).then_some(b"+a\r\n+surplus\r\n"));
-        let tally = run(endpoint, 1, Stop::Requests(2), None);
+        let tally = run(endpoint, 1, StopCondition::Requests(2), None);
         assert!(tally.errors.contains_key("PROTOCOL"), "{:?}", tally.errors);
     }
 

@@ -3,7 +3,7 @@
 //! SDK's, but without a valid signature.
 
 use super::load::Op;
-use super::tasks::{Client, Failed, CONNECT_DEADLINE};
+use super::tasks::{Client, FailedRequest, CONNECT_DEADLINE};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{self, SendRequest};
@@ -21,14 +21,17 @@ const AUTHORIZATION_OF_NOBODY: &str = "AWS4-HMAC-SHA256 Credential=bench/2026010
 
 /// One connection. Its clones share it, one request at a time.
 #[derive(Clone)]
-pub struct Connection {
+pub struct DynamoConnection {
     http: Arc<tokio::sync::Mutex<SendRequest<Full<Bytes>>>>,
     host: String,
     table: String,
 }
 
 /// Opens a connection to each of `endpoints`, and creates `table` if it doesn't exist.
-pub async fn connect(endpoints: Vec<String>, table: String) -> Result<Vec<Connection>, String> {
+pub async fn connect(
+    endpoints: Vec<String>,
+    table: String,
+) -> Result<Vec<DynamoConnection>, String> {
     let mut connections = Vec::with_capacity(endpoints.len());
     for address in endpoints {
         let failed = |error: String| format!("can't connect to {address}: {error}");
@@ -45,7 +48,7 @@ pub async fn connect(endpoints: Vec<String>, table: String) -> Result<Vec<Connec
             .map_err(|error| failed(error.to_string()))?;
         // This task ends with the connection. Its errors also reach the requests.
         tokio::spawn(connection);
-        connections.push(Connection {
+        connections.push(DynamoConnection {
             http: Arc::new(tokio::sync::Mutex::new(http)),
             host: address,
             table: table.clone(),
@@ -58,8 +61,8 @@ pub async fn connect(endpoints: Vec<String>, table: String) -> Result<Vec<Connec
     Ok(connections)
 }
 
-impl Connection {
-    async fn make_table(&mut self) -> Result<(), Failed> {
+impl DynamoConnection {
+    async fn make_table(&mut self) -> Result<(), FailedRequest> {
         let table = json!({
             "TableName": self.table,
             "KeySchema": [{ "AttributeName": "pk", "KeyType": "HASH" }],
@@ -78,7 +81,7 @@ impl Connection {
                 return Ok(());
             }
             if Instant::now() > until {
-                return Err(Failed {
+                return Err(FailedRequest {
                     kind: "timeout".into(),
                     message: format!("the table is still {}", described["Table"]["TableStatus"]),
                 });
@@ -87,8 +90,8 @@ impl Connection {
         }
     }
 
-    async fn call(&mut self, operation: &str, body: &Json) -> Result<Json, Failed> {
-        let broken = |error: &dyn std::fmt::Display| Failed {
+    async fn call(&mut self, operation: &str, body: &Json) -> Result<Json, FailedRequest> {
+        let broken = |error: &dyn std::fmt::Display| FailedRequest {
             kind: "connection".into(),
             message: error.to_string(),
         };
@@ -118,15 +121,15 @@ impl Connection {
         }
         let kind = json["__type"].as_str().unwrap_or_default();
         let message = json["message"].as_str().or(json["Message"].as_str());
-        Err(Failed {
+        Err(FailedRequest {
             kind: kind.rsplit('#').next().unwrap_or_default().to_owned(),
             message: message.unwrap_or_default().to_owned(),
         })
     }
 }
 
-impl Client for Connection {
-    async fn send(&mut self, op: Op, key: Bytes, value: Bytes) -> Result<bool, Failed> {
+impl Client for DynamoConnection {
+    async fn send(&mut self, op: Op, key: Bytes, value: Bytes) -> Result<bool, FailedRequest> {
         let key = String::from_utf8_lossy(&key);
         let value = String::from_utf8_lossy(&value);
         let key = json!({ "S": key });
@@ -150,7 +153,7 @@ impl Client for Connection {
                 });
                 self.call("UpdateItem", &body).await.map(|_| true)
             }
-            other => Err(Failed {
+            other => Err(FailedRequest {
                 kind: "unsupported".into(),
                 message: format!("DynamoDB has no {}", other.name()),
             }),

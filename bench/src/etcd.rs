@@ -2,7 +2,7 @@
 //! as etcd's own clients do.
 
 use super::load::Op;
-use super::tasks::{Client, Failed, CONNECT_DEADLINE};
+use super::tasks::{Client, FailedRequest, CONNECT_DEADLINE};
 use bytes::Bytes;
 use rangekv_proto::etcd::kv_client::KvClient;
 use rangekv_proto::etcd::{PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -22,7 +22,7 @@ pub async fn connect(endpoints: Vec<String>) -> Result<Vec<KvClient<Channel>>, S
 }
 
 impl Client for KvClient<Channel> {
-    async fn send(&mut self, op: Op, key: Bytes, value: Bytes) -> Result<bool, Failed> {
+    async fn send(&mut self, op: Op, key: Bytes, value: Bytes) -> Result<bool, FailedRequest> {
         let sent = match op {
             Op::Set => self.put(PutRequest { key, value }).await.map(|_| true),
             Op::Get => self
@@ -46,7 +46,7 @@ impl Client for KvClient<Channel> {
                 other.name()
             ))),
         };
-        sent.map_err(|status| Failed {
+        sent.map_err(|status| FailedRequest {
             kind: format!("{:?}", status.code()),
             message: status.message().to_owned(),
         })

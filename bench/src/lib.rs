@@ -26,10 +26,10 @@ mod tasks;
 pub use args::BenchArgs;
 
 use args::Protocol;
-use cluster::Owners;
+use cluster::SlotOwners;
 use keys::Distribution;
-use load::{Load, Mix, Op, Requests};
-use pace::{Pace, Stop};
+use load::{BenchLoad, CommandMix, Op, RequestGenerator};
+use pace::{RequestPacer, StopCondition};
 use report::Report;
 use rustix::time::{clock_gettime, ClockId};
 use std::fmt::Display;
@@ -37,7 +37,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tally::Tally;
+use tally::BenchResults;
 
 /// Requests in flight per client while `--preload` writes the keys.
 const PRELOAD_PIPELINE: usize = 32;
@@ -69,7 +69,7 @@ fn run(args: &BenchArgs) -> Result<Report, String> {
     if args.preload {
         preload(args, &load)?;
     }
-    let pace = Pace::new(args.warmup, args.stop(), args.rate);
+    let pace = RequestPacer::new(args.warmup, args.stop(), args.rate);
     let warm_at = pace.warm_at();
     let (tally, cpu) = run_threads(args, &load, args.pipeline, args.stop(), args.rate)?;
     Ok(Report::new(
@@ -81,13 +81,13 @@ fn run(args: &BenchArgs) -> Result<Report, String> {
     ))
 }
 
-fn preload(args: &BenchArgs, load: &Load) -> Result<(), String> {
+fn preload(args: &BenchArgs, load: &BenchLoad) -> Result<(), String> {
     let writer = match load.mix {
-        Mix::Only(op) => op.writer(),
-        Mix::Mixed { .. } => Op::Set,
+        CommandMix::Only(op) => op.writer(),
+        CommandMix::Mixed { .. } => Op::Set,
     };
-    let load = Load {
-        mix: Mix::Only(writer),
+    let load = BenchLoad {
+        mix: CommandMix::Only(writer),
         distribution: Distribution::Sequential,
         ..load.clone()
     };
@@ -95,7 +95,7 @@ fn preload(args: &BenchArgs, load: &Load) -> Result<(), String> {
         warmup: Duration::ZERO,
         ..args.clone()
     };
-    let stop = Stop::Requests(load.keys);
+    let stop = StopCondition::Requests(load.keys);
     let (tally, _) = run_threads(&args, &load, PRELOAD_PIPELINE, stop, None)?;
     match tally.errors.first_key_value() {
         None => Ok(()),
@@ -111,11 +111,11 @@ fn preload(args: &BenchArgs, load: &Load) -> Result<(), String> {
 /// Runs `load` on all threads. Also returns the CPU time used after the warm-up.
 fn run_threads(
     args: &BenchArgs,
-    load: &Load,
+    load: &BenchLoad,
     pipeline: usize,
-    stop: Stop,
+    stop: StopCondition,
     rate: Option<f64>,
-) -> Result<(Tally, Duration), String> {
+) -> Result<(BenchResults, Duration), String> {
     let mut threads = Vec::new();
     let owners = if args.cluster {
         Some(Arc::new(cluster::owners(
@@ -127,10 +127,12 @@ fn run_threads(
     };
     for thread in 0..args.threads {
         let stop = match stop {
-            Stop::Requests(all) => Stop::Requests(part(all, thread, args.threads)),
-            Stop::After(_) => stop,
+            StopCondition::Requests(all) => {
+                StopCondition::Requests(part(all, thread, args.threads))
+            }
+            StopCondition::After(_) => stop,
         };
-        let pace = Pace::new(
+        let pace = RequestPacer::new(
             args.warmup,
             stop,
             rate.map(|rate| rate / args.threads as f64),
@@ -146,7 +148,7 @@ fn run_threads(
         .collect();
     std::thread::sleep(args.warmup);
     let cpu_before = cpu_time();
-    let mut total: Option<Tally> = None;
+    let mut total: Option<BenchResults> = None;
     for thread in threads {
         let tally = match thread.join() {
             Ok(tally) => tally?,
@@ -161,18 +163,18 @@ fn run_threads(
     Ok((total.expect("at least one thread was checked for"), cpu))
 }
 
-type Thread = Box<dyn FnOnce(Instant) -> Result<Tally, String> + Send>;
+type ThreadBody = Box<dyn FnOnce(Instant) -> Result<BenchResults, String> + Send>;
 
 fn connect(
     args: &BenchArgs,
-    load: &Load,
+    load: &BenchLoad,
     pipeline: usize,
-    pace: Pace,
-    owners: Option<Arc<Owners>>,
+    pace: RequestPacer,
+    owners: Option<Arc<SlotOwners>>,
     thread: usize,
-) -> Result<Thread, String> {
+) -> Result<ThreadBody, String> {
     let clients = part(args.clients as u64, thread, args.threads) as usize;
-    let requests = Requests::new(load, thread, args.threads);
+    let requests = RequestGenerator::new(load, thread, args.threads);
     let timeout = args.timeout;
     match args.protocol {
         Protocol::Resp => {
@@ -181,7 +183,7 @@ fn connect(
                 None => deal(&resolve(&args.endpoints)?, clients, thread),
             };
             let open_loop = args.rate.is_some();
-            let driver = driver::Driver {
+            let driver = driver::RespDriver {
                 database: args.database,
                 endpoints,
                 owners,
@@ -198,7 +200,7 @@ fn connect(
             let connections = args.connections.unwrap_or(args.endpoints.len());
             let connections = connections.div_ceil(args.threads);
             let endpoints = deal(&args.endpoints, connections, thread);
-            let clients = tasks::Clients {
+            let clients = tasks::TaskDriver {
                 count: clients * pipeline,
                 requests,
                 pace,
@@ -208,7 +210,7 @@ fn connect(
         }
         Protocol::Dynamodb => {
             let endpoints = deal(&args.endpoints, clients * pipeline, thread);
-            let clients = tasks::Clients {
+            let clients = tasks::TaskDriver {
                 count: clients * pipeline,
                 requests,
                 pace,
@@ -256,10 +258,10 @@ fn describe(args: &BenchArgs) -> String {
         Some(op) => op.name().into(),
     };
     let spread = match args.distribution {
-        args::Spread::Uniform => "uniform".into(),
-        args::Spread::Sequential => "sequential".into(),
-        args::Spread::Zipf => format!("zipf {}", args.zipf_exponent),
-        args::Spread::Hot => format!("{:.0} % on one key", args.hot_share * 100.0),
+        args::DistributionKind::Uniform => "uniform".into(),
+        args::DistributionKind::Sequential => "sequential".into(),
+        args::DistributionKind::Zipf => format!("zipf {}", args.zipf_exponent),
+        args::DistributionKind::Hot => format!("{:.0} % on one key", args.hot_share * 100.0),
     };
     let pace = match args.rate {
         Some(rate) => format!("open loop at {rate}/s"),

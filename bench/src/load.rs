@@ -23,9 +23,9 @@ const VALUE_BLOCK_BYTES: usize = 64 * 1024;
 
 /// The load of a run.
 #[derive(Clone, Debug)]
-pub struct Load {
+pub struct BenchLoad {
     /// The commands to send.
-    pub mix: Mix,
+    pub mix: CommandMix,
     /// The words of each command of [`Op::Custom`]. Empty in other loads.
     pub custom: Vec<Vec<String>>,
     /// How requests spread over the keys or elements.
@@ -44,7 +44,7 @@ pub struct Load {
 
 /// The commands of a load.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Mix {
+pub enum CommandMix {
     /// One command.
     Only(Op),
     /// GET with probability `reads`, else SET.
@@ -91,7 +91,7 @@ pub enum Op {
     Mset10,
     /// A script that moves 1 between two random accounts. --keys is the number of accounts
     Bank,
-    /// The commands of [`Load::custom`].
+    /// The commands of [`BenchLoad::custom`].
     #[value(skip)]
     Custom,
 }
@@ -100,7 +100,7 @@ pub enum Op {
 const TRANSFER: &str = "redis.call('decr', KEYS[1]) return redis.call('incr', KEYS[2])";
 
 /// A word of a command.
-enum Word {
+enum TemplateWord {
     /// A fixed text.
     Text(&'static str),
     /// A string's key.
@@ -143,13 +143,13 @@ impl Op {
     /// The command's name in Redis.
     pub fn name(self) -> &'static str {
         match self.words()[0] {
-            Word::Text(name) => name,
+            TemplateWord::Text(name) => name,
             _ => unreachable!("a command begins with its name"),
         }
     }
 
-    fn words(self) -> &'static [Word] {
-        use Word::{Collection, Element, Key, Number, Other, Text, Value};
+    fn words(self) -> &'static [TemplateWord] {
+        use TemplateWord::{Collection, Element, Key, Number, Other, Text, Value};
         match self {
             Op::Set => &[Text("SET"), Key, Value],
             Op::Get => &[Text("GET"), Key],
@@ -210,12 +210,14 @@ impl Op {
     }
 
     fn writes_value(self) -> bool {
-        self.words().iter().any(|word| matches!(word, Word::Value))
+        self.words()
+            .iter()
+            .any(|word| matches!(word, TemplateWord::Value))
     }
 }
 
 /// A part of an encoded request.
-enum Segment {
+enum TemplateSegment {
     /// Bytes to copy.
     Bytes(Vec<u8>),
     /// A key or element as [`KEY_DIGITS`] digits.
@@ -230,45 +232,45 @@ enum Segment {
     Value,
 }
 
-fn template(op: Op, key_prefix: &str, value_bytes: usize) -> Vec<Segment> {
+fn template(op: Op, key_prefix: &str, value_bytes: usize) -> Vec<TemplateSegment> {
     let words = op.words();
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     let mut segments = Vec::new();
     let key = |digits| (key_prefix, key_prefix.len() + KEY_DIGITS, Some(digits));
     for word in words {
         let (prefix, length, segment) = match word {
-            Word::Text(text) => (*text, text.len(), None),
-            Word::Key => key(Segment::KeyDigits),
-            Word::Other => key(Segment::OtherDigits),
-            Word::Collection => key(Segment::CollectionDigits),
-            Word::Element => ("e", 1 + KEY_DIGITS, Some(Segment::KeyDigits)),
-            Word::Value => ("", value_bytes, Some(Segment::Value)),
-            Word::Number => {
-                segments.push(Segment::Bytes(std::mem::take(&mut bytes)));
-                segments.push(Segment::Number);
+            TemplateWord::Text(text) => (*text, text.len(), None),
+            TemplateWord::Key => key(TemplateSegment::KeyDigits),
+            TemplateWord::Other => key(TemplateSegment::OtherDigits),
+            TemplateWord::Collection => key(TemplateSegment::CollectionDigits),
+            TemplateWord::Element => ("e", 1 + KEY_DIGITS, Some(TemplateSegment::KeyDigits)),
+            TemplateWord::Value => ("", value_bytes, Some(TemplateSegment::Value)),
+            TemplateWord::Number => {
+                segments.push(TemplateSegment::Bytes(std::mem::take(&mut bytes)));
+                segments.push(TemplateSegment::Number);
                 continue;
             }
         };
         bytes.extend(format!("${length}\r\n{prefix}").into_bytes());
         if let Some(segment) = segment {
-            segments.push(Segment::Bytes(std::mem::take(&mut bytes)));
+            segments.push(TemplateSegment::Bytes(std::mem::take(&mut bytes)));
             segments.push(segment);
         }
         bytes.extend(b"\r\n");
     }
-    segments.push(Segment::Bytes(bytes));
+    segments.push(TemplateSegment::Bytes(bytes));
     segments
 }
 
-fn custom_template(commands: &[Vec<String>], value_bytes: usize) -> Vec<Segment> {
+fn custom_template(commands: &[Vec<String>], value_bytes: usize) -> Vec<TemplateSegment> {
     let (mut segments, mut text) = (Vec::new(), String::new());
     for words in commands {
         text += &format!("*{}\r\n", words.len());
         for word in words {
             let placeholders = [
-                ("__key__", KEY_DIGITS, Segment::KeyDigits),
-                ("__other__", KEY_DIGITS, Segment::OtherDigits),
-                ("__value__", value_bytes, Segment::Value),
+                ("__key__", KEY_DIGITS, TemplateSegment::KeyDigits),
+                ("__other__", KEY_DIGITS, TemplateSegment::OtherDigits),
+                ("__value__", value_bytes, TemplateSegment::Value),
             ];
             let found = placeholders
                 .into_iter()
@@ -277,30 +279,30 @@ fn custom_template(commands: &[Vec<String>], value_bytes: usize) -> Vec<Segment>
                 });
             if let Some(((before, after), length, segment)) = found {
                 text += &format!("${}\r\n{before}", before.len() + length + after.len());
-                segments.extend([Segment::Bytes(text.into_bytes()), segment]);
+                segments.extend([TemplateSegment::Bytes(text.into_bytes()), segment]);
                 text = format!("{after}\r\n");
             } else {
                 text += &format!("${}\r\n{word}\r\n", word.len());
             }
         }
     }
-    segments.push(Segment::Bytes(text.into_bytes()));
+    segments.push(TemplateSegment::Bytes(text.into_bytes()));
     segments
 }
 
 /// A request whose value has not been drawn yet.
 #[derive(Clone, Copy, Debug)]
-pub struct Drawn {
+pub struct DrawnRequest {
     pub op: Op,
     /// Number of the key or element.
     n: u64,
 }
 
 /// Generates the requests of one thread.
-pub struct Requests {
+pub struct RequestGenerator {
     /// Number of replies to each request.
     pub replies: usize,
-    mix: Mix,
+    mix: CommandMix,
     keys: KeyChooser,
     key_count: u64,
     collections: u64,
@@ -311,12 +313,12 @@ pub struct Requests {
     values: Bytes,
     value_bytes: usize,
     /// Encoded requests in RESP, indexed by [`Op`].
-    templates: Vec<Vec<Segment>>,
+    templates: Vec<Vec<TemplateSegment>>,
 }
 
-impl Requests {
+impl RequestGenerator {
     /// Creates the generator for thread number `thread` of `threads`.
-    pub fn new(load: &Load, thread: usize, threads: usize) -> Self {
+    pub fn new(load: &BenchLoad, thread: usize, threads: usize) -> Self {
         let mut rng = SmallRng::seed_from_u64(load.seed.wrapping_add(thread as u64));
         let first = (u128::from(load.keys) * thread as u128 / threads as u128) as u64;
         let letters: Vec<u8> = (0..VALUE_BLOCK_BYTES + load.value_bytes)
@@ -342,10 +344,10 @@ impl Requests {
     }
 
     /// The hash slot of the request's key.
-    pub fn slot(&mut self, Drawn { op, n }: Drawn) -> u16 {
-        let of = |word: &Word| match word {
-            Word::Key => Some(n),
-            Word::Collection => Some(n % self.collections),
+    pub fn slot(&mut self, DrawnRequest { op, n }: DrawnRequest) -> u16 {
+        let of = |word: &TemplateWord| match word {
+            TemplateWord::Key => Some(n),
+            TemplateWord::Collection => Some(n % self.collections),
             _ => None,
         };
         let digits = digits(op.words().iter().find_map(of).unwrap_or(n));
@@ -355,22 +357,24 @@ impl Requests {
     }
 
     /// Appends a request to `out`, encoded in RESP.
-    pub fn encode_resp(&mut self, Drawn { op, n }: Drawn, out: &mut Vec<u8>) {
+    pub fn encode_resp(&mut self, DrawnRequest { op, n }: DrawnRequest, out: &mut Vec<u8>) {
         for segment in &self.templates[op as usize] {
             match segment {
-                Segment::Bytes(bytes) => out.extend_from_slice(bytes),
-                Segment::KeyDigits => out.extend_from_slice(&digits(n)),
-                Segment::OtherDigits => {
+                TemplateSegment::Bytes(bytes) => out.extend_from_slice(bytes),
+                TemplateSegment::KeyDigits => out.extend_from_slice(&digits(n)),
+                TemplateSegment::OtherDigits => {
                     let others = self.key_count.max(2) - 1;
                     let away = 1 + self.rng.random_range(0..others);
                     out.extend_from_slice(&digits((n + away) % self.key_count));
                 }
-                Segment::CollectionDigits => out.extend_from_slice(&digits(n % self.collections)),
-                Segment::Value => {
+                TemplateSegment::CollectionDigits => {
+                    out.extend_from_slice(&digits(n % self.collections))
+                }
+                TemplateSegment::Value => {
                     let at = self.rng.random_range(0..VALUE_BLOCK_BYTES);
                     out.extend_from_slice(&self.values[at..at + self.value_bytes]);
                 }
-                Segment::Number => {
+                TemplateSegment::Number => {
                     let length = n.checked_ilog10().unwrap_or(0) + 1;
                     write!(out, "${length}\r\n{n}\r\n").expect("a vector takes all");
                 }
@@ -380,7 +384,7 @@ impl Requests {
 
     /// The next request: command, key, and value. The value is empty if the command writes none.
     pub fn next(&mut self) -> (Op, Bytes, Bytes) {
-        let Drawn { op, n } = self.draw();
+        let DrawnRequest { op, n } = self.draw();
         let value = if op.writes_value() {
             let at = self.rng.random_range(0..VALUE_BLOCK_BYTES);
             self.values.slice(at..at + self.value_bytes)
@@ -392,14 +396,14 @@ impl Requests {
     }
 
     /// Draws the command and key of the next request.
-    pub fn draw(&mut self) -> Drawn {
+    pub fn draw(&mut self) -> DrawnRequest {
         let op = match self.mix {
-            Mix::Only(op) => op,
-            Mix::Mixed { reads } if self.rng.random::<f64>() < reads => Op::Get,
-            Mix::Mixed { .. } => Op::Set,
+            CommandMix::Only(op) => op,
+            CommandMix::Mixed { reads } if self.rng.random::<f64>() < reads => Op::Get,
+            CommandMix::Mixed { .. } => Op::Set,
         };
         let n = self.keys.next(&mut self.rng);
-        Drawn { op, n }
+        DrawnRequest { op, n }
     }
 }
 
@@ -416,8 +420,8 @@ fn digits(mut n: u64) -> [u8; KEY_DIGITS] {
 mod tests {
     use super::*;
 
-    fn load(mix: Mix) -> Load {
-        Load {
+    fn load(mix: CommandMix) -> BenchLoad {
+        BenchLoad {
             mix,
             custom: Vec::new(),
             distribution: Distribution::Sequential,
@@ -429,8 +433,8 @@ mod tests {
         }
     }
 
-    fn encode(mix: Mix, count: usize) -> String {
-        let mut requests = Requests::new(&load(mix), 0, 1);
+    fn encode(mix: CommandMix, count: usize) -> String {
+        let mut requests = RequestGenerator::new(&load(mix), 0, 1);
         let mut out = Vec::new();
         for _ in 0..count {
             let drawn = requests.draw();
@@ -442,18 +446,18 @@ mod tests {
     #[test]
     fn get_and_incr_are_two_words() {
         assert_eq!(
-            encode(Mix::Only(Op::Get), 2),
+            encode(CommandMix::Only(Op::Get), 2),
             "*2\r\n$3\r\nGET\r\n$14\r\nk:000000000000\r\n*2\r\n$3\r\nGET\r\n$14\r\nk:000000000001\r\n"
         );
         assert_eq!(
-            encode(Mix::Only(Op::Incr), 1),
+            encode(CommandMix::Only(Op::Incr), 1),
             "*2\r\n$4\r\nINCR\r\n$14\r\nk:000000000000\r\n"
         );
     }
 
     #[test]
     fn set_carries_a_value_of_the_length_it_says() {
-        let set = encode(Mix::Only(Op::Set), 1);
+        let set = encode(CommandMix::Only(Op::Set), 1);
         let head = "*3\r\n$3\r\nSET\r\n$14\r\nk:000000000000\r\n$5\r\n";
         assert!(set.starts_with(head) && set.ends_with("\r\n"), "{set}");
         assert_eq!(set.len(), head.len() + 5 + 2);
@@ -461,7 +465,7 @@ mod tests {
 
     #[test]
     fn a_transfer_names_two_accounts() {
-        let transfer = encode(Mix::Only(Op::Bank), 1);
+        let transfer = encode(CommandMix::Only(Op::Bank), 1);
         let words: Vec<&str> = transfer.split("\r\n").collect();
         let (from, to) = (words[8], words[10]);
         assert_eq!(words[6], "2");
@@ -471,11 +475,11 @@ mod tests {
     #[test]
     fn elements_are_dealt_out_to_collections() {
         assert_eq!(
-            encode(Mix::Only(Op::Zadd), 12).rsplit("*4").next(),
+            encode(CommandMix::Only(Op::Zadd), 12).rsplit("*4").next(),
             Some("\r\n$4\r\nZADD\r\n$14\r\nk:000000000002\r\n$2\r\n11\r\n$13\r\ne000000000011\r\n")
         );
         assert_eq!(
-            encode(Mix::Only(Op::Lindex), 1),
+            encode(CommandMix::Only(Op::Lindex), 1),
             "*3\r\n$6\r\nLINDEX\r\n$14\r\nk:000000000000\r\n$1\r\n0\r\n"
         );
     }
@@ -490,8 +494,11 @@ mod tests {
 
     #[test]
     fn both_encodings_draw_the_same_requests() {
-        let mixed = load(Mix::Mixed { reads: 0.3 });
-        let (mut resp, mut etcd) = (Requests::new(&mixed, 0, 1), Requests::new(&mixed, 0, 1));
+        let mixed = load(CommandMix::Mixed { reads: 0.3 });
+        let (mut resp, mut etcd) = (
+            RequestGenerator::new(&mixed, 0, 1),
+            RequestGenerator::new(&mixed, 0, 1),
+        );
         let mut reads = 0;
         for _ in 0..1_000 {
             let mut out = Vec::new();
@@ -514,7 +521,7 @@ mod tests {
 
     #[test]
     fn threads_share_a_sequential_keyspace() {
-        let (_, key, _) = Requests::new(&load(Mix::Only(Op::Get)), 1, 2).next();
+        let (_, key, _) = RequestGenerator::new(&load(CommandMix::Only(Op::Get)), 1, 2).next();
         assert_eq!(&key[..], b"k:000000000050");
     }
 }

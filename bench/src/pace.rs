@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// The condition that ends a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum StopCondition {
     /// This long after the warm-up.
     After(Duration),
     /// After this many measured requests.
@@ -19,9 +19,9 @@ pub enum Stop {
 /// When a server stalls, every request that was due meanwhile therefore shows the delay. A closed
 /// loop shows the stall only once per client (the "coordinated omission" of G. Tene).
 #[derive(Clone, Debug)]
-pub struct Pace {
+pub struct RequestPacer {
     warm_at: u64,
-    stop: Stop,
+    stop: StopCondition,
     /// Nanoseconds between two requests; `None` = closed loop.
     interval: Option<f64>,
     /// Number of admitted requests, including those of the warm-up.
@@ -31,16 +31,16 @@ pub struct Pace {
 
 /// A request that may be sent now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Admitted {
+pub struct AdmittedRequest {
     /// The time from which latency counts.
     pub due_at: u64,
     /// False during the warm-up.
     pub measured: bool,
 }
 
-impl Pace {
+impl RequestPacer {
     /// `rate` is in requests per second; `None` = closed loop.
-    pub fn new(warmup: Duration, stop: Stop, rate: Option<f64>) -> Self {
+    pub fn new(warmup: Duration, stop: StopCondition, rate: Option<f64>) -> Self {
         Self {
             warm_at: nanos(warmup),
             stop,
@@ -51,7 +51,7 @@ impl Pace {
     }
 
     /// The next request, if it is due at `now`.
-    pub fn admit(&mut self, now: u64) -> Option<Admitted> {
+    pub fn admit(&mut self, now: u64) -> Option<AdmittedRequest> {
         let due_at = self.next_due_at().unwrap_or(now);
         if due_at > now || self.is_over(due_at) {
             return None;
@@ -59,14 +59,14 @@ impl Pace {
         self.admitted += 1;
         let measured = due_at >= self.warm_at;
         self.measured += u64::from(measured);
-        Some(Admitted { due_at, measured })
+        Some(AdmittedRequest { due_at, measured })
     }
 
     /// Whether no request that is due at `now` or later will be admitted.
     pub fn is_over(&self, now: u64) -> bool {
         match self.stop {
-            Stop::After(duration) => now >= self.warm_at.saturating_add(nanos(duration)),
-            Stop::Requests(requests) => self.measured >= requests,
+            StopCondition::After(duration) => now >= self.warm_at.saturating_add(nanos(duration)),
+            StopCondition::Requests(requests) => self.measured >= requests,
         }
     }
 
@@ -80,8 +80,8 @@ impl Pace {
     /// of requests.
     pub fn ends_at(&self) -> Option<u64> {
         match self.stop {
-            Stop::After(duration) => Some(self.warm_at.saturating_add(nanos(duration))),
-            Stop::Requests(_) => None,
+            StopCondition::After(duration) => Some(self.warm_at.saturating_add(nanos(duration))),
+            StopCondition::Requests(_) => None,
         }
     }
 
@@ -102,15 +102,15 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    fn admitted(pace: &mut Pace, now: u64) -> Vec<Admitted> {
+    fn admitted(pace: &mut RequestPacer, now: u64) -> Vec<AdmittedRequest> {
         std::iter::from_fn(|| pace.admit(now)).collect()
     }
 
     #[test]
     fn open_loop_catches_up_with_what_was_due() {
-        let mut pace = Pace::new(
+        let mut pace = RequestPacer::new(
             Duration::ZERO,
-            Stop::After(Duration::from_secs(1)),
+            StopCondition::After(Duration::from_secs(1)),
             Some(1_000.0),
         );
         assert_eq!(admitted(&mut pace, 0).len(), 1);
@@ -126,9 +126,9 @@ mod tests {
 
     #[test]
     fn open_loop_admits_late_what_was_due_before_the_end() {
-        let mut pace = Pace::new(
+        let mut pace = RequestPacer::new(
             Duration::ZERO,
-            Stop::After(Duration::from_secs(1)),
+            StopCondition::After(Duration::from_secs(1)),
             Some(1_000.0),
         );
         assert_eq!(admitted(&mut pace, 5 * SECOND).len(), 1_000);
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn warm_up_is_admitted_but_not_measured() {
         let second = Duration::from_secs(1);
-        let mut pace = Pace::new(second, Stop::After(second), Some(10.0));
+        let mut pace = RequestPacer::new(second, StopCondition::After(second), Some(10.0));
         let all = admitted(&mut pace, 5 * SECOND);
         assert_eq!(all.len(), 20);
         assert_eq!(all.iter().filter(|a| a.measured).count(), 10);
@@ -146,11 +146,11 @@ mod tests {
 
     #[test]
     fn requests_are_counted_after_the_warm_up() {
-        let mut pace = Pace::new(Duration::from_secs(1), Stop::Requests(3), None);
+        let mut pace = RequestPacer::new(Duration::from_secs(1), StopCondition::Requests(3), None);
         for _ in 0..5 {
             assert_eq!(
                 pace.admit(10),
-                Some(Admitted {
+                Some(AdmittedRequest {
                     due_at: 10,
                     measured: false
                 })
@@ -163,7 +163,11 @@ mod tests {
 
     #[test]
     fn closed_loop_ends_on_time() {
-        let mut pace = Pace::new(Duration::ZERO, Stop::After(Duration::from_secs(1)), None);
+        let mut pace = RequestPacer::new(
+            Duration::ZERO,
+            StopCondition::After(Duration::from_secs(1)),
+            None,
+        );
         assert!(pace.admit(SECOND - 1).is_some());
         assert_eq!(pace.admit(SECOND), None);
     }

@@ -1,7 +1,7 @@
 //! The results of a run, as text and as JSON.
 
 use super::load::Op;
-use super::tally::{ErrorCount, Second, Tally};
+use super::tally::{BenchResults, ErrorCount, SecondResults};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ pub struct Report {
     /// CPU time of the generator, as a share of its threads' time.
     pub generator_busy: f64,
     /// Results of each second.
-    pub timeline: Vec<Second>,
+    pub timeline: Vec<SecondResults>,
 }
 
 /// Latency of successful requests, in milliseconds.
@@ -58,7 +58,13 @@ pub struct Latency {
 
 impl Report {
     /// `cpu` is the process's CPU time from `warm_at` to the end of the run, on `threads` threads.
-    pub fn new(load: String, tally: &Tally, warm_at: u64, cpu: Duration, threads: usize) -> Self {
+    pub fn new(
+        load: String,
+        tally: &BenchResults,
+        warm_at: u64,
+        cpu: Duration,
+        threads: usize,
+    ) -> Self {
         let seconds = (tally.last_at - warm_at) as f64 / 1e9;
         let succeeded = tally.succeeded_total();
         let mut all = tally.latency[0].clone();
@@ -158,7 +164,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     fn report() -> Report {
-        let mut tally = Tally::new(SECOND);
+        let mut tally = BenchResults::new(SECOND);
         for i in 0..100 {
             tally.succeeded(Op::Set, SECOND, SECOND + i * 10_000_000);
             tally.succeeded(Op::Get, SECOND, SECOND + i * 10_000);
@@ -203,7 +209,7 @@ mod tests {
 
     #[test]
     fn an_empty_run_divides_by_nothing() {
-        let report = Report::new("none".into(), &Tally::new(0), 0, Duration::ZERO, 1);
+        let report = Report::new("none".into(), &BenchResults::new(0), 0, Duration::ZERO, 1);
         assert_eq!((report.throughput, report.generator_busy), (0.0, 0.0));
     }
 }

@@ -13,7 +13,7 @@ const LENGTH_BYTES_MAX: usize = 20;
 
 /// The kind of a complete reply.
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
-pub enum Reply<'a> {
+pub enum ScannedReply<'a> {
     /// Anything but an error or a null.
     Value,
     /// Null bulk, null array, or RESP3 null.
@@ -24,7 +24,7 @@ pub enum Reply<'a> {
 
 /// The bytes are not RESP. The end of the reply can't be found.
 #[derive(Debug, PartialEq, Eq, Clone)]
-pub struct NotResp(pub String);
+pub struct RespSyntaxError(pub String);
 
 /// The state between two reads of one connection.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub struct ReplyScanner {
     /// Number of elements still missing from the current reply; 0 = between replies.
     pending: u64,
     /// The kind of the current reply, given by its outermost element.
-    outcome: Outcome,
+    outcome: ScanOutcome,
     error: Vec<u8>,
 }
 
@@ -57,7 +57,7 @@ enum ScanState {
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
-enum Outcome {
+enum ScanOutcome {
     #[default]
     Value,
     Null,
@@ -74,8 +74,8 @@ impl ReplyScanner {
     pub fn feed(
         &mut self,
         mut bytes: &[u8],
-        mut on_reply: impl FnMut(Reply<'_>),
-    ) -> Result<(), NotResp> {
+        mut on_reply: impl FnMut(ScannedReply<'_>),
+    ) -> Result<(), RespSyntaxError> {
         while let Some(&byte) = bytes.first() {
             match self.state {
                 ScanState::Type => {
@@ -155,18 +155,18 @@ impl ReplyScanner {
         Ok(())
     }
 
-    fn begin_element(&mut self, kind: u8) -> Result<(), NotResp> {
+    fn begin_element(&mut self, kind: u8) -> Result<(), RespSyntaxError> {
         let outermost = self.pending == 0;
         if outermost {
             self.pending = 1;
             self.outcome = match kind {
-                b'-' | b'!' => Outcome::Error,
-                b'_' => Outcome::Null,
-                _ => Outcome::Value,
+                b'-' | b'!' => ScanOutcome::Error,
+                b'_' => ScanOutcome::Null,
+                _ => ScanOutcome::Value,
             };
             self.error.clear();
         }
-        let keep = outermost && self.outcome == Outcome::Error;
+        let keep = outermost && self.outcome == ScanOutcome::Error;
         self.state = match kind {
             b'+' | b'-' | b':' | b'_' | b'#' | b',' | b'(' => ScanState::Text { keep },
             b'$' | b'*' | b'%' | b'~' | b'=' | b'!' => ScanState::Length {
@@ -185,19 +185,19 @@ impl ReplyScanner {
         of: u8,
         value: u64,
         negative: bool,
-        on_reply: &mut impl FnMut(Reply<'_>),
+        on_reply: &mut impl FnMut(ScannedReply<'_>),
     ) {
         let outermost = self.pending == 1;
         if negative {
             if outermost && matches!(of, b'$' | b'*') {
-                self.outcome = Outcome::Null;
+                self.outcome = ScanOutcome::Null;
             }
             return self.end_element(on_reply);
         }
         match of {
             b'$' | b'=' | b'!' => {
                 // Two more bytes for the line end.
-                let keep = of == b'!' && self.outcome == Outcome::Error;
+                let keep = of == b'!' && self.outcome == ScanOutcome::Error;
                 self.state = ScanState::Skip {
                     left: value.saturating_add(2),
                     keep,
@@ -215,14 +215,14 @@ impl ReplyScanner {
         }
     }
 
-    fn end_element(&mut self, on_reply: &mut impl FnMut(Reply<'_>)) {
+    fn end_element(&mut self, on_reply: &mut impl FnMut(ScannedReply<'_>)) {
         self.state = ScanState::Type;
         self.pending -= 1;
         if self.pending == 0 {
             on_reply(match self.outcome {
-                Outcome::Value => Reply::Value,
-                Outcome::Null => Reply::Null,
-                Outcome::Error => Reply::Error(self.error.trim_ascii()),
+                ScanOutcome::Value => ScannedReply::Value,
+                ScanOutcome::Null => ScannedReply::Null,
+                ScanOutcome::Error => ScannedReply::Error(self.error.trim_ascii()),
             });
         }
     }
@@ -233,8 +233,8 @@ impl ReplyScanner {
     }
 }
 
-fn unexpected(expected: &str, byte: u8) -> NotResp {
-    NotResp(format!(
+fn unexpected(expected: &str, byte: u8) -> RespSyntaxError {
+    RespSyntaxError(format!(
         "expected {expected}, got '{}'",
         byte.escape_ascii()
     ))
@@ -244,11 +244,11 @@ fn unexpected(expected: &str, byte: u8) -> NotResp {
 mod tests {
     use super::*;
 
-    fn name(reply: Reply<'_>) -> String {
+    fn name(reply: ScannedReply<'_>) -> String {
         match reply {
-            Reply::Value => "value".into(),
-            Reply::Null => "null".into(),
-            Reply::Error(text) => format!("error {}", String::from_utf8_lossy(text)),
+            ScannedReply::Value => "value".into(),
+            ScannedReply::Null => "null".into(),
+            ScannedReply::Error(text) => format!("error {}", String::from_utf8_lossy(text)),
         }
     }
 

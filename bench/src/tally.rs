@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 const LATENCY_MICROS_MAX: u64 = 600_000_000;
 const LATENCY_DIGITS: u8 = 3;
 
-/// Results of one thread, or of several [merged](Tally::merge).
-pub struct Tally {
+/// Results of one thread, or of several [merged](BenchResults::merge).
+pub struct BenchResults {
     /// In microseconds, indexed by [`Op`]; only successful requests.
     pub latency: [Histogram<u64>; Op::ALL.len()],
     /// Successful reads that found nothing.
@@ -19,7 +19,7 @@ pub struct Tally {
     /// Errors by kind, such as the first word of an error reply.
     pub errors: BTreeMap<String, ErrorCount>,
     /// One element per second of the measurement.
-    pub seconds: Vec<Second>,
+    pub seconds: Vec<SecondResults>,
     /// Time of the last measured reply, in nanoseconds since the run began.
     pub last_at: u64,
     /// Time at which the measurement began, in the same unit.
@@ -37,7 +37,7 @@ pub struct ErrorCount {
 
 /// Results within one second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Second {
+pub struct SecondResults {
     /// Requests that succeeded.
     pub succeeded: u64,
     /// Requests that did not.
@@ -46,7 +46,7 @@ pub struct Second {
     pub max_micros: u64,
 }
 
-impl Tally {
+impl BenchResults {
     /// `warm_at` is the time at which the measurement begins, in nanoseconds since the run began.
     pub fn new(warm_at: u64) -> Self {
         let histogram = || {
@@ -92,7 +92,7 @@ impl Tally {
     }
 
     /// Adds the results of another thread of the same run.
-    pub fn merge(&mut self, other: &Tally) {
+    pub fn merge(&mut self, other: &BenchResults) {
         for (mine, theirs) in self.latency.iter_mut().zip(&other.latency) {
             mine.add(theirs)
                 .expect("histograms of one run have the same bounds");
@@ -106,7 +106,8 @@ impl Tally {
             }
         }
         if self.seconds.len() < other.seconds.len() {
-            self.seconds.resize(other.seconds.len(), Second::default());
+            self.seconds
+                .resize(other.seconds.len(), SecondResults::default());
         }
         for (mine, theirs) in self.seconds.iter_mut().zip(&other.seconds) {
             mine.succeeded += theirs.succeeded;
@@ -121,11 +122,11 @@ impl Tally {
         self.latency.iter().map(Histogram::len).sum()
     }
 
-    fn second(&mut self, now: u64) -> &mut Second {
+    fn second(&mut self, now: u64) -> &mut SecondResults {
         self.last_at = self.last_at.max(now);
         let index = (now.saturating_sub(self.warm_at) / 1_000_000_000) as usize;
         if self.seconds.len() <= index {
-            self.seconds.resize(index + 1, Second::default());
+            self.seconds.resize(index + 1, SecondResults::default());
         }
         &mut self.seconds[index]
     }
@@ -139,7 +140,11 @@ mod tests {
 
     #[test]
     fn merging_equals_recording_in_one() {
-        let (mut a, mut b, mut both) = (Tally::new(0), Tally::new(0), Tally::new(0));
+        let (mut a, mut b, mut both) = (
+            BenchResults::new(0),
+            BenchResults::new(0),
+            BenchResults::new(0),
+        );
         for i in 1..=1_000_u64 {
             let part = if i % 3 == 0 { &mut a } else { &mut b };
             for tally in [part, &mut both] {
@@ -163,12 +168,12 @@ mod tests {
 
     #[test]
     fn errors_are_no_successes() {
-        let mut tally = Tally::new(SECOND);
+        let mut tally = BenchResults::new(SECOND);
         tally.failed("ERR", "ERR wrong", 2 * SECOND + 1);
         assert_eq!(tally.succeeded_total(), 0);
         assert_eq!(
             tally.seconds[1],
-            Second {
+            SecondResults {
                 succeeded: 0,
                 failed: 1,
                 max_micros: 0
@@ -178,7 +183,7 @@ mod tests {
 
     #[test]
     fn latency_beyond_the_bounds_is_kept_at_the_bound() {
-        let mut tally = Tally::new(0);
+        let mut tally = BenchResults::new(0);
         tally.succeeded(Op::Set, 0, 3_600 * SECOND);
         assert!(tally.latency[0].max() >= LATENCY_MICROS_MAX);
         assert_eq!(tally.succeeded_total(), 1);

@@ -4,10 +4,10 @@
 //! Tokio's timer has a resolution of 1 ms. An open loop may therefore send a request up to 1 ms
 //! after it was due, and this delay counts as latency.
 
-use super::load::{Op, Requests};
-use super::pace::{nanos, Admitted, Pace};
-use super::tally::Tally;
-use super::Thread;
+use super::load::{Op, RequestGenerator};
+use super::pace::{nanos, AdmittedRequest, RequestPacer};
+use super::tally::BenchResults;
+use super::ThreadBody;
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::future::Future;
@@ -19,7 +19,7 @@ use tokio::task::{JoinSet, LocalSet};
 pub const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// A request that failed.
-pub struct Failed {
+pub struct FailedRequest {
     /// Errors are counted by this text.
     pub kind: String,
     pub message: String,
@@ -33,16 +33,16 @@ pub trait Client: Send + 'static {
         op: Op,
         key: Bytes,
         value: Bytes,
-    ) -> impl Future<Output = Result<bool, Failed>>;
+    ) -> impl Future<Output = Result<bool, FailedRequest>>;
 }
 
 /// The work of one thread.
-pub struct Clients {
+pub struct TaskDriver {
     /// Number of clients. Each has one request in flight.
     pub count: usize,
-    pub requests: Requests,
+    pub requests: RequestGenerator,
     /// When requests are due, and when the run ends.
-    pub pace: Pace,
+    pub pace: RequestPacer,
     /// A request without a reply fails after this time.
     pub timeout: Duration,
 }
@@ -50,9 +50,9 @@ pub struct Clients {
 /// Awaits `connecting`, and assigns its connections to the clients in turn. The clients run when
 /// the returned function is called with the start of the run, from which all threads count time.
 pub fn connect<C: Client + Clone>(
-    clients: Clients,
+    clients: TaskDriver,
     connecting: impl Future<Output = Result<Vec<C>, String>>,
-) -> Result<Thread, String> {
+) -> Result<ThreadBody, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -62,7 +62,7 @@ pub fn connect<C: Client + Clone>(
         let shared = Rc::new(Shared {
             start,
             timeout: clients.timeout,
-            tally: RefCell::new(Tally::new(clients.pace.warm_at())),
+            tally: RefCell::new(BenchResults::new(clients.pace.warm_at())),
             requests: RefCell::new(clients.requests),
             pace: RefCell::new(clients.pace),
             turn: tokio::sync::Mutex::new(()),
@@ -79,16 +79,16 @@ pub fn connect<C: Client + Clone>(
             Ok::<_, String>(())
         };
         runtime.block_on(LocalSet::new().run_until(running))?;
-        Ok(shared.tally.replace(Tally::new(0)))
+        Ok(shared.tally.replace(BenchResults::new(0)))
     }))
 }
 
 struct Shared {
     start: Instant,
     timeout: Duration,
-    requests: RefCell<Requests>,
-    pace: RefCell<Pace>,
-    tally: RefCell<Tally>,
+    requests: RefCell<RequestGenerator>,
+    pace: RefCell<RequestPacer>,
+    tally: RefCell<BenchResults>,
     /// Held by the client that waits for the next due request.
     turn: tokio::sync::Mutex<()>,
 }
@@ -99,7 +99,7 @@ async fn run(shared: Rc<Shared>, mut client: impl Client) {
         let sending = client.send(op, key, value);
         let result = match tokio::time::timeout(shared.timeout, sending).await {
             Ok(result) => result,
-            Err(_) => Err(Failed {
+            Err(_) => Err(FailedRequest {
                 kind: "timeout".into(),
                 message: "no reply within --timeout".into(),
             }),
@@ -114,7 +114,7 @@ impl Shared {
     }
 
     /// Waits until the next request is due. `None` = the run is over.
-    async fn next_admitted(&self) -> Option<Admitted> {
+    async fn next_admitted(&self) -> Option<AdmittedRequest> {
         let _turn = self.turn.lock().await;
         loop {
             let now = self.now();
@@ -129,7 +129,7 @@ impl Shared {
         }
     }
 
-    fn record(&self, op: Op, request: Admitted, result: &Result<bool, Failed>) {
+    fn record(&self, op: Op, request: AdmittedRequest, result: &Result<bool, FailedRequest>) {
         if !request.measured {
             return;
         }

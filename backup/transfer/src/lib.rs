@@ -23,10 +23,10 @@ mod spool;
 pub mod cutover;
 pub mod export;
 
-pub use compare::Compared;
+pub use compare::ComparisonResult;
 
-use rangekv_backup::restore::Site;
-use rangekv_model_redis::rdb::file::Fault;
+use rangekv_backup::restore::RestoreSite;
+use rangekv_model_redis::rdb::file::RdbFileError;
 use rangekv_store::engine::StateEngine;
 use serde_json::Value as Json;
 use std::future::Future;
@@ -83,18 +83,18 @@ impl From<std::io::Error> for Error {
     }
 }
 
-impl From<Fault> for Error {
-    fn from(fault: Fault) -> Error {
+impl From<RdbFileError> for Error {
+    fn from(fault: RdbFileError) -> Error {
         match fault {
-            Fault::Io(error) => error.into(),
-            Fault::Data(why) => Error::Refused(why),
+            RdbFileError::Io(error) => error.into(),
+            RdbFileError::Data(why) => Error::Refused(why),
         }
     }
 }
 
 /// What progress is counted in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub enum ProgressUnit {
     /// Bytes.
     Bytes,
     /// Keys or items.
@@ -102,9 +102,9 @@ pub enum Unit {
 }
 
 /// A receiver of the progress and events of an import or export.
-pub trait Observer: Sync {
+pub trait TransferObserver: Sync {
     /// So much of the step `doing` is done, of about `total`; 0 = the total is not known.
-    fn progress(&self, doing: &'static str, unit: Unit, done: u64, total: u64);
+    fn progress(&self, doing: &'static str, unit: ProgressUnit, done: u64, total: u64);
 
     /// Something has happened: a sentence, and the same for programs.
     fn event(&self, text: &str, json: Json);
@@ -120,15 +120,15 @@ pub trait Observer: Sync {
 
 /// Tells threads to end. A [child](Self::child) is set with its parent, or by itself.
 #[derive(Clone, Debug)]
-pub struct Stop(Vec<Arc<AtomicBool>>);
+pub struct StopFlag(Vec<Arc<AtomicBool>>);
 
-impl Default for Stop {
+impl Default for StopFlag {
     fn default() -> Self {
-        Stop(vec![Arc::default()])
+        StopFlag(vec![Arc::default()])
     }
 }
 
-impl Stop {
+impl StopFlag {
     /// Tells all who share it.
     pub fn set(&self) {
         self.0[0].store(true, Ordering::Relaxed);
@@ -144,8 +144,8 @@ impl Stop {
         }
     }
 
-    fn child(&self) -> Stop {
-        Stop([Arc::default()].into_iter().chain(self.0.clone()).collect())
+    fn child(&self) -> StopFlag {
+        StopFlag([Arc::default()].into_iter().chain(self.0.clone()).collect())
     }
 
     /// Fails if it is set.
@@ -159,20 +159,20 @@ impl Stop {
 
 /// The context that all threads of an import or export share.
 #[derive(Clone)]
-pub struct Process<'a> {
+pub struct TransferContext<'a> {
     /// Drives connections and timers, on threads of its own.
     pub runtime: Handle,
     /// Gets progress and warnings.
-    pub observer: &'a dyn Observer,
+    pub observer: &'a dyn TransferObserver,
     /// Interrupts the work.
-    pub stop: Stop,
+    pub stop: StopFlag,
 }
 
-impl Process<'_> {
+impl TransferContext<'_> {
     /// The same process for a part of the work, which can be stopped alone.
     fn child(&self) -> Self {
         let stop = self.stop.child();
-        Process {
+        TransferContext {
             stop,
             ..self.clone()
         }
@@ -189,14 +189,14 @@ impl Process<'_> {
 
 /// The cluster that is imported into.
 #[derive(Clone, Copy)]
-pub struct Cluster<'a> {
+pub struct ImportCluster<'a> {
     /// Its stores.
-    pub site: Site<'a>,
+    pub site: RestoreSite<'a>,
     /// Who talks to them.
-    pub process: &'a Process<'a>,
+    pub process: &'a TransferContext<'a>,
 }
 
-impl Cluster<'_> {
+impl ImportCluster<'_> {
     /// Waits for a call to the cluster.
     pub fn wait<T>(
         self,
@@ -208,7 +208,7 @@ impl Cluster<'_> {
 
 /// Space on this machine's disk, which nobody needs after the work.
 #[derive(Clone, Copy)]
-pub struct Scratch<'a> {
+pub struct ScratchSpace<'a> {
     /// For files without names.
     pub directory: &'a Path,
     /// It is empty at first.

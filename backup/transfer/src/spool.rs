@@ -4,7 +4,7 @@
 //!
 //! The files have no names, and each is closed when it has been read. They hold *frames*: when it arrived, 8 bytes | length, 4 | bytes.
 
-use crate::{wall_ms, Error, Result, Stop};
+use crate::{wall_ms, Error, Result, StopFlag};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
@@ -42,7 +42,7 @@ struct State {
 }
 
 /// The data that has arrived, and is not applied yet.
-pub struct Lag {
+pub struct SpoolLag {
     pub bytes: u64,
     /// The age of the oldest byte.
     pub ms: u64,
@@ -52,7 +52,7 @@ pub struct Lag {
 
 /// A place in a spool.
 #[derive(Clone, Copy, Default)]
-pub struct Mark {
+pub struct SpoolPosition {
     /// Bytes before it.
     pub bytes: u64,
     /// When the last of them arrived, ms since the Unix epoch.
@@ -109,7 +109,7 @@ impl Spool {
     }
 
     /// Says that the effects of all bytes before `mark` are durable.
-    pub fn confirm(&self, mark: Mark) {
+    pub fn confirm(&self, mark: SpoolPosition) {
         let mut state = self.state.lock();
         (state.applied, state.since_ms) = (mark.bytes, state.since_ms.max(mark.arrived_ms));
     }
@@ -124,10 +124,10 @@ impl Spool {
         self.state.lock().applied
     }
 
-    pub fn lag(&self) -> Lag {
+    pub fn lag(&self) -> SpoolLag {
         let state = self.state.lock();
         let bytes = state.received - state.applied;
-        Lag {
+        SpoolLag {
             bytes,
             ms: if bytes == 0 {
                 0
@@ -147,14 +147,14 @@ pub struct Reader {
     /// The place of the next frame in its file.
     at: u64,
     frame: io::Cursor<Bytes>,
-    mark: Mark,
+    mark: SpoolPosition,
     /// Is set when this is dropped.
-    writer: Stop,
+    writer: StopFlag,
 }
 
 impl Reader {
     /// An empty spool with its files in `directory`. Its writer heeds `writer`.
-    pub fn new(directory: &Path, writer: Stop) -> Reader {
+    pub fn new(directory: &Path, writer: StopFlag) -> Reader {
         let spool = Spool {
             directory: directory.to_owned(),
             state: Mutex::default(),
@@ -165,13 +165,13 @@ impl Reader {
             peeked: None,
             at: 0,
             frame: io::Cursor::default(),
-            mark: Mark::default(),
+            mark: SpoolPosition::default(),
             writer,
         }
     }
 
     /// The place behind all bytes that were read.
-    pub fn mark(&self) -> Mark {
+    pub fn mark(&self) -> SpoolPosition {
         self.mark
     }
 
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn bytes_keep_their_order_over_several_files_and_the_error_comes_last() {
-        let mut reader = Reader::new(&std::env::temp_dir(), Stop::default());
+        let mut reader = Reader::new(&std::env::temp_dir(), StopFlag::default());
         let (spool, byte) = (reader.spool.clone(), |at: u64| (at % 251) as u8);
         let frames = (0..480).map(|n: u64| n * n * 7 % 800_000);
         let total: u64 = frames.clone().sum();

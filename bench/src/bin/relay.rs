@@ -51,7 +51,7 @@ struct Relay {
     epoll: OwnedFd,
     /// Listening sockets and their targets, by id.
     listeners: BTreeMap<u64, (TcpListener, SocketAddr)>,
-    links: BTreeMap<u64, Link>,
+    links: BTreeMap<u64, RelayedConnection>,
     last_id: u64,
     /// When which link has something to send. The delay is constant, so this queue is sorted.
     timers: VecDeque<(Instant, u64)>,
@@ -62,16 +62,16 @@ struct Relay {
 }
 
 /// An accepted connection (side 0) and its connection to the target (side 1).
-struct Link {
+struct RelayedConnection {
     target: SocketAddr,
     sockets: [TcpStream; 2],
     /// Indexed by the side that sends.
-    directions: [Direction; 2],
+    directions: [DelayedPipe; 2],
 }
 
 /// The bytes that travel from one socket to the other. Epoll is edge-triggered, so readiness is kept here.
 #[derive(Default)]
-struct Direction {
+struct DelayedPipe {
     /// Chunks with the times at which they are due. An empty chunk is the end of the stream.
     chunks: VecDeque<(Instant, Vec<u8>)>,
     queued_bytes: usize,
@@ -178,7 +178,7 @@ impl Relay {
         let Ok(connected) = TcpStream::connect_timeout(target, CONNECT_TIMEOUT) else {
             return Ok(());
         };
-        let link = Link {
+        let link = RelayedConnection {
             target: *target,
             sockets: [accepted, connected],
             directions: Default::default(),
@@ -218,7 +218,7 @@ impl Relay {
     }
 }
 
-impl Link {
+impl RelayedConnection {
     /// Records what epoll has reported for one socket.
     fn note(&mut self, side: usize, flags: EventFlags) {
         let broken = EventFlags::HUP | EventFlags::ERR;
@@ -231,7 +231,7 @@ impl Link {
     }
 }
 
-impl Direction {
+impl DelayedPipe {
     /// Reads the next chunk, if there is one and the queue has room. An error ends the stream.
     fn receive(&mut self, mut from: &TcpStream, buffer: &mut [u8]) -> Option<Vec<u8>> {
         let ended = self.read_ended || self.write_ended;

@@ -1,7 +1,7 @@
 //! The command lines of `rangekv backup` and `rangekv restore`, and a node's flags for backups.
 
 use crate::ctl::args::ClusterArgs;
-use crate::terminal::Invalid;
+use crate::terminal::UsageError;
 use clap::{Args, Subcommand};
 use rangekv_bench::args::parse_duration;
 use rangekv_runtime::backup_io::target::Location;
@@ -185,9 +185,9 @@ pub fn database(typed: &str) -> Result<u8, String> {
 }
 
 /// Refuses a backup of a secured cluster that anybody could read, unless that is `allowed`.
-pub fn check_encrypted(is_secure: bool, has_key: bool, allowed: bool) -> Result<(), Invalid> {
+pub fn check_encrypted(is_secure: bool, has_key: bool, allowed: bool) -> Result<(), UsageError> {
     if is_secure && !has_key && !allowed {
-        return Err(Invalid(
+        return Err(UsageError(
             "a backup holds all data and the secrets of access keys: under --secure, give --backup-key FILE, or else \
              --backup-unencrypted"
                 .into(),
@@ -200,7 +200,7 @@ const HEADING: &str = "Backup";
 
 // A node's flags. This is no doc comment, as above.
 #[derive(Args, Debug, Clone, Default)]
-pub struct ContinuousArgs {
+pub struct ContinuousBackupArgs {
     /// Back the cluster up continuously, with a restore point each second, to a directory or s3://BUCKET/PREFIX. One of the nodes
     /// with this flag does the work. Give a directory that is not shared to one node only.
     #[arg(long, value_name = "TARGET", env = "RANGEKV_BACKUP_TO", hide_env_values = true, help_heading = HEADING)]
@@ -252,13 +252,13 @@ fn keep(typed: &str) -> Result<Duration, String> {
     keep.ok_or_else(|| "expected a time of 1s or more with its unit, such as 36h or 7d".into())
 }
 
-impl ContinuousArgs {
+impl ContinuousBackupArgs {
     /// `None` = the node makes no backups.
-    pub fn plan(&self, is_secure: bool) -> Result<Option<BackupOptions>, Invalid> {
+    pub fn plan(&self, is_secure: bool) -> Result<Option<BackupOptions>, UsageError> {
         let Some(target) = self.backup_to.clone().filter(|typed| !typed.is_empty()) else {
             return Ok(None);
         };
-        let invalid = |why| Invalid(format!("--backup-to '{target}': {why}"));
+        let invalid = |why| UsageError(format!("--backup-to '{target}': {why}"));
         target.parse::<Location>().map_err(invalid)?;
         check_encrypted(
             is_secure,

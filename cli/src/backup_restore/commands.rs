@@ -1,17 +1,17 @@
 //! Carries out `rangekv backup` and `rangekv restore`, and prints their results.
 
 use super::args::{self, BackupArgs, BackupCommand, CommonArgs, RestoreArgs};
-use super::progress::Display;
+use super::progress::ProgressDisplay;
 use crate::ctl::args::{ClusterArgs, CTL_EXIT};
 use crate::ctl::table::{bytes, duration, table};
-use crate::terminal::{output, Invalid};
+use crate::terminal::{output, UsageError};
 use futures::future::join_all;
-use rangekv_backup::archive::contents::{verifications_of, Contents};
+use rangekv_backup::archive::contents::{verifications_of, ArchiveContents};
 use rangekv_backup::archive::writer::GAP_MS;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::environment::{Progress, Source};
-use rangekv_backup::restore::{self, Part, Restored, Site, When};
-use rangekv_backup::log_shipper::{self, Settings, LogShipper};
+use rangekv_backup::environment::{ProgressCallback, SourceCluster};
+use rangekv_backup::log_shipper::{self, LogShipper, Settings};
+use rangekv_backup::restore::{self, PointSelector, RestoreOutcome, RestoreScope, RestoreSite};
 use rangekv_backup::verify;
 use rangekv_backup::{time_text, Error};
 use rangekv_proto::backup::{
@@ -21,9 +21,9 @@ use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::StoreId;
 use rangekv_router_dynamo::request::check_table_name;
 use rangekv_router_dynamo::table::layout;
-use rangekv_runtime::backup_io::remote::Remote;
+use rangekv_runtime::backup_io::remote::RemoteCluster;
 use rangekv_runtime::backup_io::target::{self, Location};
-use rangekv_runtime::backup_io::world::Process;
+use rangekv_runtime::backup_io::world::TokioEnvironment;
 use rangekv_runtime::clock;
 use rangekv_runtime::with_causes;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
@@ -80,13 +80,13 @@ pub fn backup(args: &BackupArgs) -> ExitCode {
 /// Runs `rangekv restore`.
 pub fn restore(args: &RestoreArgs) -> ExitCode {
     let renamed = args.renamed.as_deref();
-    let invalid = |why| Invalid(format!("--as '{}': {why}", renamed.unwrap_or_default())).exit();
+    let invalid = |why| UsageError(format!("--as '{}': {why}", renamed.unwrap_or_default())).exit();
     let database = args.database.or(args.keys.first().map(|_| 0));
     let part = match (database, renamed) {
-        (None, _) => Part::Cluster { users: args.users },
-        (Some(from), None) => Part::Database { from, to: from },
+        (None, _) => RestoreScope::Cluster { users: args.users },
+        (Some(from), None) => RestoreScope::Database { from, to: from },
         (Some(from), Some(to)) => match args::database(to) {
-            Ok(to) => Part::Database { from, to },
+            Ok(to) => RestoreScope::Database { from, to },
             Err(why) => return invalid(why),
         },
     };
@@ -135,20 +135,24 @@ fn run(common: &CommonArgs, command: impl Future<Output = Result<Report, Error>>
 pub(crate) fn open(common: &CommonArgs, location: &Location) -> Result<Archive, Error> {
     let keys = target::keys(common.backup_key.as_deref()).map_err(Error::Refused)?;
     let (target, json) = (location.open().map_err(Error::Refused)?, common.json);
-    let warn = move |warning| Display::new("", json).warn(&warning);
+    let warn = move |warning| ProgressDisplay::new("", json).warn(&warning);
     Ok(Archive::new(Rc::new(target), keys).with_warnings(warn))
 }
 
-pub(crate) fn connect(cluster: &ClusterArgs) -> Result<Remote, Error> {
+pub(crate) fn connect(cluster: &ClusterArgs) -> Result<RemoteCluster, Error> {
     let login = cluster
         .log_in()
         .map_err(|error| Error::Refused(with_causes(&error)))?;
-    Ok(Remote::new(login, cluster.endpoints(), cluster.timeout))
+    Ok(RemoteCluster::new(
+        login,
+        cluster.endpoints(),
+        cluster.timeout,
+    ))
 }
 
 /// Asks all stores of a cluster.
 async fn ask_all(
-    remote: &Remote,
+    remote: &RemoteCluster,
     description: &Description,
     question: question::Kind,
 ) -> Vec<Result<answer::Kind, String>> {
@@ -159,10 +163,10 @@ async fn ask_all(
 /// Reads the whole cluster into `archive`, up to a restore point, which it `verifies` if asked. `progress` hears the bytes that are read,
 /// and about how many there are.
 pub(crate) async fn back_up(
-    remote: Rc<Remote>,
+    remote: Rc<RemoteCluster>,
     archive: Rc<Archive>,
     verifies: bool,
-    progress: Progress<'_>,
+    progress: ProgressCallback<'_>,
 ) -> Result<LogShipper, Error> {
     let description = log_shipper::describe(&*remote).await?;
     let led_bytes = |answer| match answer {
@@ -176,7 +180,8 @@ pub(crate) async fn back_up(
         std::process::id()
     ));
     settings.verify_every_us.take_if(|_| !verifies);
-    let mut log_shipper = LogShipper::open(remote, archive, Rc::new(Process), settings).await?;
+    let mut log_shipper =
+        LogShipper::open(remote, archive, Rc::new(TokioEnvironment), settings).await?;
     let (mut worked, mut has_point) = (Instant::now(), false);
     loop {
         let mut stepped = log_shipper.step(true).await;
@@ -200,10 +205,10 @@ pub(crate) async fn back_up(
 }
 
 /// The record of the continuous backup, which has no store if there is none. With `is_wanted`, it is asked for a new full backup.
-async fn continuous(remote: &Remote, is_wanted: bool) -> Result<ContinuousBackup, Error> {
-    let site = Site {
+async fn continuous(remote: &RemoteCluster, is_wanted: bool) -> Result<ContinuousBackup, Error> {
+    let site = RestoreSite {
         destination: remote,
-        world: &Process,
+        world: &TokioEnvironment,
     };
     let ask = || async {
         let mut why = String::new();
@@ -222,7 +227,7 @@ async fn continuous(remote: &Remote, is_wanted: bool) -> Result<ContinuousBackup
 }
 
 /// Has the continuous backup make a full backup, and waits until that is verified.
-async fn renew(remote: &Remote, display: &Display) -> Result<Report, Error> {
+async fn renew(remote: &RemoteCluster, display: &ProgressDisplay) -> Result<Report, Error> {
     let mut record = continuous(remote, true).await?;
     let (wanted, mut stored) = (
         record.full_backup_wanted,
@@ -264,7 +269,7 @@ async fn create(
 ) -> Result<Report, Error> {
     let (remote, began) = (Rc::new(connect(cluster)?), Instant::now());
     let description = log_shipper::describe(&*remote).await?;
-    let display = Display::new("backing up", common.json);
+    let display = ProgressDisplay::new("backing up", common.json);
     let running = continuous(&remote, false).await?.points.map(|it| it.target);
     let Some(to) = to.filter(|to| Some(to.to_string()) != running) else {
         return renew(&remote, &display).await;
@@ -303,7 +308,7 @@ async fn create(
 }
 
 /// The times that can be restored, what they need, and what is lost.
-fn contents_report(from: &Location, contents: &Contents) -> Report {
+fn contents_report(from: &Location, contents: &ArchiveContents) -> Report {
     let (index, now_ms) = (&contents.newest.object, clock::wall_ms());
     let mut runs: Vec<Window> = Vec::new();
     for window in &contents.windows {
@@ -425,7 +430,7 @@ async fn list(common: &CommonArgs, from: &Location) -> Result<Report, Error> {
 async fn prune(common: &CommonArgs, from: &Location, keep: Duration) -> Result<Report, Error> {
     let (archive, display) = (
         open(common, from)?,
-        Display::new("checking what stays", common.json),
+        ProgressDisplay::new("checking what stays", common.json),
     );
     let now_ms = clock::wall_ms();
     let from_ms = now_ms.saturating_sub(keep.as_millis().try_into().unwrap_or(u64::MAX));
@@ -446,9 +451,9 @@ async fn prune(common: &CommonArgs, from: &Location, keep: Duration) -> Result<R
 }
 
 async fn reset(cluster: &ClusterArgs) -> Result<Report, Error> {
-    let site = Site {
+    let site = RestoreSite {
         destination: &connect(cluster)?,
-        world: &Process,
+        world: &TokioEnvironment,
     };
     log_shipper::describe(site.destination).await?;
     site.order(order::Kind::ResetBackup(true)).await?;
@@ -463,7 +468,7 @@ async fn verify_tables(common: &CommonArgs, from: &Location) -> Result<[Vec<Stri
     let (mut sound, mut incomplete) = (Vec::new(), Vec::new());
     for id in target.table_backups().await.map_err(Error::Target)? {
         let archive = open(common, &from.of_table_backup(&id))?;
-        let display = Display::new("reading a table's backup", common.json);
+        let display = ProgressDisplay::new("reading a table's backup", common.json);
         if verify::verify_table(&archive, &|done, total| display.set(done, total)).await? {
             sound.push(id);
         } else {
@@ -480,7 +485,7 @@ async fn verify(
     scratch: Option<&Path>,
 ) -> Result<Report, Error> {
     let archive = open(common, from)?;
-    let display = Display::new("reading", common.json);
+    let display = ProgressDisplay::new("reading", common.json);
     let contents = verify::verify(&archive, &|done, total| display.set(done, total)).await?;
     drop(display);
     let (mut text, mut json) = contents_report(from, &contents);
@@ -512,7 +517,7 @@ async fn verify(
         let directory = directory.map_err(|error| failed(&error))?;
         let engine = RocksEngine::open(directory.path(), &RocksConfig::default())
             .map_err(|error| failed(&error))?;
-        let display = Display::new("restoring", common.json);
+        let display = ProgressDisplay::new("restoring", common.json);
         let progress = |done, total| display.set(done, total);
         let checked =
             verify::verify_deep(&archive, &contents, (&engine, &layout), &progress).await?;
@@ -541,7 +546,7 @@ async fn verify(
 }
 
 /// Waits for a continuous backup that has yet to store the points up to `at_ms`.
-pub(crate) async fn await_point(archive: &Archive, at_ms: u64, display: &Display) {
+pub(crate) async fn await_point(archive: &Archive, at_ms: u64, display: &ProgressDisplay) {
     if at_ms > clock::wall_ms() + STORED_WITHIN_MS {
         return display.warn(&format!("{} lies in the future", time_text(at_ms)));
     }
@@ -575,15 +580,17 @@ pub(crate) async fn await_point(archive: &Archive, at_ms: u64, display: &Display
     }
 }
 
-async fn restore_part(args: &RestoreArgs, part: Part) -> Result<Report, Error> {
+async fn restore_part(args: &RestoreArgs, part: RestoreScope) -> Result<Report, Error> {
     let (remote, began) = (connect(&args.cluster)?, Instant::now());
-    let site = Site {
+    let site = RestoreSite {
         destination: &remote,
-        world: &Process,
+        world: &TokioEnvironment,
     };
     let (mut what, database) = match part {
-        Part::Cluster { .. } => ("the cluster".to_owned(), None),
-        Part::Database { from, to } => (format!("database {from} as database {to}"), Some(to)),
+        RestoreScope::Cluster { .. } => ("the cluster".to_owned(), None),
+        RestoreScope::Database { from, to } => {
+            (format!("database {from} as database {to}"), Some(to))
+        }
     };
     let Some(from) = args.from.as_ref().filter(|_| !args.abort) else {
         restore::abort(site, database).await?;
@@ -593,7 +600,7 @@ async fn restore_part(args: &RestoreArgs, part: Part) -> Result<Report, Error> {
         ));
     };
     let mut archive = open(&args.common, from)?.forced(args.force);
-    let display = Display::new("restoring", args.common.json);
+    let display = ProgressDisplay::new("restoring", args.common.json);
     if args.follow {
         let key_file = args
             .common
@@ -621,7 +628,7 @@ async fn restore_part(args: &RestoreArgs, part: Part) -> Result<Report, Error> {
     if let Some(at_ms) = args.at {
         await_point(&archive, at_ms, &display).await;
     }
-    if let (Part::Database { from, to }, false) = (part, args.keys.is_empty()) {
+    if let (RestoreScope::Database { from, to }, false) = (part, args.keys.is_empty()) {
         return super::keys::restore(args, site, (&archive, at), (from, to));
     }
     let restored = if let Some(name) = &args.table {
@@ -632,13 +639,13 @@ async fn restore_part(args: &RestoreArgs, part: Part) -> Result<Report, Error> {
             .to_string();
         restore::table::restore(site, &archive, (name, new_name, uuid), at, &display).await
     } else {
-        let when = at.map_or(When::Newest, When::At);
+        let when = at.map_or(PointSelector::Newest, PointSelector::At);
         restore::restore(site, &archive, (part, when), &display).await
     };
     Ok(restored_report(&what, restored?, began.elapsed()))
 }
 
-fn restored_report(what: &str, restored: Restored, took: Duration) -> Report {
+fn restored_report(what: &str, restored: RestoreOutcome, took: Duration) -> Report {
     let (time_ms, tables) = (restored.time_ms, restored.tables);
     let (time, took_ms) = (time_text(time_ms), took.as_millis() as u64);
     let mut text = format!("restored {what} to {time} in {}", duration(took_ms));

@@ -2,13 +2,13 @@
 
 use super::args::RestoreArgs;
 use super::commands::Report;
-use super::progress::Display;
+use super::progress::ProgressDisplay;
 use crate::import_export::terminal::with_scratch;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::restore::keys::{KeyRestore, KeyState};
-use rangekv_backup::restore::Site;
+use rangekv_backup::restore::RestoreSite;
 use rangekv_backup::{time_text, Error};
-use rangekv_transfer::Unit;
+use rangekv_transfer::ProgressUnit;
 use serde_json::json;
 use std::cell::RefCell;
 use std::io::{stdin, IsTerminal};
@@ -18,7 +18,7 @@ const NAMED_MAX: u64 = 20;
 
 /// Keys by [`KeyState`].
 #[derive(Clone, Copy, Default, serde::Serialize)]
-struct Counts {
+struct KeyStateCounts {
     expired: u64,
     same: u64,
     missing: u64,
@@ -28,8 +28,8 @@ struct Counts {
     failed: u64,
 }
 
-impl Counts {
-    fn add(&mut self, name: &[u8], state: &KeyState, display: &Display) {
+impl KeyStateCounts {
+    fn add(&mut self, name: &[u8], state: &KeyState, display: &ProgressDisplay) {
         let differs = (self.different < NAMED_MAX).then_some("differs from the backup");
         let (count, note) = match state {
             KeyState::Expired => (&mut self.expired, None),
@@ -60,12 +60,12 @@ impl Counts {
 /// Restores the keys that `args` name, from the first of `databases` into the second.
 pub fn restore(
     args: &RestoreArgs,
-    site: Site<'_>,
+    site: RestoreSite<'_>,
     (archive, at_ms): (&Archive, Option<u64>),
     databases: (u8, u8),
 ) -> Result<Report, Error> {
-    let (counts, is_json) = (RefCell::new(Counts::default()), args.common.json);
-    let display = Display::counting("restoring", Unit::Keys, is_json);
+    let (counts, is_json) = (RefCell::new(KeyStateCounts::default()), args.common.json);
+    let display = ProgressDisplay::counting("restoring", ProgressUnit::Keys, is_json);
     let done = with_scratch(args.scratch.as_deref(), |scratch| {
         let keys = KeyRestore {
             site,
@@ -76,7 +76,7 @@ pub fn restore(
         };
         let work = async {
             let point_ms = keys
-                .compare(archive, at_ms, &Display::new("reading", is_json))
+                .compare(archive, at_ms, &ProgressDisplay::new("reading", is_json))
                 .await?;
             let found = *counts.borrow();
             let overwrites = decide(args, found).await?;
@@ -111,7 +111,7 @@ pub fn restore(
 }
 
 /// Whether keys are overwritten.
-async fn decide(args: &RestoreArgs, found: Counts) -> Result<bool, Error> {
+async fn decide(args: &RestoreArgs, found: KeyStateCounts) -> Result<bool, Error> {
     let refuse = |why: &str| Err(Error::Refused(format!("{why}. Nothing was changed")));
     let (missing, different) = (found.missing, found.different);
     if missing + different + found.same + found.expired == 0 {

@@ -8,7 +8,7 @@ const EXPECTED: &str = "expected redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE],
 
 /// A URL of a Redis. It is shown without its user and password.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Address {
+pub struct RedisUrl {
     /// It is reached by TLS.
     pub has_tls: bool,
     /// `HOST:PORT` of the server, of a node of its cluster, or of sentinels.
@@ -33,10 +33,10 @@ pub fn without_password(typed: &str) -> String {
     format!("{scheme}://{login}{rest}{query}")
 }
 
-impl std::str::FromStr for Address {
+impl std::str::FromStr for RedisUrl {
     type Err = String;
 
-    fn from_str(typed: &str) -> Result<Address, String> {
+    fn from_str(typed: &str) -> Result<RedisUrl, String> {
         let (scheme, rest) = typed.split_once("://").ok_or(EXPECTED)?;
         let (scheme, is_sentinel) = scheme
             .strip_suffix("+sentinel")
@@ -79,7 +79,7 @@ impl std::str::FromStr for Address {
             let number = typed.parse::<u8>().ok();
             number.ok_or_else(|| format!("'{typed}' is no database from 0 to 255; {EXPECTED}"))
         };
-        Ok(Address {
+        Ok(RedisUrl {
             has_tls,
             hosts: hosts.split(',').map(host).collect::<Result<_, _>>()?,
             master_name,
@@ -92,7 +92,7 @@ impl std::str::FromStr for Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for RedisUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.has_tls { "rediss" } else { "redis" };
         let hosts = self.hosts.join(",");
@@ -140,7 +140,7 @@ mod tests {
                 Some(2),
             ),
         ] {
-            let address: Address = typed.parse().unwrap();
+            let address: RedisUrl = typed.parse().unwrap();
             assert_eq!(
                 (&address.to_string()[..], address.database),
                 (shown, database)
@@ -158,7 +158,7 @@ mod tests {
             "redis://:hush@a/x",
             "redis://a:1/0?password=hush",
         ] {
-            let error = typed.parse::<Address>().err().unwrap();
+            let error = typed.parse::<RedisUrl>().err().unwrap();
             assert!(
                 error.contains("expected redis://") && !error.contains("hush"),
                 "{typed}: {error}"

@@ -6,11 +6,11 @@
 //! will empty the mark again. So the differences that are left when the stream has caught up are real. Such a key stops the cut-over until
 //! a round finds it equal, or it is deleted.
 
-use super::scan::Scanner;
+use super::scan::SourceScanner;
 use super::summaries::{self, Summarizer};
-use crate::compare::{self, Compared, Side, Tolerance};
+use crate::compare::{self, ComparisonResult, ComparisonSide, ExpiryTolerance};
 use crate::destination::{BATCH_BYTES, RECORD_BYTES};
-use crate::{Error, Observer, Result};
+use crate::{Error, Result, TransferObserver};
 use bytes::Bytes;
 use rangekv_model::eval::continue_if;
 use rangekv_model_redis::layout::keys;
@@ -28,7 +28,7 @@ const KEYS_AT_ONCE: usize = 500;
 const DIFFERING_MAX: usize = 100_000;
 
 /// The marks of all changed keys.
-pub struct Changed<'a> {
+pub struct ChangedKeys<'a> {
     /// It has the importer's records, too.
     engine: &'a dyn StateEngine,
     tag: u8,
@@ -38,7 +38,7 @@ pub struct Changed<'a> {
     differing: BTreeSet<Bytes>,
 }
 
-impl<'a> Changed<'a> {
+impl<'a> ChangedKeys<'a> {
     /// Forgets the marks of an earlier try.
     pub fn new(engine: &'a dyn StateEngine) -> Self {
         Self::empty(engine, TAG)
@@ -47,7 +47,7 @@ impl<'a> Changed<'a> {
     fn empty(engine: &'a dyn StateEngine, tag: u8) -> Self {
         let mut batch = WriteBatch::default();
         batch.clear(vec![tag].into(), vec![tag + 1].into());
-        Changed {
+        ChangedKeys {
             engine,
             tag,
             batch,
@@ -86,9 +86,9 @@ impl<'a> Changed<'a> {
     /// The engine must have all writes, and `masters` must not be behind it. After an error, the marks are as they were.
     pub fn compare(
         &mut self,
-        mut masters: Scanner<'_>,
+        mut masters: SourceScanner<'_>,
         bytes_max: usize,
-        tolerance: impl Fn() -> Result<Option<Tolerance>>,
+        tolerance: impl Fn() -> Result<Option<ExpiryTolerance>>,
     ) -> Result<()> {
         let (mut marks, mut left) = (
             self.marks().peekable(),
@@ -118,7 +118,7 @@ impl<'a> Changed<'a> {
             let both = MemEngine::default();
             let side = |side| Summarizer::new(&both, side, tolerance.now_ms);
             let (mut source, names) = (
-                side(Side::Source),
+                side(ComparisonSide::Source),
                 ids.iter().filter_map(|id| summaries::key_of(id)),
             );
             masters.read(&Vec::from_iter(names), &mut |_, entry| {
@@ -126,7 +126,12 @@ impl<'a> Changed<'a> {
                 Ok(())
             })?;
             source.finish();
-            summaries::of_view(self.engine, Some(&ids), side(Side::Destination), &|_, _| ())?;
+            summaries::of_view(
+                self.engine,
+                Some(&ids),
+                side(ComparisonSide::Destination),
+                &|_, _| (),
+            )?;
             for pair in compare::pairs(&both) {
                 if let Some(how) = pair.difference(tolerance) {
                     left.mark(&pair.id, Some(how.into()));
@@ -150,8 +155,8 @@ impl<'a> Changed<'a> {
     }
 
     /// At the end of the stream: lists the keys that differ, and fails if there are any. Warns of those that no round has compared.
-    pub fn check(&mut self, observer: &dyn Observer) -> Result<()> {
-        let (mut left, mut first) = (Compared::default(), None);
+    pub fn check(&mut self, observer: &dyn TransferObserver) -> Result<()> {
+        let (mut left, mut first) = (ComparisonResult::default(), None);
         for (id, mut how) in self.marks() {
             if how.is_empty() && self.differing.contains(&id) {
                 how =

@@ -1,8 +1,8 @@
 //! A connection to a Redis, whose calls block.
 
-use super::address::Address;
-use super::resp::{self, Reply};
-use crate::{Error, Result, Stop};
+use super::address::RedisUrl;
+use super::resp::{self, SourceReply};
+use crate::{Error, Result, StopFlag};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::collections::BTreeMap;
@@ -21,23 +21,23 @@ const TICK: Duration = Duration::from_millis(100);
 
 /// A Redis with all that it takes to reach it.
 #[derive(Clone)]
-pub struct Server {
+pub struct SourceServer {
     /// Where it is.
-    pub address: Address,
-    /// For [`Address::has_tls`].
+    pub address: RedisUrl,
+    /// For [`RedisUrl::has_tls`].
     pub tls: Option<Arc<ClientConfig>>,
     /// The password of its sentinels, if that is another one.
     pub sentinel_password: Option<Vec<u8>>,
 }
 
-trait Stream: Read + Write + Send {}
-impl<T: Read + Write + Send> Stream for T {}
+trait ReadWriteStream: Read + Write + Send {}
+impl<T: Read + Write + Send> ReadWriteStream for T {}
 
 /// Gives out the data that has arrived intact before it reports a record that has not. A child process of Redis 8 sends the snapshot, and
 /// its parent then closes the connection with a record that nobody can decrypt.
-struct Tls(StreamOwned<ClientConnection, TcpStream>);
+struct TlsSocket(StreamOwned<ClientConnection, TcpStream>);
 
-impl Read for Tls {
+impl Read for TlsSocket {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         self.0
             .read(out)
@@ -48,7 +48,7 @@ impl Read for Tls {
     }
 }
 
-impl Write for Tls {
+impl Write for TlsSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write(bytes)
     }
@@ -59,13 +59,13 @@ impl Write for Tls {
 }
 
 /// Makes the bytes that a connection sends while it reads; none = nothing is due.
-pub type Heartbeat = Box<dyn FnMut() -> Vec<u8> + Send>;
+pub type HeartbeatFn = Box<dyn FnMut() -> Vec<u8> + Send>;
 
 pub struct Socket {
-    stream: Box<dyn Stream>,
-    pub stop: Stop,
+    stream: Box<dyn ReadWriteStream>,
+    pub stop: StopFlag,
     pub silence_max: Duration,
-    pub heartbeat: Option<Heartbeat>,
+    pub heartbeat: Option<HeartbeatFn>,
 }
 
 impl Read for Socket {
@@ -96,7 +96,7 @@ impl Read for Socket {
 }
 
 /// A blocking connection to a source Redis.
-pub struct Connection {
+pub struct SourceConnection {
     /// `HOST:PORT`.
     pub host: String,
     pub stream: BufReader<Socket>,
@@ -105,9 +105,9 @@ pub struct Connection {
 }
 
 /// The lines of an `INFO`.
-pub struct Info(pub BTreeMap<String, String>);
+pub struct InfoFields(pub BTreeMap<String, String>);
 
-impl Info {
+impl InfoFields {
     /// Empty if there is no such line.
     pub fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
@@ -129,9 +129,9 @@ pub fn broken(host: &str, error: io::Error) -> Error {
     }
 }
 
-impl Server {
+impl SourceServer {
     /// Connects to a server at `host`, without logging in.
-    pub(super) fn dial(&self, host: &str, stop: &Stop) -> Result<Connection> {
+    pub(super) fn dial(&self, host: &str, stop: &StopFlag) -> Result<SourceConnection> {
         let stream = self.stream(host).map_err(|error| broken(host, error))?;
         let socket = Socket {
             stream,
@@ -139,14 +139,14 @@ impl Server {
             silence_max: SILENCE_MAX,
             heartbeat: None,
         };
-        Ok(Connection {
+        Ok(SourceConnection {
             host: host.to_owned(),
             stream: BufReader::with_capacity(256 << 10, socket),
             queued: Vec::new(),
         })
     }
 
-    fn stream(&self, host: &str) -> io::Result<Box<dyn Stream>> {
+    fn stream(&self, host: &str) -> io::Result<Box<dyn ReadWriteStream>> {
         let mut connected = Err(io::Error::new(ErrorKind::NotFound, "it has no address"));
         for address in host.to_socket_addrs()? {
             connected = connected.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_MAX));
@@ -177,11 +177,11 @@ impl Server {
                 })?;
         }
         socket.set_read_timeout(Some(TICK))?;
-        Ok(Box::new(Tls(StreamOwned::new(tls, socket))))
+        Ok(Box::new(TlsSocket(StreamOwned::new(tls, socket))))
     }
 
     /// Connects to a server at `host`, and logs in.
-    pub(super) fn connect(&self, host: &str, stop: &Stop) -> Result<Connection> {
+    pub(super) fn connect(&self, host: &str, stop: &StopFlag) -> Result<SourceConnection> {
         let mut connection = self.dial(host, stop)?;
         if let Some(password) = &self.address.password {
             connection.log_in(self.address.user.as_deref(), password)?;
@@ -190,7 +190,7 @@ impl Server {
     }
 }
 
-impl Connection {
+impl SourceConnection {
     pub fn log_in(&mut self, user: Option<&[u8]>, password: &[u8]) -> Result<()> {
         self.call(&Vec::from_iter(
             [&b"AUTH"[..]].into_iter().chain(user).chain([password]),
@@ -211,21 +211,21 @@ impl Connection {
     }
 
     /// The next reply, which may be an error.
-    pub fn receive(&mut self) -> Result<Reply> {
+    pub fn receive(&mut self) -> Result<SourceReply> {
         resp::read(&mut self.stream).map_err(|error| broken(&self.host, error))
     }
 
     /// The reply to a command, which may be an error.
-    pub fn ask(&mut self, args: &[&[u8]]) -> Result<Reply> {
+    pub fn ask(&mut self, args: &[&[u8]]) -> Result<SourceReply> {
         self.send(args);
         self.flush()?;
         self.receive()
     }
 
     /// The reply to a command that must succeed.
-    pub fn call(&mut self, args: &[&[u8]]) -> Result<Reply> {
+    pub fn call(&mut self, args: &[&[u8]]) -> Result<SourceReply> {
         match self.ask(args)? {
-            Reply::Error(error) => Err(self.refusal(args[0], &error)),
+            SourceReply::Error(error) => Err(self.refusal(args[0], &error)),
             reply => Ok(reply),
         }
     }
@@ -248,19 +248,19 @@ impl Connection {
         }
     }
 
-    pub fn info(&mut self, section: &str) -> Result<Info> {
+    pub fn info(&mut self, section: &str) -> Result<InfoFields> {
         let reply = self.ask(&[b"INFO", section.as_bytes()])?;
         self.parse_info(reply)
     }
 
     /// Reads the server's reply to `INFO`.
-    pub fn parse_info(&self, reply: Reply) -> Result<Info> {
+    pub fn parse_info(&self, reply: SourceReply) -> Result<InfoFields> {
         let text = match reply {
-            Reply::Error(error) => return Err(self.refusal(b"INFO", &error)),
+            SourceReply::Error(error) => return Err(self.refusal(b"INFO", &error)),
             reply => reply.text(),
         };
         let lines = text.lines().filter_map(|line| line.split_once(':'));
-        Ok(Info(
+        Ok(InfoFields(
             lines
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .collect(),
@@ -271,7 +271,7 @@ impl Connection {
     pub fn clock_ms(&mut self) -> Result<i64> {
         let (before_ms, time) = (crate::wall_ms(), self.ask(&[b"TIME"])?);
         let ours_ms = before_ms.midpoint(crate::wall_ms()) as i64;
-        let part = |at: usize| time.items().get(at).and_then(Reply::number);
+        let part = |at: usize| time.items().get(at).and_then(SourceReply::number);
         Ok(part(0).zip(part(1)).map_or(0, |(seconds, micros)| {
             seconds * 1_000 + micros / 1_000 - ours_ms
         }))

@@ -3,15 +3,15 @@
 //! Invariant (nothing-skipped): what RangeKV can't hold or do stops the import, and the error names the key. Skipping takes a flag, and is
 //! counted.
 
-use super::changed_keys::Changed;
-use super::replica::{Evaluated, Replica};
-use super::topology::{moved, Shard};
-use super::{resp, Options, Tally};
-use crate::{Error, Observer, Result};
+use super::changed_keys::ChangedKeys;
+use super::replica::{EvaluationResult, ScratchReplica};
+use super::topology::{moved, SourceShard};
+use super::{resp, Options, SourceCounts};
+use crate::{Error, Result, TransferObserver};
 use bytes::Bytes;
-use rangekv_model_redis::import::{self, Meaning};
-use rangekv_model_redis::layout::keys::{self, Database, Layout};
-use rangekv_model_redis::rdb::file::{Entry, Name};
+use rangekv_model_redis::import::{self, ReplicatedCommandKind};
+use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
+use rangekv_model_redis::rdb::file::{DatabaseKey, Entry};
 use std::collections::BTreeSet;
 
 /// So many things that are skipped are listed. The others are counted.
@@ -19,7 +19,7 @@ const LISTED_MAX: usize = 1_000;
 
 /// The treatment of data or commands that RangeKV doesn't support.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Policy {
+pub enum UnsupportedPolicy {
     Stop,
     /// It is counted, if it can be left out without harm to other keys.
     Skip,
@@ -28,23 +28,23 @@ pub enum Policy {
 }
 
 /// Copies, skips or refuses each entry of a snapshot and each command of the replication stream.
-pub struct Copier<'a> {
-    pub replica: Replica<'a>,
-    pub tally: Tally,
+pub struct EntryCopier<'a> {
+    pub replica: ScratchReplica<'a>,
+    pub tally: SourceCounts,
     /// `None` = changed keys are not compared, or not yet.
-    pub changed: Option<Changed<'a>>,
+    pub changed: Option<ChangedKeys<'a>>,
     /// Of a snapshot. They are all that a comparison may miss: no summary is made of other things that are skipped.
     pub skipped_libraries: u64,
     /// The source's databases that have a place.
-    layout: Layout,
+    layout: DatabaseLayout,
     /// The one database that is wanted.
     only: Option<u8>,
     /// The stream may bring keys of other databases there.
     follows: bool,
-    policy: Policy,
-    observer: &'a dyn Observer,
+    policy: UnsupportedPolicy,
+    observer: &'a dyn TransferObserver,
     /// The key whose further chunks are dropped.
-    failed: Option<Name>,
+    failed: Option<DatabaseKey>,
     /// Unwanted databases of which something is missing here. Their commands are not run.
     lost: BTreeSet<u64>,
     /// What the observer has heard of.
@@ -52,7 +52,11 @@ pub struct Copier<'a> {
 }
 
 /// Fails unless the shard has the key.
-fn check_slot(shard: Option<&Shard>, name: impl FnOnce() -> Name, key: &[u8]) -> Result<()> {
+fn check_slot(
+    shard: Option<&SourceShard>,
+    name: impl FnOnce() -> DatabaseKey,
+    key: &[u8],
+) -> Result<()> {
     match shard {
         Some(shard) if !shard.has(keys::slot(key)) => Err(moved(&format!(
             "{} has {} outside its slots",
@@ -63,19 +67,19 @@ fn check_slot(shard: Option<&Shard>, name: impl FnOnce() -> Name, key: &[u8]) ->
     }
 }
 
-impl<'a> Copier<'a> {
+impl<'a> EntryCopier<'a> {
     /// `last_database` is the destination's.
     pub fn new(
-        replica: Replica<'a>,
+        replica: ScratchReplica<'a>,
         options: &Options,
         last_database: u8,
-        policy: Policy,
-        observer: &'a dyn Observer,
+        policy: UnsupportedPolicy,
+        observer: &'a dyn TransferObserver,
     ) -> Self {
         let (only, follows) = (options.database.map(|(from, _)| from), options.follows);
-        Copier {
+        EntryCopier {
             replica,
-            tally: Tally::default(),
+            tally: SourceCounts::default(),
             changed: None,
             skipped_libraries: 0,
             layout: options.layout(last_database),
@@ -95,14 +99,14 @@ impl<'a> Copier<'a> {
 
     /// Takes something that can be left out.
     pub fn unsupported(&mut self, why: String) -> Result<()> {
-        if self.policy == Policy::Stop {
+        if self.policy == UnsupportedPolicy::Stop {
             return Err(Error::Refused(format!(
                 "{why}. --check lists all such things, and --skip-unsupported leaves them out"
             )));
         }
         self.tally.skipped += 1;
         if self.listed.len() < LISTED_MAX && self.listed.insert(why.clone()) {
-            let text = if self.policy == Policy::Skip {
+            let text = if self.policy == UnsupportedPolicy::Skip {
                 format!("skipped: {why}")
             } else {
                 why.clone()
@@ -116,13 +120,13 @@ impl<'a> Copier<'a> {
     /// Takes something that can't be left out.
     pub fn fatal(&mut self, why: String) -> Result<()> {
         match self.policy {
-            Policy::List => self.unsupported(why),
+            UnsupportedPolicy::List => self.unsupported(why),
             _ => Err(Error::Refused(why)),
         }
     }
 
     /// Takes an entry of a snapshot. `shard` is that of a Redis Cluster.
-    pub fn take(&mut self, entry: Entry, shard: Option<&Shard>) -> Result<()> {
+    pub fn take(&mut self, entry: Entry, shard: Option<&SourceShard>) -> Result<()> {
         match entry {
             Entry::Chunk(chunk) => {
                 let (name, is_wanted) = (chunk.name.clone(), self.is_wanted(chunk.name.db));
@@ -195,7 +199,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    fn function(&mut self, args: &[Bytes]) -> Evaluated {
+    fn function(&mut self, args: &[Bytes]) -> EvaluationResult {
         self.replica
             .evaluate(0, |context, txn| import::run_function(context, args, txn))
     }
@@ -204,7 +208,7 @@ impl<'a> Copier<'a> {
     pub fn run(
         &mut self,
         args: &[Bytes],
-        (shard, is_cluster): (&Shard, bool),
+        (shard, is_cluster): (&SourceShard, bool),
         db: &mut u64,
         now_ms: u64,
     ) -> Result<()> {
@@ -213,22 +217,22 @@ impl<'a> Copier<'a> {
             .layout
             .database(selected)
             .filter(|_| !self.lost.contains(&selected));
-        let name = |key: Option<&Bytes>| Name {
+        let name = |key: Option<&Bytes>| DatabaseKey {
             db: selected,
             key: key.cloned().unwrap_or_default(),
         };
         let command = || String::from_utf8_lossy(&args[0]).to_uppercase();
         match (import::meaning(args), ours) {
-            (Meaning::Nothing, _) => return Ok(()),
-            (Meaning::Select(other), _) => {
+            (ReplicatedCommandKind::Nothing, _) => return Ok(()),
+            (ReplicatedCommandKind::Select(other), _) => {
                 *db = other;
                 return Ok(());
             }
-            (Meaning::FlushAll, _) => self.layout.databases().try_for_each(|db| self.flush(shard, db))?,
-            (Meaning::FlushDatabase, Some(db)) => self.flush(shard, db)?,
-            (Meaning::FlushDatabase, None) => {}
-            (Meaning::Functions, _) if self.only.is_some() => {}
-            (Meaning::Functions, _) => match self.function(&args[1..]) {
+            (ReplicatedCommandKind::FlushAll, _) => self.layout.databases().try_for_each(|db| self.flush(shard, db))?,
+            (ReplicatedCommandKind::FlushDatabase, Some(db)) => self.flush(shard, db)?,
+            (ReplicatedCommandKind::FlushDatabase, None) => {}
+            (ReplicatedCommandKind::Functions, _) if self.only.is_some() => {}
+            (ReplicatedCommandKind::Functions, _) => match self.function(&args[1..]) {
                 // Another shard has sent the same command.
                 Err(error)
                     if is_cluster
@@ -238,39 +242,39 @@ impl<'a> Copier<'a> {
                 }
                 Ok(()) => {}
             },
-            (Meaning::Swap(both), _) if !both.iter().any(|db| self.is_wanted(*db)) => self.lost.extend(both),
-            (Meaning::Swap(_), _) => self.fatal("the source has run SWAPDB, which RangeKV does not have".into())?,
-            (Meaning::Script, _) => {
+            (ReplicatedCommandKind::Swap(both), _) if !both.iter().any(|db| self.is_wanted(*db)) => self.lost.extend(both),
+            (ReplicatedCommandKind::Swap(_), _) => self.fatal("the source has run SWAPDB, which RangeKV does not have".into())?,
+            (ReplicatedCommandKind::Script, _) => {
                 self.fatal("the source replicates scripts, and not their writes. Set lua-replicate-commands to yes there".into())?
             }
-            (Meaning::Keys(keys), Some(db)) => {
+            (ReplicatedCommandKind::Keys(keys), Some(db)) => {
                 for key in keys.iter().filter(|_| is_cluster) {
                     check_slot(Some(shard), || name(Some(key)), key)?;
                 }
                 self.run_on_keys(args, db, &keys, now_ms)?;
             }
-            (Meaning::Keys(keys), None) if self.only.is_none() => self.no_database(&name(keys.first()))?,
-            (Meaning::Keys(keys), None) => match import::other_database(args) {
+            (ReplicatedCommandKind::Keys(keys), None) if self.only.is_none() => self.no_database(&name(keys.first()))?,
+            (ReplicatedCommandKind::Keys(keys), None) => match import::other_database(args) {
                 Some(other) if self.is_wanted(other) => {
                     let from = name(keys.first());
                     self.unsupported(format!("the source has run {} on {from}, which is not followed", command()))?;
                 }
                 other => self.lost.extend(other),
             },
-            (Meaning::Unsupported, _) if self.is_wanted(selected) => {
+            (ReplicatedCommandKind::Unsupported, _) if self.is_wanted(selected) => {
                 self.unsupported(format!(
                     "the source has run {} on {}, a command that RangeKV does not have",
                     command(),
                     name(args.get(1))
                 ))?;
             }
-            (Meaning::Unsupported, _) => self.lost.extend([selected]),
+            (ReplicatedCommandKind::Unsupported, _) => self.lost.extend([selected]),
         }
         self.tally.commands += 1;
         Ok(())
     }
 
-    fn flush(&mut self, shard: &Shard, db: Database) -> Result<()> {
+    fn flush(&mut self, shard: &SourceShard, db: Database) -> Result<()> {
         let mut slots = shard.slots.iter();
         slots.try_for_each(|slots| self.replica.flush_slots(slots, db))
     }
@@ -308,7 +312,7 @@ impl<'a> Copier<'a> {
         let Err(error) = evaluated else {
             return Ok(());
         };
-        let name = Name {
+        let name = DatabaseKey {
             db: db.number.into(),
             key: keys.first().cloned().unwrap_or_default(),
         };
@@ -322,7 +326,7 @@ impl<'a> Copier<'a> {
         }
         let command = String::from_utf8_lossy(&args[0]).to_uppercase();
         let why = format!("the source has run {command} on {name}, which fails here: {error}");
-        if self.policy != Policy::Skip || !import::is_about_skipped(&error) {
+        if self.policy != UnsupportedPolicy::Skip || !import::is_about_skipped(&error) {
             return self.fatal(why);
         }
         // Its keys now have a value that is left out, or none.
@@ -332,7 +336,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Takes a key whose database is out of range.
-    fn no_database(&mut self, name: &Name) -> Result<()> {
+    fn no_database(&mut self, name: &DatabaseKey) -> Result<()> {
         self.unsupported(format!("{name} has no place: {}", self.limit(name.db)))
     }
 

@@ -1,17 +1,17 @@
 //! The course of an import: close the destination, copy, compare or follow, and open.
 
-use super::copy::{Copier, Policy};
-use super::replication::Follower;
-use super::passes::Passes;
-use super::pause::{Halt, STAYS_PAUSED};
-use super::replica::Replica;
-use super::source::Opened;
+use super::copy::{EntryCopier, UnsupportedPolicy};
+use super::passes::RescanFollower;
+use super::pause::{WritePause, STAYS_PAUSED};
+use super::replica::ScratchReplica;
+use super::replication::PsyncFollower;
+use super::source::OpenedSource;
 use super::summaries::{self, Summarizer};
 use super::topology::Topology;
-use super::{Imported, Options, RedisTransfer};
-use crate::compare::{Compared, Tolerance};
-use crate::destination::{self, Destination};
-use crate::{Cluster, Error, Result};
+use super::{Options, RedisImportSummary, RedisTransfer};
+use crate::compare::{ComparisonResult, ExpiryTolerance};
+use crate::destination::{self, ImportDestination};
+use crate::{Error, ImportCluster, Result};
 use parking_lot::Mutex;
 use rangekv_backup::restore::closing;
 use rangekv_model_redis::rdb::file::Entry;
@@ -22,7 +22,7 @@ const RESTARTS_MAX: usize = 3;
 
 impl RedisTransfer<'_> {
     /// Closes the destination, copies, follows if that is wanted, and opens. The destination must be empty.
-    pub fn import(&self, cluster: Cluster<'_>) -> Result<Imported> {
+    pub fn import(&self, cluster: ImportCluster<'_>) -> Result<RedisImportSummary> {
         let (process, mapping) = (cluster.process, self.options.mapping());
         let mut topology = self.reach(process)?;
         let mut loader = cluster.wait(closing::close_databases(
@@ -65,7 +65,7 @@ impl RedisTransfer<'_> {
             }),
             _ => error,
         })?;
-        imported.writes_stopped = halt.map(Halt::opened).transpose()?.flatten();
+        imported.writes_stopped = halt.map(WritePause::opened).transpose()?.flatten();
         Ok(imported)
     }
 
@@ -74,25 +74,25 @@ impl RedisTransfer<'_> {
         &self,
         topology: Option<Topology>,
         histories: &Mutex<Vec<String>>,
-        destination: &Destination<'_>,
-    ) -> Result<(Imported, Option<Halt>)> {
+        destination: &ImportDestination<'_>,
+    ) -> Result<(RedisImportSummary, Option<WritePause>)> {
         let (options, engine, process) = (self.options, self.scratch.engine, &destination.process);
         // The source first: if it has restarted, the earlier copy stays.
         let mut opened = self.open(topology, histories, process)?;
         destination.clear()?;
         let mut databases = Vec::new();
-        if let Opened::Links(_, links) = &opened {
+        if let OpenedSource::Links(_, links) = &opened {
             destination.watch(links.iter().map(|it| it.stream.spool.clone()).collect());
             databases.resize(links.len(), 0);
         }
-        let follows = options.follows && matches!(opened, Opened::Links(..));
-        let replica = Replica::new(Some(destination), options.mapping(), engine, follows);
+        let follows = options.follows && matches!(opened, OpenedSource::Links(..));
+        let replica = ScratchReplica::new(Some(destination), options.mapping(), engine, follows);
         let policy = if options.skips {
-            Policy::Skip
+            UnsupportedPolicy::Skip
         } else {
-            Policy::Stop
+            UnsupportedPolicy::Stop
         };
-        let mut copier = Copier::new(
+        let mut copier = EntryCopier::new(
             replica,
             &Options {
                 follows,
@@ -123,8 +123,8 @@ impl RedisTransfer<'_> {
         copier.replica.flush()?;
 
         let (tally, compared, halt) = match opened {
-            Opened::Links(live, links) if options.follows => {
-                let mut follower = Follower::new(
+            OpenedSource::Links(live, links) if options.follows => {
+                let mut follower = PsyncFollower::new(
                     self,
                     &live,
                     destination,
@@ -137,8 +137,8 @@ impl RedisTransfer<'_> {
                 let (compared, halt) = followed?;
                 (follower.copier.tally, compared, Some(halt))
             }
-            Opened::Scan(live) if options.follows => {
-                let mut passes = Passes {
+            OpenedSource::Scan(live) if options.follows => {
+                let mut passes = RescanFollower {
                     run: self,
                     live: &live,
                     destination,
@@ -155,7 +155,7 @@ impl RedisTransfer<'_> {
             }
         };
         Ok((
-            Imported {
+            RedisImportSummary {
                 tally,
                 compared,
                 writes_stopped: None,
@@ -168,13 +168,13 @@ impl RedisTransfer<'_> {
     fn verify(
         &self,
         source: Summarizer<'_>,
-        destination: &Destination<'_>,
-        copier: &Copier<'_>,
-    ) -> Result<Compared> {
+        destination: &ImportDestination<'_>,
+        copier: &EntryCopier<'_>,
+    ) -> Result<ComparisonResult> {
         destination.report(|status| status.set_phase(Phase::Comparing));
         source.finish();
         summaries::of_destination(destination, self.scratch.engine, 0, copier.tally.keys)?;
-        let compared = self.list_differences(Tolerance::default(), &destination.process);
+        let compared = self.list_differences(ExpiryTolerance::default(), &destination.process);
         if compared.differences > copier.skipped_libraries {
             return Err(Error::Refused(format!(
                 "{} keys differ after the copy",

@@ -1,22 +1,22 @@
 //! `--check` and `--compare`, which read a source as an import does, and change nothing.
 
-use super::copy::{Copier, Policy};
-use super::replica::Replica;
-use super::source::{Live, Opened};
+use super::copy::{EntryCopier, UnsupportedPolicy};
+use super::replica::ScratchReplica;
+use super::source::{LiveSource, OpenedSource};
 use super::summaries::{self, Summarizer};
 use super::topology::Topology;
-use super::{passes, Options, RedisTransfer, Tally};
-use crate::compare::{self, Compared, Tolerance};
-use crate::{destination, wall_ms, Cluster, Error, Process, Result};
+use super::{passes, Options, RedisTransfer, SourceCounts};
+use crate::compare::{self, ComparisonResult, ExpiryTolerance};
+use crate::{destination, wall_ms, Error, ImportCluster, Result, TransferContext};
 use parking_lot::Mutex;
 use rangekv_backup::restore::{check_layout, closing, last_database};
-use rangekv_model_redis::layout::keys::Layout;
+use rangekv_model_redis::layout::keys::DatabaseLayout;
 use rangekv_model_redis::rdb::file::Entry;
 
 impl RedisTransfer<'_> {
-    /// Reads the source as an import would, and tells the observer all that would stop it. Changes nothing. [`Tally::skipped`] counts
+    /// Reads the source as an import would, and tells the observer all that would stop it. Changes nothing. [`SourceCounts::skipped`] counts
     /// these things.
-    pub fn check(&self, cluster: Cluster<'_>) -> Result<Tally> {
+    pub fn check(&self, cluster: ImportCluster<'_>) -> Result<SourceCounts> {
         let (process, histories) = (cluster.process, Mutex::default());
         let options = Options {
             follows: false,
@@ -26,15 +26,23 @@ impl RedisTransfer<'_> {
             options: &options,
             ..*self
         };
-        let described = cluster.wait(rangekv_backup::log_shipper::describe(cluster.site.destination));
+        let described = cluster.wait(rangekv_backup::log_shipper::describe(
+            cluster.site.destination,
+        ));
         let last = described
             .as_ref()
-            .map_or(Layout::DEFAULT.last(), last_database);
+            .map_or(DatabaseLayout::DEFAULT.last(), last_database);
         let mut opened = run
             .open(self.reach(process)?, &histories, process)
             .map_err(|error| self.about(error))?;
-        let replica = Replica::new(None, options.mapping(), self.scratch.engine, false);
-        let mut copier = Copier::new(replica, &options, last, Policy::List, process.observer);
+        let replica = ScratchReplica::new(None, options.mapping(), self.scratch.engine, false);
+        let mut copier = EntryCopier::new(
+            replica,
+            &options,
+            last,
+            UnsupportedPolicy::List,
+            process.observer,
+        );
         match run.read(
             &mut opened,
             ("checking", process),
@@ -45,7 +53,7 @@ impl RedisTransfer<'_> {
             }
             read => copier.tally.excluded += read.map_err(|error| self.about(error))?,
         }
-        if let Opened::Links(live, _) | Opened::Scan(live) = &opened {
+        if let OpenedSource::Links(live, _) | OpenedSource::Scan(live) = &opened {
             for why in unknown_commands(live, process)? {
                 copier.fatal(why)?;
             }
@@ -68,7 +76,7 @@ impl RedisTransfer<'_> {
 
     /// Tells the observer what differs between the source and the destination, which may be open. Changes nothing. A key that is written
     /// meanwhile may differ.
-    pub fn compare(&self, cluster: Cluster<'_>) -> Result<Compared> {
+    pub fn compare(&self, cluster: ImportCluster<'_>) -> Result<ComparisonResult> {
         let options = Options {
             follows: false,
             ..*self.options
@@ -86,7 +94,9 @@ impl RedisTransfer<'_> {
             0
         };
         check_layout(
-            &cluster.wait(rangekv_backup::log_shipper::describe(cluster.site.destination))?,
+            &cluster.wait(rangekv_backup::log_shipper::describe(
+                cluster.site.destination,
+            ))?,
             &options.mapping(),
         )?;
         destination::serve(cluster, (&options.mapping().scope(), None), |destination| {
@@ -96,11 +106,11 @@ impl RedisTransfer<'_> {
                 .map_err(|error| self.about(error))?;
             let (began_ms, mut keys, mut unsupported) = (wall_ms(), 0, 0);
             let mut summarizer = Summarizer::of_source(engine, &options, destination, began_ms);
-            let mut copier = Copier::new(
-                Replica::new(None, options.mapping(), engine, false),
+            let mut copier = EntryCopier::new(
+                ScratchReplica::new(None, options.mapping(), engine, false),
                 &options,
                 destination.last_database,
-                Policy::List,
+                UnsupportedPolicy::List,
                 process.observer,
             );
             let read = run.read(&mut opened, ("reading", process), &mut |_, _, entry| {
@@ -114,8 +124,8 @@ impl RedisTransfer<'_> {
             summarizer.finish();
             summaries::of_destination(destination, engine, began_ms, keys)?;
             let now_ms = wall_ms();
-            let compared = self.list_differences(Tolerance { expiry_ms, now_ms }, process);
-            Ok(Compared {
+            let compared = self.list_differences(ExpiryTolerance { expiry_ms, now_ms }, process);
+            Ok(ComparisonResult {
                 values: compared.values + unsupported,
                 differences: compared.differences + unsupported,
             })
@@ -123,14 +133,18 @@ impl RedisTransfer<'_> {
     }
 
     /// Lists the keys and libraries whose summaries differ.
-    pub(super) fn list_differences(&self, tolerance: Tolerance, process: &Process<'_>) -> Compared {
+    pub(super) fn list_differences(
+        &self,
+        tolerance: ExpiryTolerance,
+        process: &TransferContext<'_>,
+    ) -> ComparisonResult {
         let engine = self.scratch.engine;
         compare::list(engine, tolerance, summaries::name_of, process.observer)
     }
 }
 
 /// The commands that have written to the source since its start, and that RangeKV does not have.
-fn unknown_commands(live: &Live<'_>, process: &Process<'_>) -> Result<Vec<String>> {
+fn unknown_commands(live: &LiveSource<'_>, process: &TransferContext<'_>) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for shard in &live.topology.shards {
         let mut connection = live.server.connect(&shard.host, &process.stop)?;

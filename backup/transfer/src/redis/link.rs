@@ -3,11 +3,11 @@
 //! A thread copies both into spools. After a broken connection it asks for the next byte that it lacks, so no command is missed or comes
 //! twice. It acknowledges only what is durable in the destination, so `WAIT` at the source stays true.
 
-use super::connection::{broken, Connection, Server};
-use super::resp::{self, Reply};
+use super::connection::{broken, SourceConnection, SourceServer};
+use super::resp::{self, SourceReply};
 use super::topology::Topology;
 use crate::spool::{Reader, Spool};
-use crate::{Error, Result, Stop};
+use crate::{Error, Result, StopFlag};
 use parking_lot::Mutex;
 use rangekv_model_redis::number::parse_int;
 use std::io::BufRead;
@@ -24,7 +24,7 @@ const ACKNOWLEDGE_EVERY: [Duration; 2] = [Duration::from_millis(100), Duration::
 
 /// The facts that a link's thread has learned from the source.
 #[derive(Default)]
-pub struct Known {
+pub struct LinkStatus {
     /// The replication id: it names the history in which offsets count.
     pub history: String,
     /// The length of the snapshot; 0 = it was not announced.
@@ -34,27 +34,27 @@ pub struct Known {
 }
 
 /// A replica's link to one shard, which receives a snapshot and then all changes by `PSYNC`. Dropping it ends the link.
-pub struct Link {
+pub struct ReplicationLink {
     pub snapshot: Reader,
     pub stream: Reader,
     /// The offset of the snapshot, at which the stream begins.
     pub start: u64,
     /// The source's time less that of this machine, ms.
     pub clock_ms: i64,
-    pub known: Arc<Mutex<Known>>,
+    pub known: Arc<Mutex<LinkStatus>>,
 }
 
 /// The server that a link goes to.
 #[derive(Clone)]
-pub struct Peer {
-    pub server: Server,
+pub struct LinkTarget {
+    pub server: SourceServer,
     pub topology: Topology,
     /// An index into its shards.
     pub shard: usize,
 }
 
 /// Says what kind of replica we are. A server that does not know an option refuses it, and that does no harm.
-fn greet(connection: &mut Connection, only_snapshot: bool) -> Result<()> {
+fn greet(connection: &mut SourceConnection, only_snapshot: bool) -> Result<()> {
     connection.ask(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
     // Otherwise Valkey 9 hangs up if it has fields with expiry times.
     connection.ask(&[b"REPLCONF", b"version", b"9.0.0"])?;
@@ -66,12 +66,12 @@ fn greet(connection: &mut Connection, only_snapshot: bool) -> Result<()> {
 
 /// The words of the reply to a `PSYNC`. The inner error is the reply of a server that does not serve it.
 fn psync(
-    connection: &mut Connection,
+    connection: &mut SourceConnection,
     history: &str,
     offset: i64,
 ) -> Result<std::result::Result<Vec<String>, String>> {
     match connection.ask(&[b"PSYNC", history.as_bytes(), offset.to_string().as_bytes()])? {
-        Reply::Error(error) => match connection.refusal(b"PSYNC", &error) {
+        SourceReply::Error(error) => match connection.refusal(b"PSYNC", &error) {
             Error::Refused(why) => Ok(Err(why)),
             passing => Err(passing),
         },
@@ -79,14 +79,14 @@ fn psync(
     }
 }
 
-impl Link {
+impl ReplicationLink {
     /// Asks for a snapshot. The inner error is the reply of a server that does not serve `PSYNC`.
     pub fn open(
-        peer: Peer,
+        peer: LinkTarget,
         only_snapshot: bool,
         directory: &Path,
-        stop: &Stop,
-    ) -> Result<std::result::Result<Link, String>> {
+        stop: &StopFlag,
+    ) -> Result<std::result::Result<ReplicationLink, String>> {
         let stop = stop.child();
         let mut connection = peer
             .server
@@ -105,18 +105,18 @@ impl Link {
                 resp::not_resp(words.join(" ").as_bytes()),
             ));
         };
-        let link = Link {
+        let link = ReplicationLink {
             snapshot: Reader::new(directory, stop.clone()),
             stream: Reader::new(directory, stop.clone()),
             start,
             clock_ms,
-            known: Arc::new(Mutex::new(Known {
+            known: Arc::new(Mutex::new(LinkStatus {
                 history,
-                ..Known::default()
+                ..LinkStatus::default()
             })),
         };
         let (snapshot, stream) = (link.snapshot.spool.clone(), link.stream.spool.clone());
-        let mut receiver = Receiver {
+        let mut receiver = PsyncReceiver {
             peer,
             stream,
             start,
@@ -154,17 +154,17 @@ impl Link {
     }
 }
 
-struct Receiver {
-    peer: Peer,
+struct PsyncReceiver {
+    peer: LinkTarget,
     stream: Arc<Spool>,
     start: u64,
-    known: Arc<Mutex<Known>>,
-    stop: Stop,
+    known: Arc<Mutex<LinkStatus>>,
+    stop: StopFlag,
 }
 
 /// Passes the next bytes, up to so many, to `take`. Returns their number.
 fn receive(
-    connection: &mut Connection,
+    connection: &mut SourceConnection,
     bytes_max: u64,
     take: impl FnOnce(&[u8]) -> Result<()>,
 ) -> Result<u64> {
@@ -181,9 +181,9 @@ fn receive(
     Ok(count)
 }
 
-impl Receiver {
+impl PsyncReceiver {
     /// A snapshot comes with its length, or with a mark that follows it as well.
-    fn snapshot(&self, connection: &mut Connection, to: &Spool) -> Result<()> {
+    fn snapshot(&self, connection: &mut SourceConnection, to: &Spool) -> Result<()> {
         let line =
             resp::line(&mut connection.stream).map_err(|error| broken(&connection.host, error))?;
         if let Some(mark) = line.strip_prefix(b"$EOF:") {
@@ -219,7 +219,7 @@ impl Receiver {
     }
 
     /// Ends only with an error.
-    fn follow(&mut self, mut connection: Connection) -> Result<()> {
+    fn follow(&mut self, mut connection: SourceConnection) -> Result<()> {
         loop {
             let (spool, start, mut last) =
                 (self.stream.clone(), self.start, None::<(u64, Instant)>);
@@ -269,8 +269,8 @@ impl Receiver {
     }
 
     /// Goes on behind the last byte that has arrived, at whichever server has the shard now.
-    fn resume(&mut self) -> Result<Connection> {
-        let Peer {
+    fn resume(&mut self) -> Result<SourceConnection> {
+        let LinkTarget {
             server,
             topology,
             shard,

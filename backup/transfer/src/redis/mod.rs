@@ -23,32 +23,32 @@ mod copy;
 mod replica;
 mod summaries;
 
-mod replication;
 mod passes;
 mod pause;
+mod replication;
 
-pub use connection::Server;
+pub use connection::SourceServer;
 pub use tls::TlsFiles;
 
-use crate::{Compared, Scratch};
-use rangekv_backup::replay::Mapping;
-use rangekv_model_redis::layout::keys::Layout;
+use crate::{ComparisonResult, ScratchSpace};
+use rangekv_backup::replay::KeyMapping;
+use rangekv_model_redis::layout::keys::DatabaseLayout;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// An RDB file or a running server to import from.
-pub enum Source {
+pub enum RedisSource {
     /// An RDB file.
     File(PathBuf),
     /// Running servers.
-    Server(Server),
+    Server(SourceServer),
 }
 
-impl std::fmt::Display for Source {
+impl std::fmt::Display for RedisSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Source::File(path) => path.display().fmt(f),
-            Source::Server(server) => server.address.fmt(f),
+            RedisSource::File(path) => path.display().fmt(f),
+            RedisSource::Server(server) => server.address.fmt(f),
         }
     }
 }
@@ -70,20 +70,23 @@ pub struct Options {
 
 impl Options {
     /// The databases of the source that have a place if those of the destination end with `last`. A single one may have any number.
-    fn layout(&self, last: u8) -> Layout {
+    fn layout(&self, last: u8) -> DatabaseLayout {
         let last = self.database.map_or(last, |_| u8::MAX);
-        Layout::up_to(last)
+        DatabaseLayout::up_to(last)
     }
 
-    fn mapping(&self) -> Mapping {
+    fn mapping(&self) -> KeyMapping {
         self.database
-            .map_or(Mapping::Redis, |(from, to)| Mapping::Database { from, to })
+            .map_or(KeyMapping::Redis, |(from, to)| KeyMapping::Database {
+                from,
+                to,
+            })
     }
 }
 
 /// Counts of the keys, libraries and commands read from a source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct SourceCounts {
     /// Keys of its snapshot.
     pub keys: u64,
     /// Libraries of functions.
@@ -98,11 +101,11 @@ pub struct Tally {
 
 /// The result of a finished import.
 #[derive(Clone, Debug, Default)]
-pub struct Imported {
+pub struct RedisImportSummary {
     /// What was copied.
-    pub tally: Tally,
+    pub tally: SourceCounts,
     /// `None` = nothing was compared.
-    pub compared: Option<Compared>,
+    pub compared: Option<ComparisonResult>,
     /// From the pause of the source until the destination was open; `None` = it was not paused.
     pub writes_stopped: Option<Duration>,
 }
@@ -110,9 +113,9 @@ pub struct Imported {
 /// One run of a command.
 pub struct RedisTransfer<'a> {
     /// Where the data is.
-    pub source: &'a Source,
+    pub source: &'a RedisSource,
     /// What is wanted.
     pub options: &'a Options,
     /// An import that follows its source needs as much space there as the data takes.
-    pub scratch: Scratch<'a>,
+    pub scratch: ScratchSpace<'a>,
 }

@@ -3,14 +3,14 @@
 //! Only a pass during which nobody writes is exact. So the cut-over stops writes for one whole pass. Keyspace events would not spare that
 //! pass, because they can be lost.
 
-use super::copy::Copier;
-use super::pause::{Halt, Masters, Terms};
-use super::scan::Scanner;
-use super::source::Live;
+use super::copy::EntryCopier;
+use super::pause::{MasterConnections, PauseOptions, WritePause};
+use super::scan::SourceScanner;
+use super::source::LiveSource;
 use super::summaries::{self, Summarizer};
 use super::RedisTransfer;
-use crate::compare::{self, Compared, Tolerance};
-use crate::destination::{or_refuse, Destination};
+use crate::compare::{self, ComparisonResult, ExpiryTolerance};
+use crate::destination::{or_refuse, ImportDestination};
 use crate::{Error, Result};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_proto::backup::Cutover;
@@ -33,16 +33,16 @@ const REPAIRED_AT_ONCE: usize = 1_000;
 pub const RELATIVE_EXPIRY_MS: u64 = 1_000;
 
 /// Follows a Redis that refuses `PSYNC`, by comparing all keys repeatedly and copying those that differ.
-pub(super) struct Passes<'a> {
+pub(super) struct RescanFollower<'a> {
     pub run: &'a RedisTransfer<'a>,
-    pub live: &'a Live<'a>,
-    pub destination: &'a Destination<'a>,
-    pub copier: Copier<'a>,
+    pub live: &'a LiveSource<'a>,
+    pub destination: &'a ImportDestination<'a>,
+    pub copier: EntryCopier<'a>,
 }
 
-impl Passes<'_> {
+impl RescanFollower<'_> {
     /// Runs until a cut-over has stopped the source's writes, and the destination has them all.
-    pub fn follow(&mut self) -> Result<(Compared, Halt)> {
+    pub fn follow(&mut self) -> Result<(ComparisonResult, WritePause)> {
         let destination = self.destination;
         let (mut began, mut rest) = (Instant::now(), REST_MIN);
         let (mut rested, mut away_since) = (Instant::now(), None);
@@ -77,12 +77,12 @@ impl Passes<'_> {
     }
 
     /// Returns how many values there are, and how many it has copied again or removed.
-    fn pass(&mut self) -> Result<Compared> {
+    fn pass(&mut self) -> Result<ComparisonResult> {
         let (options, scratch) = (self.run.options, self.run.scratch);
         let destination = self.destination;
         let (process, copier) = (&destination.process, &mut self.copier);
         let topology = self.live.again(&process.stop)?;
-        let mut scanner = Scanner::connect(self.live.server, &topology, process)?;
+        let mut scanner = SourceScanner::connect(self.live.server, &topology, process)?;
         let mut summarizer = Summarizer::of_source(scratch.engine, options, destination, 0);
         let tally = copier.tally;
         copier.tally.skipped = 0;
@@ -98,21 +98,21 @@ impl Passes<'_> {
         copier.replica.flush()?;
         summaries::of_destination(destination, scratch.engine, 0, tally.keys)?;
         // The source may have closed the idle connections meanwhile.
-        scanner = Scanner::connect(self.live.server, &topology, process)?;
+        scanner = SourceScanner::connect(self.live.server, &topology, process)?;
 
         let expiry_ms = if topology.is_before_7() {
             RELATIVE_EXPIRY_MS
         } else {
             0
         };
-        let (mut compared, mut keys) = (Compared::default(), 0);
+        let (mut compared, mut keys) = (ComparisonResult::default(), 0);
         let pairs = compare::pairs(scratch.engine).inspect(|pair| {
             compared.values += 1;
             keys += u64::from(pair.source.is_some() && summaries::key_of(&pair.id).is_some());
         });
         let mut differing = pairs
             .filter(|pair| {
-                pair.difference(Tolerance {
+                pair.difference(ExpiryTolerance {
                     expiry_ms,
                     now_ms: 0,
                 })
@@ -158,19 +158,18 @@ impl Passes<'_> {
     fn cut_over(
         &mut self,
         request: &Cutover,
-    ) -> Result<std::result::Result<(Compared, Halt), String>> {
+    ) -> Result<std::result::Result<(ComparisonResult, WritePause), String>> {
         let stop = &self.destination.process.stop;
-        let masters = or_refuse!(self.live.again(stop).and_then(|now| Masters::connect(
-            self.live.server,
-            &now,
-            stop
-        )));
-        let terms = Terms {
+        let masters = or_refuse!(self
+            .live
+            .again(stop)
+            .and_then(|now| MasterConnections::connect(self.live.server, &now, stop)));
+        let terms = PauseOptions {
             step: PAUSE_STEP,
             is_wanted: Box::new(self.destination.is_wanted(request)),
             counts_writes: true,
         };
-        let halt = or_refuse!(Halt::begin(masters, request, terms));
+        let halt = or_refuse!(WritePause::begin(masters, request, terms));
         let compared = match self.pass() {
             Err(Error::Unavailable(why)) => return Ok(Err(why)),
             passed => passed?,

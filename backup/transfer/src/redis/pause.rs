@@ -3,9 +3,9 @@
 //! A pause is short, and a thread renews it. So it ends by itself if the cut-over fails or stalls, or the importer dies.
 //! `CLIENT UNPAUSE` is never sent: it would also end the pause of another import from the same server.
 
-use super::connection::{Connection, Server};
+use super::connection::{SourceConnection, SourceServer};
 use super::topology::{master_of, Topology};
-use crate::{Error, Result, Stop};
+use crate::{Error, Result, StopFlag};
 use parking_lot::Mutex;
 use rangekv_proto::backup::Cutover;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -18,26 +18,30 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// A source whose writers are said to be stopped is watched for at least so long.
 const WATCHED_MIN: Duration = Duration::from_millis(500);
 
-/// For an error after [`Halt::prolong`].
+/// For an error after [`WritePause::prolong`].
 pub const STAYS_PAUSED: &str = "The source stays paused, until CLIENT UNPAUSE";
 
 /// Connections to the masters of all shards.
-pub struct Masters(Vec<Connection>);
+pub struct MasterConnections(Vec<SourceConnection>);
 
-impl Masters {
-    pub fn connect(server: &Server, topology: &Topology, stop: &Stop) -> Result<Masters> {
+impl MasterConnections {
+    pub fn connect(
+        server: &SourceServer,
+        topology: &Topology,
+        stop: &StopFlag,
+    ) -> Result<MasterConnections> {
         let connect = |host| {
             let mut connection = master_of(server, host, stop)?;
             connection.stream.get_mut().silence_max = ANSWER_MAX;
             Ok(connection)
         };
         let all = topology.shards.iter().map(|it| connect(&it.host));
-        all.collect::<Result<_>>().map(Masters)
+        all.collect::<Result<_>>().map(MasterConnections)
     }
 
     /// The host, the replication id and the offset of each master.
     pub fn offsets(&mut self) -> Result<Vec<(String, String, u64)>> {
-        let offset = |connection: &mut Connection| {
+        let offset = |connection: &mut SourceConnection| {
             let (info, host) = (connection.info("replication")?, connection.host.clone());
             match (info.text("role"), info.text("master_repl_offset").parse()) {
                 ("master", Ok(offset)) => Ok((host, info.text("master_replid").to_owned(), offset)),
@@ -49,7 +53,7 @@ impl Masters {
 
     /// Each master's count of the changes that clients have made. It begins anew when the master saves.
     fn changes(&mut self) -> Result<Vec<u64>> {
-        let count = |connection: &mut Connection| {
+        let count = |connection: &mut SourceConnection| {
             let info = connection.info("persistence")?;
             Ok(info
                 .text("rdb_changes_since_last_save")
@@ -69,29 +73,29 @@ impl Masters {
     }
 }
 
-/// The options of a [`Halt`].
-pub struct Terms {
+/// The options of a [`WritePause`].
+pub struct PauseOptions {
     /// A pause ends so long after its last renewal.
     pub step: Duration,
-    /// A pause is renewed only while this holds, until it is [prolonged](Halt::prolong).
+    /// A pause is renewed only while this holds, until it is [prolonged](WritePause::prolong).
     pub is_wanted: Box<dyn Fn() -> bool + Send>,
     /// Writes are counted even under a pause. A long pause tempts people to end it.
     pub counts_writes: bool,
 }
 
-/// The state that a [`Halt`] shares with the thread that renews it.
-struct Guard {
-    masters: Masters,
-    terms: Terms,
+/// The state that a [`WritePause`] shares with the thread that renews it.
+struct PauseRenewal {
+    masters: MasterConnections,
+    terms: PauseOptions,
     /// No write is taken until then. `None` = people have stopped the writers.
     paused_until: Option<Instant>,
-    /// The last [counts](Masters::changes). They are read often, since a save hides the writes around it.
+    /// The last [counts](MasterConnections::changes). They are read often, since a save hides the writes around it.
     changes: Option<Vec<u64>>,
     /// The first sign that the source may have taken a write.
     fault: Result<()>,
 }
 
-impl Guard {
+impl PauseRenewal {
     /// Fails if the source may have taken a write. Otherwise it stays paused for `time` at least, if it is paused.
     fn check(&mut self, time: Duration) -> Result<()> {
         self.fault = self.fault.clone().and_then(|()| {
@@ -132,8 +136,8 @@ impl Guard {
 }
 
 /// A source that takes no writes, until this is dropped.
-pub struct Halt {
-    guard: Arc<Mutex<Guard>>,
+pub struct WritePause {
+    guard: Arc<Mutex<PauseRenewal>>,
     /// Dropping it ends the thread.
     _alive: mpsc::Sender<()>,
     began: Instant,
@@ -141,9 +145,13 @@ pub struct Halt {
     after: Duration,
 }
 
-impl Halt {
+impl WritePause {
     /// Stops the writes as `request` says.
-    pub fn begin(mut masters: Masters, request: &Cutover, terms: Terms) -> Result<Halt> {
+    pub fn begin(
+        mut masters: MasterConnections,
+        request: &Cutover,
+        terms: PauseOptions,
+    ) -> Result<WritePause> {
         let (began, step, pauses) = (Instant::now(), terms.step, !request.writes_stopped);
         let advise = |why| format!("{why}. Stop all writers yourself, and add --writes-stopped");
         let paused = pauses.then(|| masters.pause(step)).transpose();
@@ -152,7 +160,7 @@ impl Halt {
         } else {
             !request.force
         };
-        let guard = Arc::new(Mutex::new(Guard {
+        let guard = Arc::new(Mutex::new(PauseRenewal {
             paused_until: paused.map_err(|error| error.reworded(advise))?,
             changes: counts.then(|| masters.changes()).transpose()?,
             masters,
@@ -176,7 +184,7 @@ impl Halt {
         if counts && !pauses {
             std::thread::sleep(WATCHED_MIN);
         }
-        let halt = Halt {
+        let halt = WritePause {
             guard,
             _alive: alive,
             began,
@@ -225,7 +233,7 @@ mod tests {
     use std::process::{Child, Command, Stdio};
 
     /// A real `redis-server`, until it is dropped.
-    struct Source(Child, Server, String, tempfile::TempDir);
+    struct Source(Child, SourceServer, String, tempfile::TempDir);
 
     impl Source {
         fn start() -> Source {
@@ -250,7 +258,7 @@ mod tests {
                 .stdout(Stdio::null())
                 .spawn()
                 .unwrap();
-            let server = Server {
+            let server = SourceServer {
                 address: format!("redis://{address}").parse().unwrap(),
                 tls: None,
                 sentinel_password: None,
@@ -263,8 +271,8 @@ mod tests {
             source
         }
 
-        fn connect(&self) -> Result<Connection> {
-            self.1.connect(&self.2, &Stop::default())
+        fn connect(&self) -> Result<SourceConnection> {
+            self.1.connect(&self.2, &StopFlag::default())
         }
 
         fn run(&self, line: &str) {
@@ -272,17 +280,22 @@ mod tests {
             self.connect().unwrap().call(&words).unwrap();
         }
 
-        fn halt(&self, writes_stopped: bool, step_ms: u64, is_wanted: bool) -> Halt {
+        fn halt(&self, writes_stopped: bool, step_ms: u64, is_wanted: bool) -> WritePause {
             let request = Cutover {
                 writes_stopped,
                 ..Cutover::default()
             };
-            let terms = Terms {
+            let terms = PauseOptions {
                 step: Duration::from_millis(step_ms),
                 is_wanted: Box::new(move || is_wanted),
                 counts_writes: true,
             };
-            Halt::begin(Masters(vec![self.connect().unwrap()]), &request, terms).unwrap()
+            WritePause::begin(
+                MasterConnections(vec![self.connect().unwrap()]),
+                &request,
+                terms,
+            )
+            .unwrap()
         }
     }
 
@@ -295,7 +308,7 @@ mod tests {
     #[test]
     fn a_halt_fails_if_the_source_may_have_taken_a_write() {
         let source = Source::start();
-        let refusal = |halt: Halt| halt.prolong().unwrap_err().to_string();
+        let refusal = |halt: WritePause| halt.prolong().unwrap_err().to_string();
 
         // A cut-over that stalls lets the writers go on.
         let halt = source.halt(false, 3_000, false);

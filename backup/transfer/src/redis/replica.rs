@@ -3,10 +3,10 @@
 //! An import that follows its source keeps all records in the scratch engine. Otherwise it keeps only those of the value that is being
 //! loaded in chunks.
 
-use crate::destination::{Destination, BATCH_BYTES, RECORD_BYTES};
+use crate::destination::{ImportDestination, BATCH_BYTES, RECORD_BYTES};
 use crate::Result;
 use bytes::Bytes;
-use rangekv_backup::replay::Mapping;
+use rangekv_backup::replay::KeyMapping;
 use rangekv_backup::restore::everything;
 use rangekv_backup::spans::successor;
 use rangekv_model::eval::{merge_scan, Context, Txn, View, Visitor, SEED_STEP};
@@ -22,15 +22,15 @@ use std::ops::{ControlFlow, Range};
 const STEP_RECORDS: usize = 1_000;
 
 /// The outcome of an evaluation. The error is the text of its reply, and nothing was written then.
-pub type Evaluated = std::result::Result<(), String>;
+pub type EvaluationResult = std::result::Result<(), String>;
 
 /// The scratch engine with the writes that it has yet to get.
-struct Records<'a> {
+struct ScratchRecords<'a> {
     engine: &'a dyn StateEngine,
     pending: BTreeMap<Bytes, Option<Bytes>>,
 }
 
-impl View for Records<'_> {
+impl View for ScratchRecords<'_> {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.pending
             .get(key)
@@ -39,22 +39,22 @@ impl View for Records<'_> {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        let Records { engine, pending } = self;
+        let ScratchRecords { engine, pending } = self;
         merge_scan(pending, Option::as_ref, *engine, start, end, false, visit);
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        let Records { engine, pending } = self;
+        let ScratchRecords { engine, pending } = self;
         merge_scan(pending, Option::as_ref, *engine, start, end, true, visit);
     }
 }
 
 /// The importer's local copy of the records, over which it evaluates the source's data and commands.
-pub struct Replica<'a> {
+pub struct ScratchReplica<'a> {
     /// `None` = the writes go nowhere.
-    destination: Option<&'a Destination<'a>>,
-    mapping: Mapping,
-    records: Records<'a>,
+    destination: Option<&'a ImportDestination<'a>>,
+    mapping: KeyMapping,
+    records: ScratchRecords<'a>,
     pending_bytes: usize,
     keeps_all: bool,
     /// Unless it keeps all: the record key of the value that lacks chunks, and of those that the engine still has.
@@ -67,11 +67,11 @@ pub struct Replica<'a> {
     records_since_gc: usize,
 }
 
-impl<'a> Replica<'a> {
+impl<'a> ScratchReplica<'a> {
     /// Removes the records that `engine` has from an earlier try.
     pub fn new(
-        destination: Option<&'a Destination<'a>>,
-        mapping: Mapping,
+        destination: Option<&'a ImportDestination<'a>>,
+        mapping: KeyMapping,
         engine: &'a dyn StateEngine,
         keeps_all: bool,
     ) -> Self {
@@ -83,10 +83,10 @@ impl<'a> Replica<'a> {
             ControlFlow::Break(())
         });
         engine.write(&batch);
-        Replica {
+        ScratchReplica {
             destination,
             mapping,
-            records: Records {
+            records: ScratchRecords {
                 engine,
                 pending: BTreeMap::new(),
             },
@@ -104,14 +104,14 @@ impl<'a> Replica<'a> {
     pub fn evaluate(
         &mut self,
         now_ms: u64,
-        evaluation: impl FnOnce(&Context<'_>, &mut Txn<'_>) -> Evaluated,
-    ) -> Evaluated {
+        evaluation: impl FnOnce(&Context<'_>, &mut Txn<'_>) -> EvaluationResult,
+    ) -> EvaluationResult {
         let context = Context {
             now_ms,
             // The versions of collections come from it. Those that the cluster makes later are greater.
             latest_ms: self
                 .destination
-                .map_or_else(crate::wall_ms, Destination::time_ms),
+                .map_or_else(crate::wall_ms, ImportDestination::time_ms),
             seed: self.seed,
             start: &[keys::TAG],
             end: &[keys::TAG + 1],
@@ -132,7 +132,7 @@ impl<'a> Replica<'a> {
     }
 
     /// Stores a chunk of a value of the database `db`.
-    pub fn put(&mut self, db: Database, chunk: Chunk) -> Evaluated {
+    pub fn put(&mut self, db: Database, chunk: Chunk) -> EvaluationResult {
         if !self.keeps_all && chunk.is_first != chunk.is_last {
             let begins = chunk
                 .is_first
@@ -233,6 +233,6 @@ impl<'a> Replica<'a> {
     /// Makes all writes durable.
     pub fn flush(&mut self) -> Result<()> {
         self.send()?;
-        self.destination.map_or(Ok(()), Destination::flush)
+        self.destination.map_or(Ok(()), ImportDestination::flush)
     }
 }

@@ -5,18 +5,18 @@
 //!
 //! Invariant (whole-transactions): a copy that can be opened has all of a transaction or script, or nothing of it.
 
-use super::changed_keys::Changed;
-use super::copy::Copier;
-use super::link::{other_history, Link};
-use super::pause::{Halt, Masters, Terms};
-use super::scan::Scanner;
-use super::source::{read_snapshot, Live};
+use super::changed_keys::ChangedKeys;
+use super::copy::EntryCopier;
+use super::link::{other_history, ReplicationLink};
+use super::pause::{MasterConnections, PauseOptions, WritePause};
+use super::scan::SourceScanner;
+use super::source::{read_snapshot, LiveSource};
 use super::summaries::{self, Summarizer};
 use super::topology::{master_of, Topology};
 use super::{resp, RedisTransfer};
-use crate::compare::{Compared, Tolerance};
-use crate::destination::{or_refuse, Destination};
-use crate::spool::Mark;
+use crate::compare::{ComparisonResult, ExpiryTolerance};
+use crate::destination::{or_refuse, ImportDestination};
+use crate::spool::SpoolPosition;
 use crate::{wall_ms, Error, Result};
 use bytes::Bytes;
 use rangekv_model_redis::types::stream::replication_forms;
@@ -49,28 +49,28 @@ const PAUSED_DUMP_BYTES_MAX: usize = 1 << 20;
 const EXPIRES_SOON_MS: u64 = 5_000;
 
 /// Follows a Redis as its replica: applies the streams of all shards, compares, and cuts over.
-pub(super) struct Follower<'a> {
+pub(super) struct PsyncFollower<'a> {
     run: &'a RedisTransfer<'a>,
-    live: &'a Live<'a>,
-    destination: &'a Destination<'a>,
-    pub copier: Copier<'a>,
+    live: &'a LiveSource<'a>,
+    destination: &'a ImportDestination<'a>,
+    pub copier: EntryCopier<'a>,
     /// One for each shard, with the database that its stream has selected.
-    links: Vec<(Link, u64)>,
+    links: Vec<(ReplicationLink, u64)>,
     /// The places of the streams at the end of the last batch.
-    sent: Vec<Mark>,
+    sent: Vec<SpoolPosition>,
 }
 
-impl<'a> Follower<'a> {
+impl<'a> PsyncFollower<'a> {
     /// `copier` has the snapshots of `links`.
     pub fn new(
         run: &'a RedisTransfer<'a>,
-        live: &'a Live<'a>,
-        destination: &'a Destination<'a>,
-        copier: Copier<'a>,
-        links: Vec<(Link, u64)>,
+        live: &'a LiveSource<'a>,
+        destination: &'a ImportDestination<'a>,
+        copier: EntryCopier<'a>,
+        links: Vec<(ReplicationLink, u64)>,
     ) -> Self {
-        let sent = vec![Mark::default(); links.len()];
-        Follower {
+        let sent = vec![SpoolPosition::default(); links.len()];
+        PsyncFollower {
             run,
             live,
             destination,
@@ -89,7 +89,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Runs until a cut-over has stopped the source's writes, and the destination has them all.
-    pub fn follow(&mut self) -> Result<(Option<Compared>, Halt)> {
+    pub fn follow(&mut self) -> Result<(Option<ComparisonResult>, WritePause)> {
         let received = self
             .links
             .iter()
@@ -101,13 +101,14 @@ impl<'a> Follower<'a> {
             .compares
             .then(|| self.compare())
             .transpose()?;
-        self.copier.changed = compared.map(|_| Changed::new(self.run.scratch.engine));
+        self.copier.changed = compared.map(|_| ChangedKeys::new(self.run.scratch.engine));
         let (destination, process) = (self.destination, &self.destination.process);
         destination.announce(
             self.copier.tally.keys,
             compared.map_or(0, |it| it.differences),
         )?;
-        let (mut checked, mut last_gc, mut failure) = (Instant::now(), Instant::now(), String::new());
+        let (mut checked, mut last_gc, mut failure) =
+            (Instant::now(), Instant::now(), String::new());
         loop {
             let no_limits = vec![u64::MAX; self.links.len()];
             if !self.step(&no_limits)? {
@@ -251,11 +252,11 @@ impl<'a> Follower<'a> {
         Ok(!is_late())
     }
 
-    fn compare(&mut self) -> Result<Compared> {
+    fn compare(&mut self) -> Result<ComparisonResult> {
         let (options, scratch) = (self.run.options, self.run.scratch);
         let destination = self.destination;
         destination.report(|status| status.set_phase(Phase::Comparing));
-        let live = Live {
+        let live = LiveSource {
             topology: self
                 .live
                 .topology
@@ -290,7 +291,7 @@ impl<'a> Follower<'a> {
         }
         summarizer.finish();
         summaries::of_destination(destination, scratch.engine, 0, self.copier.tally.keys)?;
-        let tolerance = Tolerance {
+        let tolerance = ExpiryTolerance {
             expiry_ms: self.expiry_error_ms(),
             now_ms: 0,
         };
@@ -305,7 +306,7 @@ impl<'a> Follower<'a> {
     }
 
     /// The inner error says why the import goes on instead.
-    fn cut_over(&mut self, request: &Cutover) -> Result<std::result::Result<Halt, String>> {
+    fn cut_over(&mut self, request: &Cutover) -> Result<std::result::Result<WritePause, String>> {
         let (server, topology) = (self.live.server, &self.live.topology);
         let stop = &self.destination.process.stop;
         let mut now = or_refuse!(topology.again(server, stop));
@@ -320,21 +321,24 @@ impl<'a> Follower<'a> {
             or_refuse!(self.compare_changed(&now, request, false));
             let took = began.elapsed();
             let masters = or_refuse!(self.approach(&now, APPROACH_FOR + took)?);
-            self.copier.changed.iter_mut().for_each(Changed::confirm);
+            self.copier
+                .changed
+                .iter_mut()
+                .for_each(ChangedKeys::confirm);
             if took <= NEAR || took > std::mem::replace(&mut last, took) / 2 {
                 break masters;
             }
         };
-        let to_halt = or_refuse!(Masters::connect(server, &now, stop));
+        let to_halt = or_refuse!(MasterConnections::connect(server, &now, stop));
         or_refuse!(self.destination.check_wanted(request));
         let began = Instant::now();
         // `reach` may wait for the cluster, or for the rest of a command, beyond its deadline.
-        let terms = Terms {
+        let terms = PauseOptions {
             step: LAST_CHANGES_MAX,
             is_wanted: Box::new(move || began.elapsed() < LAST_CHANGES_MAX),
             counts_writes: false,
         };
-        let halt = or_refuse!(Halt::begin(to_halt, request, terms));
+        let halt = or_refuse!(WritePause::begin(to_halt, request, terms));
         let deadline = Instant::now() + LAST_CHANGES_MAX;
         let offsets = or_refuse!(self.offsets(&mut masters));
         if !self.reach(&offsets, Some(deadline), false)? {
@@ -353,9 +357,9 @@ impl<'a> Follower<'a> {
         &mut self,
         now: &Topology,
         time_max: Duration,
-    ) -> Result<std::result::Result<Masters, String>> {
+    ) -> Result<std::result::Result<MasterConnections, String>> {
         let (stop, give_up) = (&self.destination.process.stop, Instant::now() + time_max);
-        let mut masters = or_refuse!(Masters::connect(self.live.server, now, stop));
+        let mut masters = or_refuse!(MasterConnections::connect(self.live.server, now, stop));
         loop {
             let (began, offsets) = (Instant::now(), or_refuse!(self.offsets(&mut masters)));
             if !self.reach(&offsets, Some(give_up), false)? {
@@ -386,14 +390,15 @@ impl<'a> Follower<'a> {
         let tolerance = || {
             self.destination.check_wanted(request)?;
             let now_ms = wall_ms().saturating_add_signed(clock_ms) + expiry_ms + EXPIRES_SOON_MS;
-            Ok((!is_paused || began.elapsed() < NEAR).then_some(Tolerance { expiry_ms, now_ms }))
+            Ok((!is_paused || began.elapsed() < NEAR)
+                .then_some(ExpiryTolerance { expiry_ms, now_ms }))
         };
         let bytes_max = match (request.writes_stopped && is_last, is_paused) {
             (true, _) => usize::MAX,
             (_, true) => PAUSED_DUMP_BYTES_MAX,
             _ => DUMP_BYTES_MAX,
         };
-        let scanner = Scanner::connect(self.live.server, masters, process)?;
+        let scanner = SourceScanner::connect(self.live.server, masters, process)?;
         let advise = |why| format!("can't compare the changed keys: {why}. See --force");
         let compared = changed.compare(scanner, bytes_max, tolerance);
         compared.map_err(|error| error.reworded(advise))?;
@@ -404,13 +409,15 @@ impl<'a> Follower<'a> {
     }
 
     /// The present offsets of the masters, if they count in the histories that are followed.
-    fn offsets(&self, masters: &mut Masters) -> Result<Vec<u64>> {
-        let check =
-            |((host, history, offset), (link, _)): ((String, String, u64), &(Link, u64))| {
-                (history == link.known.lock().history)
-                    .then_some(offset)
-                    .ok_or_else(|| other_history(&host))
-            };
+    fn offsets(&self, masters: &mut MasterConnections) -> Result<Vec<u64>> {
+        let check = |((host, history, offset), (link, _)): (
+            (String, String, u64),
+            &(ReplicationLink, u64),
+        )| {
+            (history == link.known.lock().history)
+                .then_some(offset)
+                .ok_or_else(|| other_history(&host))
+        };
         masters
             .offsets()?
             .into_iter()

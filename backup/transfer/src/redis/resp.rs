@@ -12,15 +12,15 @@ const DEPTH_MAX: usize = 16;
 
 /// A reply.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Reply {
+pub enum SourceReply {
     /// A simple or bulk string, or the digits of an integer.
     Text(Bytes),
     Error(String),
     Nil,
-    Array(Vec<Reply>),
+    Array(Vec<SourceReply>),
 }
 
-impl Reply {
+impl SourceReply {
     /// Empty unless it is a text.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.bytes()).into_owned()
@@ -29,7 +29,7 @@ impl Reply {
     /// Empty unless it is a text.
     pub fn bytes(&self) -> Bytes {
         match self {
-            Reply::Text(text) => text.clone(),
+            SourceReply::Text(text) => text.clone(),
             _ => Bytes::new(),
         }
     }
@@ -39,19 +39,19 @@ impl Reply {
     }
 
     /// Empty unless it is an array.
-    pub fn items(&self) -> &[Reply] {
+    pub fn items(&self) -> &[SourceReply] {
         match self {
-            Reply::Array(items) => items,
+            SourceReply::Array(items) => items,
             _ => &[],
         }
     }
 
     /// The value of a name in an array of names and values.
-    pub fn field(&self, name: &str) -> &Reply {
+    pub fn field(&self, name: &str) -> &SourceReply {
         let mut pairs = self.items().chunks_exact(2);
         pairs
             .find(|pair| pair[0].bytes() == name)
-            .map_or(&Reply::Nil, |pair| &pair[1])
+            .map_or(&SourceReply::Nil, |pair| &pair[1])
     }
 }
 
@@ -87,17 +87,17 @@ pub fn line(from: &mut impl BufRead) -> io::Result<Vec<u8>> {
 }
 
 /// The next reply.
-pub fn read(from: &mut impl BufRead) -> io::Result<Reply> {
+pub fn read(from: &mut impl BufRead) -> io::Result<SourceReply> {
     let line = line(from)?;
     after(line, from, 0)
 }
 
 /// The reply that begins with `line`, inside so many arrays.
-pub fn after(mut line: Vec<u8>, from: &mut impl BufRead, depth: usize) -> io::Result<Reply> {
+pub fn after(mut line: Vec<u8>, from: &mut impl BufRead, depth: usize) -> io::Result<SourceReply> {
     Ok(match (line[0], parse_int(&line[1..])) {
-        (b'+' | b':', _) => Reply::Text(line.split_off(1).into()),
-        (b'-', _) => Reply::Error(String::from_utf8_lossy(&line[1..]).into_owned()),
-        (b'$' | b'*', Some(-1)) => Reply::Nil,
+        (b'+' | b':', _) => SourceReply::Text(line.split_off(1).into()),
+        (b'-', _) => SourceReply::Error(String::from_utf8_lossy(&line[1..]).into_owned()),
+        (b'$' | b'*', Some(-1)) => SourceReply::Nil,
         (b'$', Some(length @ 0..)) => {
             // A wrong length takes no more memory than there are bytes.
             let mut text = Vec::with_capacity(length.min(1 << 20) as usize + 2);
@@ -108,11 +108,11 @@ pub fn after(mut line: Vec<u8>, from: &mut impl BufRead, depth: usize) -> io::Re
                 return Err(not_resp(&text));
             }
             text.truncate(length as usize);
-            Reply::Text(text.into())
+            SourceReply::Text(text.into())
         }
         (b'*', Some(count @ 0..)) if depth < DEPTH_MAX => {
             let item = |_| after(self::line(from)?, from, depth + 1);
-            Reply::Array((0..count).map(item).collect::<io::Result<_>>()?)
+            SourceReply::Array((0..count).map(item).collect::<io::Result<_>>()?)
         }
         _ => return Err(not_resp(&line)),
     })
@@ -121,10 +121,10 @@ pub fn after(mut line: Vec<u8>, from: &mut impl BufRead, depth: usize) -> io::Re
 /// The next command of a replication stream, with its name.
 pub fn command(from: &mut impl BufRead) -> io::Result<Vec<Bytes>> {
     match read(from)? {
-        Reply::Array(args)
-            if !args.is_empty() && args.iter().all(|it| matches!(it, Reply::Text(_))) =>
+        SourceReply::Array(args)
+            if !args.is_empty() && args.iter().all(|it| matches!(it, SourceReply::Text(_))) =>
         {
-            Ok(args.iter().map(Reply::bytes).collect())
+            Ok(args.iter().map(SourceReply::bytes).collect())
         }
         other => Err(not_resp(format!("{other:?}").as_bytes())),
     }

@@ -2,14 +2,14 @@
 //!
 //! Each key is of another moment. A key that is written meanwhile may be missed.
 
-use super::connection::{broken, Connection, Server};
-use super::resp::{self, Reply};
+use super::connection::{broken, SourceConnection, SourceServer};
+use super::resp::{self, SourceReply};
 use super::topology::Topology;
-use crate::{wall_ms, Error, Process, Result, Unit};
+use crate::{wall_ms, Error, ProgressUnit, Result, TransferContext};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number::parse_int;
-use rangekv_model_redis::rdb::file::{self, Entry, Name};
+use rangekv_model_redis::rdb::file::{self, DatabaseKey, Entry};
 use std::io::{self, Read};
 
 /// Keys that are asked for at once. The source holds their payloads in its memory until they are read.
@@ -19,27 +19,31 @@ const KEYS_AT_ONCE: usize = 100;
 const NO_KEY: i64 = -2;
 
 /// Takes an entry of the shard with this index.
-pub type Take<'a> = &'a mut dyn FnMut(usize, Entry) -> Result<()>;
+pub type ScanCallback<'a> = &'a mut dyn FnMut(usize, Entry) -> Result<()>;
 
 /// Connections to all shards of a source.
-pub struct Scanner<'a> {
+pub struct SourceScanner<'a> {
     topology: &'a Topology,
-    shards: Vec<Client>,
+    shards: Vec<ShardClient>,
 }
 
-struct Client {
-    connection: Connection,
+struct ShardClient {
+    connection: SourceConnection,
     /// The database that is selected.
     db: u64,
     /// The server's time less that of this machine, ms.
     clock_ms: i64,
 }
 
-impl<'a> Scanner<'a> {
-    pub fn connect(server: &Server, topology: &'a Topology, process: &Process<'_>) -> Result<Self> {
+impl<'a> SourceScanner<'a> {
+    pub fn connect(
+        server: &SourceServer,
+        topology: &'a Topology,
+        process: &TransferContext<'_>,
+    ) -> Result<Self> {
         let client = |host: &String| {
             let mut connection = server.connect(host, &process.stop)?;
-            Ok(Client {
+            Ok(ShardClient {
                 clock_ms: connection.clock_ms()?,
                 connection,
                 db: 0,
@@ -50,15 +54,15 @@ impl<'a> Scanner<'a> {
             .iter()
             .map(|it| client(&it.host))
             .collect::<Result<_>>()?;
-        Ok(Scanner { topology, shards })
+        Ok(SourceScanner { topology, shards })
     }
 
     /// Reads the keys of the database `only`, or else all keys and libraries. Returns how many keys the other databases have.
     pub fn read_all(
         &mut self,
         only: Option<u8>,
-        (doing, process): (&'static str, &Process<'_>),
-        take: Take<'_>,
+        (doing, process): (&'static str, &TransferContext<'_>),
+        take: ScanCallback<'_>,
     ) -> Result<u64> {
         let (mut databases, mut others) = (Vec::new(), 0);
         for (shard, client) in self.shards.iter_mut().enumerate() {
@@ -100,11 +104,13 @@ impl<'a> Scanner<'a> {
                     ));
                 };
                 for keys in keys.items().chunks(KEYS_AT_ONCE) {
-                    let keys = Vec::from_iter(keys.iter().map(Reply::bytes));
+                    let keys = Vec::from_iter(keys.iter().map(SourceReply::bytes));
                     client.read(self.topology, &keys, &mut |entry| take(shard, entry))?;
                     done += keys.len() as u64;
                 }
-                process.observer.progress(doing, Unit::Keys, done, total);
+                process
+                    .observer
+                    .progress(doing, ProgressUnit::Keys, done, total);
                 cursor = next.bytes();
                 if cursor == "0" {
                     break;
@@ -114,7 +120,7 @@ impl<'a> Scanner<'a> {
         Ok(others)
     }
 
-    pub fn read_libraries(&mut self, take: Take<'_>) -> Result<()> {
+    pub fn read_libraries(&mut self, take: ScanCallback<'_>) -> Result<()> {
         for (shard, client) in self
             .shards
             .iter_mut()
@@ -126,8 +132,8 @@ impl<'a> Scanner<'a> {
                 .ask(&[b"FUNCTION", b"LIST", b"WITHCODE"])?
             {
                 // Nobody can have loaded any.
-                Reply::Error(error) if error.starts_with("ERR unknown command") => {}
-                Reply::Error(error) => {
+                SourceReply::Error(error) if error.starts_with("ERR unknown command") => {}
+                SourceReply::Error(error) => {
                     let what = format!("functions that can't be read ({error})");
                     take(shard, Entry::Unsupported { key: None, what })?;
                 }
@@ -140,8 +146,8 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads these keys, as far as they exist.
-    pub fn read(&mut self, names: &[Name], take: Take<'_>) -> Result<()> {
-        let place = |name: &Name| {
+    pub fn read(&mut self, names: &[DatabaseKey], take: ScanCallback<'_>) -> Result<()> {
+        let place = |name: &DatabaseKey| {
             (
                 self.topology
                     .shards
@@ -166,7 +172,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-impl Client {
+impl ShardClient {
     fn select(&mut self, db: u64) -> Result<()> {
         if std::mem::replace(&mut self.db, db) != db {
             self.connection
@@ -193,12 +199,12 @@ impl Client {
             .for_each(|key| self.connection.send(&[b"DUMP", key]));
         self.connection.flush()?;
         let expiry = |_| match self.connection.receive()? {
-            Reply::Error(error) => Err(self.connection.refusal(command, &error)),
+            SourceReply::Error(error) => Err(self.connection.refusal(command, &error)),
             reply => Ok(reply.number()),
         };
         let expiries = keys.iter().map(expiry).collect::<Result<Vec<_>>>()?;
         for (key, ms) in keys.iter().zip(expiries) {
-            let name = Name {
+            let name = DatabaseKey {
                 db: self.db,
                 key: key.clone(),
             };
@@ -221,11 +227,11 @@ impl Client {
     /// Reads the reply to a `DUMP`.
     fn payload(
         &mut self,
-        key: (Name, Option<u64>),
+        key: (DatabaseKey, Option<u64>),
         is_valkey: bool,
         take: &mut dyn FnMut(Entry) -> Result<()>,
     ) -> Result<()> {
-        let Connection { host, stream, .. } = &mut self.connection;
+        let SourceConnection { host, stream, .. } = &mut self.connection;
         let line = resp::line(stream).map_err(|error| broken(host, error))?;
         let length = match (line[0], parse_int(&line[1..])) {
             (b'$', Some(-1)) => return Ok(()),
@@ -238,7 +244,7 @@ impl Client {
             }
             _ => return Err(broken(host, resp::not_resp(&line))),
         };
-        let mut payload = Exactly(stream.take(length), host);
+        let mut payload = ExactReader(stream.take(length), host);
         file::read_payload(&mut payload, key, is_valkey, take)?;
         // The rest of a value that is passed over, and the end of its line.
         payload.0.set_limit(payload.0.limit() + 2);
@@ -247,9 +253,9 @@ impl Client {
 }
 
 /// So many bytes of the connection to a host. Fewer are an error of the connection, not of the payload.
-struct Exactly<'a, R>(io::Take<R>, &'a str);
+struct ExactReader<'a, R>(io::Take<R>, &'a str);
 
-impl<R: Read> Read for Exactly<'_, R> {
+impl<R: Read> Read for ExactReader<'_, R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let read = match self.0.read(out) {
             Ok(0) if self.0.limit() > 0 && !out.is_empty() => Err(resp::closed()),

@@ -1,9 +1,9 @@
 //! Opens a source and reads its entries, whether it is a file, serves `PSYNC`, or must be scanned.
 
-use super::link::{other_history, Link, Peer};
+use super::link::{other_history, LinkTarget, ReplicationLink};
 use super::topology::{self, Topology};
-use super::{scan, RedisTransfer, Server, Source};
-use crate::{join, Error, Process, Result, Stop, Unit};
+use super::{scan, RedisSource, RedisTransfer, SourceServer};
+use crate::{join, Error, ProgressUnit, Result, StopFlag, TransferContext};
 use parking_lot::Mutex;
 use rangekv_model_redis::rdb::file::{self, Entry};
 use serde_json::json;
@@ -11,29 +11,30 @@ use std::io::{self, Read};
 use std::path::Path;
 
 /// Running servers.
-pub(super) struct Live<'a> {
-    pub(super) server: &'a Server,
+pub(super) struct LiveSource<'a> {
+    pub(super) server: &'a SourceServer,
     pub(super) topology: Topology,
     /// What the servers were known by when they were first read.
     pub(super) histories: &'a Mutex<Vec<String>>,
 }
 
-impl Live<'_> {
+impl LiveSource<'_> {
     /// Asks all shards for a snapshot at the same time. The inner error is the reply of one that does not serve `PSYNC`.
     pub(super) fn open(
         &self,
         only_snapshot: bool,
         directory: &Path,
-        stop: &Stop,
-    ) -> Result<std::result::Result<Vec<Link>, String>> {
-        let peer = |shard| Peer {
+        stop: &StopFlag,
+    ) -> Result<std::result::Result<Vec<ReplicationLink>, String>> {
+        let peer = |shard| LinkTarget {
             server: self.server.clone(),
             topology: self.topology.clone(),
             shard,
         };
         std::thread::scope(|threads| {
-            let open =
-                |peer| threads.spawn(move || Link::open(peer, only_snapshot, directory, stop));
+            let open = |peer| {
+                threads.spawn(move || ReplicationLink::open(peer, only_snapshot, directory, stop))
+            };
             let opening = Vec::from_iter((0..self.topology.shards.len()).map(peer).map(open));
             opening.into_iter().map(join).collect()
         })
@@ -56,7 +57,7 @@ impl Live<'_> {
     }
 
     /// The source as it is now, for a scan. Fails if it has other slots or other processes than before.
-    pub(super) fn again(&self, stop: &Stop) -> Result<Topology> {
+    pub(super) fn again(&self, stop: &StopFlag) -> Result<Topology> {
         let mut topology = self.topology.again(self.server, stop)?;
         let mut names = Vec::new();
         for shard in &mut topology.shards {
@@ -70,20 +71,20 @@ impl Live<'_> {
 }
 
 /// Counts the bytes that are read, for the observer, and heeds the process's stop.
-struct Watched<'a, R> {
+struct ProgressReader<'a, R> {
     source: R,
     done: u64,
     total: &'a dyn Fn() -> u64,
-    step: (&'static str, &'a Process<'a>),
+    step: (&'static str, &'a TransferContext<'a>),
 }
 
-impl<R: Read> Read for Watched<'_, R> {
+impl<R: Read> Read for ProgressReader<'_, R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let (doing, process) = self.step;
         process.stop.check().map_err(io::Error::other)?;
         process
             .observer
-            .progress(doing, Unit::Bytes, self.done, (self.total)());
+            .progress(doing, ProgressUnit::Bytes, self.done, (self.total)());
         self.source
             .read(out)
             .inspect(|bytes| self.done += *bytes as u64)
@@ -91,14 +92,14 @@ impl<R: Read> Read for Watched<'_, R> {
 }
 
 pub(super) fn read_snapshot(
-    link: &mut Link,
-    step: (&'static str, &Process<'_>),
-    take: file::Take<'_, Error>,
+    link: &mut ReplicationLink,
+    step: (&'static str, &TransferContext<'_>),
+    take: file::EntrySink<'_, Error>,
 ) -> Result<()> {
     let (known, spool) = (link.known.clone(), link.snapshot.spool.clone());
     let total = || known.lock().snapshot_bytes.max(spool.received());
     file::read(
-        &mut Watched {
+        &mut ProgressReader {
             source: &mut link.snapshot,
             done: 0,
             total: &total,
@@ -109,21 +110,22 @@ pub(super) fn read_snapshot(
 }
 
 /// Takes an entry, with its shard if the source is a cluster, and with that shard's index.
-type Take<'a> = &'a mut dyn FnMut(Option<&topology::Shard>, usize, Entry) -> Result<()>;
+type EntryCallback<'a> =
+    &'a mut dyn FnMut(Option<&topology::SourceShard>, usize, Entry) -> Result<()>;
 
 /// A source that is about to be read.
-pub(super) enum Opened<'a> {
+pub(super) enum OpenedSource<'a> {
     File(std::fs::File),
-    Links(Live<'a>, Vec<Link>),
-    Scan(Live<'a>),
+    Links(LiveSource<'a>, Vec<ReplicationLink>),
+    Scan(LiveSource<'a>),
 }
 
 impl RedisTransfer<'_> {
     /// Finds the servers, so that a wrong address or password closes nothing.
-    pub(super) fn reach(&self, process: &Process<'_>) -> Result<Option<Topology>> {
+    pub(super) fn reach(&self, process: &TransferContext<'_>) -> Result<Option<Topology>> {
         let server = match self.source {
-            Source::Server(server) => server,
-            Source::File(path) => {
+            RedisSource::Server(server) => server,
+            RedisSource::File(path) => {
                 return std::fs::metadata(path)
                     .map(|_| None)
                     .map_err(|error| self.about(error.into()))
@@ -159,16 +161,18 @@ impl RedisTransfer<'_> {
         &'a self,
         topology: Option<Topology>,
         histories: &'a Mutex<Vec<String>>,
-        process: &Process<'_>,
-    ) -> Result<Opened<'a>> {
+        process: &TransferContext<'_>,
+    ) -> Result<OpenedSource<'a>> {
         let live = match (self.source, topology) {
-            (Source::Server(server), Some(topology)) => Live {
+            (RedisSource::Server(server), Some(topology)) => LiveSource {
                 server,
                 topology,
                 histories,
             },
-            (Source::File(path), _) => return Ok(Opened::File(std::fs::File::open(path)?)),
-            (Source::Server(_), None) => unreachable!("a server has a topology"),
+            (RedisSource::File(path), _) => {
+                return Ok(OpenedSource::File(std::fs::File::open(path)?))
+            }
+            (RedisSource::Server(_), None) => unreachable!("a server has a topology"),
         };
         if !self.options.scans {
             match live.open(!self.options.follows, self.scratch.directory, &process.stop)? {
@@ -179,7 +183,7 @@ impl RedisTransfer<'_> {
                             .map(|it| it.known.lock().history.clone())
                             .collect(),
                     )?;
-                    return Ok(Opened::Links(live, links));
+                    return Ok(OpenedSource::Links(live, links));
                 }
                 Err(refusal) => process.observer.warn(&refusal),
             }
@@ -188,7 +192,7 @@ impl RedisTransfer<'_> {
             "reading by SCAN and DUMP. Each key is of another moment, and a key that is written meanwhile may be missed. The copy is exact \
              only after a pass during which nobody writes: a cut-over stops writes for one whole pass over all keys",
         );
-        Ok(Opened::Scan(Live {
+        Ok(OpenedSource::Scan(LiveSource {
             topology: live.again(&process.stop)?,
             ..live
         }))
@@ -197,15 +201,15 @@ impl RedisTransfer<'_> {
     /// Passes all entries to `take`. Returns the keys of other databases that it has not read.
     pub(super) fn read(
         &self,
-        opened: &mut Opened<'_>,
-        step: (&'static str, &Process<'_>),
-        take: Take<'_>,
+        opened: &mut OpenedSource<'_>,
+        step: (&'static str, &TransferContext<'_>),
+        take: EntryCallback<'_>,
     ) -> Result<u64> {
         match opened {
-            Opened::File(file) => {
+            OpenedSource::File(file) => {
                 let bytes = file.metadata()?.len();
                 file::read(
-                    &mut Watched {
+                    &mut ProgressReader {
                         source: file,
                         done: 0,
                         total: &|| bytes,
@@ -214,25 +218,25 @@ impl RedisTransfer<'_> {
                     &mut |entry| take(None, 0, entry),
                 )?;
             }
-            Opened::Links(Live { topology, .. }, links) => {
+            OpenedSource::Links(LiveSource { topology, .. }, links) => {
                 for (at, (link, shard)) in links.iter_mut().zip(&topology.shards).enumerate() {
                     read_snapshot(link, step, &mut |entry| {
                         take(topology.is_cluster.then_some(shard), at, entry)
                     })?;
                 }
             }
-            Opened::Scan(Live {
+            OpenedSource::Scan(LiveSource {
                 server, topology, ..
             }) => {
                 let only = self.options.database.map(|it| it.0);
-                let mut scanner = scan::Scanner::connect(server, topology, step.1)?;
+                let mut scanner = scan::SourceScanner::connect(server, topology, step.1)?;
                 let mut take = |at: usize, entry| {
                     take(topology.is_cluster.then(|| &topology.shards[at]), at, entry)
                 };
                 return scanner.read_all(only, step, &mut take);
             }
         }
-        if let Opened::Links(live, _) = opened {
+        if let OpenedSource::Links(live, _) = opened {
             if live.topology.is_cluster {
                 live.topology.again(live.server, &step.1.stop)?;
             }

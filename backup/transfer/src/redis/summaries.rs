@@ -3,17 +3,17 @@
 //! The destination's records are written as a snapshot and read again. So both sides pass the same reader.
 
 use super::Options;
-use crate::compare::{Side, Summaries, Summary};
-use crate::destination::{Destination, Page};
-use crate::{join, Error, Result, Unit};
+use crate::compare::{ComparisonSide, SummaryCollector, ValueSummary};
+use crate::destination::{ImportDestination, RecordPage};
+use crate::{join, Error, ProgressUnit, Result};
 use bytes::Bytes;
-use rangekv_backup::replay::Mapping;
+use rangekv_backup::replay::KeyMapping;
 use rangekv_backup::restore::everything;
 use rangekv_backup::spans::successor;
 use rangekv_model::eval::{View, Visitor};
-use rangekv_model_redis::layout::keys::{self, Layout};
+use rangekv_model_redis::layout::keys::{self, DatabaseLayout};
 use rangekv_model_redis::rdb::digest::Digest;
-use rangekv_model_redis::rdb::file::{self, Entry, Name, Selection};
+use rangekv_model_redis::rdb::file::{self, DatabaseKey, Entry, ExportSelection};
 use rangekv_model_redis::rdb::Dialect;
 use rangekv_store::engine::StateEngine;
 use std::cell::RefCell;
@@ -23,10 +23,10 @@ use std::rc::Rc;
 
 /// Makes the summaries of the entries of snapshots.
 pub struct Summarizer<'a> {
-    summaries: Summaries<'a>,
-    mapping: Mapping,
+    summaries: SummaryCollector<'a>,
+    mapping: KeyMapping,
     /// Keys of other databases are skipped.
-    layout: Layout,
+    layout: DatabaseLayout,
     /// Fields that have expired at this time don't count, ms since the Unix epoch.
     now_ms: u64,
     /// Of the value that lacks chunks.
@@ -35,11 +35,11 @@ pub struct Summarizer<'a> {
 
 impl<'a> Summarizer<'a> {
     /// All keys and libraries count.
-    pub fn new(engine: &'a dyn StateEngine, side: Side, now_ms: u64) -> Self {
+    pub fn new(engine: &'a dyn StateEngine, side: ComparisonSide, now_ms: u64) -> Self {
         Summarizer {
-            summaries: Summaries::new(engine, side),
-            mapping: Mapping::Redis,
-            layout: Layout::WIDEST,
+            summaries: SummaryCollector::new(engine, side),
+            mapping: KeyMapping::Redis,
+            layout: DatabaseLayout::WIDEST,
             now_ms,
             digest: Digest::default(),
         }
@@ -49,13 +49,13 @@ impl<'a> Summarizer<'a> {
     pub fn of_source(
         engine: &'a dyn StateEngine,
         options: &Options,
-        destination: &Destination<'_>,
+        destination: &ImportDestination<'_>,
         now_ms: u64,
     ) -> Self {
         Summarizer {
             mapping: options.mapping(),
             layout: options.layout(destination.last_database),
-            ..Summarizer::new(engine, Side::Source, now_ms)
+            ..Summarizer::new(engine, ComparisonSide::Source, now_ms)
         }
     }
 
@@ -75,7 +75,7 @@ impl<'a> Summarizer<'a> {
                     self.mapping.key(keys::record_key(db, &chunk.name.key))
                 };
                 if let Some((digest, id)) = digest.and_then(|digest| Some((digest, id()?))) {
-                    let summary = Summary {
+                    let summary = ValueSummary {
                         kind: chunk.type_name().into(),
                         expires_at_ms: chunk.expires_at_ms,
                         digest,
@@ -86,7 +86,7 @@ impl<'a> Summarizer<'a> {
             Entry::Library(code) if self.mapping.scope().functions => {
                 // The first line has the library's name.
                 let first = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
-                let summary = Summary {
+                let summary = ValueSummary {
                     kind: "library".into(),
                     expires_at_ms: None,
                     digest: Digest::of_text(code),
@@ -105,9 +105,9 @@ impl<'a> Summarizer<'a> {
 }
 
 /// The key that an id stands for; `None` for a library.
-pub fn key_of(id: &[u8]) -> Option<Name> {
+pub fn key_of(id: &[u8]) -> Option<DatabaseKey> {
     let (_, db, key) = keys::decode(id).filter(|_| !id.starts_with(keys::FUNCTIONS))?;
-    Some(Name {
+    Some(DatabaseKey {
         db: db.number.into(),
         key: key.into_owned().into(),
     })
@@ -126,12 +126,12 @@ pub fn name_of(id: &[u8]) -> String {
 
 /// Makes the summaries of the destination, which has about `total` keys. `now_ms` is as in [`Summarizer`].
 pub fn of_destination(
-    destination: &Destination<'_>,
+    destination: &ImportDestination<'_>,
     engine: &dyn StateEngine,
     now_ms: u64,
     total: u64,
 ) -> Result<()> {
-    let view = Remote {
+    let view = DestinationView {
         destination,
         pages: RefCell::default(),
         error: RefCell::default(),
@@ -141,10 +141,10 @@ pub fn of_destination(
             destination
                 .process
                 .observer
-                .progress("comparing", Unit::Keys, keys, total);
+                .progress("comparing", ProgressUnit::Keys, keys, total);
         }
     };
-    let summarizer = Summarizer::new(engine, Side::Destination, now_ms);
+    let summarizer = Summarizer::new(engine, ComparisonSide::Destination, now_ms);
     let made = of_view(&view, None, summarizer, &progress);
     view.error.take().map_or(made, Err)
 }
@@ -165,7 +165,7 @@ pub fn of_view(
             })
             .map(|()| summarizer.finish())
         });
-        let selection = Selection {
+        let selection = ExportSelection {
             view,
             dialect: Dialect::Redis8_8,
             now_ms: 0,
@@ -175,26 +175,26 @@ pub fn of_view(
         let read = join(read);
         match written {
             // The reader has given up, and knows why.
-            Err(file::Fault::Io(_)) => read,
+            Err(file::RdbFileError::Io(_)) => read,
             written => written.map_err(Error::from).and(read),
         }
     })
 }
 
 /// The destination's records. It keeps the last few pages, since a value is read in a few places at once.
-struct Remote<'a> {
-    destination: &'a Destination<'a>,
+struct DestinationView<'a> {
+    destination: &'a ImportDestination<'a>,
     /// With the keys at which they begin, the newest first.
-    pages: RefCell<VecDeque<Rc<(Bytes, Page)>>>,
+    pages: RefCell<VecDeque<Rc<(Bytes, RecordPage)>>>,
     /// After an error the view is empty.
     error: RefCell<Option<Error>>,
 }
 
-impl Remote<'_> {
+impl DestinationView<'_> {
     const PAGES_MAX: usize = 8;
 
     /// A page that covers `key`.
-    fn page(&self, key: &[u8]) -> Option<Rc<(Bytes, Page)>> {
+    fn page(&self, key: &[u8]) -> Option<Rc<(Bytes, RecordPage)>> {
         let mut pages = self.pages.borrow_mut();
         if key >= &everything().end[..] || self.error.borrow().is_some() {
             return None;
@@ -216,7 +216,7 @@ impl Remote<'_> {
     }
 }
 
-impl View for Remote<'_> {
+impl View for DestinationView<'_> {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         let mut found = None;
         self.scan(key, &successor(key), &mut |_, record| {

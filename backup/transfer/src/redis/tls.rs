@@ -64,7 +64,7 @@ impl TlsFiles {
             roots.add_parsable_certificates(listed.clone());
             builder
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(AnyName {
+                .with_custom_certificate_verifier(Arc::new(AnyNameVerifier {
                     roots,
                     listed,
                     algorithms,
@@ -99,15 +99,15 @@ fn of_version_1<'a>(der: &'a [u8]) -> Option<X509Certificate<'a>> {
 
 /// Accepts the certificates that are `listed`, and those that one of them has signed.
 #[derive(Debug)]
-struct AnyName {
+struct AnyNameVerifier {
     roots: RootCertStore,
     listed: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-type Verified<T> = std::result::Result<T, rustls::Error>;
+type TlsResult<T> = std::result::Result<T, rustls::Error>;
 
-impl ServerCertVerifier for AnyName {
+impl ServerCertVerifier for AnyNameVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
@@ -115,7 +115,7 @@ impl ServerCertVerifier for AnyName {
         _: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
-    ) -> Verified<ServerCertVerified> {
+    ) -> TlsResult<ServerCertVerified> {
         if self.listed.iter().any(|listed| listed == own) {
             return Ok(ServerCertVerified::assertion());
         }
@@ -148,7 +148,7 @@ impl ServerCertVerifier for AnyName {
         message: &[u8],
         own: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
-    ) -> Verified<HandshakeSignatureValid> {
+    ) -> TlsResult<HandshakeSignatureValid> {
         crypto::verify_tls12_signature(message, own, signed, &self.algorithms)
     }
 
@@ -157,7 +157,7 @@ impl ServerCertVerifier for AnyName {
         message: &[u8],
         own: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
-    ) -> Verified<HandshakeSignatureValid> {
+    ) -> TlsResult<HandshakeSignatureValid> {
         let Some(own) = of_version_1(own) else {
             return crypto::verify_tls13_signature(message, own, signed, &self.algorithms);
         };

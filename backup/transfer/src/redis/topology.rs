@@ -1,21 +1,21 @@
 //! Finds the servers of a source: a single Redis, the master behind sentinels, or the shards of a Redis Cluster.
 
-use super::connection::{Connection, Info, Server};
-use super::resp::Reply;
-use crate::{Error, Result, Stop};
+use super::connection::{InfoFields, SourceConnection, SourceServer};
+use super::resp::SourceReply;
+use crate::{Error, Result, StopFlag};
 use rangekv_model_redis::layout::keys::SLOTS;
 use std::ops::Range;
 
 /// The servers that have some slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shard {
+pub struct SourceShard {
     /// `HOST:PORT` of the server to read from. It may be a replica.
     pub host: String,
     /// Ascending, and without neighbours.
     pub slots: Vec<Range<u16>>,
 }
 
-impl Shard {
+impl SourceShard {
     pub fn has(&self, slot: u16) -> bool {
         let after = self.slots.partition_point(|slots| slots.end <= slot);
         self.slots
@@ -28,7 +28,7 @@ impl Shard {
 #[derive(Clone, Debug)]
 pub struct Topology {
     /// In the order of their first slots. They have all slots.
-    pub shards: Vec<Shard>,
+    pub shards: Vec<SourceShard>,
     pub is_cluster: bool,
     pub is_valkey: bool,
     /// As `INFO` has it.
@@ -52,7 +52,7 @@ pub fn moved(how: &str) -> Error {
 
 impl Topology {
     /// Asks the source.
-    pub fn of(server: &Server, stop: &Stop) -> Result<Topology> {
+    pub fn of(server: &SourceServer, stop: &StopFlag) -> Result<Topology> {
         let mut found = Err(Error::Refused("the source has no address".into()));
         for host in &server.address.hosts {
             found = found.or_else(|_| Topology::at(server, host, stop));
@@ -60,7 +60,7 @@ impl Topology {
         found
     }
 
-    fn at(server: &Server, host: &str, stop: &Stop) -> Result<Topology> {
+    fn at(server: &SourceServer, host: &str, stop: &StopFlag) -> Result<Topology> {
         let host = match &server.address.master_name {
             Some(name) => behind_sentinel(server, host, name, stop)?,
             None => host.to_owned(),
@@ -96,7 +96,7 @@ impl Topology {
             shards: if is_cluster {
                 shards(server, connection, stop)?
             } else {
-                vec![Shard {
+                vec![SourceShard {
                     host,
                     slots: std::iter::once(0..SLOTS).collect(),
                 }]
@@ -123,7 +123,7 @@ impl Topology {
     }
 
     /// Asks the source again. Fails if a shard has other slots by now.
-    pub fn again(&self, server: &Server, stop: &Stop) -> Result<Topology> {
+    pub fn again(&self, server: &SourceServer, stop: &StopFlag) -> Result<Topology> {
         let mut server = server.clone();
         if self.is_cluster {
             server
@@ -157,9 +157,14 @@ impl std::fmt::Display for Topology {
 }
 
 /// A sound replica of the master `name`, or else that master. Sentinels would take a follower of the master for one of their replicas.
-fn behind_sentinel(server: &Server, host: &str, name: &str, stop: &Stop) -> Result<String> {
+fn behind_sentinel(
+    server: &SourceServer,
+    host: &str,
+    name: &str,
+    stop: &StopFlag,
+) -> Result<String> {
     let mut sentinel = server.dial(host, stop)?;
-    if matches!(sentinel.ask(&[b"PING"])?, Reply::Error(_)) {
+    if matches!(sentinel.ask(&[b"PING"])?, SourceReply::Error(_)) {
         match (&server.sentinel_password, &server.address.password) {
             (Some(password), _) => sentinel.log_in(None, password)?,
             (None, Some(password)) => sentinel.log_in(server.address.user.as_deref(), password)?,
@@ -168,10 +173,10 @@ fn behind_sentinel(server: &Server, host: &str, name: &str, stop: &Stop) -> Resu
     }
     let master = sentinel.call(&[b"SENTINEL", b"MASTER", name.as_bytes()])?;
     let replicas = sentinel.call(&[b"SENTINEL", b"REPLICAS", name.as_bytes()])?;
-    let is_sound = |it: &&Reply| {
+    let is_sound = |it: &&SourceReply| {
         it.field("flags").text() == "slave" && it.field("master-link-status").text() == "ok"
     };
-    let host = |it: &Reply| host_of(&it.field("ip").text(), &it.field("port").text());
+    let host = |it: &SourceReply| host_of(&it.field("ip").text(), &it.field("port").text());
     Ok(replicas
         .items()
         .iter()
@@ -182,7 +187,7 @@ fn behind_sentinel(server: &Server, host: &str, name: &str, stop: &Stop) -> Resu
 }
 
 /// The masters in the reply to `CLUSTER NODES`, which `asked` has given.
-fn masters(nodes: &str, asked: &str) -> Result<Vec<Shard>> {
+fn masters(nodes: &str, asked: &str) -> Result<Vec<SourceShard>> {
     let mut shards = Vec::new();
     for line in nodes.lines() {
         let words: Vec<&str> = line.split(' ').collect();
@@ -216,7 +221,7 @@ fn masters(nodes: &str, asked: &str) -> Result<Vec<Shard>> {
         } else {
             host_of(name, port)
         };
-        shards.extend((!slots.is_empty()).then_some(Shard { host, slots }));
+        shards.extend((!slots.is_empty()).then_some(SourceShard { host, slots }));
     }
     shards.sort_by_key(|shard| shard.slots[0].start);
     let count: usize = shards.iter().flat_map(|it| &it.slots).map(Range::len).sum();
@@ -229,9 +234,14 @@ fn masters(nodes: &str, asked: &str) -> Result<Vec<Shard>> {
 }
 
 /// The shards of a cluster. Only its own master shows that a slot moves, so each one is asked.
-fn shards(server: &Server, mut first: Connection, stop: &Stop) -> Result<Vec<Shard>> {
-    let ask =
-        |node: &mut Connection| masters(&node.call(&[b"CLUSTER", b"NODES"])?.text(), &node.host);
+fn shards(
+    server: &SourceServer,
+    mut first: SourceConnection,
+    stop: &StopFlag,
+) -> Result<Vec<SourceShard>> {
+    let ask = |node: &mut SourceConnection| {
+        masters(&node.call(&[b"CLUSTER", b"NODES"])?.text(), &node.host)
+    };
     let shards = ask(&mut first)?;
     for shard in &shards {
         let theirs = ask(&mut server.connect(&shard.host, stop)?)?;
@@ -246,11 +256,11 @@ fn shards(server: &Server, mut first: Connection, stop: &Stop) -> Result<Vec<Sha
 }
 
 /// Connects to the master that `host` is, or that it follows through other replicas.
-pub fn master_of(server: &Server, host: &str, stop: &Stop) -> Result<Connection> {
+pub fn master_of(server: &SourceServer, host: &str, stop: &StopFlag) -> Result<SourceConnection> {
     let mut host = host.to_owned();
     for _ in 0..8 {
         let mut connection = server.connect(&host, stop)?;
-        let info: Info = connection.info("replication")?;
+        let info: InfoFields = connection.info("replication")?;
         if info.text("master_host").is_empty() {
             return Ok(connection);
         }
@@ -261,7 +271,7 @@ pub fn master_of(server: &Server, host: &str, stop: &Stop) -> Result<Connection>
     )))
 }
 
-fn have_same_slots(one: &[Shard], other: &[Shard]) -> bool {
+fn have_same_slots(one: &[SourceShard], other: &[SourceShard]) -> bool {
     one.len() == other.len() && one.iter().zip(other).all(|(a, b)| a.slots == b.slots)
 }
 
